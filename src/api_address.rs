@@ -7,7 +7,7 @@ use crate::cli::ServerArgs;
 use futures::future::BoxFuture;
 use rkube_apiserver::ApiServer;
 use rkube_net::NetError;
-use rkube_net::addresses::{Addresses, News, Redirect};
+use rkube_net::addresses::{Addresses, ClaimEvent, Redirect};
 use rkube_process::host;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub fn maintain(
         return None;
     }
     let at = |ip: IpAddr| SocketAddr::new(ip, args.secure_port);
-    let (from, to, lost) = (at(address), at(own), server.out_of_touch());
+    let (from, to, lost) = (at(address), at(own), server.leader_lost());
     // A failure of this task does not affect the server's readiness.
     let tasks = server.diagnostics().node_tasks();
     Some(Box::pin(async move {
@@ -79,10 +79,10 @@ async fn serve_while_connected(
             _ = lost.wait_for(|lost| *lost) => break,
             () = stop.cancelled() => break,
         };
-        for news in addresses.act(event).await? {
-            match news {
-                News::Took(_) => tracing::info!("acquired the API's virtual IP: {news}"),
-                News::Strange(..) => tracing::warn!("cannot acquire the API's virtual IP: {news}"),
+        for event in addresses.act(event).await? {
+            match event {
+                ClaimEvent::Claimed(_) => tracing::info!("acquired the API's virtual IP: {event}"),
+                ClaimEvent::Conflict(..) => tracing::warn!("cannot acquire the API's virtual IP: {event}"),
             }
         }
     }

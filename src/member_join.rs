@@ -6,7 +6,7 @@
 
 use crate::cli::PeerArgs;
 use anyhow::{Context, Result, bail, ensure};
-use rkube_apiserver::membership::requests::{self, MemberAnswer, MemberRequest};
+use rkube_apiserver::membership::requests::{self, MemberRequest, MemberResponse};
 use rkube_apiserver::membership::store_setup::{check_key, member_in};
 use rkube_apiserver::pki::member_file::MemberFile;
 use rkube_apiserver::pki::shared_keys::SharedKeys;
@@ -50,7 +50,7 @@ pub async fn ensure_member(args: &PeerArgs, config: &ApiServerConfig) -> Result<
         cluster = %file.cluster_id, member = %file.member_id, members = names.join(", "),
         "joined the control plane; this member becomes a voter once it has caught up"
     );
-    if let Some(warning) = requests::warning_of_two(names.len()) {
+    if let Some(warning) = requests::two_voters_warning(names.len()) {
         tracing::warn!("{warning}");
     }
     Ok(())
@@ -92,7 +92,7 @@ async fn request_membership(
     server: &str,
     token: &Token,
     config: &ApiServerConfig,
-) -> Result<MemberAnswer> {
+) -> Result<MemberResponse> {
     ensure!(
         !config.advertise_address.is_loopback() || server_is_local(server),
         "cannot join: other members cannot reach the loopback address {}; set --advertise-address",
@@ -106,7 +106,7 @@ async fn request_membership(
             Some(kube::Error::Api(status)) if status.code == 404 => {
                 anyhow::anyhow!("{operation}: that server's version does not support multiple members; upgrade it first")
             }
-            _ => token::refused(error, operation, "rkube token create"),
+            _ => token::join_error(error, operation, "rkube token create"),
         }
     })
 }

@@ -82,7 +82,7 @@ pub async fn start(
             let tls = config.tls.clone();
             let peers = Peers::new(config, store.clone(), store.runtime().clone());
             store.connect(Box::new(peers.transport()));
-            server.ask_peers_by(Arc::new(PeerClient(peers.clone())));
+            server.set_peer_statuses(Arc::new(PeerClient(peers.clone())));
             Some((peers, tls))
         }
         None => None,

@@ -10,12 +10,12 @@ use anyhow::{Context, Result, bail, ensure};
 use prometheus_client::registry::Registry;
 use rkube_admin::{backup, election};
 use rkube_api::family::{Family, OfFamily};
-use rkube_apiserver::membership::requests::warning_of_two;
+use rkube_apiserver::membership::requests::two_voters_warning;
 use rkube_apiserver::membership::store_setup::Role;
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
 use rkube_net::devices;
-use rkube_process::{folder, host};
+use rkube_process::{dir, host};
 use rkube_runtime::client::instrument;
 use rkube_runtime::leader::lead;
 use rkube_runtime::{
@@ -36,7 +36,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let config = api_config(&args, advertise_address(&args).await?);
     let backups = backup::Scheduled::of(&args.backup)?;
     member_join::ensure_member(&args.peers, &config).await?;
-    folder::make_private(&config.store_dir())?;
+    dir::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("starting the API server")?;
     let families = args.network.families();
     if let Some(original) = server.families().filter(|original| *original != families) {
@@ -67,7 +67,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         tasks.spawn(components.clone().run_until_cancelled_owned(publish));
     }
     if let Some(backups) = backups {
-        let keep = backups.keep(Arc::clone(&server), local_client(&server, "rkube-backup"));
+        let keep = backups.run(Arc::clone(&server), local_client(&server, "rkube-backup"));
         tasks.spawn(components.clone().run_until_cancelled_owned(keep));
     }
     let serving = CancellationToken::new();
@@ -103,7 +103,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
 fn warn_if_two_voters(server: &ApiServer) {
     let members = server.store().members();
     let voters = members.iter().filter(|m| m.role == Role::Voter).count();
-    if let Some(warning) = warning_of_two(voters) {
+    if let Some(warning) = two_voters_warning(voters) {
         tracing::warn!("{warning}");
     }
 }

@@ -27,11 +27,11 @@ pub async fn admin(args: &AdminArgs) -> Result<Client> {
     if let Some(server) = &args.server {
         token::https_url(server)?;
     }
-    of_members(path, args.server.as_deref()).await
+    with_failover(path, args.server.as_deref()).await
 }
 
 /// Returns a client with a kubeconfig's credentials, for `server` or else for any reachable member in the kubeconfig.
-pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
+pub async fn with_failover(path: &Path, server: Option<&str>) -> Result<Client> {
     let (config, others) = read(path).await?;
     let urls = match server {
         Some(server) => vec![server.to_owned()],
@@ -44,17 +44,17 @@ pub async fn of_members(path: &Path, server: Option<&str>) -> Result<Client> {
 }
 
 /// A client that reloads its kubeconfig, which the member rewrites before the certificates expire.
-pub struct Lasting {
+pub struct ReloadingClient {
     path: PathBuf,
     seen: Vec<u8>,
     endpoints: Endpoints,
 }
 
-impl Lasting {
+impl ReloadingClient {
     pub async fn new(path: PathBuf) -> Result<Self> {
         let (config, _) = read(&path).await?;
         let url = config.cluster_url.to_string();
-        Ok(Lasting { path, seen: Vec::new(), endpoints: Endpoints::new(config, &[url])? })
+        Ok(ReloadingClient { path, seen: Vec::new(), endpoints: Endpoints::new(config, &[url])? })
     }
 
     pub fn client(&self) -> Client {
@@ -77,13 +77,13 @@ impl Lasting {
 async fn read(path: &Path) -> Result<(Config, Vec<String>)> {
     let kubeconfig = Kubeconfig::read_from(path)
         .with_context(|| format!("failed to read {}", path.display()))?;
-    let others = others(&kubeconfig)?;
+    let others = other_members(&kubeconfig)?;
     let config = rkube_client::load(kubeconfig).await;
     Ok((config.with_context(|| format!("failed to load {}", path.display()))?, others))
 }
 
 /// Returns the additional members listed in the current context's cluster.
-fn others(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
+fn other_members(kubeconfig: &Kubeconfig) -> Result<Vec<String>> {
     let current = kubeconfig.current_context.as_ref();
     let context = kubeconfig.contexts.iter().find(|c| Some(&c.name) == current);
     let name = context.and_then(|c| c.context.as_ref()).map(|c| &c.cluster);
@@ -102,7 +102,7 @@ pub async fn set(client: &Client, map: &str, key: &str, value: &str) -> kube::Re
 }
 
 /// Returns whether the deleted object existed.
-pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
+pub fn existed<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
     match deleted {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
         other => other.map(|_| true),
@@ -110,7 +110,7 @@ pub fn was_there<T>(deleted: kube::Result<T>) -> kube::Result<bool> {
 }
 
 /// Sends a request and returns the response body. An error status becomes an error with the server's message.
-pub async fn ask(client: &Client, request: http::Request<Body>) -> Result<Body> {
+pub async fn send(client: &Client, request: http::Request<Body>) -> Result<Body> {
     let (head, body) = client.send(request).await?.into_parts();
     if head.status.is_success() {
         return Ok(body);
@@ -155,7 +155,7 @@ mod tests {
             cluster("rkube", "https://b:1")
         );
         let kubeconfig = Kubeconfig::from_yaml(&text).unwrap();
-        assert_eq!(others(&kubeconfig).unwrap(), ["https://b:1"]);
-        assert!(others(&Kubeconfig::default()).unwrap().is_empty());
+        assert_eq!(other_members(&kubeconfig).unwrap(), ["https://b:1"]);
+        assert!(other_members(&Kubeconfig::default()).unwrap().is_empty());
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 /// The subcommands that take a configuration file.
 const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
 /// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
-const OF_FAMILIES: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
+const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
 /// Inserts the flags from the configuration file, if `args` names one.
 pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
@@ -21,11 +21,11 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
 /// Like [`expand`], for a process with the given working directory and environment.
 pub fn expand_for(
     args: Vec<OsString>,
-    folder: &Path,
+    cwd: &Path,
     is_set: impl Fn(&str) -> bool,
 ) -> Result<Vec<OsString>> {
     let Some(path) = config_path(&args) else { return Ok(args) };
-    let bytes = std::fs::read(folder.join(&path))
+    let bytes = std::fs::read(cwd.join(&path))
         .with_context(|| format!("failed to read the configuration file {path}"))?;
     let text = rkube_api::text::decode(bytes).map_err(anyhow::Error::from);
     let from_file = text
@@ -77,7 +77,7 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
         match value {
             Value::Bool(true) => flags.push(format!("--{key}")),
             Value::Bool(false) | Value::Null => {}
-            Value::Sequence(items) if OF_FAMILIES.contains(&key) => {
+            Value::Sequence(items) if PER_FAMILY_FLAGS.contains(&key) => {
                 let items: Vec<String> = items.iter().map(scalar).collect::<Result<_>>()?;
                 flags.push(format!("--{key}={}", items.join(",")));
             }

@@ -11,14 +11,14 @@ use tokio::net::TcpStream;
 
 const SYNCS: usize = 200;
 const CONNECTS: usize = 10;
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stores the timeout for all members, retrying until there is a leader.
 pub async fn publish(client: kube::Client, timeout: Duration) {
     let value = timeout.as_millis().to_string();
     while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT, &value).await {
         tracing::info!(%error, "failed to store the election timeout, will retry");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_places_are_told_more() {
+    fn slow_disks_and_networks_get_a_longer_timeout() {
         let of = |sync, trip| advice(Duration::from_millis(sync), Duration::from_millis(trip));
         assert_eq!(of(5, 1), "the default --election-timeout of 500ms is enough");
         assert_eq!(of(120, 31), "use --election-timeout 1400ms");

@@ -27,7 +27,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         names = all.context("failed to list nodes")?.iter().map(ResourceExt::name_any).collect();
         ensure!(!names.is_empty(), "the cluster has no nodes");
     }
-    let mut nodes = Nodes { client, names, is_whole: true };
+    let mut nodes = Nodes { client, names, all_succeeded: true };
     match command {
         ImageCommand::Load { files, .. } => {
             for file in files {
@@ -38,7 +38,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         }
         ImageCommand::Push { images, .. } => {
             for image in images {
-                nodes.load(&image, saved(&image).await?).await;
+                nodes.load(&image, export_image(&image).await?).await;
             }
         }
         ImageCommand::Remove { images, .. } => {
@@ -48,7 +48,7 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         }
         ImageCommand::List { .. } => nodes.list().await?,
     }
-    ensure!(nodes.is_whole, "the command failed on the nodes listed above");
+    ensure!(nodes.all_succeeded, "the command failed on the nodes listed above");
     Ok(())
 }
 
@@ -56,33 +56,38 @@ struct Nodes {
     client: Client,
     names: Vec<String>,
     /// Whether every request so far has succeeded.
-    is_whole: bool,
+    all_succeeded: bool,
 }
 
 impl Nodes {
     /// Sends a request to every node and returns the responses by node name. A failure does not affect the other nodes.
-    async fn ask(&mut self, method: Method, query: &str, body: Bytes) -> BTreeMap<String, Bytes> {
-        let mut answers = BTreeMap::new();
+    async fn send_to_all(
+        &mut self,
+        method: Method,
+        query: &str,
+        body: Bytes,
+    ) -> BTreeMap<String, Bytes> {
+        let mut responses = BTreeMap::new();
         for name in &self.names {
-            let answer = async {
+            let response = async {
                 let path = format!("/api/v1/nodes/{}/proxy/images{query}", escape(name));
                 let request =
                     http::Request::builder().method(&method).uri(path).body(body.clone().into())?;
-                anyhow::Ok(client::ask(&self.client, request).await?.collect_bytes().await?)
+                anyhow::Ok(client::send(&self.client, request).await?.collect_bytes().await?)
             };
-            match answer.await {
-                Ok(answer) => drop(answers.insert(name.clone(), answer)),
+            match response.await {
+                Ok(response) => drop(responses.insert(name.clone(), response)),
                 Err(error) => {
                     eprintln!("{name}: {}", rkube_client::chain(&*error));
-                    self.is_whole = false;
+                    self.all_succeeded = false;
                 }
             }
         }
-        answers
+        responses
     }
 
     async fn load(&mut self, what: &str, archive: Vec<u8>) {
-        for (node, response) in self.ask(Method::POST, "", archive.into()).await {
+        for (node, response) in self.send_to_all(Method::POST, "", archive.into()).await {
             // Scripts read standard output, so the names go to standard error.
             println!("{node}: loaded {what}");
             if let Some(names) = image_names(&response) {
@@ -93,7 +98,7 @@ impl Nodes {
 
     async fn remove(&mut self, image: &str) {
         let query = format!("?name={}", escape(image));
-        for (node, response) in self.ask(Method::DELETE, &query, Bytes::new()).await {
+        for (node, response) in self.send_to_all(Method::DELETE, &query, Bytes::new()).await {
             match image_names(&response) {
                 Some(names) => println!("{node}: removed {names}"),
                 None => println!("{node}: {image} is not present"),
@@ -103,8 +108,8 @@ impl Nodes {
 
     async fn list(&mut self) -> Result<()> {
         let mut images: BTreeMap<(String, u64), Vec<String>> = BTreeMap::new();
-        for (node, answer) in self.ask(Method::GET, "", Bytes::new()).await {
-            for image in serde_json::from_slice::<BTreeMap<String, u64>>(&answer)? {
+        for (node, response) in self.send_to_all(Method::GET, "", Bytes::new()).await {
+            for image in serde_json::from_slice::<BTreeMap<String, u64>>(&response)? {
                 images.entry(image).or_default().push(node.clone());
             }
         }
@@ -131,19 +136,19 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Exports an image from the first container engine that has it.
-async fn saved(image: &str) -> Result<Vec<u8>> {
-    let mut said = Vec::new();
+async fn export_image(image: &str) -> Result<Vec<u8>> {
+    let mut errors = Vec::new();
     for engine in ["docker", "podman"] {
         match Command::new(engine).args(["save", "--", image]).output().await {
             Ok(output) if output.status.success() => return Ok(output.stdout),
             Ok(output) => {
-                said.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
+                errors.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                said.push(format!("{engine} is not installed"))
+                errors.push(format!("{engine} is not installed"))
             }
-            Err(error) => said.push(format!("{engine}: {error}")),
+            Err(error) => errors.push(format!("{engine}: {error}")),
         }
     }
-    bail!("failed to export {image}: {}", said.join("; "))
+    bail!("failed to export {image}: {}", errors.join("; "))
 }

@@ -22,7 +22,7 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
     })?;
     let server = args.server.as_deref().map(token::https_url).transpose()?;
     let names = certificate_names::of_server(&config)?;
-    let text = elsewhere(&text, server, &names).with_context(|| own.display().to_string())?;
+    let text = for_remote_use(&text, server, &names).with_context(|| own.display().to_string())?;
     match &args.file {
         Some(file) => Ok(pki::write_file(file, text.as_bytes(), true)?),
         None => {
@@ -34,7 +34,7 @@ pub fn run(args: &KubeconfigArgs) -> Result<()> {
 
 /// Rewrites a kubeconfig to point at `server`, or at this machine's address instead of loopback. `names` are the names
 /// in the serving certificate.
-fn elsewhere(text: &str, server: Option<Uri>, names: &[String]) -> Result<String> {
+fn for_remote_use(text: &str, server: Option<Uri>, names: &[String]) -> Result<String> {
     let mut kubeconfig: Value = serde_yaml::from_str(text)?;
     let cluster = kubeconfig.get_mut("clusters").and_then(|all| all.get_mut(0));
     let cluster = cluster.and_then(|entry| entry.get_mut("cluster"));
@@ -75,12 +75,12 @@ mod tests {
     fn cluster(server: Option<&str>) -> Value {
         let names = ["kubernetes", "192.0.2.5", "2001:db8::1"].map(String::from);
         let server = server.map(|url| token::https_url(url).unwrap());
-        let text = elsewhere(OWN, server, &names).unwrap();
+        let text = for_remote_use(OWN, server, &names).unwrap();
         serde_yaml::from_str::<Value>(&text).unwrap()["clusters"][0]["cluster"].clone()
     }
 
     #[test]
-    fn a_server_that_the_certificate_names_is_checked_by_its_own_name() {
+    fn a_host_in_the_certificate_needs_no_tls_server_name() {
         for url in ["https://192.0.2.5:6443", "https://[2001:db8::1]:6443", "https://Kubernetes"] {
             let cluster = cluster(Some(url));
             assert_eq!(cluster["server"].as_str().unwrap().to_lowercase(), url.to_lowercase());
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn another_is_checked_by_the_name_that_all_have() {
+    fn another_host_gets_the_shared_tls_server_name() {
         let cluster = cluster(Some("https://gate.example.org:443/"));
         assert_eq!(cluster["server"], "https://gate.example.org:443");
         assert_eq!(cluster["tls-server-name"], "kubernetes");

@@ -5,7 +5,7 @@ use crate::args::{AdminArgs, MemberCommand, Removal};
 use crate::{client, election, recover, revoke};
 use anyhow::{Context, Result, bail};
 use kube::Client;
-use rkube_apiserver::membership::requests::{self, warning_of_two};
+use rkube_apiserver::membership::requests::{self, two_voters_warning};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -98,18 +98,18 @@ pub async fn peer_addresses(client: &Client) -> Result<BTreeMap<String, String>>
 async fn list(args: &AdminArgs) -> Result<()> {
     let members = members(&client::admin(args).await?).await?;
     print!("{}", table(&members.items));
-    for remark in remarks(&members.items) {
+    for remark in warnings(&members.items) {
         eprintln!("{remark}");
     }
     Ok(())
 }
 
-const HEAD: [&str; 9] =
+const HEADER: [&str; 9] =
     ["ID", "NAME", "ROLE", "TERM", "APPLIED", "LAG", "VERSION", "ADDRESS", "STATUS"];
 
 fn table(members: &[Member]) -> String {
     let number = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
-    let mut rows = vec![HEAD.map(str::to_owned)];
+    let mut rows = vec![HEADER.map(str::to_owned)];
     rows.extend(members.iter().map(|m| {
         [
             m.spec.id.clone(),
@@ -140,25 +140,25 @@ pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
 }
 
 /// Returns warnings about the control plane's health, to print below the table.
-fn remarks(members: &[Member]) -> Vec<String> {
-    let mut remarks = Vec::new();
+fn warnings(members: &[Member]) -> Vec<String> {
+    let mut warnings = Vec::new();
     let voters: Vec<&Member> = members.iter().filter(|m| m.spec.voter).collect();
-    let silent: Vec<&str> =
+    let unreachable: Vec<&str> =
         voters.iter().filter(|m| !m.is_reachable()).map(|m| &*m.metadata.name).collect();
-    if voters.len() - silent.len() < voters.len() / 2 + 1 {
-        remarks.push(format!(
+    if voters.len() - unreachable.len() < voters.len() / 2 + 1 {
+        warnings.push(format!(
             "No quorum: {} of {} voting members are reachable, {} are needed; missing: {}. If they are \
              permanently lost: rkube member recover",
-            voters.len() - silent.len(),
+            voters.len() - unreachable.len(),
             voters.len(),
             voters.len() / 2 + 1,
-            silent.join(", ")
+            unreachable.join(", ")
         ));
     } else if !voters.is_empty() && members.iter().all(|m| m.status.role != "leader") {
-        remarks.push("No leader at present: an election is in progress.".into());
+        warnings.push("No leader at present: an election is in progress.".into());
     }
-    remarks.extend(warning_of_two(voters.len()).map(|w| format!("Warning: {w}")));
-    remarks
+    warnings.extend(two_voters_warning(voters.len()).map(|w| format!("Warning: {w}")));
+    warnings
 }
 
 #[derive(Deserialize)]
@@ -174,12 +174,12 @@ async fn remove(admin: &AdminArgs, args: &Removal) -> Result<String> {
         bail!("{:?} is neither the name nor the id of a member", args.member);
     }
     let client = client::admin(admin).await?;
-    let removed = ask_to_remove(&client, &args.member, args.force).await?;
+    let removed = request_removal(&client, &args.member, args.force).await?;
     println!("member {} ({}) removed", removed.name, removed.id);
     Ok(removed.name)
 }
 
-async fn ask_to_remove(client: &Client, member: &str, force: bool) -> Result<Removed> {
+async fn request_removal(client: &Client, member: &str, force: bool) -> Result<Removed> {
     let path = format!("{}/{member}?force={force}", requests::PATH);
     let request = http::Request::delete(path).body(Vec::new())?;
     client.request(request).await.map_err(|error| match error {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_members() {
+    fn members_are_printed_as_a_table() {
         let text = table(&members(["Ok", "Ok", "Unreachable: connection refused"], 0));
         let expected = "\
 ID  NAME  ROLE    TERM  APPLIED  LAG  VERSION  ADDRESS        STATUS
@@ -232,9 +232,9 @@ a2  m3    voter   -     -        -    0.1.0    10.0.0.3:2380  Unreachable: conne
     }
 
     #[test]
-    fn trouble_is_told() {
-        assert!(remarks(&members(["Ok", "Ok", "Unreachable: x"], 0)).is_empty());
-        let lost = remarks(&members(["NoLeader: for 9 s", "Unreachable: x", "Unreachable: y"], 9));
+    fn unhealthy_control_planes_produce_warnings() {
+        assert!(warnings(&members(["Ok", "Ok", "Unreachable: x"], 0)).is_empty());
+        let lost = warnings(&members(["NoLeader: for 9 s", "Unreachable: x", "Unreachable: y"], 9));
         assert_eq!(lost.len(), 1);
         assert!(
             lost[0].contains("1 of 3 voting members are reachable, 2 are needed"),
@@ -242,10 +242,10 @@ a2  m3    voter   -     -        -    0.1.0    10.0.0.3:2380  Unreachable: conne
             lost[0]
         );
         assert!(lost[0].contains("missing: m2, m3"), "{}", lost[0]);
-        let elects = remarks(&members(["NoLeader", "NoLeader", "Ok"], 9));
+        let elects = warnings(&members(["NoLeader", "NoLeader", "Ok"], 9));
         assert!(elects[0].contains("No leader"), "{elects:?}");
-        let two = remarks(&members(["Ok", "Ok", "Ok"], 0)[..2]);
+        let two = warnings(&members(["Ok", "Ok", "Ok"], 0)[..2]);
         assert!(two[0].contains("two voting members"), "{two:?}");
-        assert!(remarks(&members(["Ok", "Ok", "Ok"], 0)[..1]).is_empty());
+        assert!(warnings(&members(["Ok", "Ok", "Ok"], 0)[..1]).is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use rkube_apiserver::membership::requests::MemberRequest;
 use rkube_apiserver::membership::store_setup::Identity;
-use rkube_apiserver::pki::member_file::Former;
+use rkube_apiserver::pki::member_file::FormerIdentity;
 use rkube_apiserver::{ApiServerConfig, pki};
 use rkube_peer::{PeerConfig, PeerTls, peer_name};
 use rustls::pki_types::CertificateDer;
@@ -16,12 +16,12 @@ pub fn load(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> 
     let cas = CertificateDer::pem_slice_iter(pair.bundle.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|e| anyhow::anyhow!("failed to parse the cluster CA: {e:?}"))?;
-    let mut tls = PeerTls::showing(&cas, pair.own)?;
-    let former = Former::load(&config.store_dir())?;
+    let mut tls = PeerTls::with_resolver(&cas, pair.own)?;
+    let former = FormerIdentity::load(&config.store_dir())?;
     for was in &former {
         let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
         let pair = pki::peer_in(config, &file, &name, SystemTime::now())?;
-        tls = tls.answering_to(name, pair.own);
+        tls = tls.with_alias(name, pair.own);
     }
     let address = MemberRequest::of(config).peer_address;
     let former_clusters = former.iter().map(|former| former.cluster_id.0).collect();

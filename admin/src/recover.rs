@@ -10,14 +10,14 @@ use crate::member::columns;
 use crate::peer_config;
 use anyhow::{Context, Result, bail};
 use rkube_apiserver::membership::store_setup::{self, Identity, LogEnd, Member, Role};
-use rkube_apiserver::pki::member_file::{Former, MemberFile};
+use rkube_apiserver::pki::member_file::{FormerIdentity, MemberFile};
 use rkube_apiserver::{ApiServerConfig, HexId};
-use rkube_peer::{Inbox, PeerStatus, Peers, Refusal};
+use rkube_peer::{Inbox, PeerStatus, Peers, Rejection};
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `rkube member recover`.
 pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
@@ -29,9 +29,9 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     }
     let survey = store_setup::log_end(&dir, key.clone())
         .with_context(|| format!("failed to read the Raft log in {}", config.data_dir.display()))?;
-    let answers = ask(&config, &survey).await?;
-    print!("{}", table(&survey, &answers));
-    for line in judge(&survey, &answers, args.accept_loss)? {
+    let reports = query_members(&config, &survey).await?;
+    print!("{}", table(&survey, &reports));
+    for line in check_recovery(&survey, &reports, args.accept_loss)? {
         println!("{line}");
     }
     if !args.yes {
@@ -39,49 +39,49 @@ pub async fn run(args: &MemberRecoverArgs) -> Result<()> {
     }
     // The member gets a new identity, which is read from the store's files from now on.
     MemberFile::forget(&dir)?;
-    Former::note(&dir, survey.identity)?;
+    FormerIdentity::append(&dir, survey.identity)?;
     let identity = store_setup::recover(&dir, key)
         .with_context(|| format!("failed to recover {}", config.data_dir.display()))?;
-    print!("{}", farewell(&config, &survey, identity));
+    print!("{}", next_steps(&config, &survey, identity));
     Ok(())
 }
 
 /// Another member and its last log index, or the error from querying it.
-type Answer = (Member, Result<u64, String>);
+type LogReport = (Member, Result<u64, String>);
 
-async fn ask(config: &ApiServerConfig, survey: &LogEnd) -> Result<Vec<Answer>> {
+async fn query_members(config: &ApiServerConfig, survey: &LogEnd) -> Result<Vec<LogReport>> {
     let own = survey.identity.member_id;
     let others: Vec<Member> = survey.members.iter().filter(|m| m.id != own).cloned().collect();
     if others.is_empty() {
         return Ok(Vec::new());
     }
     let settings = peer_config::load(config, survey.identity)?;
-    let peers = Peers::new(settings, Asking(survey.identity), Handle::current());
-    let answers = peers.statuses(&others, PATIENCE).await;
-    let last = |answer: Result<PeerStatus, _>| match answer {
+    let peers = Peers::new(settings, QueryOnly(survey.identity), Handle::current());
+    let responses = peers.statuses(&others, STATUS_TIMEOUT).await;
+    let last = |response: Result<PeerStatus, _>| match response {
         Ok(status) => Ok(status.last_index.max(status.commit)),
         Err(error) => Err(rkube_peer::PeerError::to_string(&error)),
     };
-    Ok(others.into_iter().zip(answers).map(|(m, (_, answer))| (m, last(answer))).collect())
+    Ok(others.into_iter().zip(responses).map(|(m, (_, answer))| (m, last(answer))).collect())
 }
 
 /// An inbox that rejects all incoming peers, for sending status requests only.
-struct Asking(Identity);
+struct QueryOnly(Identity);
 
-impl Inbox for Asking {
+impl Inbox for QueryOnly {
     fn identity(&self) -> Identity {
         self.0
     }
 
-    fn admit(&self, _: u64) -> Result<(), Refusal> {
-        Err(Refusal::Unknown)
+    fn admit(&self, _: u64) -> Result<(), Rejection> {
+        Err(Rejection::Unknown)
     }
 
     async fn receive(&self, _: u64, _: bytes::Bytes) {}
 
     fn link_lost(&self, _: u64) {}
 
-    fn told_removed(&self, _: u64) {}
+    fn reported_removed(&self, _: u64) {}
 
     async fn drain(&self) {}
 
@@ -91,12 +91,12 @@ impl Inbox for Asking {
     }
 }
 
-fn table(survey: &LogEnd, answers: &[Answer]) -> String {
+fn table(survey: &LogEnd, reports: &[LogReport]) -> String {
     let row = |cells: [&str; 6]| cells.map(str::to_owned);
     let mut rows = vec![row(["ID", "NAME", "ROLE", "ADDRESS", "LAST INDEX", "STATUS"])];
     for member in &survey.members {
-        let answer = answers.iter().find(|(m, _)| m.id == member.id).map(|(_, answer)| answer);
-        let (last, status) = match answer {
+        let report = reports.iter().find(|(m, _)| m.id == member.id).map(|(_, answer)| answer);
+        let (last, status) = match report {
             None => (survey.last_index.to_string(), format!("this one, term {}", survey.last_term)),
             Some(Ok(last)) => (last.to_string(), "answers".into()),
             Some(Err(why)) => ("-".into(), format!("unreachable: {why}")),
@@ -116,21 +116,25 @@ fn table(survey: &LogEnd, answers: &[Answer]) -> String {
 ///
 /// # Errors
 /// If there is a quorum without this member, or if another member has a longer log and `accept_loss` is not set.
-fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<String>> {
-    if answers.is_empty() {
+fn check_recovery(
+    survey: &LogEnd,
+    reports: &[LogReport],
+    accept_loss: bool,
+) -> Result<Vec<String>> {
+    if reports.is_empty() {
         bail!("there is nothing to recover: this is the cluster's only member");
     }
     let voters = survey.members.iter().filter(|m| m.role == Role::Voter).count();
     let majority = voters / 2 + 1;
-    let answer = answers.iter().filter(|(m, a)| m.role == Role::Voter && a.is_ok()).count();
-    if answer >= majority {
+    let reachable = reports.iter().filter(|(m, a)| m.role == Role::Voter && a.is_ok()).count();
+    if reachable >= majority {
         bail!(
-            "the quorum is not lost: {answer} of {voters} voting members are reachable. To remove this \
+            "the quorum is not lost: {reachable} of {voters} voting members are reachable. To remove this \
              member, run `rkube member remove` on one of them"
         );
     }
     let mut lines = Vec::new();
-    let ahead = answers.iter().filter_map(|(m, a)| Some((m, *a.as_ref().ok()?)));
+    let ahead = reports.iter().filter_map(|(m, a)| Some((m, *a.as_ref().ok()?)));
     let ahead = ahead.filter(|(_, last)| *last > survey.last_index).max_by_key(|(_, last)| *last);
     if let Some((member, last)) = ahead {
         let name = &member.info.name;
@@ -143,16 +147,16 @@ fn judge(survey: &LogEnd, answers: &[Answer], accept_loss: bool) -> Result<Vec<S
         }
         lines.push(format!("At most {lost} log entries that {name} has are lost: accepted."));
     }
-    let silent: Vec<&str> =
-        answers.iter().filter(|(_, a)| a.is_err()).map(|(m, _)| &*m.info.name).collect();
-    if !silent.is_empty() {
+    let unreachable: Vec<&str> =
+        reports.iter().filter(|(_, a)| a.is_err()).map(|(m, _)| &*m.info.name).collect();
+    if !unreachable.is_empty() {
         lines.push(format!(
             "Any log entries that exist only on {} are lost too.",
-            silent.join(", ")
+            unreachable.join(", ")
         ));
     }
     if survey.members.iter().any(|m| m.id == survey.identity.member_id && m.role == Role::Voter)
-        && answer + 1 >= majority
+        && reachable + 1 >= majority
         && voters > 1
     {
         lines.push(
@@ -180,7 +184,7 @@ fn confirm(config: &ApiServerConfig) -> Result<()> {
     }
 }
 
-fn farewell(config: &ApiServerConfig, survey: &LogEnd, identity: Identity) -> String {
+fn next_steps(config: &ApiServerConfig, survey: &LogEnd, identity: Identity) -> String {
     let own = survey.identity.member_id;
     let others: Vec<&str> =
         survey.members.iter().filter(|m| m.id != own).map(|m| &*m.info.name).collect();
@@ -226,45 +230,49 @@ mod tests {
         }
     }
 
-    fn answers(survey: &LogEnd, last: &[Option<u64>]) -> Vec<Answer> {
+    fn reports(survey: &LogEnd, last: &[Option<u64>]) -> Vec<LogReport> {
         let others = survey.members.iter().skip(1).cloned();
-        let told = last.iter().map(|l| l.ok_or_else(|| "connection refused".to_owned()));
-        others.zip(told).collect()
+        let results = last.iter().map(|l| l.ok_or_else(|| "connection refused".to_owned()));
+        others.zip(results).collect()
     }
 
     #[test]
-    fn a_quorum_that_is_there_is_not_replaced() {
+    fn recovery_is_rejected_while_a_quorum_exists() {
         let survey = survey(3);
-        let said = judge(&survey, &answers(&survey, &[Some(90), Some(90)]), true).unwrap_err();
-        assert!(said.to_string().contains("2 of 3 voting members are reachable"), "{said}");
-        let said = judge(&self::survey(1), &[], true).unwrap_err();
-        assert!(said.to_string().contains("nothing to recover"), "{said}");
+        let error =
+            check_recovery(&survey, &reports(&survey, &[Some(90), Some(90)]), true).unwrap_err();
+        assert!(error.to_string().contains("2 of 3 voting members are reachable"), "{error}");
+        let error = check_recovery(&self::survey(1), &[], true).unwrap_err();
+        assert!(error.to_string().contains("nothing to recover"), "{error}");
     }
 
     #[test]
-    fn a_loss_is_told_and_must_be_accepted() {
+    fn data_loss_is_reported_and_must_be_accepted() {
         let survey = survey(5);
-        let behind = answers(&survey, &[Some(90), None, None, None]);
-        let lines = judge(&survey, &behind, false).unwrap();
+        let behind = reports(&survey, &[Some(90), None, None, None]);
+        let lines = check_recovery(&survey, &behind, false).unwrap();
         assert_eq!(lines, ["Any log entries that exist only on m3, m4, m5 are lost too."]);
-        let ahead = answers(&survey, &[Some(123), None, None, None]);
-        let said = judge(&survey, &ahead, false).unwrap_err().to_string();
-        assert!(said.contains("m2 has 23 log entries") && said.contains("--accept-loss"), "{said}");
-        let lines = judge(&survey, &ahead, true).unwrap();
+        let ahead = reports(&survey, &[Some(123), None, None, None]);
+        let error = check_recovery(&survey, &ahead, false).unwrap_err().to_string();
+        assert!(
+            error.contains("m2 has 23 log entries") && error.contains("--accept-loss"),
+            "{error}"
+        );
+        let lines = check_recovery(&survey, &ahead, true).unwrap();
         assert!(lines[0].contains("At most 23 log entries"), "{lines:?}");
     }
 
     #[test]
-    fn what_may_heal_by_itself_is_told() {
+    fn recovery_warns_if_starting_the_member_would_restore_quorum() {
         let survey = survey(3);
-        let lines = judge(&survey, &answers(&survey, &[Some(100), None]), false).unwrap();
+        let lines = check_recovery(&survey, &reports(&survey, &[Some(100), None]), false).unwrap();
         assert!(lines.iter().any(|l| l.contains("Starting this member")), "{lines:?}");
-        let lines = judge(&survey, &answers(&survey, &[None, None]), false).unwrap();
+        let lines = check_recovery(&survey, &reports(&survey, &[None, None]), false).unwrap();
         assert_eq!(lines, ["Any log entries that exist only on m2, m3 are lost too."]);
     }
 
     #[test]
-    fn a_table_of_what_is_known() {
+    fn the_table_shows_the_last_index_of_each_member() {
         let survey = survey(3);
         let expected = "\
 ID                NAME  ROLE   ADDRESS        LAST INDEX  STATUS
@@ -272,6 +280,6 @@ ID                NAME  ROLE   ADDRESS        LAST INDEX  STATUS
 0000000000000002  m2    voter  10.0.0.2:2380  90          answers
 0000000000000003  m3    voter  10.0.0.3:2380  -           unreachable: connection refused
 ";
-        assert_eq!(table(&survey, &answers(&survey, &[Some(90), None])), expected);
+        assert_eq!(table(&survey, &reports(&survey, &[Some(90), None])), expected);
     }
 }

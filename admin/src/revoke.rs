@@ -1,7 +1,7 @@
 //! `rkube node revoke` and `rkube member revoke`: revokes the credentials of a machine that may be compromised.
 
 use crate::args::KeysArgs;
-use crate::client::{self, was_there};
+use crate::client::{self, existed};
 use crate::rotate;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use rkube_apiserver::settings::REVOKED_NODES;
 
 /// Revokes a node.
 pub async fn node(client: &Client, name: &str) -> Result<()> {
-    if !shut_out(client, name).await? {
+    if !revoke_and_delete(client, name).await? {
         eprintln!("There is no node {name} at present.");
     }
     println!(
@@ -25,7 +25,7 @@ pub async fn node(client: &Client, name: &str) -> Result<()> {
 /// Revokes the node of a removed member and rotates all keys that the member had.
 pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
     let revoke = async {
-        shut_out(&client::admin(&args.admin).await?, name).await?;
+        revoke_and_delete(&client::admin(&args.admin).await?, name).await?;
         rotate::all(args).await
     };
     revoke.await.with_context(|| {
@@ -38,15 +38,15 @@ pub async fn removed_member(args: &KeysArgs, name: &str) -> Result<()> {
 
 /// Revokes the node's certificate and deletes the Node and its pods, which invalidates the pods' tokens. Returns
 /// whether the Node existed.
-async fn shut_out(client: &Client, name: &str) -> Result<bool> {
+async fn revoke_and_delete(client: &Client, name: &str) -> Result<bool> {
     let now = format!("{:.0}", Timestamp::now());
     client::set(client, REVOKED_NODES, name, &now).await.context("failed to revoke the node")?;
     let at_once = DeleteParams::default().grace_period(0);
-    let found = was_there(Api::<Node>::all(client.clone()).delete(name, &at_once).await)?;
+    let found = existed(Api::<Node>::all(client.clone()).delete(name, &at_once).await)?;
     let of_node = ListParams::default().fields(&format!("spec.nodeName={name}"));
     for pod in Api::<Pod>::all(client.clone()).list_metadata(&of_node).await? {
         let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
-        was_there(pods.delete(&pod.name_any(), &at_once).await)?;
+        existed(pods.delete(&pod.name_any(), &at_once).await)?;
     }
     Ok(found)
 }

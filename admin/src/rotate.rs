@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// The time after which agents have renewed the tokens that are automatically mounted into pods.
 const TOKENS_RENEWED: SignedDuration = SignedDuration::from_hours(1);
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `rkube rotate`.
 pub async fn run(command: RotateCommand) -> Result<()> {
@@ -65,7 +65,7 @@ async fn begin(key: SharedKey, args: &KeysArgs) -> Result<()> {
 }
 
 async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
-    let status = settled(args).await?;
+    let status = wait_for_agreement(args).await?;
     let Some(Stage::Switched(since)) = stage(key, &status) else {
         bail!("there is no old key to retire; start a rotation with `rkube rotate {}`", name(key));
     };
@@ -74,7 +74,7 @@ async fn finish(key: SharedKey, args: &KeysArgs, force: bool) -> Result<()> {
         SharedKey::Ca => within(args.timeout, || check_nodes(&args.admin, &status)).await?,
         SharedKey::TokenKey => check_pods(since)?,
     }
-    give_up(key, args).await?;
+    retire(key, args).await?;
     println!(
         "The old key is retired. Create a new backup: restoring an earlier one would make the old key \
          valid again."
@@ -109,20 +109,20 @@ async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
     // Rotate the token key first, so that pods get new tokens together with the new CA.
     switch(SharedKey::TokenKey, args).await?;
     switch(SharedKey::Ca, args).await?;
-    let (status, began) = (settled(args).await?, Instant::now());
+    let (status, began) = (wait_for_agreement(args).await?, Instant::now());
     let left = loop {
         let behind = within(args.timeout, || nodes_behind(&args.admin, &status)).await?;
-        if behind.iter().all(is_silent) || began.elapsed() >= args.timeout {
+        if behind.iter().all(is_unreachable) || began.elapsed() >= args.timeout {
             break behind;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     // The front proxy's CA is recreated after it is deleted.
     let secrets =
         Api::<Secret>::namespaced(client::admin(&args.admin).await?, FRONT_PROXY_NAMESPACE);
-    client::was_there(secrets.delete(FRONT_PROXY_CA, &DeleteParams::default()).await)?;
-    give_up(SharedKey::TokenKey, args).await?;
-    give_up(SharedKey::Ca, args).await?;
+    client::existed(secrets.delete(FRONT_PROXY_CA, &DeleteParams::default()).await)?;
+    retire(SharedKey::TokenKey, args).await?;
+    retire(SharedKey::Ca, args).await?;
     Ok(left)
 }
 
@@ -135,9 +135,9 @@ async fn switch(key: SharedKey, args: &KeysArgs) -> Result<Timestamp> {
     advance(key, args, since).await
 }
 
-async fn give_up(key: SharedKey, args: &KeysArgs) -> Result<()> {
-    let given_up = advance(key, args, |stage| stage.is_none().then_some(())).await;
-    given_up.context("failed to confirm that all members have retired the old key")
+async fn retire(key: SharedKey, args: &KeysArgs) -> Result<()> {
+    let retired = advance(key, args, |stage| stage.is_none().then_some(())).await;
+    retired.context("failed to confirm that all members have retired the old key")
 }
 
 /// Advances the rotation until all members are at a stage for which `reached` returns `Some`. A failed step, for
@@ -198,18 +198,18 @@ fn storage_key(data_dir: &Path) -> Result<()> {
 }
 
 /// Sends a request with a freshly loaded kubeconfig, because the member rewrites it at each step.
-async fn ask(admin: &AdminArgs, request: http::Request<Vec<u8>>) -> Result<Vec<u8>> {
-    let answer = client::ask(&client::admin(admin).await?, request.map(Into::into)).await?;
-    Ok(answer.collect_bytes().await?.into())
+async fn send(admin: &AdminArgs, request: http::Request<Vec<u8>>) -> Result<Vec<u8>> {
+    let response = client::send(&client::admin(admin).await?, request.map(Into::into)).await?;
+    Ok(response.collect_bytes().await?.into())
 }
 
 async fn status(admin: &AdminArgs) -> Result<Status> {
-    Ok(serde_json::from_slice(&ask(admin, http::Request::get(PATH).body(Vec::new())?).await?)?)
+    Ok(serde_json::from_slice(&send(admin, http::Request::get(PATH).body(Vec::new())?).await?)?)
 }
 
 async fn step(key: SharedKey, admin: &AdminArgs, from: &Status) -> Result<()> {
     let step = serde_json::to_vec(&Step { key, generation: from.generation })?;
-    ask(admin, http::Request::post(PATH).body(step)?).await.map(drop)
+    send(admin, http::Request::post(PATH).body(step)?).await.map(drop)
 }
 
 /// Returns the status, or fails if a member is behind.
@@ -219,7 +219,7 @@ async fn agreed(admin: &AdminArgs) -> Result<Status> {
 }
 
 /// Waits until all members agree on the status.
-async fn settled(args: &KeysArgs) -> Result<Status> {
+async fn wait_for_agreement(args: &KeysArgs) -> Result<Status> {
     within(args.timeout, || agreed(&args.admin)).await
 }
 
@@ -227,7 +227,7 @@ async fn within<T>(timeout: Duration, attempt: impl AsyncFn() -> Result<T>) -> R
     let began = Instant::now();
     loop {
         match attempt().await {
-            Err(_) if began.elapsed() < timeout => tokio::time::sleep(ASK_EVERY).await,
+            Err(_) if began.elapsed() < timeout => tokio::time::sleep(POLL_INTERVAL).await,
             outcome => return outcome,
         }
     }
@@ -252,7 +252,7 @@ async fn nodes_behind(admin: &AdminArgs, status: &Status) -> Result<Vec<Node>> {
     Ok(behind)
 }
 
-fn is_silent(node: &Node) -> bool {
+fn is_unreachable(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }

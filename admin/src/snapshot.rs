@@ -11,7 +11,7 @@ use rkube_apiserver::membership::store_setup::{self, REVISIONS_SKIPPED};
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_process::file::{PRIVATE, Replacement, sync_parent};
-use rkube_process::{folder, host};
+use rkube_process::{dir, host};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -23,13 +23,13 @@ pub async fn run(command: SnapshotCommand) -> Result<()> {
         SnapshotCommand::Save(args) => save(&args).await,
         SnapshotCommand::Restore(args) => restore(&args),
         SnapshotCommand::Status(args) => {
-            print!("{}", shown(&snapshot_file::check(&args.file)?));
+            print!("{}", format_summary(&snapshot_file::check(&args.file)?));
             Ok(())
         }
     }
 }
 
-fn shown(summary: &Summary) -> String {
+fn format_summary(summary: &Summary) -> String {
     format!(
         "revision  {}\nobjects   {}\nsize      {} bytes\nsha256    {}\ncluster   {}\nsaved     {} by rkube {}\n",
         summary.revision,
@@ -45,7 +45,7 @@ fn shown(summary: &Summary) -> String {
 /// Streams a snapshot from a running cluster.
 pub async fn download(client: &kube::Client) -> Result<Body> {
     let request = http::Request::get("/rkube/v1/snapshot").body(Body::empty())?;
-    client::ask(client, request).await.context("failed to request a snapshot")
+    client::send(client, request).await.context("failed to request a snapshot")
 }
 
 async fn save(args: &SnapshotSaveArgs) -> Result<()> {
@@ -60,7 +60,7 @@ async fn save(args: &SnapshotSaveArgs) -> Result<()> {
     }
     let summary = snapshot_file::check(replacement.path())?;
     replacement.commit().with_context(writing)?;
-    print!("{}", shown(&summary));
+    print!("{}", format_summary(&summary));
     Ok(())
 }
 
@@ -107,8 +107,8 @@ pub fn restore_from(
     if let Some(saved) = saved_keys {
         saved.save(&staged.0.join("pki"))?;
     }
-    staged.put_in_place(&config.store_dir())?;
-    print!("{}", shown(&summary));
+    staged.commit(&config.store_dir())?;
+    print!("{}", format_summary(&summary));
     println!(
         "restored  into {} as cluster {}, from revision {} on",
         config.data_dir.display(),
@@ -143,7 +143,7 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
             config.data_dir.display()
         );
     }
-    for (dir, may) in [
+    for (dir, allowed) in [
         (&config.data_dir, &["server", "server.restoring", "agent", "admin.kubeconfig"][..]),
         (&store, &["pki", "lock"][..]),
     ] {
@@ -154,7 +154,7 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
         };
         for entry in entries {
             let name = entry?.file_name();
-            if !may.iter().any(|m| name == *m) {
+            if !allowed.iter().any(|m| name == *m) {
                 bail!(
                     "{} is not empty: it contains {}; only keys (server/pki) are allowed",
                     dir.display(),
@@ -178,7 +178,7 @@ impl Staged {
             }
             _ => {}
         }
-        folder::make_private(&dir)?;
+        dir::make_private(&dir)?;
         Ok(Staged(dir))
     }
 
@@ -205,18 +205,18 @@ impl Staged {
     }
 
     /// Atomically replaces the store's directory. The old directory, whose keys were copied, is removed on drop.
-    fn put_in_place(self, place: &Path) -> Result<()> {
+    fn commit(self, target: &Path) -> Result<()> {
         let attempt = || -> std::io::Result<()> {
             File::open(&self.0)?.sync_all()?;
-            if place.exists() {
-                renameat2(AT_FDCWD, &self.0, AT_FDCWD, place, RenameFlags::RENAME_EXCHANGE)?;
+            if target.exists() {
+                renameat2(AT_FDCWD, &self.0, AT_FDCWD, target, RenameFlags::RENAME_EXCHANGE)?;
             } else {
-                std::fs::rename(&self.0, place)?;
+                std::fs::rename(&self.0, target)?;
             }
-            sync_parent(place)
+            sync_parent(target)
         };
         attempt().with_context(|| {
-            format!("failed to move the restored cluster into {}", place.display())
+            format!("failed to move the restored cluster into {}", target.display())
         })
     }
 }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_refused_before_anything_is_written() {
+    fn an_invalid_file_is_rejected_before_anything_is_written() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
         std::fs::write(&file, "rubbish\n").unwrap();
@@ -272,8 +272,8 @@ mod tests {
             encryption_key_file: None,
             file,
         };
-        let said = restore(&args).unwrap_err().to_string();
-        assert!(said.contains("not a snapshot"), "{said}");
+        let error = restore(&args).unwrap_err().to_string();
+        assert!(error.contains("not a snapshot"), "{error}");
         assert!(!data_dir.exists());
     }
 
@@ -286,18 +286,18 @@ mod tests {
         std::fs::create_dir_all(config.data_dir.join("agent")).unwrap();
         ensure_empty(&config).unwrap();
         std::fs::write(config.data_dir.join("notes"), "").unwrap();
-        let said = ensure_empty(&config).unwrap_err().to_string();
-        assert!(said.contains("contains notes"), "{said}");
+        let error = ensure_empty(&config).unwrap_err().to_string();
+        assert!(error.contains("contains notes"), "{error}");
         std::fs::remove_file(config.data_dir.join("notes")).unwrap();
         let wal = config.store_dir().join("wal");
         std::fs::create_dir_all(&wal).unwrap();
         std::fs::write(wal.join("0"), "x").unwrap();
-        let said = ensure_empty(&config).unwrap_err().to_string();
-        assert!(said.contains("contains wal"), "{said}");
+        let error = ensure_empty(&config).unwrap_err().to_string();
+        assert!(error.contains("contains wal"), "{error}");
     }
 
     #[test]
-    fn keys_stay_and_a_crash_leaves_all_or_nothing() {
+    fn a_restore_keeps_the_keys_and_is_atomic() {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path());
         let pki = config.pki_dir();
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(tree(&staged.0), [""; 0]);
         std::fs::create_dir(staged.0.join("wal")).unwrap();
         copy_keys(&pki, &staged.0.join("pki")).unwrap();
-        staged.put_in_place(&config.store_dir()).unwrap();
+        staged.commit(&config.store_dir()).unwrap();
         assert_eq!(tree(&config.data_dir), ["server"]);
         assert_eq!(tree(&config.store_dir()), ["pki", "wal"]);
         assert_eq!(std::fs::read_to_string(pki.join("ca.key")).unwrap(), "key");

@@ -85,11 +85,11 @@ fn secrets(client: &Client) -> Api<Secret> {
     Api::namespaced(client.clone(), "kube-system")
 }
 
-const HEAD: [&str; 6] = ["ID", "ROLE", "NODE", "TTL", "EXPIRES", "DESCRIPTION"];
+const HEADER: [&str; 6] = ["ID", "ROLE", "NODE", "TTL", "EXPIRES", "DESCRIPTION"];
 
 /// Formats tokens as a table, without their secrets.
 fn table(tokens: &[Secret], now: Timestamp) -> String {
-    let mut rows = vec![HEAD.map(str::to_owned)];
+    let mut rows = vec![HEADER.map(str::to_owned)];
     rows.extend(tokens.iter().map(|token| {
         let entry = |key: &str| {
             let bytes = token.data.as_ref().and_then(|data| data.get(key));
@@ -147,7 +147,7 @@ mod tests {
     use k8s_openapi::ByteString;
 
     #[test]
-    fn the_list_tells_all_but_the_secret() {
+    fn the_table_shows_everything_but_the_secret() {
         let token = |entries: &[(&str, &str)]| Secret {
             data: Some(
                 entries.iter().map(|(k, v)| ((*k).to_owned(), ByteString((*v).into()))).collect(),

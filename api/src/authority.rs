@@ -48,7 +48,7 @@ pub struct Account {
 
 /// The next action for a CertificateSigningRequest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum CsrAction {
     /// No action, or the request is for another signer or approver.
     Nothing,
     /// Approve the request if the requester may create this subresource of `certificatesigningrequests`.
@@ -77,7 +77,7 @@ pub trait Authority: Send + Sync {
     fn token(&self, account: &Account, secret: &str) -> Result<String, ApiError>;
 
     /// Decides the next action for a CertificateSigningRequest.
-    fn look(&self, request: &Value) -> Due;
+    fn next_action(&self, request: &Value) -> CsrAction;
 
     /// Issues the requested certificate, as PEM.
     ///

@@ -65,10 +65,10 @@ pub fn condition(service: &Service) -> Option<&Condition> {
 /// The pool addresses assigned to a Service. None if another controller has since assigned different ones.
 pub fn own_addresses(service: &Service) -> Option<Dual<IpAddr>> {
     let condition = condition(service).filter(|c| c.reason == OWN_ADDRESS)?;
-    let meant: Dual<IpAddr> = condition.message.split(' ').next()?.parse().ok()?;
+    let assigned: Dual<IpAddr> = condition.message.split(' ').next()?.parse().ok()?;
     let shown: BTreeSet<Option<IpAddr>> =
         ingress(service).iter().map(|entry| entry.ip.as_ref()?.parse().ok()).collect();
-    (shown == meant.iter().map(Some).collect()).then_some(meant)
+    (shown == assigned.iter().map(Some).collect()).then_some(assigned)
 }
 
 /// The parsed ConfigMap. Each key has its own error, worded to follow the ConfigMap's name.
@@ -118,7 +118,7 @@ pub struct Pool {
     /// Both ends of a range have the same IP family.
     ranges: Vec<RangeInclusive<IpAddr>>,
     /// The Ingress addresses, which are excluded even if they are in a range.
-    without: Option<Dual<IpAddr>>,
+    excluded: Option<Dual<IpAddr>>,
 }
 
 impl Pool {
@@ -127,13 +127,13 @@ impl Pool {
         let ranges = parts.map(range).collect::<Result<Vec<_>, _>>()?;
         match ranges.is_empty() {
             true => Err(format!("the key {ADDRESSES:?} lists no address")),
-            false => Ok(Pool { ranges, without }),
+            false => Ok(Pool { ranges, excluded: without }),
         }
     }
 
     /// Whether the address is in the pool.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let is_left_out = self.without.is_some_and(|all| all.iter().any(|one| one == ip));
+        let is_left_out = self.excluded.is_some_and(|all| all.iter().any(|one| one == ip));
         !is_left_out && self.ranges.iter().any(|range| range.contains(&ip))
     }
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_is_written_as_people_write_it() {
+    fn pool_accepts_ranges_cidrs_and_single_addresses() {
         let two = pool("192.0.2.9-192.0.2.10,\n  192.0.2.4/30 192.0.2.1\r\n").unwrap();
         let taken: BTreeSet<IpAddr> = two.addresses(Family::V4).collect();
         let all = ["192.0.2.1", "192.0.2.5", "192.0.2.6", "192.0.2.9", "192.0.2.10"].map(ip);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pool_is_told() {
+    fn invalid_pool_is_reported() {
         for (text, wanted) in [
             ("", "lists no address"),
             ("192.0.2.1-x", "\"x\" is not an IP address"),
@@ -239,17 +239,17 @@ mod tests {
             let error = pool(text).unwrap_err();
             assert!(error.contains(wanted), "{text}: {error}");
         }
-        let slip = read(&[("adresses", "192.0.2.1"), (INGRESS, "192.0.2.2")]);
-        assert!(slip.pool.unwrap().unwrap_err().contains("\"adresses\""));
+        let typo = read(&[("adresses", "192.0.2.1"), (INGRESS, "192.0.2.2")]);
+        assert!(typo.pool.unwrap().unwrap_err().contains("\"adresses\""));
         assert_eq!(
-            slip.ingress,
+            typo.ingress,
             Some(Ok(ip("192.0.2.2").into())),
             "an error in one key does not affect the other"
         );
     }
 
     #[test]
-    fn the_address_of_ingresses_outlives_a_slip() {
+    fn invalid_ingress_address_keeps_the_previous_one() {
         let last = Some(ip("192.0.2.2").into());
         let after = |entries: &[(&str, &str)]| read(entries).ingress_after(last);
         assert_eq!(after(&[(INGRESS, "192.0.2.x")]), last);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_its_own_as_long_as_the_status_agrees() {
+    fn own_addresses_require_matching_status() {
         let service = |ip: &str, reason: &str| -> Service {
             let condition = json!({"type": CONDITION, "status": "True", "reason": reason,
                 "lastTransitionTime": "2026-01-02T03:04:05Z", "message": "192.0.2.1 is its own"});
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn families_are_given_out_apart() {
+    fn ip_families_are_allocated_separately() {
         let both = read(&[
             (ADDRESSES, "2001:db8::/64, 192.0.2.1-192.0.2.2"),
             (INGRESS, "192.0.2.1, 2001:db8::1"),

@@ -182,7 +182,7 @@ pub fn suits(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
 
 /// The sort key of candidate volumes: smallest first, then fewest access modes, then by name, so that all components
 /// choose the same one.
-pub fn place(volume: &PersistentVolume) -> impl Ord + use<> {
+pub fn preference_key(volume: &PersistentVolume) -> impl Ord + use<> {
     let modes =
         volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()).map_or(0, Vec::len);
     (capacity(volume), modes, volume.metadata.name.clone())
@@ -194,7 +194,7 @@ pub fn smallest<'a>(
     claim: &PersistentVolumeClaim,
 ) -> Option<&'a PersistentVolume> {
     let suiting = volumes.into_iter().filter(|volume| suits(volume, claim));
-    suiting.min_by_key(|volume| place(volume))
+    suiting.min_by_key(|volume| preference_key(volume))
 }
 
 #[cfg(test)]
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_with_a_uid_means_one_claim_alone() {
+    fn claim_ref_with_uid_matches_only_that_claim() {
         let meant = |reference: Value| {
             refers_to(&serde_json::from_value(reference).unwrap(), &claim(json!({})))
         };
@@ -276,14 +276,14 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_made_by_hand_is_no_pods_own() {
+    fn manually_created_claim_is_not_owned_by_the_pod() {
         let mut claim = claim(json!({}));
-        let refused = "PVC n/c was not created for pod n/p (pod is not owner)".to_owned();
-        assert_eq!(check_owner(&claim, "n/p", "u"), Err(refused.clone()));
+        let not_owned = "PVC n/c was not created for pod n/p (pod is not owner)".to_owned();
+        assert_eq!(check_owner(&claim, "n/p", "u"), Err(not_owned.clone()));
         let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true}]);
         claim.metadata.owner_references = serde_json::from_value(owner).unwrap();
         assert_eq!(check_owner(&claim, "n/p", "u"), Ok(()));
-        assert_eq!(check_owner(&claim, "n/p", "other"), Err(refused));
+        assert_eq!(check_owner(&claim, "n/p", "other"), Err(not_owned));
     }
 
     #[test]

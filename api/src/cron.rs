@@ -16,7 +16,7 @@ pub struct Schedule {
 #[derive(Clone, Debug, PartialEq)]
 enum Times {
     /// Every matching minute: one bit set per field.
-    Fitting([u64; 5]),
+    Matching([u64; 5]),
     /// A fixed interval.
     Every(SignedDuration),
 }
@@ -24,7 +24,7 @@ enum Times {
 /// Marks an unrestricted day field, so that only the other day field applies.
 const STAR: u64 = 1 << 63;
 /// A schedule without a match in this many years never fires.
-const YEARS: i16 = 5;
+const MAX_SEARCH_YEARS: i16 = 5;
 
 /// Looks up a time zone in the IANA database.
 pub fn time_zone(name: &str) -> Option<TimeZone> {
@@ -35,7 +35,7 @@ pub fn time_zone(name: &str) -> Option<TimeZone> {
 }
 
 /// The parse error of a schedule, if any.
-pub fn fault(schedule: &str) -> Option<String> {
+pub fn parse_error(schedule: &str) -> Option<String> {
     Schedule::parse(schedule, TimeZone::UTC).err()
 }
 
@@ -62,7 +62,7 @@ impl Schedule {
             Times::Every(delay) => {
                 Timestamp::from_second(after.as_second()).ok()?.checked_add(*delay).ok()
             }
-            Times::Fitting(fields) => next_fitting(fields, &self.zone, after),
+            Times::Matching(fields) => next_matching(fields, &self.zone, after),
         }
     }
 
@@ -91,7 +91,7 @@ impl Schedule {
     }
 }
 
-fn next_fitting(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn next_matching(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     let [minutes, hours, _, months, _] = fields;
     let has = |field: &u64, number: i8| field & (1 << number) != 0;
     let minute = |at: Timestamp, minutes: i64| {
@@ -100,7 +100,7 @@ fn next_fitting(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<
     let midnight =
         |day: civil::Date| zone.to_ambiguous_timestamp(day.at(0, 0, 0, 0)).compatible().ok();
     let mut at = minute(after, 1)?;
-    let last_year = zone.to_datetime(at).year().saturating_add(YEARS);
+    let last_year = zone.to_datetime(at).year().saturating_add(MAX_SEARCH_YEARS);
     loop {
         let local = zone.to_datetime(at);
         if local.year() > last_year {
@@ -108,7 +108,7 @@ fn next_fitting(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<
         }
         at = if !has(months, local.month()) {
             midnight(local.date().last_of_month().tomorrow().ok()?)?
-        } else if !fits_day(fields, local.date()) {
+        } else if !matches_day(fields, local.date()) {
             midnight(local.date().tomorrow().ok()?)?
         } else if !has(hours, local.hour()) {
             minute(at, 60 - i64::from(local.minute()))?
@@ -121,7 +121,7 @@ fn next_fitting(fields: &[u64; 5], zone: &TimeZone, after: Timestamp) -> Option<
 }
 
 /// If both day of month and day of week are restricted, either may match.
-fn fits_day(fields: &[u64; 5], day: civil::Date) -> bool {
+fn matches_day(fields: &[u64; 5], day: civil::Date) -> bool {
     let [_, _, days, _, weekdays] = fields;
     let of_month = days & (1 << day.day()) != 0;
     let of_week = weekdays & (1 << day.weekday().to_sunday_zero_offset()) != 0;
@@ -163,7 +163,7 @@ fn fields(text: &str) -> Result<Times, String> {
             *bits |= range(part, field)?;
         }
     }
-    Ok(Times::Fitting(bits))
+    Ok(Times::Matching(bits))
 }
 
 fn descriptor(text: &str) -> Result<Times, String> {
@@ -182,8 +182,8 @@ fn descriptor(text: &str) -> Result<Times, String> {
                     Ok(Times::Every(SignedDuration::from_secs(seconds)))
                 }
                 None => {
-                    let fault = format!("time: invalid duration {span:?}");
-                    Err(format!("failed to parse duration {text}: {fault}"))
+                    let cause = format!("time: invalid duration {span:?}");
+                    Err(format!("failed to parse duration {text}: {cause}"))
                 }
             },
         },
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedules_are_told_from_what_is_none() {
+    fn invalid_schedules_are_rejected_with_upstream_messages() {
         for good in [
             "* * * * *",
             "*/5 0-6,12 1 jan-Mar SUN",
@@ -265,7 +265,7 @@ mod tests {
             "@every 1h30m",
             "TZ=UTC 1 2 3 4 5",
         ] {
-            assert_eq!(fault(good), None, "{good}");
+            assert_eq!(parse_error(good), None, "{good}");
         }
         for (bad, message) in [
             ("", "empty spec string"),
@@ -283,7 +283,7 @@ mod tests {
             ("@often", "unrecognized descriptor: @often"),
             ("@every x", "failed to parse duration @every x: time: invalid duration \"x\""),
         ] {
-            assert_eq!(fault(bad).as_deref(), Some(message), "{bad}");
+            assert_eq!(parse_error(bad).as_deref(), Some(message), "{bad}");
         }
     }
 
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_time_fits_all_fields() {
+    fn next_time_matches_all_fields() {
         let next = |schedule| next(schedule, "UTC", "2026-02-27T10:07:30Z", 2);
         let both = |a: &str, b: &str| [a, b].map(|at| format!("{at} +0000")).to_vec();
         assert_eq!(next("*/5 * * * *"), both("Fri 2026-02-27 10:10", "Fri 2026-02-27 10:15"));
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_are_set_leave_times_out_or_repeat_them() {
+    fn daylight_saving_changes_skip_or_repeat_times() {
         let spring = |schedule| next(schedule, "Europe/Berlin", "2026-03-28T23:10:00Z", 2);
         assert_eq!(
             spring("30 2 * * *"),

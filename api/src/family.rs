@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_of_a_family_at_most() {
+    fn parsing_allows_at_most_one_value_per_family() {
         assert_eq!(ranges("FD00:0::/56, 10.42.0.0/16").to_string(), "fd00::/56,10.42.0.0/16");
         assert_eq!(serde_json::to_value(ranges("10.42.0.0/16")).unwrap(), "10.42.0.0/16");
         for bad in ["", "10.0.0.0/8,", "10.0.0.0/8,11.0.0.0/8", "10.0.0.0/8,fd00::/8,fc00::/8"] {

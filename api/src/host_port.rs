@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn collisions() {
+    fn ports_collide_on_same_protocol_and_overlapping_address() {
         let port = |ip: &str, protocol: &str, port| HostPort {
             ip: ip.into(),
             protocol: protocol.into(),

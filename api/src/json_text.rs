@@ -146,9 +146,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_status_reads_as_upstreams() {
-        let fault = FieldError::Required { path: "spec".into(), detail: String::new() };
-        let mut error = ApiError::invalid("apps", "Deployment", "a", &[fault]);
+    fn status_has_upstream_key_order() {
+        let cause = FieldError::Required { path: "spec".into(), detail: String::new() };
+        let mut error = ApiError::invalid("apps", "Deployment", "a", &[cause]);
         error.uid = "u".into();
         error.retry_after_seconds = Some(1);
         assert_eq!(

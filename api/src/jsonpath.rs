@@ -640,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubectl_documents() {
+    fn documented_kubectl_examples_render() {
         let cases = [
             ("{.kind}", "List"),
             ("kind is {.kind}", "kind is List"),
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_templates_and_indexes_are_errors() {
         for template in
             ["{.x", "{range .items}", "{end}", "{.items[a]}", "{\"x}", "{.items[?(@.n", "{%}"]
         {

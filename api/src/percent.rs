@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_percentages_and_no_others() {
+    fn only_integer_percentages_parse() {
         for (text, number) in [
             ("25%", Some(25)),
             ("0%", Some(0)),
@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_rounded_as_asked() {
+    fn share_rounds_up_or_down() {
         for (percent, total, down, up) in
             [(25, 10, 2, 3), (100, 5, 5, 5), (1, 0, 0, 0), (i64::MAX, i32::MAX, i32::MAX, i32::MAX)]
         {

@@ -74,7 +74,7 @@ pub fn is_measured(resource: &str) -> bool {
 pub fn of(resource: &str, object: &Value) -> Usage {
     let mut usage = Usage::from([(format!("count/{resource}"), one())]);
     match resource {
-        "pods" if is_over(object) => return usage,
+        "pods" if is_terminal(object) => return usage,
         "pods" => pod(&mut usage, &object["spec"]),
         "services" => service(&mut usage, &object["spec"]),
         "persistentvolumeclaims" => claim(&mut usage, object),
@@ -88,7 +88,7 @@ pub fn of(resource: &str, object: &Value) -> Usage {
 }
 
 /// A pod in a terminal phase consumes no resources.
-fn is_over(pod: &Value) -> bool {
+fn is_terminal(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
@@ -250,7 +250,7 @@ fn has_scope(scope: &str, operator: &str, values: &[&str], resource: &str, objec
         "PriorityClass" => {
             of_class(operator, values, spec["priorityClassName"].as_str().unwrap_or(""))
         }
-        "CrossNamespacePodAffinity" => reaches_out(&spec["affinity"]),
+        "CrossNamespacePodAffinity" => is_cross_namespace(&spec["affinity"]),
         _ => false,
     }
 }
@@ -278,32 +278,32 @@ fn is_best_effort(spec: &Value) -> bool {
 }
 
 /// Whether a pod affinity term refers to other namespaces.
-fn reaches_out(affinity: &Value) -> bool {
+fn is_cross_namespace(affinity: &Value) -> bool {
     match affinity {
         Value::Object(map) => {
             map.get("namespaces").and_then(Value::as_array).is_some_and(|l| !l.is_empty())
                 || map.get("namespaceSelector").is_some_and(Value::is_object)
-                || map.values().any(reaches_out)
+                || map.values().any(is_cross_namespace)
         }
-        Value::Array(list) => list.iter().any(reaches_out),
+        Value::Array(list) => list.iter().any(is_cross_namespace),
         _ => false,
     }
 }
 
 /// The error message for requests and limits that a quota requires but containers omit; None if none is missing.
-pub fn unsaid(names: &BTreeSet<String>, spec: &Value) -> Option<String> {
+pub fn missing_resources(names: &BTreeSet<String>, spec: &Value) -> Option<String> {
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let fields = ["containers", "initContainers"];
     for container in fields.iter().flat_map(|f| spec[*f].as_array().into_iter().flatten()) {
         let has = |list: &str, name: &str| !container["resources"][list][name].is_null();
         for name in names {
-            let said = match name.split_once('.') {
+            let is_set = match name.split_once('.') {
                 Some(("limits", what)) => has("limits", what),
                 Some(("requests", what)) if MEASURES.contains(&what) => has("requests", what),
                 None if MEASURES.contains(&name.as_str()) => has("requests", name),
                 _ => continue,
             };
-            if !said {
+            if !is_set {
                 let container = container["name"].as_str().unwrap_or("");
                 missing.entry(name.as_str()).or_default().insert(container);
             }
@@ -414,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_limited_must_be_said() {
+    fn containers_must_specify_limited_resources() {
         let names = BTreeSet::from(["limits.cpu", "requests.memory", "pods"].map(String::from));
         let spec = json!({"containers": [
             {"name": "b", "resources": {"limits": {"cpu": "1"}}}, {"name": "a", "resources": {}}]});
         assert_eq!(
-            unsaid(&names, &spec).unwrap(),
+            missing_resources(&names, &spec).unwrap(),
             "must specify limits.cpu for: a; requests.memory for: a,b"
         );
     }

@@ -140,9 +140,9 @@ impl Requirement {
             )));
         }
         for (i, value) in values.iter().enumerate() {
-            if let Some(fault) = label_value_fault(value) {
+            if let Some(detail) = label_value_error(value) {
                 return Err(SelectorError(format!(
-                    "values[{i}][{key}]: Invalid value: {value:?}: {fault}"
+                    "values[{i}][{key}]: Invalid value: {value:?}: {detail}"
                 )));
             }
         }
@@ -477,14 +477,14 @@ impl<'a> Parser<'a> {
 }
 
 fn check_key(key: &str, path: &str) -> Result<(), SelectorError> {
-    match qualified_name_fault(key) {
-        Some(fault) => Err(SelectorError(format!("{path}: Invalid value: {key:?}: {fault}"))),
+    match qualified_name_error(key) {
+        Some(detail) => Err(SelectorError(format!("{path}: Invalid value: {key:?}: {detail}"))),
         None => Ok(()),
     }
 }
 
 /// Validates a qualified name (`[prefix/]name`). Returns upstream's messages joined by `; `.
-pub fn qualified_name_fault(name: &str) -> Option<String> {
+pub fn qualified_name_error(name: &str) -> Option<String> {
     const WHOLE: &str = "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
     const NAME: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
     let (prefix, name) = match name.split_once('/') {
@@ -492,25 +492,25 @@ pub fn qualified_name_fault(name: &str) -> Option<String> {
         Some((prefix, rest)) => (Some(prefix), rest),
         None => (None, name),
     };
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     match prefix {
-        Some("") => faults.push("prefix part must be non-empty".to_string()),
-        Some(p) => faults.extend(subdomain_faults(p).map(|f| format!("prefix part {f}"))),
+        Some("") => errors.push("prefix part must be non-empty".to_string()),
+        Some(p) => errors.extend(subdomain_errors(p).map(|f| format!("prefix part {f}"))),
         None => {}
     }
     if name.is_empty() {
-        faults.push("name part must be non-empty".into());
+        errors.push("name part must be non-empty".into());
     } else if name.len() > 63 {
-        faults.push("name part must be no more than 63 bytes".into());
+        errors.push("name part must be no more than 63 bytes".into());
     }
     if !is_label_text(name) {
-        faults.push(NAME.into());
+        errors.push(NAME.into());
     }
-    (!faults.is_empty()).then(|| faults.join("; "))
+    (!errors.is_empty()).then(|| errors.join("; "))
 }
 
 /// Validates a label value. Returns upstream's message.
-pub fn label_value_fault(value: &str) -> Option<String> {
+pub fn label_value_error(value: &str) -> Option<String> {
     const FORM: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
     if value.len() > 63 {
         return Some("must be no more than 63 bytes".into());
@@ -526,7 +526,7 @@ fn is_label_text(text: &str) -> bool {
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b))
 }
 
-fn subdomain_faults(text: &str) -> impl Iterator<Item = &'static str> {
+fn subdomain_errors(text: &str) -> impl Iterator<Item = &'static str> {
     const FORM: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let label = |l: &str| {

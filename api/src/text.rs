@@ -108,7 +108,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_are_too_strange(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = decode(bytes);
         }
     }
@@ -122,19 +122,19 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused_with_place_and_cure() {
-        let refused = decode(b"a: 1\r\n# Gr\xfcn\r\n".to_vec()).unwrap_err();
+    fn other_encodings_are_rejected_with_position_and_remedy() {
+        let error = decode(b"a: 1\r\n# Gr\xfcn\r\n".to_vec()).unwrap_err();
         assert_eq!(
-            refused.to_string(),
+            error.to_string(),
             "line 2, column 5: not UTF-8 (byte 0xFC), probably saved as Windows-1252 or ANSI: \
              save it as UTF-8"
         );
-        let refused = decode(b"\x89PNG\r\n\x1a\n\0\0\0\r".to_vec()).unwrap_err();
-        assert_eq!(refused.to_string(), "line 1, column 1: this is a binary file, not text");
+        let error = decode(b"\x89PNG\r\n\x1a\n\0\0\0\r".to_vec()).unwrap_err();
+        assert_eq!(error.to_string(), "line 1, column 1: this is a binary file, not text");
         let mut cut = saved("\u{feff}a\nb")[1].clone();
         cut.pop();
-        let refused = decode(cut).unwrap_err();
-        assert_eq!((refused.line, refused.column), (2, 1));
-        assert!(refused.why.contains("UTF-16"), "{refused}");
+        let error = decode(cut).unwrap_err();
+        assert_eq!((error.line, error.column), (2, 1));
+        assert!(error.why.contains("UTF-16"), "{error}");
     }
 }

@@ -27,7 +27,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn tolerations() {
+    fn tolerations_match_by_key_value_and_effect() {
         for (toleration, expected) in [
             (json!({"key": "k", "operator": "Equal", "value": "v", "effect": "NoSchedule"}), true),
             (json!({"key": "k", "value": "v"}), true),

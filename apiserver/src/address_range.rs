@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_edges_of_a_range_are_not_given_out() {
+    fn network_and_broadcast_addresses_are_not_allocatable() {
         let range = Range("10.43.0.0/16".parse().unwrap());
         assert_eq!(range.at(1).to_string(), "10.43.0.1");
         assert!(range.contains([10, 43, 255, 254].into()));

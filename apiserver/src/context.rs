@@ -1,6 +1,6 @@
 //! The per-request context that handlers share.
 
-use crate::audit::Notes;
+use crate::audit::AuditContext;
 use crate::http::negotiate::{self, Accepted};
 use crate::http::query::Query;
 use crate::http::request_info::RequestInfo;
@@ -47,7 +47,7 @@ pub struct Cx {
     /// The kind of the requested resource, if any.
     pub kind: Option<Arc<Kind>>,
     /// The data for the request's audit events.
-    pub audit: Notes,
+    pub audit: AuditContext,
     /// Texts for `Warning` headers.
     warnings: Mutex<Vec<String>>,
 }
@@ -96,7 +96,7 @@ impl Cx {
             now,
             term: None,
             kind: None,
-            audit: Notes::default(),
+            audit: AuditContext::default(),
             warnings,
         })
     }
@@ -120,7 +120,7 @@ impl Cx {
     }
 
     /// Sets the audit context of the request.
-    pub fn audited(self, audit: Notes) -> Self {
+    pub fn audited(self, audit: AuditContext) -> Self {
         Cx { audit, ..self }
     }
 
@@ -150,8 +150,8 @@ impl Cx {
     ///
     /// 422 for a value other than `All`, or for an invalid field manager.
     pub fn dry_run(&self, options: &str) -> Result<bool, ApiError> {
-        if let Some(fault) = manager_fault(self.query.get("fieldManager").unwrap_or("")) {
-            return Err(invalid_option(options, fault));
+        if let Some(error) = manager_error(self.query.get("fieldManager").unwrap_or("")) {
+            return Err(invalid_option(options, error));
         }
         check_dry_run(self.query.all("dryRun"), options)
     }
@@ -195,7 +195,7 @@ impl Cx {
 /// The most bytes that a field manager's name may have.
 const MANAGER_MAX_LENGTH: usize = 128;
 
-fn manager_fault(manager: &str) -> Option<FieldError> {
+fn manager_error(manager: &str) -> Option<FieldError> {
     let path = "fieldManager".to_owned();
     if manager.len() > MANAGER_MAX_LENGTH {
         return Some(FieldError::TooLong { path, max: MANAGER_MAX_LENGTH });

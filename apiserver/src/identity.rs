@@ -68,7 +68,7 @@ impl Identity {
     }
 
     /// The identity of a client with invalid credentials. Unlike the anonymous user, it is in no group.
-    pub fn refused() -> Self {
+    pub fn rejected() -> Self {
         Identity::default()
     }
 
@@ -115,7 +115,7 @@ impl Identity {
     }
 
     /// Whether all requests of this identity get 401.
-    pub fn is_refused(&self) -> bool {
+    pub fn is_rejected(&self) -> bool {
         self.groups.is_empty()
     }
 
@@ -140,7 +140,7 @@ pub enum Caller {
         until: Option<UnixTime>,
     },
     /// The certificate was rejected for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 impl Caller {
@@ -153,7 +153,7 @@ impl Caller {
     pub fn node(&self) -> Option<&str> {
         match self {
             Caller::Known { identity, .. } => identity.node_name(),
-            Caller::Refused(_) => None,
+            Caller::Rejected(_) => None,
         }
     }
 
@@ -171,7 +171,7 @@ impl Caller {
                 Err(Cow::Owned(format!("the certificate of {user:?} expired at {end}")))
             }
             Caller::Known { identity, .. } => Ok(identity),
-            Caller::Refused(why) => Err(Cow::Borrowed(why)),
+            Caller::Rejected(why) => Err(Cow::Borrowed(why)),
         }
     }
 }
@@ -187,7 +187,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_caller_is_believed_to_the_end_of_its_certificate() {
+    fn caller_is_authenticated_until_its_certificate_expires() {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let jane = Identity::new("jane", []);
         let known = Caller::Known { identity: jane.clone(), until: Some(at(100)) };
@@ -195,15 +195,15 @@ mod tests {
         let why = "the certificate of \"jane\" expired at 1970-01-01T00:01:40Z";
         assert_eq!(known.at(at(101)), Err(why.into()));
         assert_eq!(Caller::anonymous().at(at(u64::MAX)), Ok(&Identity::anonymous()));
-        assert_eq!(Caller::Refused("forged".into()).at(at(0)), Err("forged".into()));
+        assert_eq!(Caller::Rejected("forged".into()).at(at(0)), Err("forged".into()));
     }
 
     #[test]
-    fn only_the_refused_are_refused() {
-        assert!(Identity::refused().is_refused());
-        assert!(!Identity::refused().is_authenticated());
+    fn only_the_rejected_identity_counts_as_rejected() {
+        assert!(Identity::rejected().is_rejected());
+        assert!(!Identity::rejected().is_authenticated());
         for identity in [Identity::anonymous(), Identity::new("", []), Identity::node("n")] {
-            assert!(!identity.is_refused(), "{identity:?}");
+            assert!(!identity.is_rejected(), "{identity:?}");
         }
     }
 }

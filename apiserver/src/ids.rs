@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn generated_ids_have_the_expected_format() {
         let id = uuid();
         assert_eq!(id.len(), 36);
         assert_eq!(&id[14..15], "4");

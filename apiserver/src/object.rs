@@ -145,8 +145,8 @@ pub fn boxed(list: Vec<String>) -> Box<[Box<str>]> {
 fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -> Option<i64> {
     match kind.store_resource().as_str() {
         "events" => Some(now.as_second().saturating_add(event_ttl.as_secs() as i64)),
-        "certificatesigningrequests" => certificates::state::end_of(value),
-        "secrets" if value["type"] == join_token::TOKEN_TYPE => join_token::end_of_token(value),
+        "certificatesigningrequests" => certificates::state::expiry(value),
+        "secrets" if value["type"] == join_token::TOKEN_TYPE => join_token::token_expiry(value),
         _ => None,
     }
 }
@@ -174,14 +174,14 @@ pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
         // Without spare capacity.
         Ok(Bytes::copy_from_slice(&message))
     };
-    let mut fault = None;
+    let mut failure = None;
     let message = object.encoding(PROTOBUF, || {
         make().unwrap_or_else(|error| {
-            fault = Some(error);
+            failure = Some(error);
             Bytes::new()
         })
     });
-    match (fault, message.is_empty()) {
+    match (failure, message.is_empty()) {
         (Some(error), _) => Err(error),
         // No object of a kind with metadata has an empty message: an earlier attempt failed.
         (None, true) => make(),

@@ -23,7 +23,7 @@ use tower::{BoxError, Service};
 /// For a connection with its TLS handshake, unless the configuration sets another timeout.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two pings, and the timeout for their acknowledgement.
-const PING: Duration = Duration::from_secs(3);
+const PING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Where a server is. A `proxy-url` in the configuration applies in both cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +114,8 @@ pub fn connect_to(
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .pool_timer(TokioTimer::new())
-        .http2_keep_alive_interval(PING)
-        .http2_keep_alive_timeout(PING)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .http2_keep_alive_timeout(PING_INTERVAL)
         .build::<_, Body>(connector);
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())

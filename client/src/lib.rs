@@ -38,7 +38,7 @@ pub const SERVER_NAME: &str = "kubernetes";
 /// The name of the kubeconfig cluster extension that lists the members.
 const MEMBERS: &str = "rkube.dev/members";
 /// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
-const REFUSALS: u32 = 2;
+const MAX_REJECTIONS: u32 = 2;
 
 /// Returns the additional servers listed in a kubeconfig's cluster entry.
 pub fn members(cluster: &Value) -> Vec<String> {
@@ -49,7 +49,7 @@ pub fn members(cluster: &Value) -> Vec<String> {
 }
 
 /// Creates a client for one member.
-type Make = Box<dyn Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync>;
+type ClientFactory = Box<dyn Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync>;
 
 /// The members' API servers and which of them is in use. Clones share their state.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ pub struct Endpoints {
 }
 
 struct Shared {
-    make: Mutex<Make>,
+    factory: Mutex<ClientFactory>,
     state: Mutex<State>,
 }
 
@@ -67,14 +67,14 @@ struct State {
     /// In failover order. Never empty.
     list: Vec<Endpoint>,
     current: usize,
-    refusals: u32,
+    rejections: u32,
     clock: clock::Clock,
 }
 
 struct Endpoint {
     url: String,
     /// Configured at startup, and therefore never removed.
-    given: bool,
+    is_configured: bool,
     client: Option<kube::Client>,
 }
 
@@ -85,12 +85,12 @@ impl Endpoints {
     /// # Errors
     /// If keys or certificates cannot be read, or `urls` is empty.
     pub fn new(config: kube::Config, urls: &[String]) -> Result<Self, kube::Error> {
-        Self::over(urls, move |url| member_client(&config, url))
+        Self::with_factory(urls, move |url| member_client(&config, url))
     }
 
     /// Uses new credentials for future requests. Requests in flight are not affected.
     pub fn reconnect(&self, config: kube::Config) {
-        *self.shared.make.lock() = Box::new(move |url| member_client(&config, url));
+        *self.shared.factory.lock() = Box::new(move |url| member_client(&config, url));
         self.shared.state.lock().list.iter_mut().for_each(|endpoint| endpoint.client = None);
     }
 
@@ -98,7 +98,7 @@ impl Endpoints {
     ///
     /// # Errors
     /// If the first client cannot be created, or `urls` is empty.
-    pub fn over(
+    pub fn with_factory(
         urls: &[String],
         make: impl Fn(&str) -> Result<kube::Client, kube::Error> + Send + Sync + 'static,
     ) -> Result<Self, kube::Error> {
@@ -118,13 +118,15 @@ impl Endpoints {
         Self::with(state, Box::new(make))
     }
 
-    fn with(state: State, make: Make) -> Self {
-        Endpoints { shared: Arc::new(Shared { make: Mutex::new(make), state: Mutex::new(state) }) }
+    fn with(state: State, make: ClientFactory) -> Self {
+        Endpoints {
+            shared: Arc::new(Shared { factory: Mutex::new(make), state: Mutex::new(state) }),
+        }
     }
 
     /// Replaces the list of discovered members. The current member stays in use.
-    pub fn learn(&self, urls: &[String]) {
-        self.shared.state.lock().learn(urls);
+    pub fn set_discovered(&self, urls: &[String]) {
+        self.shared.state.lock().set_discovered(urls);
     }
 
     /// All URLs, starting with the configured ones.
@@ -145,10 +147,10 @@ impl Endpoints {
             let endpoints = endpoints.clone();
             async move {
                 let watches = is_watch(&request);
-                let answer = endpoints.send(request).await?;
-                match watches && answer.status() == StatusCode::GONE {
-                    true => gone_as_event(answer).await,
-                    false => Ok(answer),
+                let response = endpoints.send(request).await?;
+                match watches && response.status() == StatusCode::GONE {
+                    true => gone_as_event(response).await,
+                    false => Ok(response),
                 }
             }
         };
@@ -160,24 +162,24 @@ impl Endpoints {
     /// # Errors
     /// The error of the last member that was tried.
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, kube::Error> {
-        let mut left = self.shared.state.lock().list.len();
+        let mut remaining = self.shared.state.lock().list.len();
         loop {
-            left = left.saturating_sub(1);
+            remaining = remaining.saturating_sub(1);
             let (url, client) = self.current()?;
-            let copy = if left > 0 { copy_of(&request) } else { None };
+            let copy = if remaining > 0 { copy_of(&request) } else { None };
             match client.send(request).await {
-                Ok(answer) => {
+                Ok(response) => {
                     let mut state = self.shared.state.lock();
-                    state.clock.hear(answer.headers(), Timestamp::now());
-                    state.answered(&url, answer.status());
-                    let Some(copy) = copy.filter(|_| sends_on(&answer)) else {
-                        return Ok(answer);
+                    state.clock.observe(response.headers(), Timestamp::now());
+                    state.record_response(&url, response.status());
+                    let Some(copy) = copy.filter(|_| is_retryable(&response)) else {
+                        return Ok(response);
                     };
-                    state.leave(&url);
+                    state.fail_over(&url);
                     request = copy;
                 }
                 Err(error) => {
-                    self.shared.state.lock().leave(&url);
+                    self.shared.state.lock().fail_over(&url);
                     tracing::info!(url, error = chain(&error), "failed to reach API server");
                     match copy.filter(|copy| may_repeat(copy.method(), &error)) {
                         Some(copy) => request = copy,
@@ -196,7 +198,7 @@ impl Endpoints {
             endpoint.ok_or_else(|| kube::Error::Service("no API server is configured".into()))?;
         let client = match &endpoint.client {
             Some(client) => client.clone(),
-            None => endpoint.client.insert(self.shared.make.lock()(&endpoint.url)?).clone(),
+            None => endpoint.client.insert(self.shared.factory.lock()(&endpoint.url)?).clone(),
         };
         Ok((endpoint.url.clone(), client))
     }
@@ -205,7 +207,8 @@ impl Endpoints {
 impl From<kube::Client> for Endpoints {
     /// Wraps an existing client for a single server.
     fn from(client: kube::Client) -> Self {
-        let only = Endpoint { url: String::new(), given: true, client: Some(client.clone()) };
+        let only =
+            Endpoint { url: String::new(), is_configured: true, client: Some(client.clone()) };
         let state = State { list: vec![only], ..State::default() };
         Self::with(state, Box::new(move |_| Ok(client.clone())))
     }
@@ -216,18 +219,23 @@ impl State {
         self.list.get(self.current).map(|e| &*e.url)
     }
 
-    fn add(&mut self, urls: &[String], given: bool) {
+    fn add(&mut self, urls: &[String], is_configured: bool) {
         for url in urls {
             if self.list.iter().all(|e| e.url != *url) {
-                self.list.push(Endpoint { url: url.clone(), given, client: None });
+                self.list.push(Endpoint {
+                    url: url.clone(),
+                    is_configured: is_configured,
+                    client: None,
+                });
             }
         }
     }
 
-    fn learn(&mut self, urls: &[String]) {
+    fn set_discovered(&mut self, urls: &[String]) {
         let in_use = self.in_use().map(str::to_owned);
-        let stays =
-            |e: &Endpoint| e.given || urls.contains(&e.url) || Some(&e.url) == in_use.as_ref();
+        let stays = |e: &Endpoint| {
+            e.is_configured || urls.contains(&e.url) || Some(&e.url) == in_use.as_ref()
+        };
         self.list.retain(stays);
         self.add(urls, false);
         let at = self.list.iter().position(|e| Some(&e.url) == in_use.as_ref());
@@ -236,22 +244,22 @@ impl State {
 
     /// Records a response. Repeated 503s from the current member trigger a failover. Late responses from a previous
     /// member are ignored.
-    fn answered(&mut self, url: &str, status: StatusCode) {
+    fn record_response(&mut self, url: &str, status: StatusCode) {
         if self.in_use() != Some(url) {
             return;
         }
-        let refused = status == StatusCode::SERVICE_UNAVAILABLE;
-        self.refusals = if refused { self.refusals + 1 } else { 0 };
-        if self.refusals >= REFUSALS {
-            self.leave(url);
+        let unavailable = status == StatusCode::SERVICE_UNAVAILABLE;
+        self.rejections = if unavailable { self.rejections + 1 } else { 0 };
+        if self.rejections >= MAX_REJECTIONS {
+            self.fail_over(url);
         }
     }
 
     /// Switches to the next member, unless another request has already done so.
-    fn leave(&mut self, url: &str) {
+    fn fail_over(&mut self, url: &str) {
         if self.in_use() == Some(url) {
             self.current = (self.current + 1) % self.list.len();
-            self.refusals = 0;
+            self.rejections = 0;
         }
     }
 }
@@ -263,8 +271,8 @@ fn is_watch(request: &Request<Body>) -> bool {
 
 /// Converts a 410 response to a watch into a stream with one ERROR event. kube's watcher relists only after such an
 /// event, and would retry a rejected watch forever.
-async fn gone_as_event(answer: Response<Body>) -> Result<Response<Body>, kube::Error> {
-    let text = answer.into_body().collect_bytes().await?;
+async fn gone_as_event(response: Response<Body>) -> Result<Response<Body>, kube::Error> {
+    let text = response.into_body().collect_bytes().await?;
     let status = serde_json::from_slice(&text).ok().filter(|status: &Value| status["code"] == 410);
     let status = status.unwrap_or_else(|| {
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
@@ -276,9 +284,9 @@ async fn gone_as_event(answer: Response<Body>) -> Result<Response<Body>, kube::E
 
 /// Whether the member rejected the request without executing it and allows a retry, because its disk is full or it was
 /// removed.
-fn sends_on(answer: &Response<Body>) -> bool {
-    answer.status() == StatusCode::SERVICE_UNAVAILABLE
-        && answer.headers().contains_key(http::header::RETRY_AFTER)
+fn is_retryable(response: &Response<Body>) -> bool {
+    response.status() == StatusCode::SERVICE_UNAVAILABLE
+        && response.headers().contains_key(http::header::RETRY_AFTER)
 }
 
 /// Clones a request if its body is in memory.
@@ -308,10 +316,10 @@ fn was_not_sent(error: &kube::Error) -> bool {
 
 /// Formats an error with its causes, without duplicates, and appends a remedy if one is known.
 pub fn chain(error: &(dyn StdError + 'static)) -> String {
-    let mut text = said(error);
+    let mut text = message_of(error);
     let mut next = error.source();
     while let Some(cause) = next {
-        let more = said(cause);
+        let more = message_of(cause);
         if !text.contains(&more) {
             text = format!("{text}: {more}");
         }
@@ -324,7 +332,7 @@ pub fn chain(error: &(dyn StdError + 'static)) -> String {
 }
 
 /// Returns an error's text. For an API error, this is only the `Status` message.
-fn said(error: &(dyn StdError + 'static)) -> String {
+fn message_of(error: &(dyn StdError + 'static)) -> String {
     let status = match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) => Some(status),
         _ => error.downcast_ref::<Box<kube::core::Status>>(),
@@ -354,7 +362,7 @@ mod tests {
     use tower::BoxError;
 
     #[test]
-    fn a_refusal_is_told_in_the_servers_words() {
+    fn api_errors_are_formatted_as_their_status_message() {
         let status = kube::core::Status::failure("no such token", "Unauthorized").with_code(401);
         assert_eq!(chain(&kube::Error::Api(status.boxed())), "no such token");
     }
@@ -366,10 +374,10 @@ mod tests {
         let urls: Vec<String> = script.iter().map(|(url, _)| (*url).to_owned()).collect();
         let script: HashMap<_, _> = script.iter().map(|(u, s)| ((*u).to_owned(), *s)).collect();
         let script = Arc::new(Mutex::new(script));
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let (answers, log) = (script.clone(), asked.clone());
+        let requested = Arc::new(Mutex::new(Vec::new()));
+        let (responses, log) = (script.clone(), requested.clone());
         let make = move |url: &str| {
-            let (url, answers, log) = (url.to_owned(), answers.clone(), log.clone());
+            let (url, answers, log) = (url.to_owned(), responses.clone(), log.clone());
             let send = move |_: Request<Body>| {
                 log.lock().push(url.clone());
                 let answer = answers.lock().get(&url).copied().flatten();
@@ -382,7 +390,7 @@ mod tests {
             };
             Ok(kube::Client::new(tower::service_fn(send), "default"))
         };
-        (Endpoints::over(&urls, make).unwrap(), script, asked)
+        (Endpoints::with_factory(&urls, make).unwrap(), script, requested)
     }
 
     fn request(method: Method) -> Request<Body> {
@@ -390,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn members_stand_in_an_extension() {
+    fn members_are_read_from_the_cluster_extension() {
         let cluster = json!({"server": "https://a", "extensions": [
             {"name": "other", "extension": {"servers": ["x"]}},
             {"name": "rkube.dev/members", "extension": {"servers": ["https://b", "", "https://c"]}},
@@ -401,63 +409,63 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_goes_round_and_stays_where_it_was_answered() {
-        let (endpoints, _, asked) = scripted(&[("a", None), ("b", None), ("c", Some(200))]);
+    async fn a_read_fails_over_and_the_client_keeps_the_new_member() {
+        let (endpoints, _, requested) = scripted(&[("a", None), ("b", None), ("c", Some(200))]);
         let client = endpoints.client();
         for _ in 0..2 {
             assert_eq!(client.send(request(Method::GET)).await.unwrap().status(), 200);
         }
-        assert_eq!(*asked.lock(), ["a", "b", "c", "c"]);
+        assert_eq!(*requested.lock(), ["a", "b", "c", "c"]);
     }
 
     #[tokio::test]
     async fn a_write_that_may_have_arrived_is_not_repeated() {
-        let (endpoints, _, asked) = scripted(&[("a", None), ("b", Some(201))]);
+        let (endpoints, _, requested) = scripted(&[("a", None), ("b", Some(201))]);
         let client = endpoints.client();
         assert!(client.send(request(Method::POST)).await.is_err());
-        assert_eq!(*asked.lock(), ["a"]);
+        assert_eq!(*requested.lock(), ["a"]);
         assert_eq!(client.send(request(Method::POST)).await.unwrap().status(), 201);
-        assert_eq!(*asked.lock(), ["a", "b"]);
+        assert_eq!(*requested.lock(), ["a", "b"]);
     }
 
     #[tokio::test]
-    async fn nobody_answers() {
-        let (endpoints, script, asked) = scripted(&[("a", None), ("b", None)]);
+    async fn a_request_fails_after_trying_each_member_once() {
+        let (endpoints, script, requested) = scripted(&[("a", None), ("b", None)]);
         assert!(endpoints.client().send(request(Method::GET)).await.is_err());
-        assert_eq!(*asked.lock(), ["a", "b"]);
+        assert_eq!(*requested.lock(), ["a", "b"]);
         script.lock().insert("b".into(), Some(200));
         assert!(endpoints.client().send(request(Method::GET)).await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_member_without_a_leader_is_left_at_its_second_refusal() {
-        let (endpoints, _, asked) = scripted(&[("a", Some(503)), ("b", Some(200))]);
+    async fn the_client_fails_over_after_two_503_responses() {
+        let (endpoints, _, requested) = scripted(&[("a", Some(503)), ("b", Some(200))]);
         let client = endpoints.client();
         for expected in [503, 503, 200] {
             assert_eq!(client.send(request(Method::GET)).await.unwrap().status(), expected);
         }
-        assert_eq!(*asked.lock(), ["a", "a", "b"]);
+        assert_eq!(*requested.lock(), ["a", "a", "b"]);
     }
 
     #[tokio::test]
-    async fn members_are_learned_and_forgotten_but_not_the_one_in_use() {
-        let (endpoints, script, asked) = scripted(&[("a", None)]);
+    async fn discovered_members_are_replaced_except_the_current_one() {
+        let (endpoints, script, requested) = scripted(&[("a", None)]);
         script.lock().extend([("b".to_owned(), Some(200)), ("c".to_owned(), Some(200))]);
         let urls = |list: &[&str]| list.iter().map(|u| (*u).to_owned()).collect::<Vec<_>>();
-        endpoints.learn(&urls(&["a", "b", "c"]));
+        endpoints.set_discovered(&urls(&["a", "b", "c"]));
         assert!(endpoints.client().send(request(Method::GET)).await.is_ok());
-        endpoints.learn(&urls(&["c"]));
+        endpoints.set_discovered(&urls(&["c"]));
         assert_eq!(endpoints.urls(), ["a", "b", "c"]);
         assert!(endpoints.client().send(request(Method::GET)).await.is_ok());
-        assert_eq!(*asked.lock(), ["a", "b", "b"]);
-        endpoints.learn(&urls(&[]));
+        assert_eq!(*requested.lock(), ["a", "b", "b"]);
+        endpoints.set_discovered(&urls(&[]));
         assert_eq!(endpoints.urls(), ["a", "b"]);
     }
 
     #[tokio::test]
-    async fn a_write_that_a_member_sends_on_is_done_by_the_next() {
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let log = asked.clone();
+    async fn a_write_rejected_with_retry_after_goes_to_the_next_member() {
+        let requested = Arc::new(Mutex::new(Vec::new()));
+        let log = requested.clone();
         let make = move |url: &str| {
             let (url, log) = (url.to_owned(), log.clone());
             let send = move |_: Request<Body>| {
@@ -471,17 +479,17 @@ mod tests {
         };
         let send = async |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
-            let endpoints = Endpoints::over(&urls, make.clone()).unwrap();
+            let endpoints = Endpoints::with_factory(&urls, make.clone()).unwrap();
             let first = endpoints.send(request(Method::POST)).await.unwrap().status();
             let second = endpoints.send(request(Method::POST)).await.unwrap().status();
-            (first.as_u16(), second.as_u16(), std::mem::take(&mut *asked.lock()).len())
+            (first.as_u16(), second.as_u16(), std::mem::take(&mut *requested.lock()).len())
         };
         assert_eq!(send(&["https://full", "https://b"]).await, (201, 201, 3));
         assert_eq!(send(&["https://full"]).await, (503, 503, 2), "there is no other member");
     }
 
     #[tokio::test]
-    async fn a_watch_refused_because_its_revision_is_gone_becomes_an_event() {
+    async fn a_410_response_to_a_watch_becomes_an_error_event() {
         let (endpoints, _, _) = scripted(&[("https://a", Some(410))]);
         let client = endpoints.client();
         let get = |uri: &str| Request::get(uri).body(Body::empty()).unwrap();

@@ -1,7 +1,7 @@
 //! The ClusterRole aggregation controller: fills a role's rules from the roles that its `aggregationRule` selects.
 
 use crate::{
-    claim::{of_version, unless_gone},
+    claim::{if_same_version, ignore_not_found},
     common::name,
     context::Context,
 };
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Sets the role's rules.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Gather(Value);
+pub struct SetRules(Value);
 
 /// A role and all roles, sorted by name.
 #[derive(Clone, Debug)]
@@ -25,15 +25,15 @@ pub struct View {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
-    type Action = Gather;
+    type Action = SetRules;
 
-    fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Gather> {
+    fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<SetRules> {
         match gather(&json!(&*view.role), &view.all) {
-            Some(rules) => Plan::of(vec![Gather(rules)]),
+            Some(rules) => Plan::of(vec![SetRules(rules)]),
             None => Plan::none(),
         }
     }
@@ -63,14 +63,14 @@ pub(crate) async fn start(ctx: Context) {
 #[async_trait]
 impl Controller for Aggregation {
     type Key = String;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "clusterrole-aggregation-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &String) -> Option<View> {
@@ -80,9 +80,14 @@ impl Controller for Aggregation {
         Some(View { role: self.roles.named("", key)?, all: all.iter().map(value).collect() })
     }
 
-    async fn act(&self, key: &String, view: &View, Gather(rules): Gather) -> Result<(), ActError> {
-        let patch = of_version(&view.role.metadata, json!({"rules": rules}));
+    async fn act(
+        &self,
+        key: &String,
+        view: &View,
+        SetRules(rules): SetRules,
+    ) -> Result<(), ActError> {
+        let patch = if_same_version(&view.role.metadata, json!({"rules": rules}));
         let patched = self.ctx.client.patch::<ClusterRole>(&ObjectKey::cluster(key), patch).await;
-        Ok(unless_gone(patched.map(drop))?)
+        Ok(ignore_not_found(patched.map(drop))?)
     }
 }

@@ -1,7 +1,7 @@
 //! The CertificateSigningRequest controller: auto-approves kubelet client certificates and signs approved requests.
 
 use crate::{
-    claim::{of_version, unless_gone},
+    claim::{if_same_version, ignore_not_found},
     common::seconds,
     context::Context,
 };
@@ -14,7 +14,7 @@ use k8s_openapi::api::authorization::v1::{
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest as Request;
 use kube::Api;
 use kube::api::{PatchParams, PostParams};
-use rkube_api::authority::{Authority, Due};
+use rkube_api::authority::{Authority, CsrAction};
 use rkube_runtime::{ActError, Change, Controller, ObjectKey, Plan, Reconcile, Store, WorkQueue};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -24,15 +24,15 @@ const PLURAL: &str = "certificatesigningrequests";
 
 /// Delegates the decision to the signing authority.
 #[derive(Clone)]
-pub struct Rule(Arc<dyn Authority>);
+pub struct Reconciler(Arc<dyn Authority>);
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Arc<Request>;
-    type Action = Due;
+    type Action = CsrAction;
 
-    fn reconcile(&self, request: &Arc<Request>, _now: Timestamp) -> Plan<Due> {
-        match self.0.look(&json!(&**request)) {
-            Due::Nothing => Plan::none(),
+    fn reconcile(&self, request: &Arc<Request>, _now: Timestamp) -> Plan<CsrAction> {
+        match self.0.next_action(&json!(&**request)) {
+            CsrAction::Nothing => Plan::none(),
             due => Plan::of(vec![due]),
         }
     }
@@ -40,7 +40,7 @@ impl Reconcile for Rule {
 
 struct Requests {
     ctx: Context,
-    rule: Rule,
+    reconciler: Reconciler,
     requests: Store<Request>,
 }
 
@@ -52,14 +52,18 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
     queue.feed(&requests, |change: &Change<Request>| {
         change.new.iter().map(|request| ObjectKey::of(&request.metadata)).collect()
     });
-    let rule = Rule(keys);
-    let controller = Requests { ctx: ctx.clone(), rule, requests };
+    let reconciler = Reconciler(keys);
+    let controller = Requests { ctx: ctx.clone(), reconciler: reconciler, requests };
     ctx.run(controller, queue, 1).await;
 }
 
 impl Requests {
     /// Whether the requester is authorized to create this subresource of CertificateSigningRequests.
-    async fn may(&self, request: &Request, subresource: &str) -> Result<bool, kube::Error> {
+    async fn is_authorized(
+        &self,
+        request: &Request,
+        subresource: &str,
+    ) -> Result<bool, kube::Error> {
         let spec = &request.spec;
         let resource = ResourceAttributes {
             group: Some(GROUP.into()),
@@ -81,8 +85,8 @@ impl Requests {
             ..SubjectAccessReview::default()
         };
         let api: Api<SubjectAccessReview> = Api::all(self.ctx.client.kube().clone());
-        let answer = api.create(&PostParams::default(), &review).await?;
-        Ok(answer.status.is_some_and(|status| status.allowed))
+        let response = api.create(&PostParams::default(), &review).await?;
+        Ok(response.status.is_some_and(|status| status.allowed))
     }
 
     /// Approves the request through the `approval` subresource.
@@ -91,7 +95,7 @@ impl Requests {
         let message =
             format!("Auto approving {own}kubelet client certificate after SubjectAccessReview.");
         let status = self.with(request, ("Approved", "AutoApproved", &message));
-        let patch = of_version(&request.metadata, json!({"status": status}));
+        let patch = if_same_version(&request.metadata, json!({"status": status}));
         let api: Api<Request> = Api::all(self.ctx.client.kube().clone());
         let name = request.metadata.name.as_deref().unwrap_or("");
         let params =
@@ -115,24 +119,24 @@ impl Requests {
         json!({"conditions": conditions})
     }
 
-    async fn tell(&self, request: &Request, status: Value) -> Result<(), ActError> {
+    async fn patch_status(&self, request: &Request, status: Value) -> Result<(), ActError> {
         let key = ObjectKey::of(&request.metadata);
-        let patch = of_version(&request.metadata, json!({"status": status}));
-        Ok(unless_gone(self.ctx.client.patch_status::<Request>(&key, patch).await)?)
+        let patch = if_same_version(&request.metadata, json!({"status": status}));
+        Ok(ignore_not_found(self.ctx.client.patch_status::<Request>(&key, patch).await)?)
     }
 }
 
 #[async_trait]
 impl Controller for Requests {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "certificatesigningrequest-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &self.rule
+    fn reconciler(&self) -> &Reconciler {
+        &self.reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<Arc<Request>> {
@@ -143,21 +147,24 @@ impl Controller for Requests {
         &self,
         _key: &ObjectKey,
         request: &Arc<Request>,
-        due: Due,
+        due: CsrAction,
     ) -> Result<(), ActError> {
         match due {
-            Due::Nothing => Ok(()),
-            Due::ApproveIf(subresource) => match self.may(request, subresource).await? {
-                true => self.approve(request, subresource == "selfnodeclient").await,
-                false => Ok(()),
-            },
-            Due::Fail(why) => {
-                let status = self.with(request, ("Failed", "SignerValidationFailure", &why));
-                self.tell(request, status).await
+            CsrAction::Nothing => Ok(()),
+            CsrAction::ApproveIf(subresource) => {
+                match self.is_authorized(request, subresource).await? {
+                    true => self.approve(request, subresource == "selfnodeclient").await,
+                    false => Ok(()),
+                }
             }
-            Due::Sign => {
-                let certificate = ByteString(self.rule.0.sign(&json!(&**request))?.into_bytes());
-                self.tell(request, json!({"certificate": certificate})).await
+            CsrAction::Fail(why) => {
+                let status = self.with(request, ("Failed", "SignerValidationFailure", &why));
+                self.patch_status(request, status).await
+            }
+            CsrAction::Sign => {
+                let certificate =
+                    ByteString(self.reconciler.0.sign(&json!(&**request))?.into_bytes());
+                self.patch_status(request, json!({"certificate": certificate})).await
             }
         }
     }

@@ -29,12 +29,12 @@ pub fn claim<K: Stored>(
     for object in candidates {
         let meta = object.object_meta();
         let matches = selector.matches(&meta.labels);
-        let going = meta.deletion_timestamp.is_some() || owner.deletion_timestamp.is_some();
+        let is_deleted = meta.deletion_timestamp.is_some() || owner.deletion_timestamp.is_some();
         match controller_of(meta) {
             Some(controller) if controller.uid != uid(owner) => {}
-            Some(_) if matches || going => claim.owned.push(object.clone()),
+            Some(_) if matches || is_deleted => claim.owned.push(object.clone()),
             Some(_) => claim.release.push(object.clone()),
-            None if matches && !going => claim.adopt.push(object.clone()),
+            None if matches && !is_deleted => claim.adopt.push(object.clone()),
             None => {}
         }
     }
@@ -78,7 +78,10 @@ fn adoption(object_uid: &str, owner: &OwnerReference) -> Patch<Value> {
 }
 
 /// Whether a live read shows that the owner still exists and is not being deleted.
-pub async fn stays<O: Cached>(client: &Client, owner: &ObjectMeta) -> Result<bool, ClientError> {
+pub async fn can_adopt<O: Cached>(
+    client: &Client,
+    owner: &ObjectMeta,
+) -> Result<bool, ClientError> {
     let live = client.get_live::<O>(&ObjectKey::of(owner)).await?;
     Ok(live.is_some_and(|live| {
         let live = live.object_meta();
@@ -93,7 +96,7 @@ pub async fn adopt<O: Cached, K: Cached>(
     object: &K,
     reference: &OwnerReference,
 ) -> Result<(), ClientError> {
-    if stays::<O>(client, owner).await? {
+    if can_adopt::<O>(client, owner).await? {
         let patch = adoption(uid(object.object_meta()), reference);
         client.patch::<K>(&ObjectKey::of(object.object_meta()), patch).await?;
     }
@@ -109,25 +112,25 @@ pub fn release(object_uid: &str, owner_uid: &str) -> Patch<Value> {
 }
 
 /// A merge patch with a uid precondition, so that a recreated object of the same name is not modified.
-pub fn of_seen(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
+pub fn if_same_uid(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
     patch["metadata"]["uid"] = uid(meta).into();
     Patch::Merge(patch)
 }
 
 /// A merge patch with a resource version precondition: it fails if the object has changed since it was read.
-pub fn of_version(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
+pub fn if_same_version(meta: &ObjectMeta, mut patch: Value) -> Patch<Value> {
     patch["metadata"]["resourceVersion"] = meta.resource_version.clone().into();
-    of_seen(meta, patch)
+    if_same_uid(meta, patch)
 }
 
 /// The patch that removes a finalizer, with a resource version precondition.
 pub fn without_finalizer(meta: &ObjectMeta, finalizer: &str) -> Patch<Value> {
     let left: Vec<_> = meta.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
-    of_version(meta, json!({"metadata": {"finalizers": left}}))
+    if_same_version(meta, json!({"metadata": {"finalizers": left}}))
 }
 
 /// Treats `NotFound` as success.
-pub fn unless_gone<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
+pub fn ignore_not_found<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
     match done {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
@@ -135,7 +138,7 @@ pub fn unless_gone<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
 }
 
 /// Treats `AlreadyExists` as success.
-pub fn unless_there<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
+pub fn ignore_already_exists<T>(done: Result<T, ClientError>) -> Result<(), ClientError> {
     match done {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
@@ -143,7 +146,7 @@ pub fn unless_there<T>(done: Result<T, ClientError>) -> Result<(), ClientError> 
 }
 
 /// Whether the outcome of a request is unknown: there was no response, or a 5xx one.
-pub fn is_unknown(error: &ClientError) -> bool {
+pub fn is_outcome_unknown(error: &ClientError) -> bool {
     match error.source.as_ref() {
         kube::Error::Api(status) => status.code >= 500,
         _ => true,
@@ -152,7 +155,7 @@ pub fn is_unknown(error: &ClientError) -> bool {
 
 /// A `Conflict` error for an action that was planned from a stale cache. It is retried like a conflict from the API
 /// server.
-pub fn overtaken<K: Cached>(key: &ObjectKey) -> ClientError {
+pub fn stale_cache_error<K: Cached>(key: &ObjectKey) -> ClientError {
     let status = kube::core::Status::failure("the cache is stale", "Conflict");
     ClientError::of::<K>("act on", key)(kube::Error::Api(status.boxed()))
 }
@@ -186,24 +189,26 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refusal_says_that_nothing_was_done() {
+    fn outcome_is_known_only_for_client_errors() {
         let failed = |code: u16| {
             let status = kube::core::Status { code, ..kube::core::Status::failure("", "") };
             ClientError::of::<Pod>("create", &ObjectKey::default())(kube::Error::Api(
                 status.boxed(),
             ))
         };
-        assert!(is_unknown(&failed(504)));
-        assert!(!is_unknown(&failed(409)));
-        assert!(!is_unknown(&overtaken::<Pod>(&ObjectKey::default())));
+        assert!(is_outcome_unknown(&failed(504)));
+        assert!(!is_outcome_unknown(&failed(409)));
+        assert!(!is_outcome_unknown(&stale_cache_error::<Pod>(&ObjectKey::default())));
         let broken = kube::Error::Service("broken".into());
-        assert!(is_unknown(&ClientError::of::<Pod>("create", &ObjectKey::default())(broken)));
+        assert!(is_outcome_unknown(&ClientError::of::<Pod>("create", &ObjectKey::default())(
+            broken
+        )));
     }
 
     #[test]
-    fn a_patch_of_what_was_seen_names_it() {
+    fn if_same_uid_adds_uid_precondition() {
         let seen = ObjectMeta { uid: Some("me".into()), ..Default::default() };
-        let whole = |patch| match of_seen(&seen, patch) {
+        let whole = |patch| match if_same_uid(&seen, patch) {
             Patch::Merge(patch) => patch,
             other => panic!("{other:?}"),
         };

@@ -141,8 +141,8 @@ pub fn suffix_of(mut number: u32) -> String {
 
 /// `base` with a suffix, cut so that the whole is a DNS label.
 pub fn generated_name(base: &str, suffix: &str) -> String {
-    let room = 63 - 1 - suffix.len();
-    let cut = base.char_indices().map(|(i, _)| i).find(|i| *i >= room).unwrap_or(base.len());
+    let max_len = 63 - 1 - suffix.len();
+    let cut = base.char_indices().map(|(i, _)| i).find(|i| *i >= max_len).unwrap_or(base.len());
     format!("{}-{suffix}", base[..cut].trim_end_matches(['-', '.']))
 }
 

@@ -38,8 +38,8 @@ impl Default for ControllersConfig {
 impl ControllersConfig {
     /// Whether a controller is enabled; an entry with its name overrides `*`.
     pub fn runs(&self, name: &str) -> bool {
-        let said = |what: &str| self.controllers.iter().any(|entry| entry == what);
-        !said(&format!("-{name}")) && (said(name) || said("*"))
+        let is_listed = |what: &str| self.controllers.iter().any(|entry| entry == what);
+        !is_listed(&format!("-{name}")) && (is_listed(name) || is_listed("*"))
     }
 }
 

@@ -5,7 +5,7 @@
 //! object.
 
 use crate::{
-    claim::{self, unless_gone},
+    claim::{self, ignore_not_found},
     common::{
         controlled_by, controller_of, fnv32, generated_name, letters_of, name, namespace, uid,
     },
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 /// A kind that keeps revisions.
 #[derive(Debug, PartialEq)]
-pub struct Keeper {
+pub struct OwnerKind {
     /// The kind, as in owner references.
     pub kind: &'static str,
     /// The label that holds a revision's hash.
@@ -30,10 +30,10 @@ pub struct Keeper {
 }
 
 /// StatefulSets, whose pods name their revision.
-pub const STATEFUL_SET: &Keeper =
-    &Keeper { kind: "StatefulSet", hash_label: "controller.kubernetes.io/hash" };
+pub const STATEFUL_SET: &OwnerKind =
+    &OwnerKind { kind: "StatefulSet", hash_label: "controller.kubernetes.io/hash" };
 /// DaemonSets, whose pods carry the revision's hash under the same label as the revision.
-pub const DAEMON_SET: &Keeper = &Keeper { kind: "DaemonSet", hash_label: POD_LABEL };
+pub const DAEMON_SET: &OwnerKind = &OwnerKind { kind: "DaemonSet", hash_label: POD_LABEL };
 
 /// The label with a pod's revision: its name for StatefulSets, its hash for DaemonSets.
 pub const POD_LABEL: &str = "controller-revision-hash";
@@ -56,7 +56,7 @@ pub enum Change {
 /// The fields of a StatefulSet or DaemonSet that its history depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Owner<'a> {
-    pub keeper: &'static Keeper,
+    pub owner_kind: &'static OwnerKind,
     pub meta: &'a ObjectMeta,
     /// The current template.
     pub template: &'a PodTemplateSpec,
@@ -137,9 +137,10 @@ pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
 }
 
 /// What the pods of a revision carry under [`POD_LABEL`].
-pub fn pod_label<'a>(keeper: &Keeper, revision: &'a ControllerRevision) -> &'a str {
+pub fn pod_label<'a>(owner_kind: &OwnerKind, revision: &'a ControllerRevision) -> &'a str {
     let labels = revision.metadata.labels.as_ref();
-    let hash = labels.filter(|_| keeper == DAEMON_SET).and_then(|l| l.get(keeper.hash_label));
+    let hash =
+        labels.filter(|_| owner_kind == DAEMON_SET).and_then(|l| l.get(owner_kind.hash_label));
     hash.map_or_else(|| name(&revision.metadata), String::as_str)
 }
 
@@ -170,8 +171,9 @@ fn new_revision(
 }
 
 fn is_left_to(owner: &Owner, revision: &ControllerRevision) -> bool {
-    controller_of(&revision.metadata)
-        .is_none_or(|former| former.kind == owner.keeper.kind && former.name == name(owner.meta))
+    controller_of(&revision.metadata).is_none_or(|former| {
+        former.kind == owner.owner_kind.kind && former.name == name(owner.meta)
+    })
 }
 
 fn revision_of(
@@ -185,14 +187,14 @@ fn revision_of(
     let hash = letters_of(fnv32([text.as_bytes(), salt.as_bytes()]));
     let labels = owner.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
     let mut labels = labels.unwrap_or_default();
-    labels.insert(owner.keeper.hash_label.into(), hash.clone());
+    labels.insert(owner.owner_kind.hash_label.into(), hash.clone());
     let metadata = ObjectMeta {
         // At most as long as a label value, since pods carry it in a label.
         name: Some(generated_name(name(owner.meta), &hash)),
         namespace: Some(namespace(owner.meta).into()),
         labels: Some(labels),
         annotations: owner.meta.annotations.clone(),
-        owner_references: Some(vec![controlled_by(owner.meta, "apps/v1", owner.keeper.kind)]),
+        owner_references: Some(vec![controlled_by(owner.meta, "apps/v1", owner.owner_kind.kind)]),
         ..ObjectMeta::default()
     };
     ControllerRevision { metadata, data: data.clone(), revision: Some(number) }
@@ -202,24 +204,24 @@ fn revision_of(
 pub async fn act<K: Cached>(
     client: &Client,
     set: &K,
-    keeper: &Keeper,
+    owner_kind: &OwnerKind,
     change: Change,
 ) -> Result<(), ClientError> {
     let owner = set.object_meta();
     match change {
         Change::Adopt(revision) => {
-            let reference = controlled_by(owner, "apps/v1", keeper.kind);
+            let reference = controlled_by(owner, "apps/v1", owner_kind.kind);
             claim::adopt::<K, ControllerRevision>(client, owner, &revision, &reference).await
         }
         Change::Release(revision) => {
             let patch = claim::release(uid(&revision.metadata), uid(owner));
             let key = ObjectKey::of(&revision.metadata);
-            unless_gone(client.patch::<ControllerRevision>(&key, patch).await)
+            ignore_not_found(client.patch::<ControllerRevision>(&key, patch).await)
         }
         // A name collision is an error; the next sync sees the existing revision.
         Change::Create(revision) => client.create(revision.as_ref()).await.map(drop),
         Change::Renumber(revision, number) => {
-            let patch = claim::of_version(&revision.metadata, json!({ "revision": number }));
+            let patch = claim::if_same_version(&revision.metadata, json!({ "revision": number }));
             let key = ObjectKey::of(&revision.metadata);
             client.patch::<ControllerRevision>(&key, patch).await.map(drop)
         }
@@ -228,7 +230,7 @@ pub async fn act<K: Cached>(
             let seen = claim::this_version(&revision.metadata);
             let params = DeleteParams::default().preconditions(seen);
             let key = ObjectKey::of(&revision.metadata);
-            unless_gone(client.delete::<ControllerRevision>(&key, &params).await)
+            ignore_not_found(client.delete::<ControllerRevision>(&key, &params).await)
         }
     }
 }
@@ -257,7 +259,8 @@ mod tests {
     /// The revision for `image`'s template, given the history `before`.
     fn present(before: &[Arc<ControllerRevision>], image: &str) -> Present {
         let (meta, template) = (meta(), template(image));
-        let owner = Owner { keeper: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
+        let owner =
+            Owner { owner_kind: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
         History::new(before.to_vec()).present(&owner, before)
     }
 
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_template_makes_a_revision_that_brings_it_back() {
+    fn new_template_creates_revision_that_restores_it() {
         let new = present(&[], "a");
         let Some(Change::Create(made)) = &new.change else { panic!("{new:?}") };
         assert_eq!(made.as_ref(), new.revision.as_ref());
@@ -305,7 +308,8 @@ mod tests {
     #[test]
     fn a_daemon_sets_pods_carry_the_hash_alone() {
         let (meta, template) = (meta(), template("a"));
-        let owner = Owner { keeper: DAEMON_SET, meta: &meta, template: &template, collisions: 0 };
+        let owner =
+            Owner { owner_kind: DAEMON_SET, meta: &meta, template: &template, collisions: 0 };
         let revision = History::new(Vec::new()).present(&owner, &[]).revision;
         let hash = &revision.metadata.labels.as_ref().unwrap()["controller-revision-hash"];
         assert_eq!(revision.metadata.name, Some(format!("web-{hash}")));
@@ -313,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_that_comes_back_raises_the_number_it_had() {
+    fn returning_template_renumbers_its_revision() {
         let revisions = three();
         assert_eq!(present(&revisions, "c").change, None);
         let back = present(&revisions, "a");
@@ -332,7 +336,7 @@ mod tests {
             change(&mut there);
             let (meta, template, nearby) = (meta(), template("a"), [Arc::new(there)]);
             let owner =
-                Owner { keeper: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
+                Owner { owner_kind: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
             History::new(Vec::new()).present(&owner, &nearby)
         };
         let left = with(|_| {});
@@ -351,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first_and_live_ones_stay() {
+    fn oldest_revisions_are_pruned_and_live_ones_kept() {
         let history = History::new(three());
         let [first, second, third] = history.0.as_slice() else { panic!() };
         let delete = |revision: &Arc<ControllerRevision>| Change::Delete(revision.clone());

@@ -50,7 +50,7 @@ pub struct State {
 #[derive(Clone)]
 pub struct Model(pub Arc<Mutex<State>>);
 
-type Answer = Result<Value, (u16, &'static str)>;
+type ApiResult = Result<Value, (u16, &'static str)>;
 
 impl Model {
     pub fn new(seed: u64, now: Timestamp) -> Self {
@@ -98,16 +98,16 @@ impl Model {
         let mut state = self.0.lock();
         let loses = state.loses;
         let mut lost = || loses > 0 && state.dice.once_in(loses);
-        let (request_lost, answer_lost) = (lost(), lost());
+        let (request_lost, response_lost) = (lost(), lost());
         if state.life == 0 || request_lost {
             return Err("the connection broke".into());
         }
         state.life -= 1;
-        let answer = state.answer(&head, &body);
-        if answer_lost {
+        let response = state.respond(&head, &body);
+        if response_lost {
             return Err("the response was lost".into());
         }
-        let (code, value) = match answer {
+        let (code, value) = match response {
             Ok(value) => (200, value),
             Err((code, reason)) => (
                 code,
@@ -121,7 +121,7 @@ impl Model {
 }
 
 impl State {
-    fn answer(&mut self, head: &http::request::Parts, body: &Value) -> Answer {
+    fn respond(&mut self, head: &http::request::Parts, body: &Value) -> ApiResult {
         let path: Vec<&str> = head.uri.path().split('/').collect();
         let namespace = path.iter().position(|part| *part == "namespaces");
         let at = namespace.map_or(if path[1] == "api" { 3 } else { 4 }, |at| at + 2);
@@ -152,7 +152,7 @@ impl State {
     }
 
     /// Creates an object.
-    pub fn create(&mut self, kind: &str, mut object: Value) -> Answer {
+    pub fn create(&mut self, kind: &str, mut object: Value) -> ApiResult {
         let key = (kind.to_owned(), object["metadata"]["name"].as_str().unwrap().to_owned());
         if self.objects.contains_key(&key) {
             return Err((409, "AlreadyExists"));
@@ -168,7 +168,7 @@ impl State {
         patch: &Value,
         strategic: bool,
         status: bool,
-    ) -> Answer {
+    ) -> ApiResult {
         let old = self.objects.get(key).cloned().ok_or((404, "NotFound"))?;
         for field in ["uid", "resourceVersion"] {
             let wanted = &patch["metadata"][field];
@@ -191,7 +191,7 @@ impl State {
     }
 
     /// A pod is removed once it is terminal, and any object once it has no finalizers.
-    fn delete(&mut self, key: &(String, String), options: &Value) -> Answer {
+    fn delete(&mut self, key: &(String, String), options: &Value) -> ApiResult {
         let mut object = self.objects.get(key).cloned().ok_or((404, "NotFound"))?;
         for field in ["uid", "resourceVersion"] {
             let wanted = &options["preconditions"][field];
@@ -223,17 +223,17 @@ impl State {
 }
 
 /// Delivers the events of one kind to its cache.
-pub fn tell<K: Stored + DeserializeOwned>(store: &Store<K>, kind: &str, news: &[Event]) {
-    for (_, object, gone) in news.iter().filter(|(of, ..)| of == kind) {
+pub fn deliver<K: Stored + DeserializeOwned>(store: &Store<K>, kind: &str, events: &[Event]) {
+    for (_, object, gone) in events.iter().filter(|(of, ..)| of == kind) {
         let object: K = serde_json::from_value(object.clone()).unwrap();
         if *gone { store.delete(&object) } else { store.apply(object) }
     }
 }
 
 /// Reconciles one key as the runner does; a failed action is left for a later call.
-pub async fn look<C: Controller>(controller: &C, now: Timestamp, key: &C::Key) {
+pub async fn reconcile_once<C: Controller>(controller: &C, now: Timestamp, key: &C::Key) {
     let Some(view) = controller.view(key) else { return };
-    for action in controller.rule().reconcile(&view, now).actions {
+    for action in controller.reconciler().reconcile(&view, now).actions {
         if controller.act(key, &view, action).await.is_err() {
             break;
         }

@@ -2,10 +2,10 @@
 //! out-of-service nodes, and terminal pods beyond a threshold.
 
 use crate::{
-    claim::{of_seen, this_object, unless_gone},
+    claim::{if_same_uid, ignore_not_found, this_object},
     common::is_terminal,
     context::Context,
-    node::is_given_up,
+    node::is_out_of_service,
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ use std::{
 };
 
 /// How often pods are checked.
-const PERIOD: Duration = Duration::from_secs(20);
+const GC_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The pods and nodes that may need something done.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct View {
     /// The deleted nodes that pods still refer to, with when that was first seen.
     pub gone: HashMap<String, Timestamp>,
     /// The out-of-service nodes.
-    pub given_up: HashSet<String>,
+    pub out_of_service: HashSet<String>,
 }
 
 impl View {
@@ -51,9 +51,13 @@ impl View {
         let mut ending = pods.by_index(Index::Ending, "");
         ending.retain(|pod| pod.node().is_none_or(|node| !gone.contains_key(node)));
         let orphans = gone.keys().flat_map(|node| pods.by_index(Index::Node, node));
-        let given_up = nodes.list().into_iter().filter(|node| is_given_up(node));
-        let given_up = given_up.filter_map(|node| node.metadata.name.clone()).collect();
-        View { pods: orphans.chain(ending).collect(), gone: gone.clone(), given_up }
+        let out_of_service = nodes.list().into_iter().filter(|node| is_out_of_service(node));
+        let out_of_service = out_of_service.filter_map(|node| node.metadata.name.clone()).collect();
+        View {
+            pods: orphans.chain(ending).collect(),
+            gone: gone.clone(),
+            out_of_service: out_of_service,
+        }
     }
 }
 
@@ -66,26 +70,26 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct Reconciler {
     /// How many terminal pods are kept.
     pub threshold: usize,
     /// How long a node must be gone.
     pub quarantine: Duration,
 }
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
-        plan.recheck(PERIOD);
+        plan.recheck(GC_INTERVAL);
         let mut ended = Vec::new();
         for pod in &view.pods {
             let leaves = pod.metadata.deletion_timestamp.is_some();
             match pod.node() {
                 None if leaves => plan.push(Action::Remove(pod.clone())),
-                Some(node) if leaves && view.given_up.contains(node) => {
+                Some(node) if leaves && view.out_of_service.contains(node) => {
                     plan.push(Action::Remove(pod.clone()));
                 }
                 Some(node) if view.gone.contains_key(node) => {
@@ -115,14 +119,14 @@ fn end_of(pod: &Pod, orphaned: bool, now: Timestamp) -> Option<Patch<Value>> {
     let reason = ("DeletionByPodGC", "PodGC: node no longer exists");
     let patch = match orphaned {
         true => disrupted(pod.metadata.uid.as_deref(), reason, Some("Failed"), now),
-        false => of_seen(&pod.metadata, json!({"status": {"phase": "Failed"}})),
+        false => if_same_uid(&pod.metadata, json!({"status": {"phase": "Failed"}})),
     };
     (!is_terminal(pod)).then_some(patch)
 }
 
 struct PodGc {
     ctx: Context,
-    rule: Rule,
+    reconciler: Reconciler,
     pods: Store<Pod>,
     nodes: Store<Node>,
     gone: Mutex<HashMap<String, Timestamp>>,
@@ -135,7 +139,7 @@ pub(crate) async fn start(ctx: Context) {
     pods.wait_synced().await;
     nodes.wait_synced().await;
     queue.feed(&nodes, |change: &Change<Node>| {
-        let concerns = change.new.as_deref().is_none_or(is_given_up);
+        let concerns = change.new.as_deref().is_none_or(is_out_of_service);
         concerns.then_some(()).into_iter().collect()
     });
     let of = nodes.clone();
@@ -144,14 +148,15 @@ pub(crate) async fn start(ctx: Context) {
         let leaving = change.new.as_ref().filter(|pod| leaves(pod));
         let leaving = leaving.filter(|_| !change.old.as_ref().is_some_and(leaves));
         let node = leaving.and_then(|pod| of.named("", pod.node()?));
-        node.is_some_and(|node| is_given_up(&node)).then_some(()).into_iter().collect()
+        node.is_some_and(|node| is_out_of_service(&node)).then_some(()).into_iter().collect()
     });
     queue.add(());
-    let rule = Rule {
+    let reconciler = Reconciler {
         threshold: ctx.config.terminated_pod_gc_threshold,
         quarantine: ctx.config.gone_node_quarantine,
     };
-    let controller = PodGc { ctx: ctx.clone(), rule, pods, nodes, gone: Mutex::default() };
+    let controller =
+        PodGc { ctx: ctx.clone(), reconciler: reconciler, pods, nodes, gone: Mutex::default() };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -160,25 +165,25 @@ impl PodGc {
     async fn remove(&self, pod: &Pod, orphaned: bool) -> Result<(), ClientError> {
         let key = ObjectKey::of(&pod.metadata);
         if let Some(patch) = end_of(pod, orphaned, self.ctx.clock.now()) {
-            unless_gone(self.ctx.client.patch_status::<Pod>(&key, patch).await)?;
+            ignore_not_found(self.ctx.client.patch_status::<Pod>(&key, patch).await)?;
         }
         let uid = this_object(&pod.metadata);
         let params = DeleteParams::default().grace_period(0).preconditions(uid);
-        unless_gone(self.ctx.client.delete::<Pod>(&key, &params).await)
+        ignore_not_found(self.ctx.client.delete::<Pod>(&key, &params).await)
     }
 }
 
 #[async_trait]
 impl Controller for PodGc {
     type Key = ();
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "pod-garbage-collector"
     }
 
-    fn rule(&self) -> &Rule {
-        &self.rule
+    fn reconciler(&self) -> &Reconciler {
+        &self.reconciler
     }
 
     fn view(&self, _key: &()) -> Option<View> {
@@ -214,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_just_run_are_not_looked_at() {
+    fn view_excludes_running_pods_of_existing_nodes() {
         let (pods, nodes, mut gone) = (Store::default(), Store::default(), HashMap::new());
         nodes.apply(serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap());
         for pod in [
@@ -236,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn pods_without_a_keeper_are_removed() {
-        let rule = Rule { threshold: 1, quarantine: Duration::from_secs(40) };
+    fn orphaned_stuck_and_surplus_pods_are_removed() {
+        let rule = Reconciler { threshold: 1, quarantine: Duration::from_secs(40) };
         let pods = vec![
             pod("fine", "n1", "Running", false),
             pod("orphan", "n2", "Running", false),
@@ -251,7 +256,7 @@ mod tests {
         let view = View {
             pods: pods.clone(),
             gone: HashMap::from([("n2".into(), at(100))]),
-            given_up: HashSet::from(["n3".into()]),
+            out_of_service: HashSet::from(["n3".into()]),
         };
         let now = [3, 7, 5].map(|n: usize| Action::Remove(pods[n].clone()));
         let early = rule.reconcile(&view, at(135));
@@ -262,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_ran_has_failed_before_it_is_removed() {
+    fn non_terminal_pod_is_marked_failed_before_removal() {
         let end =
             |phase, node, orphaned| match end_of(&pod("p", node, phase, true), orphaned, at(1)) {
                 Some(Patch::Merge(patch) | Patch::Strategic(patch)) => {

@@ -1,7 +1,7 @@
 //! Creates and deletes an owner's pods, and records events on the owner.
 
 use crate::{
-    claim::{is_unknown, this_object, unless_there},
+    claim::{ignore_already_exists, is_outcome_unknown, this_object},
     common::name,
 };
 use futures::future::join_all;
@@ -42,10 +42,13 @@ impl PodControl {
     pub async fn create(&self, owner: &ObjectReference, pods: &[Pod]) -> Result<(), ClientError> {
         let create = async |pod| {
             let done = self.create_one(owner, pod).await;
-            if done.as_ref().is_err_and(|error| is_unknown(error) || error.is_already_exists()) {
+            if done
+                .as_ref()
+                .is_err_and(|error| is_outcome_unknown(error) || error.is_already_exists())
+            {
                 self.look_up(pod).await;
             }
-            unless_there(done)
+            ignore_already_exists(done)
         };
         in_batches(pods, create).await
     }
@@ -64,7 +67,7 @@ impl PodControl {
         match self.client.create(pod).await {
             Ok(pod) => {
                 let message = format!("Created pod: {}", name(&pod.metadata));
-                self.tell(owner, EventType::Normal, "SuccessfulCreate", &message);
+                self.record_event(owner, EventType::Normal, "SuccessfulCreate", &message);
                 Ok(())
             }
             Err(error) if error.is_already_exists() || error.is_namespace_terminating() => {
@@ -72,7 +75,7 @@ impl PodControl {
             }
             Err(error) => {
                 let message = format!("Error creating: {}", error.message());
-                self.tell(owner, EventType::Warning, "FailedCreate", &message);
+                self.record_event(owner, EventType::Warning, "FailedCreate", &message);
                 Err(error)
             }
         }
@@ -94,19 +97,19 @@ impl PodControl {
         match self.client.delete::<Pod>(&key, &params).await {
             Ok(()) => {
                 let message = format!("Deleted pod: {}", key.name);
-                self.tell(owner, EventType::Normal, "SuccessfulDelete", &message);
+                self.record_event(owner, EventType::Normal, "SuccessfulDelete", &message);
                 Ok(())
             }
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
             Err(error) => {
                 let message = format!("Error deleting: {}", error.message());
-                self.tell(owner, EventType::Warning, "FailedDelete", &message);
+                self.record_event(owner, EventType::Warning, "FailedDelete", &message);
                 Err(error)
             }
         }
     }
 
-    fn tell(&self, owner: &ObjectReference, kind: EventType, reason: &str, message: &str) {
+    fn record_event(&self, owner: &ObjectReference, kind: EventType, reason: &str, message: &str) {
         self.events.event_about(owner.clone(), kind, reason, message);
     }
 }
@@ -126,9 +129,9 @@ mod tests {
         {
             let status =
                 json!({"status": "Failure", "code": code, "reason": reason, "message": ""});
-            let answers = [(200, stored.to_string()), (code, status.to_string())];
+            let responses = [(200, stored.to_string()), (code, status.to_string())];
             let serve = move |request: http::Request<Body>| {
-                let (code, body) = answers[usize::from(request.method() == "POST")].clone();
+                let (code, body) = responses[usize::from(request.method() == "POST")].clone();
                 async move { http::Response::builder().status(code).body(Body::from(body.into_bytes())) }
             };
             let caches = Caches::offline();

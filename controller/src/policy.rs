@@ -1,7 +1,7 @@
 //! Type-checks a ValidatingAdmissionPolicy's expressions against the kinds it matches, and writes the warnings to its
 //! status.
 
-use crate::{claim::unless_gone, common::name, context::Context};
+use crate::{claim::ignore_not_found, common::name, context::Context};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
@@ -22,9 +22,9 @@ pub struct Check {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Arc<ValidatingAdmissionPolicy>;
     type Action = Check;
 
@@ -82,14 +82,14 @@ fn status(check: &Check, customs: &[Custom]) -> Value {
 #[async_trait]
 impl Controller for Status {
     type Key = String;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "validating-admission-policy-status"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &String) -> Option<Arc<ValidatingAdmissionPolicy>> {
@@ -109,7 +109,7 @@ impl Controller for Status {
         let status = status(&check, &customs);
         let patch = Patch::Merge(json!({"status": status}));
         let key = ObjectKey::cluster(key);
-        unless_gone(
+        ignore_not_found(
             self.ctx.client.patch_status::<ValidatingAdmissionPolicy>(&key, patch).await.map(drop),
         )?;
         Ok(())
@@ -136,7 +136,7 @@ mod tests {
             Arc::new(serde_json::from_value(policy).unwrap())
         };
         for seen in [None, Some(1)] {
-            let plan = Rule.reconcile(&policy(seen), at(0));
+            let plan = Reconciler.reconcile(&policy(seen), at(0));
             let [check] = plan.actions.as_slice() else { panic!("{plan:?}") };
             let status = status(check, &[]);
             assert_eq!(status["observedGeneration"], 2);
@@ -146,6 +146,6 @@ mod tests {
                 warning.starts_with("/v1, Kind=ConfigMap: ERROR: <input>:1:7: undefined field")
             );
         }
-        assert_eq!(Rule.reconcile(&policy(Some(2)), at(0)).actions, []);
+        assert_eq!(Reconciler.reconcile(&policy(Some(2)), at(0)).actions, []);
     }
 }

@@ -2,7 +2,7 @@
 //! claim is used by scheduled, non-terminal pods; a volume by a bound claim.
 
 use crate::{
-    claim::{unless_gone, without_finalizer},
+    claim::{ignore_not_found, without_finalizer},
     common::is_terminal,
     context::Context,
     volume,
@@ -18,9 +18,9 @@ use rkube_runtime::{
 };
 
 /// The finalizer that protects a claim in use.
-const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
+const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// The finalizer that protects a volume in use.
-const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
+const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 /// A claim or a volume.
 #[derive(Clone, Debug, Default)]
@@ -35,9 +35,9 @@ pub struct Release(&'static str);
 
 /// The reconciler for objects with this finalizer.
 #[derive(Clone, Debug)]
-pub struct Rule(&'static str);
+pub struct Reconciler(&'static str);
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Release;
 
@@ -69,7 +69,7 @@ async fn is_used_now(ctx: &Context, claim: &ObjectKey) -> Result<bool, kube::Err
 
 struct Protection<K, U> {
     ctx: Context,
-    rule: Rule,
+    reconciler: Reconciler,
     name: &'static str,
     objects: Store<K>,
     is_used: U,
@@ -82,14 +82,14 @@ where
     U: Fn(&K) -> bool + Send + Sync + 'static,
 {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn rule(&self) -> &Rule {
-        &self.rule
+    fn reconciler(&self) -> &Reconciler {
+        &self.reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -98,12 +98,12 @@ where
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Release) -> Result<(), ActError> {
-        if action.0 == OF_CLAIMS && is_used_now(&self.ctx, key).await? {
+        if action.0 == PVC_FINALIZER && is_used_now(&self.ctx, key).await? {
             return Ok(());
         }
         let patch = without_finalizer(&view.metadata, action.0);
         let patched = self.ctx.client.patch::<K>(key, patch).await;
-        Ok(unless_gone(patched.map(drop))?)
+        Ok(ignore_not_found(patched.map(drop))?)
     }
 }
 
@@ -125,8 +125,13 @@ pub(crate) async fn start_claims(ctx: Context) {
         let key = ObjectKey::of(&claim.metadata);
         pods.by_index(Index::Namespace, &key.namespace).iter().any(|pod| uses(pod, &key.name))
     };
-    let controller =
-        Protection { ctx: ctx.clone(), rule: Rule(OF_CLAIMS), name, objects: claims, is_used };
+    let controller = Protection {
+        ctx: ctx.clone(),
+        reconciler: Reconciler(PVC_FINALIZER),
+        name,
+        objects: claims,
+        is_used,
+    };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -141,8 +146,13 @@ pub(crate) async fn start_volumes(ctx: Context) {
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
         phase == Some("Bound")
     };
-    let controller =
-        Protection { ctx: ctx.clone(), rule: Rule(OF_VOLUMES), name, objects: volumes, is_used };
+    let controller = Protection {
+        ctx: ctx.clone(),
+        reconciler: Reconciler(PV_FINALIZER),
+        name,
+        objects: volumes,
+        is_used,
+    };
     ctx.run(controller, queue, 1).await;
 }
 
@@ -153,16 +163,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_used_stays() {
+    fn finalizer_is_removed_only_from_unused_terminating_objects() {
         let view = |deleted: bool, held: bool, is_used: bool| {
             let metadata = json!({
                 "deletionTimestamp": deleted.then_some("1970-01-01T00:00:01Z"),
-                "finalizers": if held { vec!["other", OF_CLAIMS] } else { vec!["other"] },
+                "finalizers": if held { vec!["other", PVC_FINALIZER] } else { vec!["other"] },
             });
             View { metadata: serde_json::from_value(metadata).unwrap(), is_used }
         };
-        let actions = |view: View| Rule(OF_CLAIMS).reconcile(&view, at(0)).actions;
-        assert_eq!(actions(view(true, true, false)), [Release(OF_CLAIMS)]);
+        let actions = |view: View| Reconciler(PVC_FINALIZER).reconcile(&view, at(0)).actions;
+        assert_eq!(actions(view(true, true, false)), [Release(PVC_FINALIZER)]);
         for stays in [view(false, true, false), view(true, false, false), view(true, true, true)] {
             assert_eq!(actions(stays), []);
         }

@@ -4,10 +4,10 @@
 //! only trigger a recount. The written usage comes from a live list made after the quota was read, and a charge in
 //! between makes the write fail.
 
-use crate::claim::{of_version, unless_gone};
+use crate::claim::{if_same_version, ignore_not_found};
 use crate::common::merge_diff;
 use crate::context::Context;
-use crate::resources::{Resource, changes, discover, keep_looking};
+use crate::resources::{Resource, changes, discover, refresh_on_change};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The requeue delay while the objects that a quota limits are still being listed.
-const SOON: Duration = Duration::from_millis(50);
+const RECHECK_DELAY: Duration = Duration::from_millis(50);
 
 /// A quota and the objects that it limits.
 #[derive(Clone, Debug)]
@@ -44,16 +44,16 @@ pub struct View {
 pub struct Count;
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Count;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Count> {
         let Some(objects) = &view.objects else {
             let mut plan = Plan::none();
-            plan.recheck(SOON);
+            plan.recheck(RECHECK_DELAY);
             return plan;
         };
         match status(&view.spec, objects) == view.status {
@@ -99,7 +99,7 @@ pub(crate) async fn start(ctx: Context) {
     quotas.wait_synced().await;
     queue.feed(&quotas, |change: &Change<ResourceQuota>| vec![change.key.clone()]);
     let (served, changed) = (Served::default(), changes(&ctx));
-    if let Err(error) = look(&ctx, &served, &queue, &quotas).await {
+    if let Err(error) = sync_resources(&ctx, &served, &queue, &quotas).await {
         tracing::warn!(%error, "failed to discover API resources for the resource quota controller");
         return;
     }
@@ -116,7 +116,7 @@ pub(crate) async fn start(ctx: Context) {
     };
     tokio::select! {
         () = ctx.run(controller, queue.clone(), 1) => {}
-        () = keep_looking(&changed, "quotas", || look(&ctx, &served, &queue, &quotas)) => {}
+        () = refresh_on_change(&changed, "quotas", || sync_resources(&ctx, &served, &queue, &quotas)) => {}
     }
 }
 
@@ -138,7 +138,7 @@ fn all_in(quotas: &Store<ResourceQuota>, namespace: &str) -> Vec<ObjectKey> {
 }
 
 /// Runs discovery and enqueues all quotas.
-async fn look(
+async fn sync_resources(
     ctx: &Context,
     served: &Served,
     queue: &WorkQueue<ObjectKey>,
@@ -212,14 +212,14 @@ fn values<K: Cached>(store: &Store<K>, namespace: &str) -> Vec<Value> {
 #[async_trait]
 impl Controller for Quotas {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "resourcequota-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -245,8 +245,8 @@ impl Controller for Quotas {
             return Ok(());
         }
         let change = merge_diff(&view.status, &status);
-        let patch = of_version(&view.metadata, json!({"status": change}));
-        Ok(unless_gone(self.ctx.client.patch_status::<ResourceQuota>(key, patch).await)?)
+        let patch = if_same_version(&view.metadata, json!({"status": change}));
+        Ok(ignore_not_found(self.ctx.client.patch_status::<ResourceQuota>(key, patch).await)?)
     }
 }
 
@@ -256,7 +256,7 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn a_quota_says_what_is_used_once_all_is_known() {
+    fn usage_is_recounted_once_caches_are_synced() {
         let hard = json!({"pods": "2", "count/deployments.apps": "5"});
         let mut view = View {
             metadata: ObjectMeta::default(),
@@ -264,8 +264,8 @@ mod tests {
             status: Value::Null,
             objects: None,
         };
-        let waits = Rule.reconcile(&view, at(0));
-        assert_eq!((waits.actions, waits.recheck_after), (vec![], Some(SOON)));
+        let waits = Reconciler.reconcile(&view, at(0));
+        assert_eq!((waits.actions, waits.recheck_after), (vec![], Some(RECHECK_DELAY)));
         let pods = vec![json!({"spec": {"containers": []}})];
         view.objects = Some(BTreeMap::from([
             ("pods".into(), pods),
@@ -273,8 +273,8 @@ mod tests {
         ]));
         let used = json!({"pods": "1", "count/deployments.apps": "3"});
         let status = json!({"hard": hard, "used": used});
-        assert_eq!(Rule.reconcile(&view, at(0)).actions, [Count]);
+        assert_eq!(Reconciler.reconcile(&view, at(0)).actions, [Count]);
         view.status = status;
-        assert_eq!(Rule.reconcile(&view, at(0)).actions, []);
+        assert_eq!(Reconciler.reconcile(&view, at(0)).actions, []);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A kind whose objects can be listed, watched and deleted.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,15 +132,18 @@ pub(crate) fn changes(ctx: &Context) -> Arc<Notify> {
 }
 
 /// Calls `refresh` whenever the served resources may have changed, retrying failures. Never returns.
-pub(crate) async fn keep_looking<F>(changed: &Notify, who: &str, mut look: impl FnMut() -> F)
-where
+pub(crate) async fn refresh_on_change<F>(
+    changed: &Notify,
+    who: &str,
+    mut refresh: impl FnMut() -> F,
+) where
     F: Future<Output = Result<(), kube::Error>>,
 {
     loop {
         changed.notified().await;
-        while let Err(error) = look().await {
+        while let Err(error) = refresh().await {
             tracing::warn!(who, %error, "failed to discover API resources, will retry");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_is_gone_only_if_its_server_says_so() {
+    fn kind_with_stale_discovery_is_not_treated_as_removed() {
         let known = found(json!([foos("v1", "Current")])).resources.remove(0);
         assert!(found(json!([])).lacks(&known));
         assert!(found(json!([foos("v2", "Current")])).lacks(&known));

@@ -1,7 +1,7 @@
 //! The root CA publisher: keeps the ConfigMap `kube-root-ca.crt`, with which pods verify the API server, in every
 //! namespace.
 
-use crate::claim::{unless_gone, unless_there};
+use crate::claim::{ignore_already_exists, ignore_not_found};
 use crate::{
     common::{merge_diff, name},
     context::Context,
@@ -36,15 +36,15 @@ pub enum Action {
 
 /// Holds the CA certificate, in PEM.
 #[derive(Clone, Debug)]
-pub struct Rule(pub String);
+pub struct Reconciler(pub String);
 
-impl Rule {
+impl Reconciler {
     fn data(&self) -> BTreeMap<String, String> {
         BTreeMap::from([(ENTRY.to_owned(), self.0.clone())])
     }
 }
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -65,7 +65,7 @@ impl Reconcile for Rule {
 
 struct Publisher {
     ctx: Context,
-    rule: Rule,
+    reconciler: Reconciler,
     namespaces: Store<Namespace>,
     maps: Store<ConfigMap>,
 }
@@ -81,22 +81,22 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
         change.new.iter().map(|namespace| name(&namespace.metadata).to_owned()).collect()
     });
     queue.feed(&maps, |change: &Change<ConfigMap>| vec![change.key.namespace.clone()]);
-    let rule = Rule(keys.certificate());
-    let controller = Publisher { ctx: ctx.clone(), rule, namespaces, maps };
+    let reconciler = Reconciler(keys.certificate());
+    let controller = Publisher { ctx: ctx.clone(), reconciler: reconciler, namespaces, maps };
     ctx.run(controller, queue, 1).await;
 }
 
 #[async_trait]
 impl Controller for Publisher {
     type Key = String;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "root-ca-certificate-publisher-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &self.rule
+    fn reconciler(&self) -> &Reconciler {
+        &self.reconciler
     }
 
     fn view(&self, key: &String) -> Option<View> {
@@ -109,15 +109,15 @@ impl Controller for Publisher {
     async fn act(&self, namespace: &String, view: &View, action: Action) -> Result<(), ActError> {
         if action == Action::Restore {
             let held = view.map.as_ref().and_then(|map| map.data.as_ref());
-            let data = merge_diff(&json!(held), &json!(self.rule.data()));
+            let data = merge_diff(&json!(held), &json!(self.reconciler.data()));
             let patch = Patch::Merge(json!({"data": data, "binaryData": null}));
             let key = ObjectKey::new(namespace.clone(), ROOT_CA);
-            return Ok(unless_gone(self.ctx.client.patch::<ConfigMap>(&key, patch).await)?);
+            return Ok(ignore_not_found(self.ctx.client.patch::<ConfigMap>(&key, patch).await)?);
         }
-        let mut map = root_ca(&self.rule.0);
+        let mut map = root_ca(&self.reconciler.0);
         map["metadata"]["namespace"] = namespace.as_str().into();
         let map: ConfigMap = serde_json::from_value(map)?;
-        Ok(unless_there(self.ctx.client.create(&map).await)?)
+        Ok(ignore_already_exists(self.ctx.client.create(&map).await)?)
     }
 }
 
@@ -127,13 +127,13 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn the_map_is_made_and_kept() {
+    fn config_map_is_created_and_restored() {
         let namespace: Arc<Namespace> =
             Arc::new(serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap());
         let actions = |map: Option<serde_json::Value>| {
             let map = map.map(|map| Arc::new(serde_json::from_value(map).unwrap()));
             let view = View { namespace: namespace.clone(), map };
-            Rule("pem".into()).reconcile(&view, at(0)).actions
+            Reconciler("pem".into()).reconcile(&view, at(0)).actions
         };
         assert_eq!(actions(None), [Action::Create]);
         assert_eq!(actions(Some(json!({"data": {ENTRY: "pem"}}))), []);

@@ -117,7 +117,7 @@ async fn lead_all(client: kube::Client, caches: Caches, parts: Parts, shutdown: 
 }
 
 /// Restarts a controller whenever the keys change, so that it resyncs everything.
-async fn with_present_keys(start: StartWithKeys, ctx: Context, keys: Arc<dyn Authority>) {
+async fn restart_on_key_change(start: StartWithKeys, ctx: Context, keys: Arc<dyn Authority>) {
     loop {
         tokio::select! {
             () = keys.changed() => {}
@@ -136,7 +136,7 @@ async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
                 tasks.spawn(async move { owner.supervise(name, || start(ctx.clone())).await });
             }
             (WithKeys(start), Some(keys)) => {
-                let start = move || with_present_keys(start, ctx.clone(), keys.clone());
+                let start = move || restart_on_key_change(start, ctx.clone(), keys.clone());
                 tasks.spawn(async move { owner.supervise(name, start).await });
             }
             (WithKeys(_), None) => {

@@ -1,6 +1,6 @@
 //! Marks ServiceCIDRs as ready, and delays their deletion while a Service depends on one of their ranges.
 
-use crate::claim::{of_version, unless_gone, without_finalizer};
+use crate::claim::{if_same_version, ignore_not_found, without_finalizer};
 use crate::context::Context;
 use async_trait::async_trait;
 use ipnet::IpNet;
@@ -19,7 +19,7 @@ const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// The API server allocates from its configured range with or without this object.
 const DEFAULT: &str = "kubernetes";
 /// The interval at which a terminating ServiceCIDR is checked for Services.
-const RECHECK: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The next write to a ServiceCIDR.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,9 +32,9 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Arc<ServiceCIDR>;
     type Action = Action;
 
@@ -51,7 +51,7 @@ impl Reconcile for Rule {
             plan.push(Action::Report(is_live, now));
         } else if !is_live && is_held {
             plan.push(Action::Release);
-            plan.recheck(RECHECK);
+            plan.recheck(RECHECK_INTERVAL);
         }
         plan
     }
@@ -86,14 +86,14 @@ impl Cidrs {
 #[async_trait]
 impl Controller for Cidrs {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<Arc<ServiceCIDR>> {
@@ -110,7 +110,7 @@ impl Controller for Cidrs {
         let written = match action {
             Action::AddFinalizer => {
                 let finalizers = [cidr.finalizers(), &[FINALIZER.into()]].concat();
-                let patch = of_version(meta, json!({"metadata": {"finalizers": finalizers}}));
+                let patch = if_same_version(meta, json!({"metadata": {"finalizers": finalizers}}));
                 client.patch::<ServiceCIDR>(key, patch).await
             }
             Action::Report(is_ready, now) => {
@@ -129,7 +129,7 @@ impl Controller for Cidrs {
                 let others =
                     others.filter(|other| other.type_ != "Ready").map(|other| json!(other));
                 let conditions: Vec<_> = others.chain([condition]).collect();
-                let patch = of_version(meta, json!({"status": {"conditions": conditions}}));
+                let patch = if_same_version(meta, json!({"status": {"conditions": conditions}}));
                 client.patch_status::<ServiceCIDR>(key, patch).await
             }
             Action::Release if self.is_needed(cidr).await? => return Ok(()),
@@ -137,7 +137,7 @@ impl Controller for Cidrs {
                 client.patch::<ServiceCIDR>(key, without_finalizer(meta, FINALIZER)).await
             }
         };
-        Ok(unless_gone(written.map(drop))?)
+        Ok(ignore_not_found(written.map(drop))?)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The ServiceAccount controller: creates the ServiceAccount `default` in every namespace.
 
-use crate::{claim::unless_there, common::name, context::Context};
+use crate::{claim::ignore_already_exists, common::name, context::Context};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
@@ -22,15 +22,15 @@ pub struct View {
 pub struct Create;
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Create;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Create> {
-        let is_going = view.namespace.metadata.deletion_timestamp.is_some();
-        match view.has_account || is_going {
+        let is_terminating = view.namespace.metadata.deletion_timestamp.is_some();
+        match view.has_account || is_terminating {
             true => Plan::none(),
             false => Plan::of(vec![Create]),
         }
@@ -64,14 +64,14 @@ pub(crate) async fn start(ctx: Context) {
 #[async_trait]
 impl Controller for Accounts {
     type Key = String;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "serviceaccount-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &String) -> Option<View> {
@@ -86,7 +86,7 @@ impl Controller for Accounts {
             ..ObjectMeta::default()
         };
         let account = ServiceAccount { metadata, ..ServiceAccount::default() };
-        Ok(unless_there(self.ctx.client.create(&account).await)?)
+        Ok(ignore_already_exists(self.ctx.client.create(&account).await)?)
     }
 }
 
@@ -97,12 +97,12 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_namespace_that_stays_gets_its_account_once() {
-        let actions = |is_going: bool, has_account: bool| {
-            let deleted = is_going.then_some("1970-01-01T00:00:01Z");
+    fn active_namespace_gets_default_account_once() {
+        let actions = |is_terminating: bool, has_account: bool| {
+            let deleted = is_terminating.then_some("1970-01-01T00:00:01Z");
             let namespace = json!({"metadata": {"name": "n", "deletionTimestamp": deleted}});
             let namespace = Arc::new(serde_json::from_value(namespace).unwrap());
-            Rule.reconcile(&View { namespace, has_account }, at(0)).actions
+            Reconciler.reconcile(&View { namespace, has_account }, at(0)).actions
         };
         assert_eq!(actions(false, false), [Create]);
         assert_eq!(actions(false, true), []);

@@ -2,7 +2,7 @@
 //! expire, refills them when the keys change, and deletes them with their ServiceAccount.
 
 use crate::{
-    claim::{of_version, this_object, unless_gone},
+    claim::{if_same_version, ignore_not_found, this_object},
     common::annotation,
     context::Context,
 };
@@ -44,9 +44,9 @@ pub enum Action {
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -136,21 +136,21 @@ impl Tokens {
             .map(|(name, text)| (name.to_owned(), json!(ByteString(text.into_bytes()))))
             .collect();
         let patch = json!({"metadata": {"annotations": {UID: uid}}, "data": data});
-        Ok(of_version(&secret.metadata, patch))
+        Ok(if_same_version(&secret.metadata, patch))
     }
 }
 
 #[async_trait]
 impl Controller for Tokens {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "serviceaccount-token-controller"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -170,11 +170,11 @@ impl Controller for Tokens {
             Action::Delete => {
                 let seen = this_object(&view.secret.metadata);
                 let params = DeleteParams::default().preconditions(seen);
-                unless_gone(client.delete::<Secret>(key, &params).await)?;
+                ignore_not_found(client.delete::<Secret>(key, &params).await)?;
             }
             Action::Fill(uid) => {
                 let patch = self.filled(key, &view.secret, &uid)?;
-                unless_gone(client.patch::<Secret>(key, patch).await)?;
+                ignore_not_found(client.patch::<Secret>(key, patch).await)?;
             }
         }
         Ok(())
@@ -197,7 +197,7 @@ mod tests {
             }
             let secret = Arc::new(serde_json::from_value(secret).unwrap());
             let view = View { secret, account: account.map(str::to_owned), is_outdated: false };
-            Rule.reconcile(&view, at(0)).actions
+            Reconciler.reconcile(&view, at(0)).actions
         };
         assert_eq!(actions(None, &[], None), [Action::Delete]);
         assert_eq!(actions(None, &[], Some("u")), [Action::Fill("u".into())]);

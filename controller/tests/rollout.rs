@@ -91,7 +91,7 @@ impl World {
             pods: self.pods.values().cloned().map(Arc::new).collect(),
             taken: HashSet::new(),
         };
-        let plan = deployment::Rule.reconcile(&view, time(self.now));
+        let plan = deployment::Reconciler.reconcile(&view, time(self.now));
         let acted = !plan.actions.is_empty();
         plan.actions.into_iter().for_each(|action| self.act_deployment(action));
         acted
@@ -143,7 +143,7 @@ impl World {
             on_node: HashMap::new(),
             taken: self.pods.keys().cloned().collect(),
         };
-        let plan = replicaset::Rule.reconcile(&view, time(self.now));
+        let plan = replicaset::Reconciler.reconcile(&view, time(self.now));
         let acted = !plan.actions.is_empty();
         for action in plan.actions {
             match action {
@@ -247,7 +247,7 @@ impl World {
         progressing.and_then(|c| c.reason).unwrap_or_default()
     }
 
-    fn assert_arrived(&self, image: &str, replicas: i32) {
+    fn assert_complete(&self, image: &str, replicas: i32) {
         let images: HashSet<_> = self
             .pods
             .values()
@@ -264,7 +264,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_rolling_update_keeps_its_bounds_and_arrives(
+    fn rolling_update_keeps_its_bounds_and_completes(
         replicas in 0i32..8,
         surge in 0i32..4,
         unavailable in 0i32..4,
@@ -272,7 +272,7 @@ proptest! {
     ) {
         let mut world = World::new(replicas, surge, unavailable);
         world.settle();
-        world.assert_arrived("web:0", replicas);
+        world.assert_complete("web:0", replicas);
         let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable };
         let last = updates.len();
         for (n, choices) in updates.into_iter().enumerate() {
@@ -285,7 +285,7 @@ proptest! {
             }
         }
         world.settle();
-        world.assert_arrived(&format!("web:{last}"), replicas);
+        world.assert_complete(&format!("web:{last}"), replicas);
     }
 
     #[test]
@@ -298,13 +298,13 @@ proptest! {
                 world.step(usize::from(choice) + n * 7);
             }
             world.settle();
-            world.assert_arrived("web:0", size);
+            world.assert_complete("web:0", size);
         }
     }
 }
 
 #[test]
-fn taking_up_an_old_template_raises_its_revision_and_remembers_the_old_one() {
+fn rollback_raises_revision_and_records_the_old_one() {
     let mut world = World::new(2, 1, 0);
     world.settle();
     let first = world.sets.keys().next().unwrap().clone();
@@ -340,7 +340,7 @@ fn a_rollout_without_progress_is_reported_after_its_deadline() {
         pods: vec![],
         taken: HashSet::new(),
     };
-    let plan = deployment::Rule.reconcile(&view(&world), time(world.now));
+    let plan = deployment::Reconciler.reconcile(&view(&world), time(world.now));
     let wait = plan.recheck_after.expect("the deadline is waited for").as_secs() as i64;
     assert!((600..=601).contains(&wait), "{wait}");
     world.now += wait;
@@ -351,7 +351,7 @@ fn a_rollout_without_progress_is_reported_after_its_deadline() {
 }
 
 #[test]
-fn pausing_stops_the_rollout_and_resuming_takes_it_up() {
+fn pause_stops_and_resume_continues_the_rollout() {
     let mut world = World::new(4, 1, 1);
     world.settle();
     world.deployment.spec.paused = Some(true);
@@ -360,7 +360,7 @@ fn pausing_stops_the_rollout_and_resuming_takes_it_up() {
     assert_eq!((world.sets.len(), world.reason().as_str()), (1, "DeploymentPaused"));
     world.deployment.spec.paused = None;
     world.settle();
-    world.assert_arrived("web:1", 4);
+    world.assert_complete("web:1", 4);
 }
 
 #[test]
@@ -380,11 +380,11 @@ fn recreate_ends_every_old_pod_before_it_begins() {
         assert!(images.len() <= 1, "{images:?}");
     }
     world.settle();
-    world.assert_arrived("web:1", 3);
+    world.assert_complete("web:1", 3);
 }
 
 #[test]
-fn recreate_and_another_size_amid_a_rolling_update_arrive() {
+fn switch_to_recreate_with_scaling_during_rolling_update_completes() {
     let mut world = World::new(4, 1, 1);
     world.settle();
     world.set_image("web:1");
@@ -392,7 +392,7 @@ fn recreate_and_another_size_amid_a_rolling_update_arrive() {
     assert_eq!(world.sets.values().filter(|set| set.spec.replicas > Some(0)).count(), 2);
     merge(&mut world.deployment.spec, &json!({"replicas": 3, "strategy": {"type": "Recreate"}}));
     world.settle();
-    world.assert_arrived("web:1", 3);
+    world.assert_complete("web:1", 3);
 }
 
 #[test]

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn no_way_out() {
+    fn destination_rejects_paths_outside_the_root() {
         let root = Path::new("/r");
         assert_eq!(destination(root, "a/./b"), Some("/r/a/b".into()));
         for name in ["../x", "/etc/passwd", "a/../../x"] {

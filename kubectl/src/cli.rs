@@ -356,7 +356,7 @@ fn verb_path(args: &[String]) -> String {
 mod tests {
     use super::*;
 
-    fn refusal(line: &str) -> String {
+    fn usage_error(line: &str) -> String {
         let args: Vec<String> = line.split(' ').map(Into::into).collect();
         let error = parse(args.iter().map(Into::into)).unwrap_err();
         explain_usage_error(&error, &args).unwrap_or_default()
@@ -368,28 +368,28 @@ mod tests {
     }
 
     #[test]
-    fn refusals_read_like_kubectls() {
+    fn usage_errors_match_kubectl() {
         assert_eq!(
-            refusal("rkubectl nonsense"),
+            usage_error("rkubectl nonsense"),
             "error: unknown command \"nonsense\" for \"rkubectl\""
         );
         assert_eq!(
-            refusal("rkubectl gte"),
+            usage_error("rkubectl gte"),
             "error: unknown command \"gte\" for \"rkubectl\"\n\nDid you mean this?\n\tget"
         );
         assert_eq!(
-            refusal("rkubectl get --nope"),
+            usage_error("rkubectl get --nope"),
             "error: unknown flag: --nope\nSee 'rkubectl get --help' for usage."
         );
-        assert_eq!(refusal("rkubectl run x"), "error: required flag(s) \"image\" not set");
+        assert_eq!(usage_error("rkubectl run x"), "error: required flag(s) \"image\" not set");
     }
 
     #[test]
-    fn who_forgets_the_files_flag_is_told() {
+    fn missing_f_flag_is_suggested() {
         for verb in ["apply", "create", "replace", "diff"] {
             for file in ["a/deploy.yaml", "x.json", "-", "https://example.org/x", "src"] {
                 assert_eq!(
-                    refusal(&format!("rkubectl {verb} {file} -n a")),
+                    usage_error(&format!("rkubectl {verb} {file} -n a")),
                     format!(
                         "error: Unexpected args: [{file}]\nDid you mean -f {file}?\n\
                          See 'rkubectl {verb} -h' for help and examples"
@@ -397,9 +397,9 @@ mod tests {
                 );
             }
         }
-        let other = refusal("rkubectl apply strange");
+        let other = usage_error("rkubectl apply strange");
         assert!(other.starts_with("error: Unexpected args: [strange]\nSee"), "{other}");
-        let slip = refusal("rkubectl apply view-last-aplied");
+        let slip = usage_error("rkubectl apply view-last-aplied");
         assert!(slip.contains("Did you mean this?\n\tview-last-applied"), "{slip}");
     }
 

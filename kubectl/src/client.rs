@@ -119,7 +119,7 @@ impl Http {
                 rkube_client::connect(config, route, protocol)
             }
         };
-        let servers = Endpoints::over(&urls, client_by(Protocol::Http2)).map_err(|e| {
+        let servers = Endpoints::with_factory(&urls, client_by(Protocol::Http2)).map_err(|e| {
             Error::msg(format!("failed to create a client for {server}: {}", chain(&e)))
         })?;
         let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));
@@ -338,7 +338,7 @@ impl Http {
             let code = response.status();
             let body =
                 response.into_body().collect_bytes().await.map_err(|e| self.unreachable(&e))?;
-            return Err(refused_upgrade(code, &body));
+            return Err(upgrade_error(code, &body));
         }
         let upgraded = hyper::upgrade::on(response)
             .await
@@ -373,9 +373,9 @@ impl Http {
                 "The connection to the server {host} was refused - did you specify the right host or port?\nTried {tried}. {}",
                 self.advice
             )
-        } else if let Some(fault) = certificate_problem(&text) {
+        } else if let Some(problem) = certificate_problem(&text) {
             format!(
-                "Unable to connect to the server: tls: failed to verify certificate: {fault}\nTried {tried}."
+                "Unable to connect to the server: tls: failed to verify certificate: {problem}\nTried {tried}."
             )
         } else if text.contains("failed to lookup") || text.contains("dns error") {
             let name = host.rsplit_once(':').map_or(host.as_str(), |(name, _)| name);
@@ -454,7 +454,7 @@ impl ResumingWatch {
                 Some(events) => events.next().await,
                 None => None,
             };
-            let may_go_on = self.http.servers.urls().len() > 1 && !self.revision.is_empty();
+            let may_resume = self.http.servers.urls().len() > 1 && !self.revision.is_empty();
             match event {
                 Some(Ok(event)) => {
                     if self.advance(&event) {
@@ -463,7 +463,7 @@ impl ResumingWatch {
                     continue;
                 }
                 Some(Err(e)) if is_gone(&e) && !self.revision.is_empty() => self.restart(),
-                Some(Err(Error::Unreachable(_))) | None if may_go_on => {}
+                Some(Err(Error::Unreachable(_))) | None if may_resume => {}
                 end => return end,
             }
             self.events = None;
@@ -496,13 +496,13 @@ fn revision_of(object: &Value) -> Option<String> {
 
 /// Why a connection was not upgraded: the `Status` of an API server, or the plain text of a
 /// kubelet.
-fn refused_upgrade(code: http::StatusCode, body: &[u8]) -> Error {
+fn upgrade_error(code: http::StatusCode, body: &[u8]) -> Error {
     let status = Status::parse(code.as_u16(), body);
     if status.proper {
         return Error::Status(Box::new(status));
     }
-    let said = String::from_utf8_lossy(body);
-    let why = match said.trim() {
+    let text = String::from_utf8_lossy(body);
+    let why = match text.trim() {
         "" => code.to_string(),
         why => why.to_owned(),
     };
@@ -553,7 +553,7 @@ fn certificate_problem(text: &str) -> Option<&'static str> {
         ("DecryptError", "the server does not accept the client certificate"),
         ("invalid peer certificate", "x509: the server's certificate is not acceptable"),
     ];
-    known.iter().find(|(mark, _)| text.contains(mark)).map(|(_, fault)| *fault)
+    known.iter().find(|(mark, _)| text.contains(mark)).map(|(_, problem)| *problem)
 }
 
 /// The text of `299 - "text"`.
@@ -678,10 +678,10 @@ mod tests {
     }
 
     #[test]
-    fn refused_upgrades_say_why() {
-        let refused = |code: u16, body: &str| {
+    fn rejected_upgrade_reports_the_cause() {
+        let error_for = |code: u16, body: &str| {
             let code = http::StatusCode::from_u16(code).unwrap();
-            refused_upgrade(code, body.as_bytes()).to_string()
+            upgrade_error(code, body.as_bytes()).to_string()
         };
         let status = |reason: &str, message: &str| {
             json!({"kind": "Status", "reason": reason, "message": message}).to_string()
@@ -705,9 +705,9 @@ mod tests {
             ),
             (500, status("", "m"), "Error from server: m"),
         ] {
-            assert_eq!(refused(code, &body), shown);
+            assert_eq!(error_for(code, &body), shown);
         }
-        let shown = refused(502, "");
+        let shown = error_for(502, "");
         assert_eq!(shown, "error: unable to upgrade connection: 502 Bad Gateway");
     }
 
@@ -732,13 +732,13 @@ mod tests {
     }
 
     #[test]
-    fn warnings_lose_their_dress() {
+    fn warning_header_is_unquoted() {
         let text = warning_text(r#"299 - "unknown field \"spec.x\"""#);
         assert_eq!(text.as_deref(), Some("unknown field \"spec.x\""));
     }
 
     /// A server whose history begins after revision 4. It rejects older watches with an HTTP error or with an event.
-    fn server_with_short_history(refuses_outright: bool) -> kube::Client {
+    fn server_with_short_history(uses_http_error: bool) -> kube::Client {
         let send = move |request: Request<Body>| {
             let too_old = request.uri().query().is_some_and(|q| q.contains("resourceVersion=3"));
             let gone = json!({"kind": "Status", "status": "Failure", "reason": "Expired",
@@ -747,7 +747,7 @@ mod tests {
             let object = |name: &str, revision: &str| {
                 event("ADDED", json!({"metadata": {"name": name, "resourceVersion": revision}}))
             };
-            let (code, body) = match (too_old, refuses_outright) {
+            let (code, body) = match (too_old, uses_http_error) {
                 (true, true) => (410, format!("{gone}\n")),
                 (true, false) => (200, format!("{}\n", event("ERROR", gone))),
                 (false, _) => (200, format!("{}\n{}\n", object("new", "5"), object("old", "2"))),
@@ -759,10 +759,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_that_is_too_old_goes_on_with_what_has_changed() {
-        for refuses_outright in [true, false] {
+    async fn expired_watch_resumes_with_changed_objects() {
+        for uses_http_error in [true, false] {
             let (io, _, errors) = Io::memory("");
-            let http = Http::new(server_with_short_history(refuses_outright), io, "https://h");
+            let http = Http::new(server_with_short_history(uses_http_error), io, "https://h");
             let events = http.follow("/api/v1/pods?watch=true", JSON, "3".into()).await.unwrap();
             let events: Vec<Value> = events.map(Result::unwrap).collect().await;
             let names: Vec<&Value> =

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_users_type() {
+    fn resources_are_found_by_any_of_their_names() {
         let all = [deployments()];
         for typed in ["deploy", "deployment", "Deployments", "deployments.apps", "deploy.v1.apps"] {
             assert!(find(&all, typed).is_some(), "{typed}");

@@ -209,7 +209,7 @@ fn invalid(s: &Status) -> String {
         kind => format!("The {kind} {:?} is invalid", s.name),
     };
     let mut seen = BTreeSet::new();
-    let faults: Vec<String> = s
+    let causes: Vec<String> = s
         .causes
         .iter()
         .map(
@@ -219,7 +219,7 @@ fn invalid(s: &Status) -> String {
         )
         .filter(|f| seen.insert(f.clone()))
         .collect();
-    match faults.as_slice() {
+    match causes.as_slice() {
         [] => format!("{head}: {}", s.message),
         [one] => format!("{head}: {one}"),
         many => {
@@ -235,7 +235,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn refusals_read_like_kubectls() {
+    fn server_errors_match_kubectl() {
         let not_found = Status::from_value(
             &json!({"reason": "NotFound", "message": "pods \"x\" not found", "code": 404}),
             404,

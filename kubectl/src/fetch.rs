@@ -45,12 +45,12 @@ fn host(uri: &Uri) -> &str {
 /// Resolves a redirect target: an absolute URL, or a path on the same server.
 fn target(from: &Uri, to: &str) -> Result<Uri, String> {
     let scheme = from.scheme_str().unwrap_or("https");
-    let folder = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
+    let dir = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
     let whole = match to {
         _ if to.contains("://") => to.to_owned(),
         _ if to.starts_with("//") => format!("{scheme}:{to}"),
         _ if to.starts_with('/') => format!("{scheme}://{}{to}", host(from)),
-        _ => format!("{scheme}://{}{folder}/{to}", host(from)),
+        _ => format!("{scheme}://{}{dir}/{to}", host(from)),
     };
     whole.parse().map_err(|e| format!("redirected to {to:?}: {e}"))
 }

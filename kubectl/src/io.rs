@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_waited_for_is_for_people_alone() {
+    fn progress_is_shown_only_on_a_terminal() {
         let (mut io, out, err) = Io::memory("");
         io.waiting("for something");
         assert_eq!(err.text(), "");

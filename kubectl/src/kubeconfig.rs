@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_names_no_file_gets_this_machines_cluster() {
+    fn admin_kubeconfig_is_used_only_if_no_file_is_specified() {
         let dir = tempfile::tempdir().unwrap();
         let (admin, none) = (dir.path().join("admin.kubeconfig"), dir.path().join("none"));
         std::fs::write(&admin, "clusters:\n- {name: c, cluster: {server: 'https://a'}}\n").unwrap();
@@ -374,15 +374,15 @@ mod tests {
 
         let named = Kubeconfig::of_files(vec![none.clone()]).unwrap();
         assert!(is_empty(&named.value));
-        let refused = named.must_exist().unwrap_err().to_string();
-        assert!(refused.contains(none.to_str().unwrap()), "{refused}");
+        let error = named.must_exist().unwrap_err().to_string();
+        assert!(error.contains(none.to_str().unwrap()), "{error}");
         let several = Kubeconfig::of_files(vec![none, admin]).unwrap();
         assert!(several.entry("clusters", "c").is_some());
         several.must_exist().unwrap();
     }
 
     #[test]
-    fn a_file_that_windows_saved_is_read_and_changed_not_replaced() {
+    fn utf16_file_is_updated_and_an_undecodable_one_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");
         let text = "\u{feff}clusters:\r\n- name: c\r\n  cluster: {server: 'https://a'}\r\n";
@@ -399,13 +399,13 @@ mod tests {
             (&json!("c"), &json!("d"))
         );
         std::fs::write(&file, b"clusters: [\xfc]\n").unwrap();
-        let refused = update(&file, |_| Ok(())).unwrap_err().to_string();
-        assert!(refused.contains("save it as UTF-8"), "{refused}");
+        let error = update(&file, |_| Ok(())).unwrap_err().to_string();
+        assert!(error.contains("save it as UTF-8"), "{error}");
         assert_eq!(std::fs::read(&file).unwrap(), b"clusters: [\xfc]\n");
     }
 
     #[test]
-    fn a_change_keeps_the_rest_and_is_private() {
+    fn update_keeps_other_entries_and_sets_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("deep/config");

@@ -55,7 +55,7 @@ async fn run_line(args: Vec<OsString>) -> u8 {
         cmd::completion::complete(&args[2..], &io).await;
         return 0;
     }
-    if let Some(e) = cli::unknown_verb(&args).then(|| cmd::plugin::become_plugin(&args)).flatten() {
+    if let Some(e) = cli::unknown_verb(&args).then(|| cmd::plugin::exec_plugin(&args)).flatten() {
         io.note(format!("error: {e}"));
         return 1;
     }

@@ -111,7 +111,7 @@ impl Manifest {
 
     /// A warning for each duplicate key of a map.
     fn duplicate_keys(&self) -> impl Iterator<Item = String> {
-        let twice = self.document.iter().flat_map(|document| &document.twice);
+        let twice = self.document.iter().flat_map(|document| &document.duplicate_keys);
         twice.map(|e| {
             let place = format!("{}:{}:{}", self.source, e.line, e.column);
             format!("{place}: {}, the last value is used", e.message)
@@ -222,9 +222,9 @@ fn decoded(source: &str, bytes: Vec<u8>) -> Result<(String, String)> {
 }
 
 /// Lists the manifest files in a directory, sorted by name.
-fn files_in(folder: &Path, recursive: bool) -> Result<Vec<PathBuf>> {
-    let mut entries: Vec<PathBuf> = std::fs::read_dir(folder)
-        .map_err(|e| Error::msg(format!("error reading {}: {e}", folder.display())))?
+fn files_in(dir: &Path, recursive: bool) -> Result<Vec<PathBuf>> {
+    let mut entries: Vec<PathBuf> = std::fs::read_dir(dir)
+        .map_err(|e| Error::msg(format!("error reading {}: {e}", dir.display())))?
         .filter_map(|e| Some(e.ok()?.path()))
         .collect();
     entries.sort();
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_taken_apart_and_places_kept() {
+    fn lists_are_flattened_and_positions_kept() {
         let text = "apiVersion: v1\nkind: List\nitems:\n- apiVersion: v1\n  kind: Pod\n  spec:\n    x: 1\n---\napiVersion: v1\nkind: Pod\n";
         let all = parse("a.yaml", text).unwrap();
         assert_eq!(all.len(), 2);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_file_line_and_column() {
+    fn errors_name_file_line_and_column() {
         let e =
             parse("broken.yaml", "apiVersion: v1\nkind: Pod\n  metadata: {name: x\n").unwrap_err();
         let text = e.to_string();
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn folders_give_their_manifests_in_order() {
+    async fn directory_manifests_are_read_in_name_order() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("sub")).unwrap();
         for name in ["b.yml", "a.json", "c.txt", "sub/d.yaml"] {

@@ -63,9 +63,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_waited_for() {
-        let dying = json!({"metadata": {"deletionTimestamp": "T", "finalizers": ["a/b"]}});
-        assert_eq!(until_gone("pod/x", &dying), "waiting for pod/x: finalizers a/b");
+    fn progress_lines_name_the_blocker() {
+        let terminating = json!({"metadata": {"deletionTimestamp": "T", "finalizers": ["a/b"]}});
+        assert_eq!(until_gone("pod/x", &terminating), "waiting for pod/x: finalizers a/b");
         let pulling = json!({"status": {"phase": "Pending", "containerStatuses": [{"name": "c", "state": {"waiting": {"reason": "ErrImagePull"}}}]}});
         assert_eq!(until_ready("pod/x", &pulling), "waiting for pod/x: container c: ErrImagePull");
         let few = json!({"spec": {"replicas": 3}, "status": {"readyReplicas": 1}});

@@ -8,7 +8,7 @@ use crate::resource::Info;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use rkube_streaming::spdy::{self, Process, Wanted};
+use rkube_streaming::spdy::{self, Process, StreamOptions};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -56,7 +56,7 @@ pub async fn start(
     let path = format!("{}/{sub}{}", pod.path(), crate::client::query(&pairs));
     let connection = ctx.http().await?.upgrade(&path, spdy::UPGRADE, spdy::PROTOCOL).await?;
     let Streams { stdin, tty, .. } = *streams;
-    Ok(spdy::open(connection, Wanted { stdin, stdout: true, stderr: !tty, tty }))
+    Ok(spdy::open(connection, StreamOptions { stdin, stdout: true, stderr: !tty, tty }))
 }
 
 /// Copies the streams until the process exits. The error carries the exit code.

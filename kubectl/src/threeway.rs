@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_do() {
+    fn unchanged_manifest_gives_empty_patch() {
         let applied = deployment(json!([{"name": "c", "image": "nginx:1"}]), json!(2));
         let mut live = applied.clone();
         live["status"] = json!({"replicas": 2});
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_the_server_has_stays() {
+    fn fields_set_only_on_the_server_are_kept() {
         let original = deployment(json!([{"name": "a"}]), json!(2));
         let mut modified = original.clone();
         modified["spec"].as_object_mut().unwrap().remove("replicas");

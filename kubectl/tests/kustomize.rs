@@ -14,15 +14,16 @@ async fn run(words: &[&str]) -> (u8, String, String) {
     (code, out.text(), err.text())
 }
 
-fn folder() -> std::path::PathBuf {
+fn fixture_dir() -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kustomize")
 }
 
 #[tokio::test]
-async fn kustomizations_make_what_kubectl_makes() {
+async fn kustomize_output_matches_kubectl() {
     for name in ["web", "base", "over", "over2"] {
-        let source = folder().join(name).display().to_string();
-        let expected = std::fs::read_to_string(folder().join(format!("{name}.expected"))).unwrap();
+        let source = fixture_dir().join(name).display().to_string();
+        let expected =
+            std::fs::read_to_string(fixture_dir().join(format!("{name}.expected"))).unwrap();
         let (code, out, err) = run(&["kustomize", &source]).await;
         assert_eq!(code, 0, "{name}: {err}");
         similar(name, &expected, &out);
@@ -36,8 +37,8 @@ fn similar(name: &str, expected: &str, out: &str) {
 }
 
 #[tokio::test]
-async fn what_the_builder_does_not_know_is_refused() {
-    for (text, told) in [
+async fn invalid_or_unsupported_kustomizations_are_rejected() {
+    for (text, expected) in [
         ("nope: 1", "unknown field \"nope\""),
         ("helmCharts: []", "unknown field \"helmCharts\""),
         ("vars: []", "vars is not supported by this builder: use replacements"),
@@ -63,7 +64,7 @@ async fn what_the_builder_does_not_know_is_refused() {
         std::fs::write(inside.join("kustomization.yaml"), text).unwrap();
         let (code, _, err) = run(&["kustomize", &inside.display().to_string()]).await;
         assert_eq!(code, 1, "{text}");
-        assert!(err.contains(told), "{text}: {err}");
+        assert!(err.contains(expected), "{text}: {err}");
     }
     let (code, _, err) = run(&["kustomize", "/nowhere"]).await;
     assert!(code == 1 && err.contains("not a valid directory"), "{err}");

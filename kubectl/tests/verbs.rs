@@ -34,7 +34,7 @@ fn fake_response(recorded: &Value, method: &str, key: &str, body: &Value) -> (u1
     }
     let path = key.split([' ', '?']).nth(1).unwrap_or("");
     match (method, recorded.get(format!("GET {path}"))) {
-        ("POST", _) if path.ends_with("/exec") => refuse_exec(key),
+        ("POST", _) if path.ends_with("/exec") => reject_exec(key),
         ("POST", _) if body["metadata"]["name"] == "taken" => (
             409,
             json!({"kind": "Status", "reason": "AlreadyExists", "code": 409, "details": {"name": "taken"},
@@ -54,7 +54,7 @@ fn fake_response(recorded: &Value, method: &str, key: &str, body: &Value) -> (u1
 }
 
 /// A kubelet rejects with plain text, an API server with a `Status`.
-fn refuse_exec(key: &str) -> (u16, Value) {
+fn reject_exec(key: &str) -> (u16, Value) {
     if key.contains("command=unassigned") {
         let message = "pod full does not have a host assigned";
         return (400, json!({"kind": "Status", "reason": "BadRequest", "message": message}));
@@ -257,7 +257,7 @@ async fn apply_creates_what_is_missing() {
 }
 
 #[tokio::test]
-async fn an_unknown_kind_holds_nothing_up() {
+async fn unknown_kind_does_not_block_other_objects() {
     let map = |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n");
     let unknown = "---\napiVersion: none.io/v1\nkind: None\nmetadata: {name: x}\n---\n";
     let text = [map("one").as_str(), unknown, &map("two")].concat();
@@ -269,8 +269,8 @@ async fn an_unknown_kind_holds_nothing_up() {
 }
 
 #[tokio::test]
-async fn what_kubectl_refuses_before_it_asks() {
-    for (line, told) in [
+async fn invalid_commands_fail_like_kubectl_without_writes() {
+    for (line, expected) in [
         ("create -f -", "no objects passed to create"),
         ("apply --force --server-side -f -", "--force cannot be used with --server-side"),
         (
@@ -295,13 +295,13 @@ async fn what_kubectl_refuses_before_it_asks() {
         ("-n t set env deploy/web ..=2", "\"..\" is not a valid key name: must not be '..'"),
     ] {
         let o = run(line).await;
-        assert_eq!((o.code, o.err), (1, format!("error: {told}\n")), "{line}");
+        assert_eq!((o.code, o.err), (1, format!("error: {expected}\n")), "{line}");
         assert!(o.writes.is_empty(), "{line}: {:?}", o.writes);
     }
 }
 
 #[tokio::test]
-async fn a_daemon_set_goes_back_by_its_revisions_patch() {
+async fn daemon_set_undo_applies_the_revision_patch() {
     let o = run("-n t rollout undo ds/agent").await;
     assert_eq!((o.code, o.out.as_str()), (0, "daemonset.apps/agent rolled back\n"), "{}", o.err);
     let template = json!({"$patch": "replace", "metadata": {"labels": {"app": "agent"}},
@@ -333,7 +333,7 @@ async fn a_changed_image_is_patched_by_its_container() {
 }
 
 #[tokio::test]
-async fn deletes_say_how() {
+async fn delete_sends_propagation_policy_and_grace_period() {
     let o =
         run("-n t delete deployment web --cascade=foreground --grace-period=5 --wait=false").await;
     assert_eq!((o.code, o.out.as_str()), (0, "deployment.apps \"web\" deleted\n"));
@@ -342,7 +342,7 @@ async fn deletes_say_how() {
 
 /// The recording lists a ReplicaSet that is gone when it is to be deleted.
 #[tokio::test]
-async fn what_was_found_may_be_gone_already() {
+async fn delete_by_selector_ignores_objects_already_gone() {
     let line = "-n t delete replicasets -l app=web --wait=false";
     let o = run(line).await;
     assert_eq!((o.code, o.out.as_str(), o.err.as_str()), (0, "", ""));
@@ -363,8 +363,8 @@ async fn broken_manifests_name_the_place() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_joined_says_why() {
-    for (line, told) in [
+async fn streaming_commands_report_why_they_cannot_connect() {
+    for (line, expected) in [
         (
             "-n t exec full -q -- ls",
             "error: unable to upgrade connection: container not found (\"c\")\n",
@@ -391,12 +391,12 @@ async fn what_can_not_be_joined_says_why() {
         ),
     ] {
         let o = run(line).await;
-        assert_eq!((o.code, o.err.as_str()), (1, told), "{line}");
+        assert_eq!((o.code, o.err.as_str()), (1, expected), "{line}");
     }
 }
 
 #[tokio::test]
-async fn nobody_listens() {
+async fn refused_connection_prints_advice() {
     let (io, _, err) = Io::memory("");
     let args = ["rkubectl", "-s", "http://127.0.0.1:1", "get", "pods"].map(Into::into);
     let cli = rkube_kubectl::parse(&args, &io).unwrap_or_else(|_| panic!());
@@ -409,10 +409,10 @@ async fn nobody_listens() {
 
 /// The fake server claims that ConfigMaps have a scale subresource.
 #[tokio::test]
-async fn whatever_has_a_scale_is_autoscaled() {
+async fn autoscale_requires_a_scale_subresource() {
     let made = run("-n t autoscale cm cm1 --max=2 --dry-run=client").await;
     assert_eq!(made.out, "horizontalpodautoscaler.autoscaling/cm1 autoscaled (dry run)\n");
-    let refused = run("-n t autoscale pod full --max=2").await;
+    let rejected = run("-n t autoscale pod full --max=2").await;
     let why = "could not find scale subresource for /v1, Resource=pods in discovery information";
-    assert_eq!(refused.err, format!("error: cannot autoscale a Pod: {why}\n"));
+    assert_eq!(rejected.err, format!("error: cannot autoscale a Pod: {why}\n"));
 }

@@ -5,7 +5,7 @@ use thiserror::Error;
 use tonic::{Code, Response, Status};
 
 /// The timeout of one call to a driver, as upstream.
-const LIMIT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A failed call, formatted like upstream's gRPC errors.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
@@ -35,28 +35,28 @@ impl CallError {
     }
 
     /// Whether the same call can never succeed.
-    pub fn is_for_good(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         matches!(self.code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound)
     }
 }
 
 /// Waits for a plugin's response, up to the default timeout.
-pub async fn answer<T>(
+pub async fn await_response<T>(
     call: &'static str,
-    asked: impl Future<Output = Result<Response<T>, Status>>,
+    request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, CallError> {
-    answer_within(LIMIT, call, asked).await
+    await_response_within(CALL_TIMEOUT, call, request).await
 }
 
 /// Waits for a plugin's response, up to `limit`.
-pub async fn answer_within<T>(
+pub async fn await_response_within<T>(
     limit: Duration,
     call: &'static str,
-    asked: impl Future<Output = Result<Response<T>, Status>>,
+    request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, CallError> {
-    let late = |_| Err(Status::deadline_exceeded(format!("no response within {limit:?}")));
-    let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
-    answered.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
+    let timed_out = |_| Err(Status::deadline_exceeded(format!("no response within {limit:?}")));
+    let response = tokio::time::timeout(limit, request).await.unwrap_or_else(timed_out);
+    response.map(Response::into_inner).map_err(|status| CallError::new(call, &status))
 }
 
 #[cfg(test)]

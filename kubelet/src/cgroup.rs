@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// A killed process leaves its cgroup shortly after its exit is reported.
 const REMOVE_ATTEMPTS: u32 = 20;
-const REMOVE_PAUSE: Duration = Duration::from_millis(10);
+const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The mounted hierarchies.
 #[derive(Debug, Clone, Default)]
@@ -137,15 +137,15 @@ impl Cgroups {
     ///
     /// # Errors
     /// Also fails if no hierarchy has the pids controller.
-    pub fn limit_pids(&self, cgroup: &str, most: i64) -> io::Result<()> {
+    pub fn limit_pids(&self, cgroup: &str, max_pids: i64) -> io::Result<()> {
         if let Some(slice) = names::slice(cgroup) {
-            return systemd::set(slice, &[("TasksMax", Some(most))]);
+            return systemd::set(slice, &[("TasksMax", Some(max_pids))]);
         }
         let dir = self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)));
         let dir =
             dir.ok_or_else(|| io::Error::other("the pids cgroup controller is not available"))?;
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join("pids.max"), most.to_string())
+        fs::write(dir.join("pids.max"), max_pids.to_string())
     }
 
     /// Sets a pod's CPU shares. Call it only after the containers have started: the runtime's work for them runs in
@@ -183,9 +183,9 @@ impl Cgroups {
                     Ok(()) => break,
                     Err(error) if attempt == REMOVE_ATTEMPTS => result = Err(error),
                     Err(_) if attempt == REMOVE_ATTEMPTS / 2 => {
-                        processes::end(&self.processes(cgroup));
+                        processes::kill_and_wait(&self.processes(cgroup));
                     }
-                    Err(_) => std::thread::sleep(REMOVE_PAUSE),
+                    Err(_) => std::thread::sleep(REMOVE_RETRY_DELAY),
                 }
             }
         }
@@ -204,9 +204,9 @@ impl Cgroups {
 
     /// Names of the direct children of a cgroup, across all hierarchies.
     fn children(&self, cgroup: &str) -> BTreeSet<String> {
-        let folders = self.roots().filter_map(|root| fs::read_dir(below(root, cgroup)).ok());
-        let folders = folders.flatten().flatten().filter(is_dir);
-        folders.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+        let listings = self.roots().filter_map(|root| fs::read_dir(below(root, cgroup)).ok());
+        let dirs = listings.flatten().flatten().filter(is_dir);
+        dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
     /// The processes in a cgroup and in those below it.
@@ -217,7 +217,7 @@ impl Cgroups {
     }
 
     /// Whether the processes in a cgroup are in another PID namespace, and therefore not this kubelet's.
-    pub fn is_strangers(&self, cgroup: &str) -> bool {
+    pub fn has_foreign_processes(&self, cgroup: &str) -> bool {
         self.is_populated(cgroup) && self.processes(cgroup).is_empty()
     }
 
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hybrid_mounts() {
+    fn hybrid_mounts_are_parsed() {
         let found = Cgroups::parse(
             "cgroup /sys/fs/cgroup/cpu,cpuacct cgroup rw,relatime,cpu,cpuacct 0 0\n\
              cgroup /sys/fs/cgroup/memory cgroup rw,memory 0 0\n\
@@ -328,19 +328,19 @@ mod tests {
         assert_eq!(read("cpu.weight"), "39");
         assert_eq!(read("memory.max"), "1048576");
         assert_eq!(found.pods("/rkube"), ["x"]);
-        assert!(!found.is_strangers("/rkube/podx"));
+        assert!(!found.has_foreign_processes("/rkube/podx"));
         fs::write(root.path().join("rkube/podx/cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "0\n").unwrap();
         assert!(
-            found.is_strangers("/rkube/podx"),
+            found.has_foreign_processes("/rkube/podx"),
             "it contains a process of another PID namespace"
         );
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "7\n").unwrap();
-        assert!(!found.is_strangers("/rkube/podx"));
+        assert!(!found.has_foreign_processes("/rkube/podx"));
     }
 
     #[test]
-    fn memory_in_use_is_not_taken_away_but_idle_cache_is() {
+    fn memory_limit_may_be_below_usage_but_not_below_working_set() {
         let root = tempfile::tempdir().unwrap();
         let found = Cgroups { v1: Vec::new(), v2: Some(root.path().to_owned()) };
         for (file, text) in [
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_are_no_strangers() {
+    fn zombies_do_not_count_as_foreign_processes() {
         let dir = tempfile::tempdir().unwrap();
         let (pids, unified) = (dir.path().join("pids"), dir.path().join("unified"));
         for root in [&pids, &unified] {
@@ -366,9 +366,12 @@ mod tests {
         fs::write(pids.join("podx/pids.current"), "1\n").unwrap();
         let v1 = vec![(vec!["pids".to_owned()], pids)];
         let hybrid = Cgroups { v1, v2: Some(unified.clone()) };
-        assert!(hybrid.is_strangers("/podx"), "without cgroup.events, the v1 count decides");
+        assert!(
+            hybrid.has_foreign_processes("/podx"),
+            "without cgroup.events, the v1 count decides"
+        );
         fs::write(unified.join("podx/cgroup.events"), "populated 0\nfrozen 0\n").unwrap();
-        assert!(!hybrid.is_strangers("/podx"));
+        assert!(!hybrid.has_foreign_processes("/podx"));
     }
 
     #[test]

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 pub const DIR: &str = "/var/lib/cni/results";
 
 /// Removes the cached results of a sandbox.
-pub fn forget(dir: &Path, sandbox: &str) -> io::Result<()> {
+pub fn remove(dir: &Path, sandbox: &str) -> io::Result<()> {
     of(dir, sandbox).try_for_each(fs::remove_file)
 }
 
 /// Removes a sandbox's cached results that are not valid JSON. They are not written atomically, and containerd never
 /// stops a sandbox with such a file (containerd#8197), whereas plugins can tear down without one.
-pub fn forget_torn(dir: &Path, sandbox: &str) -> io::Result<()> {
+pub fn remove_corrupt(dir: &Path, sandbox: &str) -> io::Result<()> {
     for file in of(dir, sandbox) {
         if serde_json::from_slice::<IgnoredAny>(&fs::read(&file)?).is_err() {
             tracing::info!(file = %file.display(), "removing a corrupt cached CNI result");
@@ -38,16 +38,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_results_of_that_sandbox_are_forgotten() {
+    fn only_the_results_of_the_given_sandbox_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let files = [("n-a-eth0", ""), ("n-a-eth1", "{\"k"), ("lo-a-lo", "{}"), ("n-ab-eth0", "")];
         for (name, text) in files {
             fs::write(dir.path().join(name), text).unwrap();
         }
         let left = || files.map(|(name, _)| dir.path().join(name).exists());
-        forget_torn(dir.path(), "a").unwrap();
+        remove_corrupt(dir.path(), "a").unwrap();
         assert_eq!(left(), [false, false, true, true]);
-        forget(dir.path(), "a").unwrap();
+        remove(dir.path(), "a").unwrap();
         assert_eq!(left(), [false, false, false, true]);
     }
 }

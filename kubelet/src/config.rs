@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The kubelet root directory that nearly every driver's manifest expects.
 pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// The default hard eviction thresholds.
-const HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
+const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
 /// The highest PID limit that the kernel accepts.
 const PID_MAX_LIMIT: i64 = 1 << 22;
@@ -123,7 +123,7 @@ pub struct KubeletConfig {
     pub image_gc_low_percent: u8,
     /// Hard eviction thresholds, comma-separated, such as `memory.available<100Mi`; pods are
     /// evicted as soon as one is crossed
-    #[arg(long, value_delimiter = ',', value_parser = threshold, default_value = HARD)]
+    #[arg(long, value_delimiter = ',', value_parser = threshold, default_value = DEFAULT_EVICTION_HARD)]
     #[serde(with = "pairs")]
     #[arg(value_name = "THRESHOLDS", help_heading = "Eviction")]
     pub eviction_hard: Vec<(String, String)>,
@@ -219,7 +219,10 @@ impl Default for KubeletConfig {
             node_memory: None,
             image_gc_high_percent: 85,
             image_gc_low_percent: 80,
-            eviction_hard: HARD.split(',').filter_map(|text| threshold(text).ok()).collect(),
+            eviction_hard: DEFAULT_EVICTION_HARD
+                .split(',')
+                .filter_map(|text| threshold(text).ok())
+                .collect(),
             eviction_soft: Vec::new(),
             eviction_soft_grace_period: Vec::new(),
             eviction_minimum_reclaim: Vec::new(),

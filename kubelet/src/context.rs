@@ -13,7 +13,7 @@ use crate::metrics::ProbeResults;
 use crate::node::machine::boot_id;
 use crate::objects::Objects;
 use crate::owners::Owners;
-use crate::pod::env::Place;
+use crate::pod::env::Placement;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
 use crate::starts::Starts;
@@ -69,14 +69,14 @@ impl PodNetwork for NoPodNetwork {
 
 /// The state of a graceful node shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Leaving {
+pub enum ShutdownState {
     /// The node is not shutting down.
     #[default]
-    No,
+    Running,
     /// The node is shutting down, and its status does not report that yet.
-    Untold,
+    Unreported,
     /// The node's status reports the shutdown.
-    Told,
+    Reported,
 }
 
 /// Shared by workers, server and housekeeping.
@@ -101,14 +101,14 @@ pub struct Context {
     /// The node's current pressure conditions, each with its message.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
     /// Whether the node is shutting down.
-    pub leaving: watch::Sender<Leaving>,
+    pub shutdown: watch::Sender<ShutdownState>,
     pub network: Arc<dyn PodNetwork>,
     /// Probes and hooks.
     pub prober: Prober,
     /// Results of probes, for `/metrics/probes`.
     pub probe_results: ProbeResults,
     /// The node's addresses and size.
-    pub place: Place,
+    pub place: Placement,
     /// The resources allocated to pods.
     pub allocations: Allocations,
     /// Sandboxes and containers that are starting or queued.
@@ -126,7 +126,7 @@ impl Context {
         runtime: Arc<dyn Runtime>,
         objects: Arc<Objects>,
         network: Arc<dyn PodNetwork>,
-        place: Place,
+        place: Placement,
         tasks: Tasks,
     ) -> Self {
         let recorder = Recorder::start(client.clone(), &config.node_name);
@@ -143,7 +143,7 @@ impl Context {
             devices: Arc::new(Devices::new(&config, &boot_id())),
             dra: Dra::new(&config, client.clone(), &boot_id()),
             pressures: watch::Sender::default(),
-            leaving: watch::Sender::default(),
+            shutdown: watch::Sender::default(),
             starts: Starts::new(config.start_stall_timeout),
             allocations: Allocations::default(),
             owners: Mutex::default(),

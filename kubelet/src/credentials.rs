@@ -24,7 +24,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// A registry, or a path prefix within one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct RegistryLocation {
     host: String,
     port: String,
     /// Begins with a slash, or is empty.
@@ -34,7 +34,7 @@ struct Place {
 /// Credentials for one registry location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Credential {
-    place: Place,
+    location: RegistryLocation,
     auth: AuthConfig,
 }
 
@@ -71,47 +71,47 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
     let credential = |(key, entry): (String, Entry)| {
         let auth =
             auth_of(entry).map_err(|why| format!("invalid auth for registry {key:?}: {why}"))?;
-        Ok(Credential { place: place_of_entry(&key), auth })
+        Ok(Credential { location: entry_location(&key), auth })
     };
     entries.into_iter().map(credential).collect()
 }
 
 /// The credentials to try for an image, in order.
 pub fn for_image(mut all: Vec<Credential>, image: &str) -> Vec<AuthConfig> {
-    let wanted = place_of_image(image);
-    all.retain(|credential| credential.place.covers(&wanted));
+    let wanted = image_location(image);
+    all.retain(|credential| credential.location.covers(&wanted));
     // Stable: secrets named first are tried first.
-    all.sort_by_key(|Credential { place, .. }| {
+    all.sort_by_key(|Credential { location: place, .. }| {
         (Reverse(place.path.len()), place.host.matches('*').count())
     });
     all.into_iter().map(|credential| credential.auth).collect()
 }
 
-impl Place {
+impl RegistryLocation {
     fn new(address: &str, path: &str) -> Self {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let host = if DOCKER_HUB_ALIASES.contains(&host) { DOCKER_HUB } else { host };
         Self { host: host.to_owned(), port: port.to_owned(), path: path.to_owned() }
     }
 
-    fn covers(&self, image: &Place) -> bool {
+    fn covers(&self, image: &RegistryLocation) -> bool {
         let (own, other) = (self.host.split('.'), image.host.split('.'));
         self.port == image.port
             && image.path.starts_with(&self.path)
             && own.clone().count() == other.clone().count()
-            && own.zip(other).all(|(pattern, label)| is_like(label, pattern))
+            && own.zip(other).all(|(pattern, label)| matches_glob(label, pattern))
     }
 }
 
 /// Whether a text matches a pattern in which `*` stands for any text.
-fn is_like(text: &str, pattern: &str) -> bool {
+fn matches_glob(text: &str, pattern: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
     let Some(left) = text.strip_prefix(start) else { return false };
     let mut ends = left.char_indices().map(|(at, _)| at).chain([left.len()]);
-    ends.any(|at| is_like(&left[at..], rest))
+    ends.any(|at| matches_glob(&left[at..], rest))
 }
 
-fn place_of_entry(key: &str) -> Place {
+fn entry_location(key: &str) -> RegistryLocation {
     let plain = key.trim_start_matches("https://").trim_start_matches("http://");
     let (address, path) = plain.split_at(plain.find('/').unwrap_or(plain.len()));
     // These prefixes are the registry's API paths, not image paths.
@@ -121,15 +121,15 @@ fn place_of_entry(key: &str) -> Place {
             path.strip_prefix(api).filter(|rest| rest.is_empty() || rest.starts_with('/'))
         })
         .unwrap_or(path);
-    Place::new(address, if path == "/" { "" } else { path })
+    RegistryLocation::new(address, if path == "/" { "" } else { path })
 }
 
 /// An image's location without tag and digest; names without a registry belong to Docker Hub.
-fn place_of_image(image: &str) -> Place {
+fn image_location(image: &str) -> RegistryLocation {
     let (address, path) = images::registry_and_path(images::repository(image));
-    let place = Place::new(address, &format!("/{path}"));
+    let place = RegistryLocation::new(address, &format!("/{path}"));
     match place.host == DOCKER_HUB && !path.contains('/') {
-        true => Place { path: format!("/library/{path}"), ..place },
+        true => RegistryLocation { path: format!("/library/{path}"), ..place },
         false => place,
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_fit_by_host_port_and_path() {
+    fn entries_match_by_host_port_and_path() {
         let cases = [
             ("*.kubernetes.io", "kubernetes.io/x", false),
             ("*.kubernetes.io", "abc.kubernetes.io/x", true),
@@ -200,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn all_that_fit_are_tried_and_the_longest_path_first() {
+    fn all_matching_entries_are_tried_longest_path_first() {
         let entries = ["reg.x", "reg.x/a/b", "*.x", "reg.x/a", "reg.y/a/b"];
         assert_eq!(tried(&entries, "reg.x/a/b/c:1"), "1302");
     }
 
     #[test]
-    fn all_forms_of_a_secret() {
+    fn both_secret_formats_and_all_auth_forms_are_read() {
         let user = |key: &str, config: Value| {
             let auth = for_image(read(&secret(key, &config)).unwrap(), "reg.x/a").remove(0);
             assert!(auth.server_address.is_empty());
@@ -226,11 +226,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn invalid_secrets_are_reported_with_the_cause() {
         let bad = json!({"auths": {"reg.x": {"auth": "nonsense"}}});
-        let told = read(&secret(".dockerconfigjson", &bad)).unwrap_err();
+        let error = read(&secret(".dockerconfigjson", &bad)).unwrap_err();
         assert_eq!(
-            told,
+            error,
             "invalid auth for registry \"reg.x\": expected base64-encoded USER:PASSWORD"
         );
         assert!(read(&secret(".dockercfg", &json!([]))).is_err());

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 /// Removes a file, unless it does not exist.
-pub fn remove_if_there(file: &Path) -> io::Result<()> {
+pub fn remove_if_exists(file: &Path) -> io::Result<()> {
     fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
 }
 
@@ -14,7 +14,7 @@ pub fn remove_if_there(file: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Any other I/O error.
-pub fn remove_dir_if_there(dir: &Path) -> io::Result<()> {
+pub fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -16,14 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often log sizes are checked; short enough that no container fills the disk in between.
-const LOGS: Duration = Duration::from_secs(10);
-const IMAGES: Duration = Duration::from_secs(60);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const IMAGE_GC_INTERVAL: Duration = Duration::from_secs(60);
 /// An image that was just pulled is about to be used.
 const MIN_IMAGE_AGE_SECONDS: i64 = 120;
 
 /// Runs housekeeping until dropped.
 pub async fn run(context: Arc<Context>) {
-    let (mut logs, mut images) = (tokio::time::interval(LOGS), tokio::time::interval(IMAGES));
+    let (mut logs, mut images) =
+        (tokio::time::interval(LOG_CHECK_INTERVAL), tokio::time::interval(IMAGE_GC_INTERVAL));
     images.tick().await;
     let mut last_used = BTreeMap::new();
     loop {
@@ -48,7 +49,7 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
     let now = Timestamp::now();
     let mounted = image::in_use(&context.config.pods_dir());
     for image in &images {
-        let used = containers.iter().any(|container| is_of(container, image))
+        let used = containers.iter().any(|container| uses_image(container, image))
             || mounted.contains(&image.id);
         let seen = last_used.entry(image.id.clone()).or_insert(now);
         if used {
@@ -63,7 +64,7 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
     for id in surplus(&images, last_used, goal, now) {
         match context.runtime.remove_image(&id).await {
             Ok(()) => {
-                context.images.note_change();
+                context.images.mark_changed();
                 tracing::info!(image = id, "removed an unused image");
             }
             Err(error) => {
@@ -80,7 +81,7 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
 }
 
 /// Whether a container was created from an image.
-pub fn is_of(container: &Container, image: &Image) -> bool {
+pub fn uses_image(container: &Container, image: &Image) -> bool {
     container.image == image.id
         || container.image_ref == image.id
         || image.tags.contains(&container.image)
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_go_oldest_first_until_enough_is_free() {
+    fn images_are_removed_oldest_first_until_enough_is_free() {
         let now = Timestamp::from_second(10_000).unwrap();
         let image =
             |id: &str, size, pinned| Image { id: id.into(), size, pinned, ..Image::default() };

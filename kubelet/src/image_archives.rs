@@ -131,9 +131,8 @@ async fn copy_decompressed(
 
 /// Imports all files in a directory, if it exists. A failed import is logged and does not prevent the node from
 /// starting.
-pub async fn import_folder(socket: &Path, folder: &Path) {
-    for path in std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
-    {
+pub async fn import_dir(socket: &Path, dir: &Path) {
+    for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         let imported = async { import(socket, tokio::fs::File::open(&path).await?).await };
         match imported.await {
             Ok(names) => tracing::info!(file = %path.display(), ?names, "images imported"),

@@ -3,11 +3,11 @@
 //! Pulls of the same image are serialized, so that later ones find the image already present.
 
 use crate::credentials;
+use crate::keyed_locks::KeyedLocks;
 use crate::node::images::reported;
 use crate::objects::Objects;
 use crate::pod::mounted;
 use crate::recorder::Recorder;
-use crate::turns::Turns;
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::ResourceExt;
 use rkube_cri::config::AuthConfig;
@@ -33,7 +33,7 @@ pub struct Images {
     runtime: Arc<dyn Runtime>,
     objects: Arc<Objects>,
     recorder: Recorder,
-    turns: Turns,
+    pull_locks: KeyedLocks,
     /// The images to report in the node's status; `None` until they were listed.
     reported: watch::Sender<Option<Vec<ContainerImage>>>,
     /// An image was added or removed since the last list.
@@ -43,13 +43,13 @@ pub struct Images {
 impl Images {
     pub fn new(runtime: Arc<dyn Runtime>, objects: Arc<Objects>, recorder: Recorder) -> Self {
         let (reported, changed) = (watch::Sender::new(None), AtomicBool::new(true));
-        Self { runtime, objects, recorder, turns: Turns::default(), reported, changed }
+        Self { runtime, objects, recorder, pull_locks: KeyedLocks::default(), reported, changed }
     }
 
     /// Lists all images on the node and updates the list for the node's status.
     pub async fn list(&self) -> Result<Vec<Image>, CriError> {
         self.changed.store(false, Ordering::Relaxed);
-        let images = self.runtime.list_images().await.inspect_err(|_| self.note_change())?;
+        let images = self.runtime.list_images().await.inspect_err(|_| self.mark_changed())?;
         self.reported.send_replace(Some(reported(&images)));
         Ok(images)
     }
@@ -64,7 +64,7 @@ impl Images {
     }
 
     /// Records that an image was added or removed.
-    pub fn note_change(&self) {
+    pub fn mark_changed(&self) {
         self.changed.store(true, Ordering::Relaxed);
     }
 
@@ -86,7 +86,7 @@ impl Images {
         }
         let policy = policy(container);
         if policy != "Always"
-            && let Some(found) = self.look(&image).await?
+            && let Some(found) = self.inspect(&image).await?
         {
             let message = format!("Container image \"{image}\" already present on machine");
             self.recorder.pod(pod, name, EventType::Normal, "Pulled", message);
@@ -105,19 +105,19 @@ impl Images {
     /// image.
     pub async fn ensure_volumes(&self, pod: &Pod, container: &Container) -> Result<(), ImageError> {
         for volume in mounted::images(pod, container).into_values() {
-            let asked = Container {
+            let request = Container {
                 name: container.name.clone(),
                 image: volume.reference.clone(),
                 image_pull_policy: volume.pull_policy.clone(),
                 ..Container::default()
             };
-            self.ensure(pod, &asked).await?;
+            self.ensure(pod, &request).await?;
         }
         Ok(())
     }
 
     /// The runtime's status of an image.
-    pub async fn look(&self, image: &str) -> Result<Option<Image>, ImageError> {
+    pub async fn inspect(&self, image: &str) -> Result<Option<Image>, ImageError> {
         self.runtime.image_status(image).await.map_err(|error| ImageError {
             reason: "ImageInspectError",
             message: format!("Failed to inspect image \"{image}\": {}", error.message),
@@ -134,9 +134,9 @@ impl Images {
     ) -> Result<String, ImageError> {
         let name = Some(container.name.as_str());
         let waited = Instant::now();
-        let _turn = self.turns.take(image).await;
+        let _guard = self.pull_locks.acquire(image).await;
         if policy != "Always"
-            && let Some(found) = self.look(image).await?
+            && let Some(found) = self.inspect(image).await?
         {
             return Ok(found.id);
         }
@@ -150,7 +150,7 @@ impl Images {
         let began = Instant::now();
         match self.pull_with_any(pod, image).await {
             Ok(reference) => {
-                let size = self.look(image).await.ok().flatten().map_or(0, |image| image.size);
+                let size = self.inspect(image).await.ok().flatten().map_or(0, |image| image.size);
                 let message = format!(
                     "Successfully pulled image \"{image}\" in {}ms ({}ms including waiting). Image size: {size} bytes.",
                     began.elapsed().as_millis(),
@@ -180,7 +180,7 @@ impl Images {
         for auth in credentials {
             match self.runtime.pull_image(image, auth).await {
                 Ok(reference) => {
-                    self.note_change();
+                    self.mark_changed();
                     return Ok(reference);
                 }
                 Err(error) if failures.contains(&error) => {}
@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_by_tag() {
+    fn default_pull_policy_depends_on_the_tag() {
         let of = |image: &str| {
             policy(&Container { image: Some(image.into()), ..Container::default() }).to_owned()
         };
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn image_names_are_validated() {
         let good = [
             "busybox",
             "a/b/c:1",

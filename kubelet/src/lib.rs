@@ -19,13 +19,14 @@ mod files;
 mod gc;
 pub mod image_archives;
 mod images;
+mod inotify;
+mod keyed_locks;
 pub mod leftovers;
 pub mod local;
 mod log_files;
 mod metrics;
 pub mod mounts;
 pub mod node;
-mod notices;
 mod objects;
 mod owners;
 mod plugins;
@@ -36,7 +37,6 @@ mod recorder;
 pub mod server;
 pub mod shutdown;
 mod starts;
-mod turns;
 mod usage;
 pub mod var_log;
 
@@ -50,7 +50,7 @@ use futures::future::BoxFuture;
 use kube::Client;
 use node::machine::Machine;
 use objects::Objects;
-use pod::env::Place;
+use pod::env::Placement;
 use rkube_cri::Runtime;
 use rkube_process::Tasks;
 use std::sync::Arc;
@@ -61,9 +61,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The capacity of the channels for changed object keys and for worker messages.
-const CHANGES: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// How often a runtime that is still starting is polled.
-const RUNTIME_POLL: Duration = Duration::from_millis(5);
+const RUNTIME_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a kubelet could not start.
 #[derive(Debug, Error)]
@@ -117,8 +117,8 @@ async fn run_node(
             .map_err(|source| KubeletError::Io { what: dir.display().to_string(), source })?;
     }
     rkube_cri::OBSERVER.get_or_init(|| metrics::observe_runtime_call);
-    let machine = Machine::look(&config);
-    let place = Place {
+    let machine = Machine::detect(&config);
+    let place = Placement {
         node: config.node_name.clone(),
         host_ips: config.node_ips().collect(),
         pod_ips: Vec::new(),
@@ -126,7 +126,7 @@ async fn run_node(
         node_memory: machine.memory,
         node_storage: machine.storage,
     };
-    let (changed, changes) = mpsc::channel(CHANGES);
+    let (changed, changes) = mpsc::channel(CHANNEL_CAPACITY);
     let objects = Objects::start(client.clone(), changed, tasks.clone());
     let context = Arc::new(Context::new(
         config,
@@ -140,9 +140,9 @@ async fn run_node(
     let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
     let served = server::start(context.clone(), known.clone(), shutdown.clone()).await?;
-    let (order, orders) = mpsc::channel(CHANGES);
+    let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);
     let tokens = (stop, shutdown.clone());
-    let last = shutdown::between(tokens, context.clone(), known.clone(), order.clone());
+    let last = shutdown::handle_stop(tokens, context.clone(), known.clone(), order.clone());
     let _last = AbortOnDropHandle::new(tokio::spawn(last));
     let watched = (context.clone(), known.clone());
     let _drivers = context.csi.start(&tasks);
@@ -159,9 +159,9 @@ async fn run_node(
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
     });
-    let told = context.clone();
-    let _node =
-        tasks.spawn("node-status", move || node::register::run(told.clone(), machine.clone()));
+    let status_context = context.clone();
+    let _node = tasks
+        .spawn("node-status", move || node::register::run(status_context.clone(), machine.clone()));
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = await_runtime(runtime.as_ref()) => {
@@ -181,6 +181,6 @@ async fn run_node(
 
 async fn await_runtime(runtime: &dyn Runtime) {
     while runtime.version().await.is_err() {
-        tokio::time::sleep(RUNTIME_POLL).await;
+        tokio::time::sleep(RUNTIME_POLL_INTERVAL).await;
     }
 }

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rotation_keeps_so_many_files() {
+    fn rotation_keeps_the_configured_number_of_files() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         for second in 0..6 {

@@ -125,7 +125,7 @@ impl ProbeResults {
                     ("namespace", pod.namespace().unwrap_or_default()),
                     ("pod", pod.name_any()),
                     ("pod_uid", uid.clone()),
-                    ("probe_type", kind.word().to_owned()),
+                    ("probe_type", kind.name().to_owned()),
                     ("result", (*result).to_owned()),
                 ];
                 family.get_or_create(&labels).inc_by(*count);

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long an unmounted file system may stay visible.
-const PATIENCE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(5);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Whether a separate filesystem is mounted on a directory.
 ///
@@ -48,10 +48,10 @@ fn detach_from_server(target: &Path) -> io::Result<()> {
         if left < before {
             break Ok(());
         }
-        if status.is_some_and(|status| !status.success()) || began.elapsed() > PATIENCE {
+        if status.is_some_and(|status| !status.success()) || began.elapsed() > UNMOUNT_TIMEOUT {
             break Err(io::Error::other(format!("failed to unmount {}", target.display())));
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     };
     thread::spawn(move || child.wait());
     ended
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_shared_as_the_last_mount_around_it() {
+    fn propagation_is_that_of_the_last_enclosing_mount() {
         let mounts = "20 1 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
             30 20 8:1 /lib /var/lib rw,noatime master:1 - ext4 /dev/sda1 rw\n\
             31 30 8:1 /k /var/lib/kubelet rw - ext4 /dev/sda1 rw\n\

@@ -24,10 +24,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long a starting container waits for the first list of Services.
-const SERVICES_WAIT: Duration = Duration::from_secs(2);
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay before a forbidden watch is retried.
-const REFUSED: Duration = Duration::from_secs(300);
+const FORBIDDEN_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Why an object could not be read.
 #[derive(Debug, Error)]
@@ -36,7 +36,7 @@ pub enum ObjectError {
     #[error("{0} not found")]
     NotFound(String),
     /// The request failed.
-    #[error("{what}: {}", words(source))]
+    #[error("{what}: {}", error_message(source))]
     Api {
         /// Kind and name.
         what: String,
@@ -77,18 +77,18 @@ struct Versions {
 
 impl Versions {
     /// Records a read. Returns true if the watch has reported another version.
-    fn note_read(&mut self, version: Version) -> bool {
-        let is_news = self.seen.as_ref().is_some_and(|seen| *seen != version);
+    fn record_read(&mut self, version: Version) -> bool {
+        let is_changed = self.seen.as_ref().is_some_and(|seen| *seen != version);
         self.read = Some(version);
-        is_news
+        is_changed
     }
 
     /// Records a watch event. Returns true if volumes may have been built from another version.
-    fn note_seen(&mut self, version: Version) -> bool {
+    fn record_seen(&mut self, version: Version) -> bool {
         let differs = |other: &Option<Version>| other.as_ref().is_some_and(|o| *o != version);
-        let is_news = differs(&self.seen) || differs(&self.read);
+        let is_changed = differs(&self.seen) || differs(&self.read);
         self.seen = Some(version);
-        is_news
+        is_changed
     }
 }
 
@@ -106,23 +106,23 @@ impl Objects {
     /// Starts the watch on Services. Keys of changed objects are sent to `changed`.
     pub fn start(client: Client, changed: mpsc::Sender<Key>, tasks: Tasks) -> Arc<Self> {
         let (sender, services) = watch::channel(None);
-        let asked = client.clone();
-        let _watching =
-            tasks.spawn("services-watch", move || watch_services(asked.clone(), sender.clone()));
+        let watch_client = client.clone();
+        let _watching = tasks
+            .spawn("services-watch", move || watch_services(watch_client.clone(), sender.clone()));
         Arc::new(Self { client, watched: Mutex::default(), changed, services, tasks, _watching })
     }
 
     /// Reads a ConfigMap.
     pub async fn config_map(&self, namespace: &str, name: &str) -> Result<ConfigMap, ObjectError> {
         let found = self.get("configmap", namespace, name).await;
-        self.note_read(Key::ConfigMap(namespace.into(), name.into()), &found).await;
+        self.check_read_version(Key::ConfigMap(namespace.into(), name.into()), &found).await;
         found
     }
 
     /// Reads a Secret.
     pub async fn secret(&self, namespace: &str, name: &str) -> Result<Secret, ObjectError> {
         let found = self.get("secret", namespace, name).await;
-        self.note_read(Key::Secret(namespace.into(), name.into()), &found).await;
+        self.check_read_version(Key::Secret(namespace.into(), name.into()), &found).await;
         found
     }
 
@@ -142,7 +142,7 @@ impl Objects {
         name: &str,
     ) -> Result<PersistentVolumeClaim, ObjectError> {
         let found = self.get("persistentvolumeclaim", namespace, name).await;
-        self.note_read(Key::Claim(namespace.into(), name.into()), &found).await;
+        self.check_read_version(Key::Claim(namespace.into(), name.into()), &found).await;
         found
     }
 
@@ -168,8 +168,8 @@ impl Objects {
         account: &str,
         spec: TokenRequestSpec,
     ) -> Result<String, ObjectError> {
-        let answer = self.token_request(namespace, account, spec).await?;
-        Ok(answer.token.unwrap_or_default())
+        let status = self.token_request(namespace, account, spec).await?;
+        Ok(status.token.unwrap_or_default())
     }
 
     /// Like [`Objects::token`], with the expiration time.
@@ -181,15 +181,17 @@ impl Objects {
     ) -> Result<TokenRequestStatus, ObjectError> {
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
-        let answer = api.create_token_request(account, &PostParams::default(), &request).await;
-        let answer = answer.map_err(|error| failed("token of serviceaccount", account, error))?;
-        Ok(answer.status.unwrap_or_default())
+        let response = api.create_token_request(account, &PostParams::default(), &request).await;
+        let created =
+            response.map_err(|error| failed("token of serviceaccount", account, error))?;
+        Ok(created.status.unwrap_or_default())
     }
 
     /// All services, once the first list has come in.
     pub async fn services(&self) -> Arc<Vec<Service>> {
         let mut services = self.services.clone();
-        let listed = tokio::time::timeout(SERVICES_WAIT, services.wait_for(Option::is_some)).await;
+        let listed =
+            tokio::time::timeout(SERVICES_TIMEOUT, services.wait_for(Option::is_some)).await;
         match listed {
             Ok(Ok(list)) => list.clone().unwrap_or_default(),
             _ => Arc::default(),
@@ -217,14 +219,14 @@ impl Objects {
     }
 
     /// Triggers a volume refresh if the version that was read differs from the one that the watch reported.
-    async fn note_read<K: ResourceExt>(&self, key: Key, found: &Result<K, ObjectError>) {
+    async fn check_read_version<K: ResourceExt>(&self, key: Key, found: &Result<K, ObjectError>) {
         let version = match found {
             Ok(object) => object.resource_version(),
             Err(ObjectError::NotFound(_)) => None,
             Err(ObjectError::Api { .. }) => return,
         };
         let versions = self.watched.lock().get(&key).map(|watched| watched.versions.clone());
-        if versions.is_some_and(|versions| versions.lock().note_read(version)) {
+        if versions.is_some_and(|versions| versions.lock().record_read(version)) {
             // The receiver is gone when the kubelet stops.
             let _ = self.changed.send(key).await;
         }
@@ -262,17 +264,17 @@ impl Objects {
         // A claim is watched only after it was read, so its first watched version counts as a change.
         let read = matches!(key, Key::Claim(..)).then_some(None);
         let versions = Arc::new(Mutex::new(Versions { read, seen: None }));
-        let (name, key, noted) = (name.to_owned(), key.clone(), versions.clone());
+        let (name, key, shared) = (name.to_owned(), key.clone(), versions.clone());
         let changed = self.changed.clone();
         let task = self.tasks.spawn(task, move || {
-            watch_one(api.clone(), name.clone(), key.clone(), noted.clone(), changed.clone())
+            watch_one(api.clone(), name.clone(), key.clone(), shared.clone(), changed.clone())
         });
         Watched { users: BTreeSet::new(), versions, _task: task }
     }
 }
 
 /// The API server's message, if the error has one.
-fn words(error: &kube::Error) -> String {
+fn error_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),
@@ -308,14 +310,14 @@ async fn watch_one<K>(
             Event::Failed(kube::Error::Api(status)) if status.code == 403 => {
                 // Upstream's API server lets nodes read claims, and not watch them.
                 if let Key::Claim(..) = key {
-                    tokio::time::sleep(REFUSED).await;
+                    tokio::time::sleep(FORBIDDEN_RETRY_DELAY).await;
                 }
                 continue;
             }
             Event::Failed(_) => continue,
         };
-        let is_news = versions.lock().note_seen(version);
-        if is_news && changed.send(key.clone()).await.is_err() {
+        let is_changed = versions.lock().record_seen(version);
+        if is_changed && changed.send(key.clone()).await.is_err() {
             return;
         }
     }
@@ -354,17 +356,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_between_a_read_and_the_first_list_is_news() {
+    fn change_between_a_read_and_the_first_list_is_detected() {
         let version = |number: &str| Some(number.to_owned());
         let mut versions = Versions::default();
-        assert!(!versions.note_read(version("1")));
-        assert!(versions.note_seen(version("2")));
-        assert!(!versions.note_read(version("2")), "one refresh is enough");
-        assert!(versions.note_seen(None), "it is gone");
+        assert!(!versions.record_read(version("1")));
+        assert!(versions.record_seen(version("2")));
+        assert!(!versions.record_read(version("2")), "one refresh is enough");
+        assert!(versions.record_seen(None), "it is gone");
         // A read's response may arrive after the watch event.
         let mut versions = Versions::default();
-        assert!(!versions.note_seen(version("2")));
-        assert!(versions.note_read(version("1")));
-        assert!(!versions.note_read(version("2")));
+        assert!(!versions.record_seen(version("2")));
+        assert!(versions.record_read(version("1")));
+        assert!(!versions.record_read(version("2")));
     }
 }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_waits_for_its_owner() {
+    fn exit_is_buffered_until_the_owner_is_known() {
         let mut owners = Owners::default();
         assert!(!owners.own("c1", "pod"));
         assert_eq!(owners.on_ended("c1"), Some("pod".into()));

@@ -1,9 +1,9 @@
 //! The plugin watcher. Each running plugin has a registration socket in the `plugins_registry` directory.
 
-use crate::calls::answer;
+use crate::calls::await_response;
 use crate::context::Context;
 use crate::csi::{self, Failure};
-use crate::notices::Notices;
+use crate::inotify::DirWatcher;
 use rkube_cri::channel;
 use rkube_proto::plugins::registration_client::RegistrationClient;
 use rkube_proto::plugins::{InfoRequest, PluginInfo, RegistrationStatus};
@@ -19,13 +19,13 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The delay between attempts to register a plugin; doubles each time, up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Distinguishes a socket from an earlier one of the same name: its inode and its ctime.
-type Sign = (u64, i64, i64);
+type SocketId = (u64, i64, i64);
 
-fn look(dir: &Path) -> io::Result<BTreeMap<PathBuf, Sign>> {
+fn list_sockets(dir: &Path) -> io::Result<BTreeMap<PathBuf, SocketId>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -49,51 +49,52 @@ pub async fn follow(context: Arc<Context>) {
 /// Each socket gets a task that registers its plugin.
 async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible> {
     fs::create_dir_all(dir)?;
-    let notices = Notices::of(dir)?;
-    let mut known: BTreeMap<PathBuf, (Sign, AbortOnDropHandle<()>)> = BTreeMap::new();
-    let mut leaving = JoinSet::new();
+    let watcher = DirWatcher::new(dir)?;
+    let mut known: BTreeMap<PathBuf, (SocketId, AbortOnDropHandle<()>)> = BTreeMap::new();
+    let mut withdrawals = JoinSet::new();
     loop {
-        let sockets = look(dir)?;
+        let sockets = list_sockets(dir)?;
         for driver in context.csi.forget(|socket| !sockets.contains_key(socket)) {
-            leaving.spawn(context.csi.clone().withdraw(driver));
+            withdrawals.spawn(context.csi.clone().withdraw(driver));
         }
         context.dra.drivers.forget(|socket| !sockets.contains_key(socket));
         known.retain(|socket, (sign, _)| sockets.get(socket) == Some(sign));
         for (socket, sign) in sockets {
             let work = (context.clone(), socket.clone());
             known.entry(socket).or_insert_with(|| {
-                (sign, AbortOnDropHandle::new(tokio::spawn(keep(work.0, work.1))))
+                (sign, AbortOnDropHandle::new(tokio::spawn(register_with_retries(work.0, work.1))))
             });
         }
-        while leaving.try_join_next().is_some() {}
-        notices.wait().await;
+        while withdrawals.try_join_next().is_some() {}
+        watcher.wait().await;
     }
 }
 
 /// Registers the plugin at a socket, retrying until it is accepted or rejected.
-async fn keep(context: Arc<Context>, socket: PathBuf) {
-    let mut pause = FIRST_PAUSE;
+async fn register_with_retries(context: Arc<Context>, socket: PathBuf) {
+    let mut delay = INITIAL_RETRY_DELAY;
     while let Err(error) = register(&context, &socket).await {
         tracing::warn!(error, socket = %socket.display(), "failed to register plugin, will retry");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(delay).await;
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
 /// Queries the plugin's info, installs the plugin and notifies it of the result.
 async fn register(context: &Context, socket: &Path) -> Result<(), String> {
     let mut plugin = RegistrationClient::new(channel(socket.to_owned()));
-    let info = answer("GetInfo", plugin.get_info(InfoRequest {})).await;
+    let info = await_response("GetInfo", plugin.get_info(InfoRequest {})).await;
     let info = info.map_err(|error| error.to_string())?;
     let outcome = install(context, socket, &info).await;
     let error = match &outcome {
         Ok(()) => String::new(),
-        Err(Failure::Ours(why)) => return Err(why.clone()),
-        Err(Failure::Theirs(why)) => why.clone(),
+        Err(Failure::Retryable(why)) => return Err(why.clone()),
+        Err(Failure::Rejected(why)) => why.clone(),
     };
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error: error.clone() };
-    let told = answer("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
-    told.map_err(|error| error.to_string())?;
+    let notified =
+        await_response("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
+    notified.map_err(|error| error.to_string())?;
     // A rejected plugin is not retried: it fixes the problem itself and creates a new socket.
     match outcome {
         Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "plugin registered"),
@@ -108,14 +109,14 @@ async fn register(context: &Context, socket: &Path) -> Result<(), String> {
 
 async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<(), Failure> {
     let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
-    match Kind::parse(&info.r#type).map_err(Failure::Theirs)? {
+    match Kind::parse(&info.r#type).map_err(Failure::Rejected)? {
         Kind::Storage => csi::install(&context.csi, socket, endpoint, info).await,
         Kind::Claims => {
-            context.dra.drivers.register(socket, endpoint, info).map_err(Failure::Theirs)
+            context.dra.drivers.register(socket, endpoint, info).map_err(Failure::Rejected)
         }
         Kind::Devices => {
             let versions = &info.supported_versions;
-            context.devices.register(&info.name, versions, endpoint).map_err(Failure::Theirs)
+            context.devices.register(&info.name, versions, endpoint).map_err(Failure::Rejected)
         }
     }
 }
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_type_is_refused_by_its_name() {
+    fn unsupported_plugin_type_is_rejected_by_name() {
         let why = "unsupported plugin type \"Other\"; supported types are CSIPlugin, DevicePlugin and DRAPlugin";
         assert_eq!(Kind::parse("Other").err().as_deref(), Some(why));
     }

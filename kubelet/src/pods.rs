@@ -5,14 +5,14 @@
 //! list of the same cluster that is not older than what this node has seen: a lost or restored API server must not
 //! cause running containers to be stopped.
 
-use crate::context::{Context, Leaving};
+use crate::context::{Context, ShutdownState};
 use crate::eviction;
 use crate::objects::Key;
-use crate::pod::admission::{self, Rejection, Room};
+use crate::pod::admission::{self, NodeCapacity, Rejection};
 use crate::pod::labels::{CLUSTER, CONTAINER_NAME, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::resources::Amount;
 use crate::pod::status::already_terminal;
-use crate::pod::worker::{self, Begin, End, Handle, News, Order};
+use crate::pod::worker::{self, Handle, PodEvent, WorkerExit, WorkerInit, WorkerMessage};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
@@ -33,15 +33,15 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// The capacity of the channel that buffers runtime events while earlier ones are dispatched.
-const CHANGES: usize = 64;
+const EVENT_CHANNEL_CAPACITY: usize = 64;
 /// The capacity of the channel for worker exits; an exiting worker can afford to wait.
-const ENDED: usize = 64;
+const EXIT_CHANNEL_CAPACITY: usize = 64;
 /// How often all containers are relisted, in case an event was lost.
-const RELIST: Duration = Duration::from_secs(20);
+const RELIST_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the last seen revision is persisted.
-const NOTE: Duration = Duration::from_secs(30);
+const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of concurrent status calls during a full listing.
-const LOOKS: usize = 8;
+const MAX_CONCURRENT_INSPECTS: usize = 8;
 
 /// The pods that this node knows of, for its server.
 #[derive(Default)]
@@ -120,20 +120,21 @@ type Leftovers = BTreeMap<String, (Vec<Sandbox>, Vec<Container>)>;
 pub async fn run(
     context: Arc<Context>,
     known: Arc<Known>,
-    (mut changed, mut orders): (mpsc::Receiver<Key>, mpsc::Receiver<Order>),
+    (mut changed, mut orders): (mpsc::Receiver<Key>, mpsc::Receiver<WorkerMessage>),
     shutdown: CancellationToken,
 ) {
-    let (ended, mut ends) = mpsc::channel(ENDED);
+    let (ended, mut ends) = mpsc::channel(EXIT_CHANNEL_CAPACITY);
     let mut changes = ListWatch::new(Api::all(context.client.clone()))
         .fields(&format!("spec.nodeName={}", context.config.node_name));
     let tasks = context.tasks.clone();
-    let (events_sender, mut events) = mpsc::channel(CHANGES);
-    let heard = context.clone();
-    let _listening =
-        tasks.spawn("runtime-events", move || listen(heard.clone(), events_sender.clone()));
-    let leftovers = look_around(&context).await;
+    let (events_sender, mut events) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
+    let listener_context = context.clone();
+    let _listening = tasks
+        .spawn("runtime-events", move || listen(listener_context.clone(), events_sender.clone()));
+    let leftovers = list_runtime(&context).await;
     let mut pods = Pods::new(context, known, ended, leftovers);
-    let (mut relist, mut note) = (tokio::time::interval(RELIST), tokio::time::interval(NOTE));
+    let (mut relist, mut persist_ticks) =
+        (tokio::time::interval(RELIST_INTERVAL), tokio::time::interval(PERSIST_INTERVAL));
     relist.tick().await;
     loop {
         tokio::select! {
@@ -142,33 +143,33 @@ pub async fn run(
             Some(event) = events.recv() => pods.on_event(event).await,
             Some(end) = ends.recv() => pods.on_ended(end),
             Some(key) = changed.recv() => pods.on_object(&key).await,
-            Some((uid, news)) = orders.recv() => {
+            Some((uid, pod_event)) = orders.recv() => {
                 if let Some(worker) = pods.workers.get(&uid) {
-                    worker.tell(news).await;
+                    worker.send(pod_event).await;
                 }
             }
             _ = relist.tick() => pods.relist().await,
-            _ = note.tick() => pods.note(),
+            _ = persist_ticks.tick() => pods.persist_revision(),
         }
     }
-    pods.note();
+    pods.persist_revision();
 }
 
 /// A runtime event, or a reconnect to the runtime.
-enum Heard {
+enum RuntimeMessage {
     Event(Event),
-    Again,
+    Connected,
 }
 
-async fn listen(context: Arc<Context>, to: mpsc::Sender<Heard>) {
+async fn listen(context: Arc<Context>, to: mpsc::Sender<RuntimeMessage>) {
     loop {
         match context.runtime.events().await {
             Ok(mut events) => {
-                if to.send(Heard::Again).await.is_err() {
+                if to.send(RuntimeMessage::Connected).await.is_err() {
                     return;
                 }
                 while let Some(event) = events.next().await {
-                    if to.send(Heard::Event(event)).await.is_err() {
+                    if to.send(RuntimeMessage::Event(event)).await.is_err() {
                         return;
                     }
                 }
@@ -182,9 +183,9 @@ async fn listen(context: Arc<Context>, to: mpsc::Sender<Heard>) {
 }
 
 /// Lists the runtime's sandboxes and containers by pod UID, retrying until it responds.
-async fn look_around(context: &Context) -> Leftovers {
+async fn list_runtime(context: &Context) -> Leftovers {
     loop {
-        match try_look_around(context).await {
+        match try_list_runtime(context).await {
             Ok(found) => return found,
             Err(error) => tracing::warn!(%error, "failed to list containers, will retry"),
         }
@@ -192,17 +193,17 @@ async fn look_around(context: &Context) -> Leftovers {
     }
 }
 
-async fn try_look_around(context: &Context) -> rkube_cri::Result<Leftovers> {
+async fn try_list_runtime(context: &Context) -> rkube_cri::Result<Leftovers> {
     let sandboxes = context.runtime.list_sandboxes().await?;
     let containers = context.runtime.list_containers().await?;
     let mut found = Leftovers::new();
     let looks = sandboxes.into_iter().map(|listed| async move {
         match listed.ready {
-            true => looked(context.runtime.sandbox_status(&listed.id).await, listed),
+            true => status_or_listed(context.runtime.sandbox_status(&listed.id).await, listed),
             false => Ok(Some(listed)),
         }
     });
-    let looks = futures::stream::iter(looks).buffer_unordered(LOOKS);
+    let looks = futures::stream::iter(looks).buffer_unordered(MAX_CONCURRENT_INSPECTS);
     for sandbox in looks.try_collect::<Vec<_>>().await?.into_iter().flatten() {
         if !sandbox.uid.is_empty() {
             found.entry(sandbox.uid.clone()).or_default().0.push(sandbox);
@@ -210,10 +211,10 @@ async fn try_look_around(context: &Context) -> rkube_cri::Result<Leftovers> {
     }
     let looks = containers.into_iter().map(|listed| async move {
         let sandbox = listed.sandbox.clone();
-        let full = looked(context.runtime.container_status(&listed.id).await, listed)?;
+        let full = status_or_listed(context.runtime.container_status(&listed.id).await, listed)?;
         Ok::<_, CriError>(full.map(|full| Container { sandbox, ..full }))
     });
-    let looks = futures::stream::iter(looks).buffer_unordered(LOOKS);
+    let looks = futures::stream::iter(looks).buffer_unordered(MAX_CONCURRENT_INSPECTS);
     for container in looks.try_collect::<Vec<_>>().await?.into_iter().flatten() {
         if let Some(uid) = container.labels.get(POD_UID).cloned() {
             found.entry(uid).or_default().1.push(container);
@@ -228,7 +229,7 @@ async fn try_look_around(context: &Context) -> rkube_cri::Result<Leftovers> {
 
 /// Interprets the status call for a listed item: `None` if it has gone since. An unavailable runtime is an error, so
 /// that the listing is retried; for other errors the listed data is used.
-fn looked<T>(full: rkube_cri::Result<T>, listed: T) -> rkube_cri::Result<Option<T>> {
+fn status_or_listed<T>(full: rkube_cri::Result<T>, listed: T) -> rkube_cri::Result<Option<T>> {
     match full {
         Ok(full) => Ok(Some(full)),
         Err(error) if error.is_not_found() => Ok(None),
@@ -244,27 +245,37 @@ struct Pods {
     context: Arc<Context>,
     known: Arc<Known>,
     workers: HashMap<String, Handle>,
-    ended: mpsc::Sender<End>,
+    ended: mpsc::Sender<WorkerExit>,
     /// Pods whose workers panicked; their mailboxes are closed.
-    fallen: Vec<String>,
+    panicked: Vec<String>,
     /// Pods that the node rejected; they use none of its resources.
     rejected: BTreeSet<String>,
     leftovers: Leftovers,
     seen: Seen,
-    noted: Seen,
+    persisted: Seen,
 }
 
 impl Pods {
     fn new(
         context: Arc<Context>,
         known: Arc<Known>,
-        ended: mpsc::Sender<End>,
+        ended: mpsc::Sender<WorkerExit>,
         leftovers: Leftovers,
     ) -> Self {
         let seen = Seen::read(&context.config.data_dir.join("seen.json"));
-        let noted = seen.clone();
-        let (workers, fallen, rejected) = (HashMap::new(), Vec::new(), BTreeSet::new());
-        Self { context, known, workers, ended, fallen, rejected, leftovers, seen, noted }
+        let persisted = seen.clone();
+        let (workers, panicked, rejected) = (HashMap::new(), Vec::new(), BTreeSet::new());
+        Self {
+            context,
+            known,
+            workers,
+            ended,
+            panicked: panicked,
+            rejected,
+            leftovers,
+            seen,
+            persisted: persisted,
+        }
     }
 
     async fn on_change(&mut self, change: list_watch::Event<Pod>) {
@@ -276,7 +287,7 @@ impl Pods {
                 _ = self.known.undecodable.write().insert(pod.uid)
             }
             list_watch::Event::Applied(pod) => {
-                self.see(pod.resource_version().as_deref().unwrap_or_default());
+                self.observe_revision(pod.resource_version().as_deref().unwrap_or_default());
                 self.on_pod(Arc::new(pod)).await;
             }
             list_watch::Event::Deleted(pod) => {
@@ -285,7 +296,7 @@ impl Pods {
                 self.known.undecodable.write().remove(&uid);
                 if let Some(worker) = self.workers.get(&uid) {
                     // A pod that could not be decoded has no spec.
-                    worker.tell(News::Gone(pod.spec.is_some().then(|| Arc::new(pod)))).await;
+                    worker.send(PodEvent::Gone(pod.spec.is_some().then(|| Arc::new(pod)))).await;
                 }
             }
             list_watch::Event::Failed(error) => {
@@ -310,13 +321,13 @@ impl Pods {
             );
             return;
         }
-        self.see(revision);
-        self.note();
+        self.observe_revision(revision);
+        self.persist_revision();
         // Some have no worker any more: they were deleted while the watch was down.
         self.known.pods.write().retain(|uid, _| uids.contains(uid));
         self.known.undecodable.write().retain(|uid| uids.contains(uid));
         for (_, worker) in self.workers.iter().filter(|(uid, _)| !uids.contains(*uid)) {
-            worker.tell(News::Gone(None)).await;
+            worker.send(PodEvent::Gone(None)).await;
         }
         self.adopt_orphans();
         self.known.is_complete.store(true, Ordering::Release);
@@ -326,7 +337,7 @@ impl Pods {
         let uid = pod.uid().unwrap_or_default();
         self.known.pods.write().insert(uid.clone(), pod.clone());
         match self.workers.get(&uid) {
-            Some(worker) => worker.tell(News::Pod(pod)).await,
+            Some(worker) => worker.send(PodEvent::Pod(pod)).await,
             None => {
                 let (sandboxes, containers) = self.leftovers.remove(&uid).unwrap_or_default();
                 let is_new = sandboxes.is_empty() && !was_accepted(&pod);
@@ -334,15 +345,15 @@ impl Pods {
                 if rejection.is_some() {
                     self.rejected.insert(uid.clone());
                 }
-                let begin = Begin { pod, is_orphan: false, rejection, sandboxes, containers };
-                self.spawn(uid, begin);
+                let init = WorkerInit { pod, is_orphan: false, rejection, sandboxes, containers };
+                self.spawn(uid, init);
             }
         }
     }
 
     /// Checks whether the node admits a new pod beside its existing ones.
     fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Rejection> {
-        if *self.context.leaving.borrow() != Leaving::No {
+        if *self.context.shutdown.borrow() != ShutdownState::Running {
             let message = "Pod was rejected as the node is shutting down.".to_owned();
             return Err(Rejection { reason: "NodeShutdown".to_owned(), message });
         }
@@ -356,13 +367,13 @@ impl Pods {
         let place = &self.context.place;
         let capacity =
             Amount { cpu_milli: Some(place.node_cpu_milli), memory: Some(place.node_memory) };
-        let room = Room { capacity, pods: self.context.config.max_pods as usize };
-        admission::admit(pod, &others, room)?;
+        let node = NodeCapacity { capacity, pods: self.context.config.max_pods as usize };
+        admission::admit(pod, &others, node)?;
         eviction::admission::admit(pod, &self.context.pressures.borrow())
     }
 
-    fn spawn(&mut self, uid: String, begin: Begin) {
-        let worker = worker::spawn(self.context.clone(), begin, self.ended.clone());
+    fn spawn(&mut self, uid: String, init: WorkerInit) {
+        let worker = worker::spawn(self.context.clone(), init, self.ended.clone());
         self.workers.insert(uid, worker);
     }
 
@@ -379,22 +390,22 @@ impl Pods {
         self.leftovers = others;
         for (uid, (sandboxes, containers)) in orphans {
             tracing::info!(uid, "stopping containers of an orphaned pod");
-            let pod = Arc::new(ghost(&uid, &sandboxes, &containers));
-            let begin = Begin { pod, is_orphan: true, rejection: None, sandboxes, containers };
-            self.spawn(uid, begin);
+            let pod = Arc::new(placeholder_pod(&uid, &sandboxes, &containers));
+            let init = WorkerInit { pod, is_orphan: true, rejection: None, sandboxes, containers };
+            self.spawn(uid, init);
         }
     }
 
-    async fn on_event(&mut self, heard: Heard) {
-        match heard {
-            Heard::Again => self.relist().await,
-            Heard::Event(Event::Exited { id }) => {
+    async fn on_event(&mut self, message: RuntimeMessage) {
+        match message {
+            RuntimeMessage::Connected => self.relist().await,
+            RuntimeMessage::Event(Event::Exited { id }) => {
                 let owner = self.context.owners.lock().on_ended(&id);
                 if let Some(worker) = owner.and_then(|uid| self.workers.get(&uid)) {
-                    worker.tell(News::Exited(id)).await;
+                    worker.send(PodEvent::Exited(id)).await;
                 }
             }
-            Heard::Event(Event::OutOfMemory { id }) => {
+            RuntimeMessage::Event(Event::OutOfMemory { id }) => {
                 tracing::warn!(container = id, "a process in the container was OOM-killed");
             }
         }
@@ -403,38 +414,39 @@ impl Pods {
     async fn on_object(&self, key: &Key) {
         for uid in self.context.objects.users(key) {
             if let Some(worker) = self.workers.get(&uid) {
-                worker.tell(News::VolumesChanged).await;
+                worker.send(PodEvent::VolumesChanged).await;
             }
         }
     }
 
-    fn on_ended(&mut self, end: End) {
+    fn on_ended(&mut self, end: WorkerExit) {
         match end {
-            End::Done(uid) => {
+            WorkerExit::Done(uid) => {
                 self.workers.remove(&uid);
                 self.rejected.remove(&uid);
             }
-            End::Fell(uid) => self.fallen.push(uid),
+            WorkerExit::Panicked(uid) => self.panicked.push(uid),
         }
     }
 
     /// Replaces panicked workers with new ones, which adopt the running containers.
-    async fn raise_fallen(&mut self) {
-        if self.fallen.is_empty() {
+    async fn restart_panicked(&mut self) {
+        if self.panicked.is_empty() {
             return;
         }
-        let Ok(mut found) = try_look_around(&self.context).await else { return };
-        for uid in std::mem::take(&mut self.fallen) {
+        let Ok(mut found) = try_list_runtime(&self.context).await else { return };
+        for uid in std::mem::take(&mut self.panicked) {
             let (sandboxes, containers) = found.remove(&uid).unwrap_or_default();
             let pod = self.known.pods.read().get(&uid).cloned();
             let is_orphan = pod.is_none();
-            let pod = pod.unwrap_or_else(|| Arc::new(ghost(&uid, &sandboxes, &containers)));
-            self.spawn(uid, Begin { pod, is_orphan, rejection: None, sandboxes, containers });
+            let pod =
+                pod.unwrap_or_else(|| Arc::new(placeholder_pod(&uid, &sandboxes, &containers)));
+            self.spawn(uid, WorkerInit { pod, is_orphan, rejection: None, sandboxes, containers });
         }
     }
 
     async fn relist(&mut self) {
-        self.raise_fallen().await;
+        self.restart_panicked().await;
         let lists = async {
             let sandboxes = self.context.runtime.list_sandboxes().await?;
             Ok::<_, CriError>((sandboxes, self.context.runtime.list_containers().await?))
@@ -448,7 +460,9 @@ impl Pods {
         for (uid, worker) in &self.workers {
             let own = sandboxes.iter().filter(|s| s.uid == *uid).cloned().collect();
             let of_pod = |c: &&Container| c.labels.get(POD_UID) == Some(uid);
-            worker.tell(News::Seen(own, containers.iter().filter(of_pod).cloned().collect())).await;
+            worker
+                .send(PodEvent::Relisted(own, containers.iter().filter(of_pod).cloned().collect()))
+                .await;
         }
         if self.known.is_complete() {
             // A pod that cannot be decoded adopts what it has once it can.
@@ -475,7 +489,7 @@ impl Pods {
         found
     }
 
-    fn see(&mut self, revision: &str) {
+    fn observe_revision(&mut self, revision: &str) {
         let cluster = &self.context.config.cluster_id;
         let Ok(revision) = revision.parse::<u64>() else { return };
         if self.seen.cluster_id != *cluster {
@@ -484,12 +498,12 @@ impl Pods {
         self.seen.revision = self.seen.revision.max(revision);
     }
 
-    fn note(&mut self) {
-        if self.noted == self.seen {
+    fn persist_revision(&mut self) {
+        if self.persisted == self.seen {
             return;
         }
         match self.seen.write(&self.context.config.data_dir.join("seen.json")) {
-            Ok(()) => self.noted = self.seen.clone(),
+            Ok(()) => self.persisted = self.seen.clone(),
             Err(error) => tracing::warn!(%error, "failed to persist the last seen revision"),
         }
     }
@@ -502,7 +516,7 @@ fn was_accepted(pod: &Pod) -> bool {
 }
 
 /// A stand-in for a pod of which only containers are left.
-fn ghost(uid: &str, sandboxes: &[Sandbox], containers: &[Container]) -> Pod {
+fn placeholder_pod(uid: &str, sandboxes: &[Sandbox], containers: &[Container]) -> Pod {
     let labels = sandboxes.iter().map(|s| &s.labels).chain(containers.iter().map(|c| &c.labels));
     let label = |key: &str| labels.clone().find_map(|map| map.get(key)).cloned();
     let grace = containers.iter().find_map(|c| c.annotations.get(GRACE)?.parse().ok());
@@ -533,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_survives() {
+    fn last_seen_revision_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seen.json");
         let seen = Seen { cluster_id: "a".into(), revision: 7 };

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long to wait for a killed process to exit.
-const DEATH: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A live process. Zombies have no command line and are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,13 +68,13 @@ fn read(pid: i32) -> Option<Process> {
 pub fn with_children(pids: &[i32]) -> Vec<i32> {
     let parents: Vec<(i32, i32)> =
         self::pids().filter_map(|pid| Some((pid, parent(pid)?))).collect();
-    let mut family = pids.to_vec();
+    let mut tree = pids.to_vec();
     let mut next = 0;
-    while let Some(pid) = family.get(next).copied() {
-        family.extend(parents.iter().filter(|(_, parent)| *parent == pid).map(|(child, _)| child));
+    while let Some(pid) = tree.get(next).copied() {
+        tree.extend(parents.iter().filter(|(_, parent)| *parent == pid).map(|(child, _)| child));
         next += 1;
     }
-    family
+    tree
 }
 
 fn parent(pid: i32) -> Option<i32> {
@@ -90,15 +90,15 @@ pub fn network_namespaces() -> BTreeSet<u64> {
 }
 
 /// Sends SIGKILL to processes. Returns those that still exist after the timeout.
-pub fn end(pids: &[i32]) -> Vec<i32> {
+pub fn kill_and_wait(pids: &[i32]) -> Vec<i32> {
     let is_there = |pid: &i32| read(*pid).is_some();
     for pid in pids.iter().filter(|pid| **pid > 1) {
         // A process that has already exited is not an error.
         let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
     let began = Instant::now();
-    while pids.iter().any(is_there) && began.elapsed() < DEATH {
-        std::thread::sleep(PAUSE);
+    while pids.iter().any(is_there) && began.elapsed() < KILL_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
     }
     pids.iter().copied().filter(is_there).collect()
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shim_is_known_by_its_containerds_socket() {
+    fn shim_is_identified_by_its_containerd_socket() {
         let line = "/usr/bin/containerd-shim-runc-v2 -namespace k8s.io -id 0a1b -address /d/c.sock";
         let shim = Process { pid: 7, arguments: line.split(' ').map(String::from).collect() };
         assert_eq!(shim.shim_of(Path::new("/d/c.sock")), Some("0a1b"));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_seen_and_ended() {
+    fn child_process_is_listed_and_killed() {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let pid = child.id() as i32;
         // Its command line appears a moment after its start.
@@ -125,7 +125,7 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(with_children(&[std::process::id() as i32]).contains(&pid));
-        assert_eq!(end(&[pid]), [0; 0]);
+        assert_eq!(kill_and_wait(&[pid]), [0; 0]);
         child.wait().unwrap();
     }
 }

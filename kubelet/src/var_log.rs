@@ -4,7 +4,7 @@
 //! container, which mounts only `/var/log`.
 
 use crate::config::KubeletConfig;
-use crate::files::{names, remove_if_there};
+use crate::files::{names, remove_if_exists};
 use crate::mounts::kind_of;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::collections::BTreeMap;
@@ -107,7 +107,7 @@ pub(crate) fn sync_links(config: &KubeletConfig, existing: &[String], logs: &[(&
     let named = logs.iter().filter_map(|(id, log)| Some((link_of(config, id, log)?.0, (id, log))));
     let mut missing: BTreeMap<_, _> = named.collect();
     for name in existing.iter().filter(|name| missing.remove(*name).is_none()) {
-        if let Err(error) = remove_if_there(&config.log_links_dir().join(name)) {
+        if let Err(error) = remove_if_exists(&config.log_links_dir().join(name)) {
             tracing::warn!(%error, name, "failed to remove the link to a container log");
         }
     }

@@ -23,9 +23,9 @@ fn blocks(table: &str) -> BTreeMap<&str, Vec<&str>> {
 }
 
 /// How a field is handled, and by which file or for what reason.
-type Care<'a> = (&'a str, &'a str);
+type Handling<'a> = (&'a str, &'a str);
 
-fn cares() -> BTreeMap<(&'static str, &'static str), Care<'static>> {
+fn handlings() -> BTreeMap<(&'static str, &'static str), Handling<'static>> {
     let mut cares = BTreeMap::new();
     for (kind, lines) in blocks(FIELDS) {
         for line in lines {
@@ -41,7 +41,7 @@ fn cares() -> BTreeMap<(&'static str, &'static str), Care<'static>> {
 }
 
 /// Every field that a pod's spec may have, descending only into fields that are implemented.
-fn fields(cares: &BTreeMap<(&str, &str), Care<'_>>) -> BTreeSet<(&'static str, &'static str)> {
+fn fields(cares: &BTreeMap<(&str, &str), Handling<'_>>) -> BTreeSet<(&'static str, &'static str)> {
     let types = blocks(TYPES);
     let (mut fields, mut open) = (BTreeSet::new(), vec!["core.v1.PodSpec"]);
     while let Some(kind) = open.pop() {
@@ -84,8 +84,8 @@ fn mentions(code: &str, field: &str) -> bool {
 }
 
 #[test]
-fn every_field_of_a_pod_is_looked_after() {
-    let cares = cares();
+fn every_pod_field_is_listed_in_the_table() {
+    let cares = handlings();
     let fields = fields(&cares);
     let forgotten: Vec<_> = fields.iter().filter(|field| !cares.contains_key(*field)).collect();
     assert_eq!(forgotten, Vec::<&(&str, &str)>::new(), "add these fields to fields.tbl");
@@ -94,10 +94,10 @@ fn every_field_of_a_pod_is_looked_after() {
 }
 
 #[test]
-fn who_looks_after_a_field_knows_it() {
+fn listed_file_mentions_its_fields() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut wrong = Vec::new();
-    for ((kind, field), (care, who)) in cares() {
+    for ((kind, field), (care, who)) in handlings() {
         let expected = match care {
             "does" | "refuses" => true,
             // A field that is rejected as unknown must not be mentioned.

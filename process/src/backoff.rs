@@ -38,7 +38,7 @@ impl Backoff {
 
     /// Records a failure and returns the delay before the retry. `random` (0 to 1) jitters it between half and all of
     /// the step, so that clients that lost the same peer do not reconnect at the same time.
-    pub fn pause(&mut self, random: f64) -> Duration {
+    pub fn next_delay(&mut self, random: f64) -> Duration {
         self.failures = self.failures.saturating_add(1);
         self.policy.delay(self.failures).mul_f64(0.5 + random / 2.0)
     }
@@ -54,12 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_and_vary() {
+    fn delays_double_up_to_the_maximum_with_jitter() {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(Exponential { base: ms(50), max: ms(1000) });
-        let pauses: Vec<_> = (0..7).map(|_| backoff.pause(1.0).as_millis()).collect();
+        let pauses: Vec<_> = (0..7).map(|_| backoff.next_delay(1.0).as_millis()).collect();
         assert_eq!(pauses, [50, 100, 200, 400, 800, 1000, 1000]);
         backoff.reset();
-        assert_eq!(backoff.pause(0.0), ms(25));
+        assert_eq!(backoff.next_delay(0.0), ms(25));
     }
 }

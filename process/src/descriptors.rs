@@ -7,9 +7,9 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 /// The limit is never raised above this, even if the system allows more.
-const USEFUL: rlim_t = 1 << 16;
+const MAX_LIMIT: rlim_t = 1 << 16;
 /// The default soft limit of nearly every system.
-const USUAL: usize = 1024;
+const DEFAULT_LIMIT: usize = 1024;
 
 /// The soft and hard limits that this process started with. Set only if [`raise`] changed them.
 static INHERITED: OnceLock<(rlim_t, rlim_t)> = OnceLock::new();
@@ -18,7 +18,7 @@ static INHERITED: OnceLock<(rlim_t, rlim_t)> = OnceLock::new();
 /// processes from inheriting the raised limit.
 pub fn raise() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    let wanted = hard.min(USEFUL);
+    let wanted = hard.min(MAX_LIMIT);
     if wanted > soft {
         setrlimit(Resource::RLIMIT_NOFILE, wanted, hard)?;
         let _ = INHERITED.set((soft, hard));
@@ -29,13 +29,13 @@ pub fn raise() -> io::Result<()> {
 /// The current soft limit on open file descriptors.
 pub fn limit() -> usize {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).ok();
-    limit.and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(USUAL)
+    limit.and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(DEFAULT_LIMIT)
 }
 
 /// Builds a command that runs with the limit this process started with. Containers inherit the limit, and some old
 /// programs close every possible descriptor or cannot handle more than 1024.
 pub fn command(program: &str) -> Command {
-    let Some((soft, hard)) = INHERITED.get().filter(|_| is_there(program)) else {
+    let Some((soft, hard)) = INHERITED.get().filter(|_| is_in_path(program)) else {
         // Spawning a missing binary directly gives a proper `NotFound` error.
         return Command::new(program);
     };
@@ -44,14 +44,14 @@ pub fn command(program: &str) -> Command {
     command
 }
 
-fn is_there(program: &str) -> bool {
+fn is_in_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
 /// Whether an error means that descriptors, or the kernel memory for them, are exhausted. The operation can succeed
 /// once other descriptors are closed.
-pub fn are_short(error: &io::Error) -> bool {
+pub fn are_exhausted(error: &io::Error) -> bool {
     let short = [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::ENOMEM];
     error.raw_os_error().is_some_and(|code| short.contains(&Errno::from_raw(code)))
 }
@@ -66,10 +66,10 @@ mod tests {
         let low = soft.min(700);
         setrlimit(Resource::RLIMIT_NOFILE, low, hard).unwrap();
         raise().unwrap();
-        assert_eq!(limit() as rlim_t, hard.min(USEFUL));
+        assert_eq!(limit() as rlim_t, hard.min(MAX_LIMIT));
         let mut shell = command("sh");
-        let said = shell.args(["-c", "ulimit -Sn; ulimit -Hn"]).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&said.stdout), format!("{low}\n{hard}\n"));
+        let output = shell.args(["-c", "ulimit -Sn; ulimit -Hn"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{low}\n{hard}\n"));
         let missing = command("no-such-program").spawn().unwrap_err();
         assert_eq!(missing.kind(), io::ErrorKind::NotFound);
     }

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// The name of a node or member: the configured name or, if that is empty, the lowercase hostname.
-pub fn name(told: &str) -> String {
-    if !told.is_empty() {
-        return told.into();
+pub fn name(configured: &str) -> String {
+    if !configured.is_empty() {
+        return configured.into();
     }
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     host.unwrap_or_else(|| "localhost".into()).to_lowercase()

@@ -10,12 +10,12 @@ pub mod child;
 #[cfg(target_os = "linux")]
 pub mod descriptors;
 #[cfg(target_os = "linux")]
-pub mod door;
+pub mod dir;
 pub mod file;
 #[cfg(target_os = "linux")]
-pub mod folder;
-#[cfg(target_os = "linux")]
 pub mod host;
+#[cfg(target_os = "linux")]
+pub mod listener;
 pub mod metrics;
 #[cfg(target_os = "linux")]
 pub mod oom;
@@ -25,6 +25,6 @@ pub mod tasks;
 pub mod tcp;
 
 #[cfg(target_os = "linux")]
-pub use door::{Door, Visit};
+pub use listener::{ConnectionPermit, LimitedListener};
 pub use revocable::Revocable;
 pub use tasks::Tasks;

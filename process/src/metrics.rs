@@ -58,7 +58,7 @@ struct ProcessStat {
 }
 
 /// Linux counts in hundredths of a second on every architecture that it reports them for.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 impl ProcessStat {
     fn read() -> Option<Self> {
@@ -78,8 +78,8 @@ impl ProcessStat {
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
         let resident_kib: f64 = resident.split_whitespace().next()?.parse().ok()?;
         Some(ProcessStat {
-            cpu_seconds: (fields.get(10)? + fields.get(11)?) / TICKS,
-            start_seconds: boot + fields.get(18)? / TICKS,
+            cpu_seconds: (fields.get(10)? + fields.get(11)?) / TICKS_PER_SECOND,
+            start_seconds: boot + fields.get(18)? / TICKS_PER_SECOND,
             virtual_bytes: *fields.get(19)?,
             resident_bytes: resident_kib * 1024.0,
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0.0, |d| d.count() as f64),

@@ -90,7 +90,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     #[tokio::test]
-    async fn it_ends_only_after_the_grace_and_wakes_who_waits_on_it() {
+    async fn revocation_fails_a_blocked_reader_after_the_grace_period() {
         let (revoked, (near, mut far)) = (CancellationToken::new(), duplex(8));
         let mut near = Revocable::new(near, &revoked);
         let reader = tokio::spawn(async move {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The backoff is reset once a task has run for this long.
-const STEADY: Duration = Duration::from_secs(60);
+const BACKOFF_RESET_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The tasks of one group; clones share them, and the groups of a process share their metrics.
 #[derive(Clone, Debug, Default)]
@@ -28,17 +28,17 @@ pub struct Tasks {
     known: Arc<Mutex<BTreeMap<Name, Task>>>,
     restarts: Family<Name, Counter>,
     up: Family<Name, Gauge>,
-    shown: Shown,
+    task_metrics: TaskMetrics,
     group: &'static str,
 }
 
 /// Callbacks that register the tasks' own metrics, by name.
 #[derive(Clone, Default)]
-struct Shown(Arc<Mutex<BTreeMap<&'static str, Show>>>);
+struct TaskMetrics(Arc<Mutex<BTreeMap<&'static str, RegisterMetrics>>>);
 
-type Show = Box<dyn Fn(&mut Registry) + Send + Sync>;
+type RegisterMetrics = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
-impl fmt::Debug for Shown {
+impl fmt::Debug for TaskMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.lock().keys()).finish()
     }
@@ -54,7 +54,7 @@ pub struct Task {
     /// The number of restarts.
     pub restarts: u64,
     /// The error of the most recent failure.
-    pub last_words: String,
+    pub last_error: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -78,12 +78,16 @@ impl Tasks {
             "Whether a background task is running",
             self.up.clone(),
         );
-        self.shown.0.lock().values().for_each(|show| show(registry));
+        self.task_metrics.0.lock().values().for_each(|show| show(registry));
     }
 
     /// Adds a task's own metrics to every registry that is later passed to [`Tasks::register`].
-    pub fn show(&self, name: &'static str, show: impl Fn(&mut Registry) + Send + Sync + 'static) {
-        self.shown.0.lock().insert(name, Box::new(show));
+    pub fn add_metrics(
+        &self,
+        name: &'static str,
+        show: impl Fn(&mut Registry) + Send + Sync + 'static,
+    ) {
+        self.task_metrics.0.lock().insert(name, Box::new(show));
     }
 
     /// Runs a task forever, restarting it when it exits or panics. Dropping the future cancels it.
@@ -121,26 +125,30 @@ impl Tasks {
         F: FnMut() -> Fut,
         Fut: Future<Output = Result<T, String>>,
     {
-        let wanted = Wanted::new(self, name);
-        let mut falls = 0u32;
+        let wanted = Registration::new(self, name);
+        let mut failures = 0u32;
         loop {
             let began = Instant::now();
             let work = AssertUnwindSafe(async { start().await });
-            let last_words = match work.catch_unwind().await {
+            let error = match work.catch_unwind().await {
                 Ok(Ok(done)) => return done,
                 Ok(Err(why)) => why,
                 Err(panic) => format!("panicked: {}", message(&*panic)),
             };
-            falls = if began.elapsed() > STEADY { 1 } else { falls.saturating_add(1) };
-            let again_after = RECONNECT.delay(falls);
+            failures = if began.elapsed() > BACKOFF_RESET_INTERVAL {
+                1
+            } else {
+                failures.saturating_add(1)
+            };
+            let retry_after = RECONNECT.delay(failures);
             tracing::error!(
                 task = name,
-                last_words,
-                ?again_after,
+                error,
+                ?retry_after,
                 "background task failed, will restart"
             );
-            let _down = wanted.falls(last_words);
-            tokio::time::sleep(again_after).await;
+            let _down = wanted.mark_down(error);
+            tokio::time::sleep(retry_after).await;
         }
     }
 
@@ -151,7 +159,7 @@ impl Tasks {
 
     /// Describes the tasks of this group that are down, or returns `None` if all are running. The text omits the
     /// errors, because anonymous clients can read it.
-    pub fn fault(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         let known = self.known.lock();
         let down = known.iter().filter(|(name, task)| name.group == self.group && task.down > 0);
         let down: Vec<String> = down
@@ -168,23 +176,23 @@ impl Tasks {
 }
 
 /// Registers a task that should be running. Dropping the guard unregisters it.
-struct Wanted<'a> {
+struct Registration<'a> {
     tasks: &'a Tasks,
     name: Name,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> Registration<'a> {
     fn new(tasks: &'a Tasks, name: &str) -> Self {
-        let wanted = Wanted { tasks, name: tasks.name(name) };
+        let wanted = Registration { tasks, name: tasks.name(name) };
         tasks.known.lock().entry(wanted.name.clone()).or_default().wanted += 1;
         tasks.up.get_or_create(&wanted.name).inc();
         wanted
     }
 
-    fn falls(&self, last_words: String) -> Down<'_> {
+    fn mark_down(&self, last_error: String) -> Down<'_> {
         self.change(|task| {
             task.down += 1;
-            task.last_words = last_words;
+            task.last_error = last_error;
         });
         self.tasks.up.get_or_create(&self.name).dec();
         Down(self)
@@ -195,7 +203,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         self.tasks.up.get_or_create(&self.name).dec();
         let mut known = self.tasks.known.lock();
@@ -210,7 +218,7 @@ impl Drop for Wanted<'_> {
 }
 
 /// Counts a task as down between a failure and the restart.
-struct Down<'a>(&'a Wanted<'a>);
+struct Down<'a>(&'a Registration<'a>);
 
 impl Drop for Down<'_> {
     fn drop(&mut self) {
@@ -242,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_fallen_task_shows_and_is_started_again() {
+    async fn failed_task_is_reported_and_restarted() {
         let (tasks, runs) = (Tasks::default(), Arc::new(AtomicU32::new(0)));
         let counted = runs.clone();
         let beside = tasks.spawn("beside", std::future::pending);
@@ -256,21 +264,22 @@ mod tests {
                 }
             }
         });
-        let said = |words| tasks.get("t").is_some_and(|t| t.down == 1 && t.last_words == words);
-        until(|| said("panicked: run 0")).await;
-        assert_eq!(tasks.fault().unwrap(), "t failed and is restarting (restart 1)");
-        assert_eq!(tasks.group("node").fault(), None);
-        until(|| said("exited unexpectedly")).await;
-        until(|| runs.load(Ordering::SeqCst) == 3 && tasks.fault().is_none()).await;
-        let last_words = "exited unexpectedly".to_owned();
-        let fallen = Task { wanted: 1, down: 0, restarts: 2, last_words };
-        assert_eq!(tasks.get("t").unwrap(), fallen);
+        let failed_with =
+            |words| tasks.get("t").is_some_and(|t| t.down == 1 && t.last_error == words);
+        until(|| failed_with("panicked: run 0")).await;
+        assert_eq!(tasks.failure().unwrap(), "t failed and is restarting (restart 1)");
+        assert_eq!(tasks.group("node").failure(), None);
+        until(|| failed_with("exited unexpectedly")).await;
+        until(|| runs.load(Ordering::SeqCst) == 3 && tasks.failure().is_none()).await;
+        let last_error = "exited unexpectedly".to_owned();
+        let restarted = Task { wanted: 1, down: 0, restarts: 2, last_error };
+        assert_eq!(tasks.get("t").unwrap(), restarted);
         assert_eq!(tasks.get("beside").unwrap(), Task { wanted: 1, ..Task::default() });
 
         let mut registry = Registry::default();
         tasks
             .group("node")
-            .show("t", |registry| registry.register("seen", "", Gauge::<i64>::default()));
+            .add_metrics("t", |registry| registry.register("seen", "", Gauge::<i64>::default()));
         tasks.register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
@@ -282,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_an_end_is_started_again_only_after_a_panic() {
+    async fn finite_task_is_restarted_only_after_a_panic() {
         let tasks = Tasks::default();
         let mut runs = 0;
         let done = tasks.finish("t", || {

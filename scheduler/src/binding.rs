@@ -55,7 +55,7 @@ impl Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The API server rejected it.
-    Refused,
+    Rejected,
     /// This request has not bound the pod, but an earlier copy or another client may have.
     Contested,
     /// It may have bound the pod, or may yet.
@@ -72,7 +72,7 @@ pub(crate) fn verdict(error: &ClientError) -> Verdict {
     match code {
         409 => Verdict::Contested,
         408 | 429 => Verdict::Unknown,
-        400..=499 => Verdict::Refused,
+        400..=499 => Verdict::Rejected,
         _ => Verdict::Unknown,
     }
 }
@@ -121,7 +121,7 @@ pub(crate) async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(
 }
 
 /// Reads the pod from the API server, backing off first if earlier reads failed.
-pub(crate) async fn ask(client: &Client, attempt: &Attempt) -> Result<Found, ClientError> {
+pub(crate) async fn read_live(client: &Client, attempt: &Attempt) -> Result<Found, ClientError> {
     if attempt.unread > 0 {
         tokio::time::sleep(RECONNECT.delay(attempt.unread)).await;
     }
@@ -141,15 +141,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_decision_is_a_refusal() {
+    fn only_conclusive_4xx_is_a_rejection() {
         for (code, expected) in [
-            (400, Verdict::Refused),
-            (401, Verdict::Refused),
-            (403, Verdict::Refused),
-            (404, Verdict::Refused),
+            (400, Verdict::Rejected),
+            (401, Verdict::Rejected),
+            (403, Verdict::Rejected),
+            (404, Verdict::Rejected),
             (408, Verdict::Unknown),
             (409, Verdict::Contested),
-            (422, Verdict::Refused),
+            (422, Verdict::Rejected),
             (429, Verdict::Unknown),
             (500, Verdict::Unknown),
             (503, Verdict::Unknown),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_live_read_shows() {
+    fn live_read_is_classified_as_bound_unbound_or_gone() {
         let shown = |value: Value| {
             let pod: Pod = serde_json::from_value(value).unwrap();
             match found(Some(&pod), "a") {

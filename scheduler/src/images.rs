@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_equal_however_short() {
+    fn short_and_full_image_names_are_equal() {
         for (short, full) in [
             ("web", "docker.io/library/web:latest"),
             ("shop/web:1", "docker.io/shop/web:1"),

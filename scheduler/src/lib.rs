@@ -14,16 +14,17 @@
 
 mod binding;
 pub mod budget;
-mod carried;
-mod census;
+#[cfg(test)]
+mod cache_tests;
 pub mod configuration;
+mod count_cache;
 pub mod devices;
 mod domains;
+mod existing_terms;
+mod filter_cache;
+pub mod fit_error;
 pub mod images;
-#[cfg(test)]
-mod kept_tests;
 pub mod metrics;
-mod misfits;
 pub mod node;
 pub mod plan;
 pub mod plugin;
@@ -32,22 +33,21 @@ pub mod preemption;
 pub mod profile;
 pub mod queue;
 pub mod reason;
-pub mod refusal;
 mod replicas;
 mod resize;
 pub mod resources;
+mod runner;
 pub mod scoring;
-mod shell;
 pub mod snapshot;
 pub mod topology;
 pub mod volumes;
 
 pub use configuration::Configuration;
+pub use fit_error::FitError;
 pub use metrics::Metrics;
 pub use plan::{Decision, Planner, Tuning};
 pub use plugin::Reason;
 pub use pod::PodInfo;
 pub use profile::{DEFAULT_SCHEDULER, Profile};
-pub use refusal::Refusal;
-pub use shell::{Scheduler, SchedulerConfig, run};
+pub use runner::{Scheduler, SchedulerConfig, run};
 pub use snapshot::Snapshot;

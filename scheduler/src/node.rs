@@ -39,7 +39,7 @@ pub struct NodeState {
     /// Names of its images, sorted.
     pub images: Box<[images::Name]>,
     /// Free bytes for local volumes; `None` if the node provides none.
-    pub volume_room: Option<i64>,
+    pub volume_capacity: Option<i64>,
     /// The pods that are nominated for this node.
     pub nominated: Vec<Arc<PodInfo>>,
     /// Changes with each update, and is unique among nodes.
@@ -65,7 +65,7 @@ impl NodeState {
             pods: HashMap::new(),
             nominated: Vec::new(),
             images: Box::default(),
-            volume_room: None,
+            volume_capacity: None,
             version: 0,
         }
     }

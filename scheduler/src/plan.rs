@@ -1,12 +1,12 @@
 //! The scheduling cycle: filters and scores nodes, and decides where each pod goes.
 
-use crate::misfits::{Memory, Misfit, Misfits};
+use crate::filter_cache::{FilterCache, FilterFailure, FilterFailures};
+use crate::fit_error::FitError;
 use crate::node::NodeState;
 use crate::plugin::{NORMALIZED, Plugins, SCALES, Scores, WEIGHTS};
 use crate::pod::PodInfo;
 use crate::preemption;
 use crate::profile::Profile;
-use crate::refusal::Refusal;
 use crate::snapshot::Snapshot;
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ pub enum Decision {
     /// Bind it; the snapshot already assumes it there, with the volumes and devices promised to its claims.
     Bind { pod: Arc<PodInfo>, node: Arc<str> },
     /// Report why it is unschedulable.
-    Refuse {
+    Unschedulable {
         pod: Arc<PodInfo>,
-        refusal: Refusal,
+        fit_error: FitError,
         /// The lower-priority pods to preempt; `fit_error` names the nominated node.
         evict: Vec<Arc<PodInfo>>,
     },
@@ -54,12 +54,12 @@ impl Tuning {
 #[derive(Debug, Default)]
 pub struct Planner {
     tuning: Tuning,
-    pub(crate) memory: Memory,
+    pub(crate) filter_cache: FilterCache,
 }
 
 impl Planner {
     pub fn new(tuning: Tuning) -> Self {
-        Planner { tuning, memory: Memory::default() }
+        Planner { tuning, filter_cache: FilterCache::default() }
     }
 
     /// Schedules the pods in order. Each pod that gets a node is assumed there before the next is scheduled.
@@ -76,13 +76,13 @@ impl Planner {
     ) -> Decision {
         candidates.clear();
         let plugins = Plugins::prepare(pod, snapshot);
-        let refuse_everywhere = |snapshot: &mut Snapshot, reason| {
+        let unschedulable_everywhere = |snapshot: &mut Snapshot, reason| {
             snapshot.withdraw(&pod.uid);
-            let refusal = Refusal::everywhere(reason, snapshot.known());
-            Decision::Refuse { pod: pod.clone(), refusal, evict: Vec::new() }
+            let fit_error = FitError::everywhere(reason, snapshot.known());
+            Decision::Unschedulable { pod: pod.clone(), fit_error: fit_error, evict: Vec::new() }
         };
         if let Some(reason) = plugins.refuse(pod) {
-            return refuse_everywhere(snapshot, reason);
+            return unschedulable_everywhere(snapshot, reason);
         }
         let fits = |node: &NodeState, snapshot: &Snapshot| {
             preemption::fits_beside_nominated(pod, node, &plugins, snapshot)
@@ -94,8 +94,8 @@ impl Planner {
             return bind(snapshot, pod, node, plugins);
         }
         let local = plugins.are_local();
-        let mut known = if local { self.memory.take(pod, snapshot) } else { None };
-        let mut refused = Vec::new();
+        let mut known = if local { self.filter_cache.take(pod, snapshot) } else { None };
+        let mut failed = Vec::new();
         let wanted = self.tuning.wanted(snapshot.known(), &pod.profile);
         let nodes = snapshot.nodes();
         let start = snapshot.next;
@@ -104,18 +104,19 @@ impl Planner {
             let index = (start + i) % nodes.len();
             let node = &nodes[index];
             seen += 1;
-            if known.as_ref().is_some_and(|known| known.hold(index, node)) {
+            if known.as_ref().is_some_and(|known| known.is_valid(index, node)) {
                 continue;
             }
-            let answer = node.known.then(|| fits(node, snapshot));
-            if let Some(Ok(())) = answer {
+            let result = node.known.then(|| fits(node, snapshot));
+            if let Some(Ok(())) = result {
                 candidates.push(Candidate { node: index, scores: plugins.scores(pod, node) });
             }
-            let misfit = answer.and_then(Result::err).map(|reason| Misfit::new(pod, node, reason));
+            let failure =
+                result.and_then(Result::err).map(|reason| FilterFailure::new(pod, node, reason));
             match &mut known {
-                Some(known) => known.set(index, misfit),
+                Some(known) => known.set(index, failure),
                 None if candidates.is_empty() => {
-                    refused.extend(misfit.map(|misfit| (index, misfit)))
+                    failed.extend(failure.map(|misfit| (index, misfit)))
                 }
                 None => {}
             }
@@ -125,22 +126,22 @@ impl Planner {
         }
         // A device selector may have failed on one of the nodes.
         if !local && let Some(reason) = plugins.refuse(pod) {
-            return refuse_everywhere(snapshot, reason);
+            return unschedulable_everywhere(snapshot, reason);
         }
         let best = best(candidates, &pod.profile).map(|i| nodes[i].name.clone());
         snapshot.next = if nodes.is_empty() { 0 } else { (start + seen) % snapshot.nodes().len() };
         if let Some(node) = best {
-            known.into_iter().for_each(|known| self.memory.put(pod, known));
+            known.into_iter().for_each(|known| self.filter_cache.put(pod, known));
             return bind(snapshot, pod, node, plugins);
         }
-        let mut misfits = known.unwrap_or_else(|| refused.into_iter().collect());
-        misfits.truncate(snapshot.nodes().len());
-        let mut refusal = Refusal { nodes: misfits.tell(snapshot), ..Refusal::default() };
-        let evict = make_room(snapshot, pod, plugins, &mut misfits, &mut refusal, wanted);
+        let mut failures = known.unwrap_or_else(|| failed.into_iter().collect());
+        failures.truncate(snapshot.nodes().len());
+        let mut fit_error = FitError { nodes: failures.summarize(snapshot), ..FitError::default() };
+        let evict = preempt(snapshot, pod, plugins, &mut failures, &mut fit_error, wanted);
         if local {
-            self.memory.put(pod, misfits);
+            self.filter_cache.put(pod, failures);
         }
-        Decision::Refuse { pod: pod.clone(), refusal, evict }
+        Decision::Unschedulable { pod: pod.clone(), fit_error: fit_error, evict }
     }
 }
 
@@ -173,19 +174,19 @@ fn bind(snapshot: &mut Snapshot, pod: &Arc<PodInfo>, node: Arc<str>, plugins: Pl
 }
 
 /// Finds victims for a pod that fits nowhere, and records the nominated node in the snapshot and in `fit_error`.
-fn make_room(
+fn preempt(
     snapshot: &mut Snapshot,
     pod: &Arc<PodInfo>,
     plugins: Plugins,
-    misfits: &mut Misfits,
-    refusal: &mut Refusal,
+    failures: &mut FilterFailures,
+    fit_error: &mut FitError,
     wanted: usize,
 ) -> Vec<Arc<PodInfo>> {
     if preemption::is_waiting(pod, snapshot) {
-        refusal.nominated = snapshot.nomination(&pod.uid).map(|node| node.name.clone());
+        fit_error.nominated = snapshot.nomination(&pod.uid).map(|node| node.name.clone());
         return Vec::new();
     }
-    let found = preemption::find(pod, misfits, &plugins, snapshot, wanted);
+    let found = preemption::find(pod, failures, &plugins, snapshot, wanted);
     drop(plugins);
     let Some(found) = found else {
         snapshot.withdraw(&pod.uid);
@@ -193,8 +194,8 @@ fn make_room(
     };
     snapshot.nominate(pod, &found.node);
     found.victims.iter().for_each(|victim| snapshot.set_terminating(&victim.uid, true));
-    refusal.nominated = Some(found.node);
-    refusal.evicted = found.victims.iter().map(|victim| victim.key.clone()).collect();
+    fit_error.nominated = Some(found.node);
+    fit_error.evicted = found.victims.iter().map(|victim| victim.key.clone()).collect();
     found.victims
 }
 

@@ -84,7 +84,7 @@ pub struct PodInfo {
     /// Names of its scheduling gates: it waits until they are removed.
     pub scheduling_gates: Vec<String>,
     /// Reason and message of its condition `PodScheduled` where that is False.
-    pub refused: Option<(String, String)>,
+    pub unscheduled: Option<(String, String)>,
 }
 
 /// A claim that a pod uses.
@@ -197,7 +197,7 @@ impl PodInfo {
                 .collect(),
             claims: claims_of(pod, &key.namespace),
             resource_claims: ClaimRef::all(pod, &key.namespace),
-            refused: refused(pod),
+            unscheduled: unscheduled_condition(pod),
             generation: pod.metadata.generation,
             labels: labels.iter().map(|(key, value)| (key[..].into(), value[..].into())).collect(),
             profile: profile.clone(),
@@ -208,7 +208,7 @@ impl PodInfo {
 
 impl PodInfo {
     /// Whether every node filters both pods alike, apart from pod affinity, spread constraints, volumes and devices.
-    pub(crate) fn asks_the_same(&self, other: &PodInfo) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &PodInfo) -> bool {
         // All fields are listed, so that adding one forces a decision about whether it matters here.
         let PodInfo {
             profile,
@@ -235,7 +235,7 @@ impl PodInfo {
             claims: _,
             scheduling_gates: _,
             resource_claims: _,
-            refused: _,
+            unscheduled: _,
             generation: _,
         } = self;
         Arc::ptr_eq(profile, &other.profile)
@@ -400,7 +400,7 @@ fn claims_of(pod: &Pod, namespace: &str) -> Box<[PodClaim]> {
     claims.into()
 }
 
-fn refused(pod: &Pod) -> Option<(String, String)> {
+fn unscheduled_condition(pod: &Pod) -> Option<(String, String)> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let condition = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
     // A message about an earlier generation has to be written again.

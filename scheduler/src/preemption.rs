@@ -5,7 +5,7 @@
 //! important first. The rest are the victims. The node with the cheapest victims is chosen. The pod is nominated for it
 //! and waits until they have terminated, while pods of the same or lower priority leave its resources free.
 
-use crate::misfits::Misfits;
+use crate::filter_cache::FilterFailures;
 use crate::node::NodeState;
 use crate::plugin::{Change, Plugins, Reason};
 use crate::pod::PodInfo;
@@ -31,7 +31,7 @@ pub(crate) struct Preemption {
 /// candidate nodes are compared.
 pub(crate) fn find(
     pod: &Arc<PodInfo>,
-    misfits: &mut Misfits,
+    failures: &mut FilterFailures,
     plugins: &Plugins,
     snapshot: &Snapshot,
     wanted: usize,
@@ -39,13 +39,13 @@ pub(crate) fn find(
     if !pod.preempts || !snapshot.has_pods_below(pod.priority) {
         return None;
     }
-    let cure = ClusterEvents::ROOM_FREED.or(ClusterEvents::POD_REMOVED);
-    let nodes = misfits.from(snapshot.next).filter(|(_, m)| m.reason.helped_by().meets(cure));
-    let rooms = nodes.filter_map(|(i, misfit)| {
-        let ask = || on_node(pod, &snapshot.nodes()[i], plugins, snapshot);
-        misfit.room.get_or_insert_with(ask).as_ref()
+    let cure = ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED);
+    let nodes = failures.from(snapshot.next).filter(|(_, m)| m.reason.helped_by().intersects(cure));
+    let candidates = nodes.filter_map(|(i, failure)| {
+        let compute = || on_node(pod, &snapshot.nodes()[i], plugins, snapshot);
+        failure.preemption.get_or_insert_with(compute).as_ref()
     });
-    rooms.take(wanted).min_by_key(|room| room.cost).cloned()
+    candidates.take(wanted).min_by_key(|candidate| candidate.cost).cloned()
 }
 
 /// Whether lower-priority pods are still terminating on the pod's nominated node.
@@ -63,17 +63,20 @@ pub(crate) fn fits_beside_nominated(
     plugins: &Plugins,
     snapshot: &Snapshot,
 ) -> Result<(), Reason> {
-    if standing(pod, node).next().is_some() {
-        let mut trial = Trial::new(pod, node, plugins, snapshot);
-        standing(pod, node).for_each(|other| trial.add(other));
-        trial.fits()?;
+    if competing_nominees(pod, node).next().is_some() {
+        let mut simulation = NodeSimulation::new(pod, node, plugins, snapshot);
+        competing_nominees(pod, node).for_each(|other| simulation.add(other));
+        simulation.fits()?;
     }
     // The nominated pods may never be bound, so the pod must also fit without them.
     plugins.filter(pod, node)
 }
 
 /// The other pods nominated for the node with equal or higher priority.
-fn standing<'a>(pod: &'a PodInfo, node: &'a NodeState) -> impl Iterator<Item = &'a Arc<PodInfo>> {
+fn competing_nominees<'a>(
+    pod: &'a PodInfo,
+    node: &'a NodeState,
+) -> impl Iterator<Item = &'a Arc<PodInfo>> {
     let others = node.nominated.iter();
     others.filter(|other| other.uid != pod.uid && other.priority >= pod.priority)
 }
@@ -99,10 +102,10 @@ fn on_node(
     if lower.is_empty() {
         return None;
     }
-    let mut trial = Trial::new(pod, node, plugins, snapshot);
-    lower.iter().for_each(|other| trial.remove(other));
-    standing(pod, node).for_each(|other| trial.add(other));
-    trial.fits().ok()?;
+    let mut simulation = NodeSimulation::new(pod, node, plugins, snapshot);
+    lower.iter().for_each(|other| simulation.remove(other));
+    competing_nominees(pod, node).for_each(|other| simulation.add(other));
+    simulation.fits().ok()?;
     lower.retain(|other| !other.terminating);
     lower.sort_by_key(|other| importance(other));
     let (violating, others) = by_budget(&lower, snapshot);
@@ -110,9 +113,9 @@ fn on_node(
     for (other, violates) in
         violating.iter().map(|other| (other, 1)).chain(others.iter().map(|other| (other, 0)))
     {
-        trial.add(other);
-        if trial.fits().is_err() {
-            trial.remove(other);
+        simulation.add(other);
+        if simulation.fits().is_err() {
+            simulation.remove(other);
             victims.push(Arc::clone(other));
             violations += violates;
         }
@@ -149,16 +152,16 @@ fn by_budget<'a>(
 }
 
 /// A copy of a node to which pods are hypothetically added or from which they are removed.
-struct Trial<'a> {
+struct NodeSimulation<'a> {
     pod: &'a PodInfo,
     node: NodeState,
     plugins: Plugins,
     snapshot: &'a Snapshot,
 }
 
-impl<'a> Trial<'a> {
+impl<'a> NodeSimulation<'a> {
     fn new(pod: &'a PodInfo, node: &NodeState, plugins: &Plugins, snapshot: &'a Snapshot) -> Self {
-        Trial { pod, node: node.clone(), plugins: plugins.clone(), snapshot }
+        NodeSimulation { pod, node: node.clone(), plugins: plugins.clone(), snapshot }
     }
 
     fn add(&mut self, other: &Arc<PodInfo>) {

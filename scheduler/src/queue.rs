@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The default of [`Backoff::first`].
-pub const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+pub const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// The default of [`Backoff::longest`].
-pub const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
+pub const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// An unschedulable pod is retried after this long even if no event arrived.
-pub const LONGEST_WAIT: Duration = Duration::from_secs(300);
+pub const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
 
 /// How long a pod waits after a failed scheduling attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Backoff { first: FIRST_BACKOFF, longest: LONGEST_BACKOFF }
+        Backoff { first: INITIAL_BACKOFF, longest: MAX_BACKOFF }
     }
 }
 
@@ -132,9 +132,9 @@ impl Queue {
     }
 
     /// Takes up to `max` active pods.
-    pub fn take(&mut self, most: usize) -> Vec<Arc<PodInfo>> {
-        let mut batch = Vec::with_capacity(most.min(self.active.len()));
-        while batch.len() < most
+    pub fn take(&mut self, max: usize) -> Vec<Arc<PodInfo>> {
+        let mut batch = Vec::with_capacity(max.min(self.active.len()));
+        while batch.len() < max
             && let Some((_, _, uid)) = self.active.pop_first()
         {
             let events = self.event_count;
@@ -150,14 +150,14 @@ impl Queue {
 
     /// Marks a taken pod as unschedulable until one of the `helped_by` events. If such an event arrived while the pod
     /// was taken, it is retried after its backoff.
-    pub fn refused(&mut self, uid: &str, helped_by: ClusterEvents, now: Instant) {
+    pub fn mark_unschedulable(&mut self, uid: &str, helped_by: ClusterEvents, now: Instant) {
         let Some(State::Taken(since)) = self.pods.get(uid).map(|e| e.state) else { return };
-        let helped = self.log.iter().any(|(n, event)| *n > since && event.meets(helped_by));
+        let helped = self.log.iter().any(|(n, event)| *n > since && event.intersects(helped_by));
         self.leave(uid);
         self.fail(uid, now);
         let next = match helped {
             true => self.after_backoff(uid, now),
-            false => State::Unschedulable(now + LONGEST_WAIT, helped_by),
+            false => State::Unschedulable(now + MAX_UNSCHEDULABLE_DURATION, helped_by),
         };
         self.enter(uid, next);
     }
@@ -177,16 +177,18 @@ impl Queue {
     pub fn event(&mut self, events: ClusterEvents, now: Instant) {
         self.event_count += 1;
         if self.taken > 0 {
-            self.note(events);
+            self.log_event(events);
         }
-        if !events.meets(self.awaited) {
+        if !events.intersects(self.awaited) {
             return;
         }
         self.awaited = ClusterEvents::default();
         let mut helped = Vec::new();
         for (_, uid) in &self.timed {
             match self.pods.get(uid).map(|entry| entry.state) {
-                Some(State::Unschedulable(_, by)) if by.meets(events) => helped.push(uid.clone()),
+                Some(State::Unschedulable(_, by)) if by.intersects(events) => {
+                    helped.push(uid.clone())
+                }
                 Some(State::Unschedulable(_, by)) => self.awaited = self.awaited.or(by),
                 _ => {}
             }
@@ -229,7 +231,7 @@ impl Queue {
     }
 
     /// Logs an event, keeping only the latest entry for each set of events.
-    fn note(&mut self, events: ClusterEvents) {
+    fn log_event(&mut self, events: ClusterEvents) {
         self.log.retain(|(_, old)| *old != events);
         self.log.push((self.event_count, events));
     }

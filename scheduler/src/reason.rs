@@ -83,7 +83,7 @@ impl ClusterEvents {
     /// A node was added, or its labels, taints or allocatable resources changed.
     pub const NODE_CHANGED: ClusterEvents = ClusterEvents(1);
     /// Resources, host ports or pod slots were freed on a node.
-    pub const ROOM_FREED: ClusterEvents = ClusterEvents(2);
+    pub const CAPACITY_FREED: ClusterEvents = ClusterEvents(2);
     /// A pod that affinity or spread constraints may count was added to a node.
     pub const POD_ADDED: ClusterEvents = ClusterEvents(4);
     /// A pod that anti-affinity or spread constraints counted is gone.
@@ -100,7 +100,7 @@ impl ClusterEvents {
     }
 
     /// Whether the sets have an event in common.
-    pub fn meets(self, other: ClusterEvents) -> bool {
+    pub fn intersects(self, other: ClusterEvents) -> bool {
         self.0 & other.0 != 0
     }
 }

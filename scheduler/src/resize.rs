@@ -22,18 +22,18 @@ pub fn counted(pod: &Pod) -> Cow<'_, PodSpec> {
         .any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
     let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
     for known in all {
-        let Some(asked) = find(&counted, &known.name).map(asked) else { continue };
-        let wanted = count(&asked, known, infeasible);
-        if wanted != asked
+        let Some(desired) = find(&counted, &known.name).map(requests_of) else { continue };
+        let effective = count(&desired, known, infeasible);
+        if effective != desired
             && let Some(container) = find_mut(counted.to_mut(), &known.name)
         {
-            container.resources.get_or_insert_default().requests = Some(wanted);
+            container.resources.get_or_insert_default().requests = Some(effective);
         }
     }
     counted
 }
 
-fn asked(container: &Container) -> Amounts {
+fn requests_of(container: &Container) -> Amounts {
     container.resources.as_ref().and_then(|r| r.requests.clone()).unwrap_or_default()
 }
 
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_counts_but_for_what_can_never_be() {
+    fn largest_request_counts_unless_resize_is_infeasible() {
         assert_eq!(cpu("1", "1", "1", json!([])), 1000);
         assert_eq!(cpu("2", "1", "1", json!([])), 2000);
         assert_eq!(cpu("500m", "500m", "1", json!([])), 1000);

@@ -126,9 +126,9 @@ pub fn non_zero_requests(pod: &PodSpec) -> (i64, i64) {
     const CPU_MILLI: i64 = 100;
     const MEMORY: i64 = 200 << 20;
     let weigh = |container: &Container| {
-        let asked = requests(container.resources.as_ref());
+        let requested = requests(container.resources.as_ref());
         let or = |amount, default| if amount == 0 { default } else { amount };
-        (or(asked.cpu_milli, CPU_MILLI), or(asked.memory, MEMORY))
+        (or(requested.cpu_milli, CPU_MILLI), or(requested.memory, MEMORY))
     };
     pod.containers.iter().map(weigh).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
 }
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn asked(spec: Value) -> Resources {
+    fn requests_of(spec: Value) -> Resources {
         Resources::of_pod(&serde_json::from_value(spec).unwrap())
     }
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_a_pod() {
+    fn pod_requests_include_init_containers_sidecars_and_overhead() {
         let sidecar = |cpu| {
             let mut c = container(cpu);
             c["restartPolicy"] = "Always".into();
@@ -179,12 +179,12 @@ mod tests {
             ),
             (json!({"containers": [{"name": "c"}]}), 0),
         ] {
-            assert_eq!(asked(spec.clone()).cpu_milli, cpu_milli, "{spec}");
+            assert_eq!(requests_of(spec.clone()).cpu_milli, cpu_milli, "{spec}");
         }
     }
 
     #[test]
-    fn sums_come_back_to_where_they_were() {
+    fn subtract_reverts_add() {
         let list = |v: Value| Resources::of(&serde_json::from_value(v).unwrap());
         let a = list(json!({"cpu": "1", "memory": "1Gi", "example.com/gpu": "2", "pods": "5"}));
         let mut sum = a.clone();

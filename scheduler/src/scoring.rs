@@ -79,13 +79,13 @@ impl Shape {
         match self {
             Shape::LeastAllocated => share((has - taken).max(0)),
             Shape::MostAllocated => share(taken.min(has)),
-            Shape::RequestedToCapacityRatio(points) => on_lines(points, share(taken.min(has))),
+            Shape::RequestedToCapacityRatio(points) => interpolate(points, share(taken.min(has))),
         }
     }
 }
 
 /// Interpolates linearly between the points at `x`. The value is constant before the first point and after the last.
-fn on_lines(points: &[(i64, i64)], x: i64) -> i64 {
+fn interpolate(points: &[(i64, i64)], x: i64) -> i64 {
     let next = points.iter().position(|(at, _)| x <= *at);
     match next {
         None => points.last().map_or(0, |(_, score)| *score),
@@ -111,10 +111,10 @@ impl Resource {
     /// count with defaults. `None` if the node lacks the resource, or if it is an extended resource that the pod does
     /// not request.
     fn counted(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
-        let (used, asked) = (node.non_zero_requested, pod.non_zero_requests);
+        let (used, incoming) = (node.non_zero_requested, pod.non_zero_requests);
         let (taken, has) = match self {
-            Resource::Cpu => (used.0 + asked.0, node.allocatable.cpu_milli),
-            Resource::Memory => (used.1 + asked.1, node.allocatable.memory),
+            Resource::Cpu => (used.0 + incoming.0, node.allocatable.cpu_milli),
+            Resource::Memory => (used.1 + incoming.1, node.allocatable.memory),
             _ => return self.requested(pod, node),
         };
         (has > 0).then_some((taken, has))
@@ -122,13 +122,13 @@ impl Resource {
 
     /// Like `counted`, but without defaults for missing requests.
     pub fn requested(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
-        let (asked, has) = (self.asked(pod), self.amount(&node.allocatable));
-        let unusual = matches!(self, Resource::Extended(_)) && asked == 0;
-        (has > 0 && !unusual).then(|| (asked.saturating_add(self.amount(&node.requested)), has))
+        let (incoming, has) = (self.pod_request(pod), self.amount(&node.allocatable));
+        let unusual = matches!(self, Resource::Extended(_)) && incoming == 0;
+        (has > 0 && !unusual).then(|| (incoming.saturating_add(self.amount(&node.requested)), has))
     }
 
     /// The amount that the pod requests.
-    pub fn asked(&self, pod: &PodInfo) -> i64 {
+    pub fn pod_request(&self, pod: &PodInfo) -> i64 {
         self.amount(&pod.requests)
     }
 
@@ -150,7 +150,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn each_shape_values_what_is_taken() {
+    fn each_shape_scores_utilization() {
         let mut s = Snapshot::default();
         let mut n = fixture::node("n", "4");
         n["status"]["allocatable"]["example.com/gpu"] = "4".into();

@@ -7,9 +7,9 @@
 //! A nominated pod is on no node: it waits for its victims to terminate, and its resources are reserved.
 
 use crate::budget::Budget;
-use crate::carried::Carried;
-use crate::census::{Census, Censuses, Question};
+use crate::count_cache::{CountCache, DomainCounts, Query};
 use crate::devices::Devices;
+use crate::existing_terms::ExistingTerms;
 use crate::images::Images;
 use crate::node::NodeState;
 use crate::pod::{Labels, Namespaces, PodInfo};
@@ -38,8 +38,8 @@ pub struct Snapshot {
     priorities: BTreeMap<i32, usize>,
     /// The node of each nominated pod.
     nominations: HashMap<Arc<str>, Arc<str>>,
-    pub(crate) censuses: Censuses,
-    carried: Carried,
+    pub(crate) count_cache: CountCache,
+    existing_terms: ExistingTerms,
     replicas: Replicas,
     /// Incremented whenever a disruption budget changes.
     pub(crate) budget_changes: u64,
@@ -108,11 +108,11 @@ impl Snapshot {
     }
 
     /// Updates a known node's free capacity for local volumes. Returns true if it grew.
-    pub fn set_volume_room(&mut self, node: &Node) -> bool {
+    pub fn set_volume_capacity(&mut self, node: &Node) -> bool {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let Some(&i) = self.by_name.get(name) else { return false };
         let now = annotation(&node.metadata, LOCAL_FREE).parse().ok();
-        let before = std::mem::replace(&mut self.nodes[i].volume_room, now);
+        let before = std::mem::replace(&mut self.nodes[i].volume_capacity, now);
         now > before
     }
 
@@ -149,7 +149,7 @@ impl Snapshot {
         let Some(&i) = self.by_name.get(name) else { return };
         self.known -= usize::from(self.nodes[i].known);
         self.count_node(i, -1);
-        (self.nodes[i].known, self.nodes[i].volume_room) = (false, None);
+        (self.nodes[i].known, self.nodes[i].volume_capacity) = (false, None);
         self.nodes[i].images = self.images.replace(&self.nodes[i].images, &[]);
         self.count_node(i, 1);
         for pod in std::mem::take(&mut self.nodes[i].nominated) {
@@ -179,7 +179,7 @@ impl Snapshot {
         self.withdraw(uid);
         let Some(placed) = self.pods.remove(uid) else { return false };
         if !placed.pod.claims.is_empty() {
-            self.volumes_mut().pod_left(&placed.pod);
+            self.volumes_mut().remove_pod(&placed.pod);
         }
         if let Some(count) = self.priorities.get_mut(&placed.pod.priority) {
             *count -= 1;
@@ -282,7 +282,7 @@ impl Snapshot {
             Some(labels) => self.namespaces.insert(name.into(), labels),
             None => self.namespaces.remove(name),
         };
-        self.censuses.namespace();
+        self.count_cache.namespace();
     }
 
     /// The labels of each namespace.
@@ -316,13 +316,13 @@ impl Snapshot {
     }
 
     /// Counts the pods that match the query in each topology domain.
-    pub(crate) fn ask(&self, question: Question) -> Census {
-        self.censuses.ask(question, &self.nodes, &self.namespaces)
+    pub(crate) fn domain_counts(&self, query: Query) -> DomainCounts {
+        self.count_cache.get(query, &self.nodes, &self.namespaces)
     }
 
     /// The affinity terms of the placed and assumed pods.
-    pub(crate) fn carried(&self) -> &Carried {
-        &self.carried
+    pub(crate) fn existing_terms(&self) -> &ExistingTerms {
+        &self.existing_terms
     }
 
     /// Where the pods of each controller are.
@@ -337,7 +337,7 @@ impl Snapshot {
         self.nodes[i].add(&pod);
         self.count_pod(i, &pod, 1);
         if !pod.claims.is_empty() {
-            self.volumes_mut().pod_came(&pod);
+            self.volumes_mut().add_pod(&pod);
         }
         let node = self.nodes[i].name.clone();
         self.pods.insert(pod.uid.clone(), Placed { node, assumed, pod });
@@ -353,8 +353,8 @@ impl Snapshot {
     fn count_pod(&mut self, i: usize, pod: &PodInfo, by: i64) {
         self.touch(i);
         let node = &self.nodes[i];
-        self.censuses.pod(pod, node, by, &self.namespaces);
-        self.carried.pod(pod, node, by);
+        self.count_cache.pod(pod, node, by, &self.namespaces);
+        self.existing_terms.pod(pod, node, by);
         self.replicas.pod(pod, node, by);
     }
 
@@ -362,8 +362,8 @@ impl Snapshot {
     fn count_node(&mut self, i: usize, by: i64) {
         self.touch(i);
         let node = &self.nodes[i];
-        self.censuses.node(node, by, &self.namespaces);
-        node.pods.values().for_each(|pod| self.carried.pod(pod, node, by));
+        self.count_cache.node(node, by, &self.namespaces);
+        node.pods.values().for_each(|pod| self.existing_terms.pod(pod, node, by));
     }
 
     fn node_index(&mut self, name: &str) -> usize {
@@ -445,7 +445,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pods_outlive_their_node_here() {
+    fn pods_are_counted_without_a_node_object() {
         let mut s = Snapshot::default();
         s.place(info(pod("a", "1")), "n");
         assert_eq!((s.nodes().len(), s.known()), (1, 0));

@@ -1,13 +1,13 @@
 //! Benchmarks of the API server alone: startup, writes, reads, lists and watches.
 
 use crate::process::{Server, cpu_us, load, median};
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use std::io::{BufRead, BufReader, Seek, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Time from process start to API ready, on a fresh data directory.
-pub fn start() -> Vec<Figure> {
+pub fn start() -> Vec<Measurement> {
     // Once to warm the page cache.
     Server::start().0.stop();
     let fresh = median(
@@ -19,7 +19,7 @@ pub fn start() -> Vec<Figure> {
             })
             .collect(),
     );
-    vec![Figure {
+    vec![Measurement {
         name: "process start to API ready (p50 of 5)",
         value: fresh,
         unit: "ms",
@@ -29,7 +29,7 @@ pub fn start() -> Vec<Figure> {
 }
 
 /// Durable creates from 64 connections.
-pub fn creates() -> Vec<Figure> {
+pub fn creates() -> Vec<Measurement> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["creates", "64", "5000", "warm"]);
     let before = cpu_us(server.pid());
@@ -39,14 +39,14 @@ pub fn creates() -> Vec<Figure> {
     server.stop();
     let floor = sync_floor(64 << 10);
     vec![
-        Figure {
+        Measurement {
             name: "durable creates of 1 KiB, 64 connections",
             value: rate,
             unit: "/s",
             target: Target::Above(15_000.0),
             note: format!("one fdatasync of 64 KiB at a time: {floor:.0}/s"),
         },
-        Figure {
+        Measurement {
             name: "server CPU per create",
             value: cpu,
             unit: "µs",
@@ -57,7 +57,7 @@ pub fn creates() -> Vec<Figure> {
 }
 
 /// Durable creates through three members, each with a third of the connections.
-pub fn members() -> Vec<Figure> {
+pub fn members() -> Vec<Measurement> {
     let servers = Server::start_members(3);
     let paths: Vec<_> = servers.iter().map(|server| server.kubeconfig()).collect();
     let paths: Vec<_> = paths.iter().map(|path| path.to_str().expect("a path")).collect();
@@ -70,7 +70,7 @@ pub fn members() -> Vec<Figure> {
     servers.into_iter().for_each(|server| drop(server.stop()));
     let figure = |name, value, unit, target, note: &str| {
         let note = note.to_owned();
-        Figure { name, value, unit, target, note }
+        Measurement { name, value, unit, target, note }
     };
     vec![
         figure(
@@ -101,7 +101,7 @@ pub fn sync_floor(bytes: usize) -> f64 {
 }
 
 /// Lists of 10,000 pods in each form.
-pub fn list() -> Vec<Figure> {
+pub fn list() -> Vec<Measurement> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", "10000"]);
     let cases = [
@@ -113,7 +113,7 @@ pub fn list() -> Vec<Figure> {
     let figures = cases.map(|(name, form, times, limit)| {
         let before = cpu_us(server.pid());
         let took = load(&server.kubeconfig(), &["lists", &times.to_string(), form]);
-        Figure {
+        Measurement {
             name,
             value: (cpu_us(server.pid()) - before) / f64::from(times) / 1000.0,
             unit: "ms",
@@ -126,7 +126,7 @@ pub fn list() -> Vec<Figure> {
 }
 
 /// One writer, 1,000 watchers.
-pub fn watch() -> Vec<Figure> {
+pub fn watch() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let (watchers, writes) = (1000, 500);
     let own = std::env::current_exe().expect("a path of this program");
@@ -143,12 +143,12 @@ pub fn watch() -> Vec<Figure> {
     assert_eq!(line(), "0");
     let before = cpu_us(server.pid());
     writeln!(child.stdin.take().expect("its input")).expect("the start signal");
-    let answer = line();
+    let result = line();
     let cpu = cpu_us(server.pid()) - before;
     child.wait().expect("its end");
     server.stop();
-    let numbers: Vec<f64> = answer.split(' ').map(|n| n.parse().expect("a number")).collect();
-    vec![Figure {
+    let numbers: Vec<f64> = result.split(' ').map(|n| n.parse().expect("a number")).collect();
+    vec![Measurement {
         name: "server CPU per delivery, 1 writer, 1,000 watchers",
         value: cpu / numbers[0],
         unit: "µs",

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The server address and the client's TLS configuration.
 #[derive(Clone)]
@@ -26,12 +26,12 @@ pub struct Credentials {
 
 impl Credentials {
     /// From a kubeconfig with embedded certificates.
-    pub fn read(kubeconfig: &Path) -> Result<Self, Fault> {
+    pub fn read(kubeconfig: &Path) -> Result<Self, BoxError> {
         use base64::Engine as _;
         let _ = rustls::crypto::ring::default_provider().install_default();
         let text = std::fs::read_to_string(kubeconfig)?;
         let value: serde_json::Value = serde_yaml::from_str(&text)?;
-        let pem = |value: &serde_json::Value| -> Result<Vec<u8>, Fault> {
+        let pem = |value: &serde_json::Value| -> Result<Vec<u8>, BoxError> {
             let text = value.as_str().ok_or("no embedded certificate")?;
             Ok(base64::engine::general_purpose::STANDARD.decode(text)?)
         };
@@ -58,20 +58,20 @@ impl Credentials {
     }
 
     /// Opens an HTTP/2 connection, as nodes do.
-    pub async fn multiplexed(&self) -> Result<http2::SendRequest<Full<Bytes>>, Fault> {
+    pub async fn multiplexed(&self) -> Result<http2::SendRequest<Full<Bytes>>, BoxError> {
         let (sender, driver) = http2::handshake(TokioExecutor::new(), self.dial().await?).await?;
         tokio::spawn(driver);
         Ok(sender)
     }
 
-    async fn dial(&self) -> Result<TokioIo<TlsStream<TcpStream>>, Fault> {
+    async fn dial(&self) -> Result<TokioIo<TlsStream<TcpStream>>, BoxError> {
         let tcp = TcpStream::connect(&self.address).await?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost")?;
         Ok(TokioIo::new(TlsConnector::from(self.tls.clone()).connect(name, tcp).await?))
     }
 
-    pub async fn try_connect(&self) -> Result<Connection, Fault> {
+    pub async fn try_connect(&self) -> Result<Connection, BoxError> {
         let (sender, driver) = handshake(self.dial().await?).await?;
         tokio::spawn(async move {
             let _ = driver.await;
@@ -125,7 +125,7 @@ impl Connection {
         path: &str,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<hyper::Response<Incoming>, Fault> {
+    ) -> Result<hyper::Response<Incoming>, BoxError> {
         self.sender.ready().await?;
         let mut request = Request::builder().method(method).uri(path).header("host", &self.host);
         let typed = headers.iter().any(|(name, _)| *name == "content-type");
@@ -139,10 +139,10 @@ impl Connection {
     }
 
     /// A GET with its whole body.
-    pub async fn get(&mut self, path: &str) -> Result<(u16, Bytes), Fault> {
-        let answer = self.send("GET", path, &[], Bytes::new()).await?;
-        let status = answer.status().as_u16();
-        Ok((status, answer.into_body().collect().await?.to_bytes()))
+    pub async fn get(&mut self, path: &str) -> Result<(u16, Bytes), BoxError> {
+        let response = self.send("GET", path, &[], Bytes::new()).await?;
+        let status = response.status().as_u16();
+        Ok((status, response.into_body().collect().await?.to_bytes()))
     }
 
     /// A POST that has to succeed.
@@ -156,9 +156,9 @@ impl Connection {
     }
 
     async fn must(&mut self, method: &str, path: &str, body: Bytes) {
-        let answer = self.send(method, path, &[], body).await.expect("a response");
-        let status = answer.status();
-        let body = answer.into_body().collect().await.expect("a body").to_bytes();
+        let response = self.send(method, path, &[], body).await.expect("a response");
+        let status = response.status();
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
         assert!(status.is_success(), "{method} {path}: {}", String::from_utf8_lossy(&body));
     }
 }

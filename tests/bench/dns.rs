@@ -1,6 +1,6 @@
 //! Benchmark of cluster DNS over UDP, compared with an echo server that shows the kernel's share.
 
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use parking_lot::RwLock;
 use rkube_net::dns::{Resolver, server};
 use rkube_net::services::Services;
@@ -15,7 +15,7 @@ const TIME: Duration = Duration::from_secs(3);
 const WINDOW: usize = 64;
 
 /// Responses per second.
-pub fn answers() -> Vec<Figure> {
+pub fn answers() -> Vec<Measurement> {
     let floor = rate(serve(|socket| async move {
         let mut buffer = [0; 1500];
         loop {
@@ -26,7 +26,7 @@ pub fn answers() -> Vec<Figure> {
     let resolver = Arc::new(resolver());
     let own =
         rate(serve(|socket| async move { match server::datagrams(socket, resolver).await {} }));
-    vec![Figure {
+    vec![Measurement {
         name: "cluster DNS, answers",
         value: own / 1000.0,
         unit: "k/s",
@@ -55,16 +55,16 @@ fn serve<F>(work: impl FnOnce(Arc<tokio::net::UdpSocket>) -> F + Send + 'static)
 where
     F: Future<Output = ()>,
 {
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
             let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
-            tell.send(socket.local_addr().expect("bound")).expect("a receiver");
+            sender.send(socket.local_addr().expect("bound")).expect("a receiver");
             work(Arc::new(socket)).await;
         });
     });
-    told.recv().expect("an address")
+    receiver.recv().expect("an address")
 }
 
 /// Responses per second.

@@ -4,7 +4,7 @@
 
 use crate::connection::{Connection, Credentials};
 use crate::process::{Server, block_on, load};
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ const FLOODS: [(&str, &str, &str); 3] = [
     ("p99 beside a flood of creates", "create", "40000"),
     ("p99 beside a flood of lists", "list", "3000"),
 ];
-const PAUSE: Duration = Duration::from_millis(4);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// One result for each kind of flood.
-pub fn floods() -> Vec<Figure> {
+pub fn floods() -> Vec<Measurement> {
     let [server, neighbour] = [(); 2].map(|()| {
         let (server, _) = Server::start();
         load(&server.kubeconfig(), &["pods", "1000"]);
@@ -40,7 +40,7 @@ pub fn floods() -> Vec<Figure> {
             };
             let (floor, _) = beside(&neighbour).await;
             let (beside, flood) = beside(&server).await;
-            figures.push(Figure {
+            figures.push(Measurement {
                 name,
                 value: beside / idle,
                 unit: "times",
@@ -63,7 +63,7 @@ async fn p99(connection: &mut Connection, is_enough: impl Fn(usize) -> bool) -> 
     let calm = [("impersonate-user", "calm"), ("impersonate-group", "system:masters")];
     let mut times = Vec::new();
     while times.is_empty() || !is_enough(times.len()) {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
         let asked = Instant::now();
         let answer = connection.send("GET", "/api/v1/namespaces/default", &calm, Bytes::new());
         let answer = answer.await.expect("an answer");

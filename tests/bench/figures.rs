@@ -35,7 +35,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// One measured value.
-pub struct Figure {
+pub struct Measurement {
     pub name: &'static str,
     pub value: f64,
     pub unit: &'static str,
@@ -53,7 +53,7 @@ pub enum Target {
 }
 
 impl Target {
-    fn holds(&self, value: f64) -> bool {
+    fn is_met_by(&self, value: f64) -> bool {
         match self {
             Target::Below(limit) => value <= *limit,
             Target::Above(limit) => value >= *limit,
@@ -61,13 +61,13 @@ impl Target {
     }
 }
 
-impl Figure {
+impl Measurement {
     fn print(&self) {
         let (sign, limit) = match self.target {
             Target::Below(limit) => ("<=", limit),
             Target::Above(limit) => (">=", limit),
         };
-        let verdict = if self.target.holds(self.value) { "met" } else { "MISSED" };
+        let verdict = if self.target.is_met_by(self.value) { "met" } else { "MISSED" };
         println!(
             "{:<44} {:>10.1} {:<6} {sign} {limit:>8.1}  {verdict:<6}  {}",
             self.name, self.value, self.unit, self.note
@@ -88,8 +88,8 @@ const fn group(name: &'static str, isolated: bool, run: fn()) -> Group {
     Group { name, run, isolated }
 }
 
-fn show(figures: Vec<Figure>) {
-    figures.iter().for_each(Figure::print);
+fn show(figures: Vec<Measurement>) {
+    figures.iter().for_each(Measurement::print);
 }
 
 const GROUPS: &[Group] = &[
@@ -102,7 +102,7 @@ const GROUPS: &[Group] = &[
     group("api-pods", false, || show(requests::pods())),
     group("fairness", false, || show(fairness::floods())),
     group("scale", false, || show(scale::hollow())),
-    group("scale-back", false, || show(scale::came_and_went())),
+    group("scale-back", false, || show(scale::memory_after_churn())),
     group("large-1000", false, || show(large::cluster(1000, 30))),
     group("large-3000", false, || show(large::cluster(3000, 30))),
     group("large-10000", false, || show(large::cluster(10_000, 30))),

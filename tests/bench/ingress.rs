@@ -5,7 +5,7 @@
 use crate::connection::{Connection, Credentials};
 use crate::process::{block_on, cpu_us, median};
 use crate::up::Up;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use rkube_process::host::address_towards;
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -33,17 +33,17 @@ struct Run {
     cpu: f64,
 }
 
-pub fn requests() -> Vec<Figure> {
+pub fn requests() -> Vec<Measurement> {
     let up = Up::start();
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let (node, own) = block_on(addresses(&up));
     let text = "x".repeat(100);
     let answer = format!("http-request return status 200 content-type text/plain string {text}");
-    let application = haproxy(folder.path(), "application", &[], APPLICATION, 1, &answer);
+    let application = haproxy(dir.path(), "application", &[], APPLICATION, 1, &answer);
     let agent = up.agent();
     let inside = ["nsenter", "--net", "--target", &agent.to_string()];
     let pass = format!("default_backend b\nbackend b\n server s {own}:{APPLICATION}");
-    let peer = haproxy(folder.path(), "peer", &inside, PEER, 2, &pass);
+    let peer = haproxy(dir.path(), "peer", &inside, PEER, 2, &pass);
     block_on(publish(&up, own));
     let ways: [(&[&str], String, u32); 5] = [
         (&inside, format!("http://{own}:{APPLICATION}/"), application.id()),
@@ -65,18 +65,18 @@ pub fn requests() -> Vec<Figure> {
     }
     up.stop();
     let of = |runs: &[Run], value: fn(&Run) -> f64| median(runs.iter().map(value).collect());
-    let told = |runs: &[Run]| {
+    let describe = |runs: &[Run]| {
         let (rate, cpu) = (of(runs, |r| r.per_second), of(runs, |r| r.cpu));
         let (p50, p99) = (of(runs, |r| r.p50), of(runs, |r| r.p99));
         format!("{rate:.0}/s, p50 {p50:.1} p99 {p99:.1} ms, {cpu:.0} µs of CPU each")
     };
     let rate = |runs: &[Run]| of(runs, |run| run.per_second);
-    let figure = |name, runs: &[Run], beside: &[Run], target| Figure {
+    let figure = |name, runs: &[Run], beside: &[Run], target| Measurement {
         name,
         value: rate(runs) / rate(beside) * 100.0,
         unit: "%",
         target: Target::Above(target),
-        note: format!("{}; compared with {}", told(runs), told(beside)),
+        note: format!("{}; compared with {}", describe(runs), describe(beside)),
     };
     let [direct, cluster_ip, node_port, haproxy, ingress] = &runs;
     vec![

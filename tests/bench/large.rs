@@ -7,7 +7,7 @@ use crate::connection::{Connection, Credentials, Lines};
 use crate::load::{number_after, over};
 use crate::process::{Server, block_on, cpu_all_us, load, memory_mb, percentile};
 use crate::scale::HollowNodes;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use memchr::memmem;
 use rkube_process::descriptors;
 use serde_json::{Value, json};
@@ -18,14 +18,14 @@ use tokio::sync::Semaphore;
 const IN_A_NAMESPACE: usize = 100;
 /// Limits on concurrently starting Deployments and on their total pods.
 const AT_ONCE: (usize, usize) = (16, 500);
-const PATIENCE: Duration = Duration::from_secs(120);
-const REST: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const IDLE_PERIOD: Duration = Duration::from_secs(20);
 
 /// For each Deployment, a permit for each of its pods that runs.
 type Running = Arc<[Semaphore]>;
 
 /// Measures a cluster of `nodes` nodes with `replicas` pods each.
-pub fn cluster(nodes: usize, replicas: u32) -> Vec<Figure> {
+pub fn cluster(nodes: usize, replicas: u32) -> Vec<Measurement> {
     descriptors::raise().expect("a descriptor for each node");
     let (server, _) = Server::start();
     let hollow = HollowNodes::start(&server, nodes);
@@ -33,7 +33,7 @@ pub fn cluster(nodes: usize, replicas: u32) -> Vec<Figure> {
     hollow.stop();
     let (server, took) = Server::start_in(server.stop());
     let bound = took.as_secs_f64() + load(&server.kubeconfig(), &["binds", "1"])[0].recip();
-    figures.push(Figure {
+    figures.push(Measurement {
         note: format!("the API is ready after {took:.1?}; at most {:.0} MiB", peak_mib(&server)),
         ..at_most("a restart until a new pod is bound", bound, "s", 30.0)
     });
@@ -45,11 +45,11 @@ fn peak_mib(server: &Server) -> f64 {
     memory_mb(server.pid(), "VmHWM:") / 1.024
 }
 
-fn at_most(name: &'static str, value: f64, unit: &'static str, limit: f64) -> Figure {
-    Figure { name, value, unit, target: Target::Below(limit), note: String::new() }
+fn at_most(name: &'static str, value: f64, unit: &'static str, limit: f64) -> Measurement {
+    Measurement { name, value, unit, target: Target::Below(limit), note: String::new() }
 }
 
-async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
+async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measurement> {
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let running = watch_as_nodes(&credentials, nodes).await;
     let pods = nodes * replicas as usize;
@@ -68,12 +68,12 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
     let events = count(&mut connection, "/api/v1/events?").await;
     let lost = count(&mut connection, "/api/v1/events?fieldSelector=reason%3DNodeNotReady").await;
     let before = cpu_all_us(server.pid());
-    tokio::time::sleep(REST).await;
-    let rest = (cpu_all_us(server.pid()) - before) / REST.as_micros() as f64 * 100.0;
+    tokio::time::sleep(IDLE_PERIOD).await;
+    let rest = (cpu_all_us(server.pid()) - before) / IDLE_PERIOD.as_micros() as f64 * 100.0;
     // The objective is for 300,000 pods; more may take more in proportion.
     let (peak, memory_limit) = (peak_mib(server), 4096.0 * (pods as f64 / 3e5).max(1.0));
     vec![
-        Figure {
+        Measurement {
             note: format!("{pods} pods at {rate:.0}/s; server CPU per pod {cpu:.0} µs"),
             ..at_most("a Deployment until its pods run, p99", percentile(starts, 99), "s", 5.0)
         },
@@ -81,7 +81,7 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Figure> {
         at_most("NodeNotReady events", lost as f64, "", 0.0),
         at_most("a list of all pods, in pages of 500", list, "s", 30.0),
         at_most("server CPU afterwards", rest, "% core", 100.0),
-        Figure {
+        Measurement {
             note: format!("{:.1} KiB per pod; {events} events", peak * 1024.0 / pods as f64),
             ..at_most("the server's memory at its peak", peak, "MiB", memory_limit)
         },
@@ -101,11 +101,11 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
              &fieldSelector=spec.nodeName%3Dhollow-{node}"
         );
         let request = http::Request::get(path).body(Default::default()).expect("a request");
-        let answer = connection.send_request(request).await.expect("a response");
-        assert_eq!(answer.status(), 200);
+        let response = connection.send_request(request).await.expect("a response");
+        assert_eq!(response.status(), 200);
         let running = running.clone();
         tokio::spawn(async move {
-            let mut lines = Lines::new(answer.into_body());
+            let mut lines = Lines::new(response.into_body());
             while let Some(line) = lines.next().await {
                 if memmem::find(line, br#""phase":"Running""#).is_some() {
                     running[number_after(line, br#""app":"web-"#).expect("a label")].add_permits(1);
@@ -130,7 +130,7 @@ async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec
         let path = format!("/apis/apps/v1/namespaces/team-{}/deployments", index / IN_A_NAMESPACE);
         let began = Instant::now();
         connection.create(&path, deployment(index, replicas).to_string().into()).await;
-        let all = tokio::time::timeout(PATIENCE, running[index].acquire_many(replicas)).await;
+        let all = tokio::time::timeout(START_TIMEOUT, running[index].acquire_many(replicas)).await;
         assert!(all.is_ok(), "the pods of web-{index} don't start");
         times.send(began.elapsed().as_secs_f64()).expect("a reader");
     };

@@ -124,9 +124,9 @@ async fn requests(
         let headers: &[(&str, &str)] = &[("content-type", kind)];
         let headers = if body.is_empty() { &[] } else { headers };
         let asked = Instant::now();
-        let answer = connection.send(method, &path, headers, body).await.expect("a response");
-        assert!(answer.status().is_success(), "{method} {path}: {}", answer.status());
-        let mut body = answer.into_body();
+        let response = connection.send(method, &path, headers, body).await.expect("a response");
+        assert!(response.status().is_success(), "{method} {path}: {}", response.status());
+        let mut body = response.into_body();
         let mut length = 0;
         while let Some(frame) = body.frame().await {
             length += frame.expect("a frame").data_ref().map_or(0, Bytes::len);
@@ -224,11 +224,12 @@ async fn lists(credentials: &Credentials, times: usize, form: &str) {
     let began = Instant::now();
     let mut bytes = 0;
     for _ in 0..times {
-        let answer = connection.send("GET", PODS, headers, Bytes::new()).await.expect("a response");
-        assert_eq!(answer.status(), 200);
-        assert_eq!(answer.headers().contains_key("content-encoding"), form == "gzip");
+        let response =
+            connection.send("GET", PODS, headers, Bytes::new()).await.expect("a response");
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers().contains_key("content-encoding"), form == "gzip");
         bytes = 0;
-        let mut body = answer.into_body();
+        let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
             bytes += frame.expect("a frame").data_ref().map_or(0, Bytes::len);
         }
@@ -253,13 +254,13 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
              &resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true\
              &labelSelector=bench%3Dwatch"
         );
-        let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
-        assert_eq!(answer.status(), 200);
+        let response = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
+        assert_eq!(response.status(), 200);
         let (delivered, done) = (delivered.clone(), done.clone());
         let (sent, times) = (sent.clone(), times.clone());
         tokio::spawn(async move {
             let _connection = connection;
-            let mut lines = Lines::new(answer.into_body());
+            let mut lines = Lines::new(response.into_body());
             while let Some(line) = lines.next().await {
                 let added = line.starts_with(ADDED);
                 if let Some(asked) = watched(line).and_then(|n| sent.get(n)?.get()) {
@@ -340,10 +341,10 @@ pub async fn bindings(
         "{pods}?watch=true&timeoutSeconds=600&fieldSelector=spec.nodeName%21%3D\
          &resourceVersion={revision}"
     );
-    let answer = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
-    assert_eq!(answer.status(), 200);
+    let response = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
+    assert_eq!(response.status(), 200);
     async move {
-        let (mut lines, mut left) = (Lines::new(answer.into_body()), total);
+        let (mut lines, mut left) = (Lines::new(response.into_body()), total);
         while left > 0 {
             let line = lines.next().await.expect("an open watch");
             left -= usize::from(line.starts_with(ADDED));

@@ -4,7 +4,7 @@ use crate::connection::{Connection, Credentials, Lines};
 use crate::cri::{IMAGE, Plain};
 use crate::process::{block_on, cpu_us, load, median, resident_mb};
 use crate::up::Up;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const IDLE: Duration = Duration::from_secs(30);
 
 /// Starts and stops pods, singly and twenty at once. Each round follows the same round by plain CRI calls, so that
 /// noise affects both equally.
-pub fn pods() -> Vec<Figure> {
+pub fn pods() -> Vec<Measurement> {
     let up = Up::start();
     let figures = block_on(async {
         let plain = Plain::new(&up.containerd(), up.cgroup()).await;
@@ -77,8 +77,8 @@ fn figures(
     floors: &[(f64, f64)],
     rounds: &[(f64, f64)],
     (floor, together): (f64, f64),
-) -> Vec<Figure> {
-    let milliseconds = |name, value: f64, floor: f64, limit: f64| Figure {
+) -> Vec<Measurement> {
+    let milliseconds = |name, value: f64, floor: f64, limit: f64| Measurement {
         name,
         value: value * 1000.0,
         unit: "ms",
@@ -89,7 +89,7 @@ fn figures(
     let downs = |times: &[(f64, f64)]| median(times.iter().map(|t| t.1).collect());
     let (up, down) = (ups(floors), downs(floors));
     vec![
-        Figure {
+        Measurement {
             name: "start of the agent to its node Ready",
             value: ready * 1000.0,
             unit: "ms",
@@ -183,7 +183,7 @@ fn is_running(kind: &str, pod: &Value) -> bool {
 }
 
 /// Memory and CPU of control plane and agent when nothing happens.
-pub fn idle() -> Vec<Figure> {
+pub fn idle() -> Vec<Measurement> {
     let up = Up::start();
     let mut figures = quiet(&up, ["memory of an idle cluster", "its CPU"], 60.0);
     load(&up.kubeconfig(), &["pods", "1000"]);
@@ -192,7 +192,7 @@ pub fn idle() -> Vec<Figure> {
     figures
 }
 
-fn quiet(up: &Up, names: [&'static str; 2], limit: f64) -> Vec<Figure> {
+fn quiet(up: &Up, names: [&'static str; 2], limit: f64) -> Vec<Measurement> {
     std::thread::sleep(SETTLE);
     let (server, agent) = (up.server(), up.agent());
     let cpu = || cpu_us(server) + cpu_us(agent);
@@ -201,14 +201,14 @@ fn quiet(up: &Up, names: [&'static str; 2], limit: f64) -> Vec<Figure> {
     let percent = (cpu() - before) / (IDLE.as_secs_f64() * 1e6) * 100.0;
     let memory = (resident_mb(server), resident_mb(agent));
     vec![
-        Figure {
+        Measurement {
             name: names[0],
             value: memory.0 + memory.1,
             unit: "MB",
             target: Target::Below(limit),
             note: format!("control plane {:.1}, agent {:.1}", memory.0, memory.1),
         },
-        Figure {
+        Measurement {
             name: names[1],
             value: percent,
             unit: "% core",

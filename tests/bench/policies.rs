@@ -1,9 +1,9 @@
 //! The cost of one additional pod to a node in a large cluster with many NetworkPolicies: computing the rules and,
 //! separately, applying them.
 
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use rkube_net::policy::kernel::{Kernel, Place, TABLE};
+use rkube_net::policy::kernel::{Kernel, LocalNode, TABLE};
 use rkube_net::policy::objects::{Pod, Policy};
 use rkube_net::policy::{Name, Policies};
 use serde_json::json;
@@ -50,7 +50,7 @@ fn policy(namespace: usize, number: usize) -> Policy {
     Policy::of(&typed).expect("a namespace")
 }
 
-fn cluster(place: &Place) -> Policies {
+fn cluster(place: &LocalNode) -> Policies {
     let mut known = Policies::new(place.clone());
     let all = |count: usize| (0..NAMESPACES).flat_map(move |ns| (0..count).map(move |i| (ns, i)));
     known.set_namespaces(
@@ -70,9 +70,9 @@ fn median(mut times: Vec<f64>) -> f64 {
 }
 
 /// Measures adding one pod, on another node and on this one.
-pub fn one_pod_more() -> Vec<Figure> {
+pub fn one_pod_more() -> Vec<Measurement> {
     let pods = "10.42.0.0/24".parse().expect("a range");
-    let place = Place { pods: vec![pods], ..Place::default() };
+    let place = LocalNode { pods: vec![pods], ..LocalNode::default() };
     let mut known = cluster(&place);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut kernel = Kernel::default();
@@ -100,7 +100,7 @@ pub fn one_pod_more() -> Vec<Figure> {
             runtime.block_on(kernel.sync(&place, after)).expect("rules");
             writing.push(began.elapsed().as_secs_f64() * 1e3);
         }
-        let figure = |name, times, limit| Figure {
+        let figure = |name, times, limit| Measurement {
             name,
             value: median(times),
             unit: "ms",

@@ -4,7 +4,7 @@
 use crate::api;
 use crate::kv::tls::Certificates;
 use crate::process::{Server, cpu_all_us, cpu_us, load, resident_mb};
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ const CASES: &[Case] = &[
 ];
 
 /// CPU per request and p99 latency for each kind of request.
-pub fn all() -> Vec<Figure> {
+pub fn all() -> Vec<Measurement> {
     let floor = Constant::start(1);
     let read = measure(floor.child.id(), &floor.kubeconfig(), "constant-get");
     let write = measure(floor.child.id(), &floor.kubeconfig(), "constant-post");
@@ -53,7 +53,7 @@ pub fn all() -> Vec<Figure> {
     for case in CASES {
         let base = if case.load == "get" { &read } else { &write };
         let measured = measure(server.pid(), &server.kubeconfig(), case.load);
-        figures.push(Figure {
+        figures.push(Measurement {
             name: case.name,
             value: measured.cpu,
             unit: "µs",
@@ -71,7 +71,7 @@ pub fn all() -> Vec<Figure> {
 }
 
 /// The lifecycle of 20,000 unscheduled pods over 64 connections; then a single writer.
-pub fn pods() -> Vec<Figure> {
+pub fn pods() -> Vec<Measurement> {
     const TOTAL: u32 = 20_000;
     let floor = Constant::start(1);
     let base = measure(floor.child.id(), &floor.kubeconfig(), "constant-get").cpu;
@@ -86,13 +86,13 @@ pub fn pods() -> Vec<Figure> {
             "{:.1} × a constant body; {rate:.0}/s, the client {own:.0} µs; {bytes} bytes",
             value / base
         );
-        Figure { name, value, unit: "µs", target: Target::Below(limit), note }
+        Measurement { name, value, unit: "µs", target: Target::Below(limit), note }
     };
     let empty = resident_mb(server.pid());
     let figures = vec![
         run("create of a pod", "create-pod", 150.0),
         run("get of a pod", "get-pod", 20.0),
-        Figure {
+        Measurement {
             name: "memory per pod",
             value: (resident_mb(server.pid()) - empty) * 1000.0 / f64::from(TOTAL),
             unit: "KB",
@@ -107,10 +107,10 @@ pub fn pods() -> Vec<Figure> {
     figures
 }
 
-fn one_writer(server: &Server) -> Figure {
+fn one_writer(server: &Server) -> Measurement {
     let p50 = load(&server.kubeconfig(), &["requests", "create", "1", "2000", "alone"])[3];
     let sync = 1e6 / api::sync_floor(1024);
-    Figure {
+    Measurement {
         name: "a create of one writer alone, p50",
         value: p50 * 1000.0,
         unit: "µs",
@@ -136,7 +136,7 @@ fn measure(pid: u32, kubeconfig: &Path, what: &str) -> Measured {
 }
 
 /// Lists of 10,000 pods, and a constant body of as many bytes.
-fn list() -> Figure {
+fn list() -> Measurement {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", PODS]);
     let (cpu, p99, bytes) = lists(server.pid(), &server.kubeconfig(), "list");
@@ -144,7 +144,7 @@ fn list() -> Figure {
     let floor = Constant::start(bytes as usize);
     let (floor_cpu, floor_p99, _) = lists(floor.child.id(), &floor.kubeconfig(), "constant-list");
     floor.stop();
-    Figure {
+    Measurement {
         name: "list of 10,000 pods",
         value: cpu,
         unit: "ms",
@@ -176,7 +176,7 @@ impl Constant {
     fn start(large: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let certificates = dir.path().join("tls");
-        Certificates::make(certificates.clone(), 1).expect("certificates");
+        Certificates::generate(certificates.clone(), 1).expect("certificates");
         let mut child = Command::new(std::env::current_exe().expect("a path of this program"))
             .arg("constant-server")
             .arg(dir.path())
@@ -216,7 +216,7 @@ impl Constant {
 /// `constant-server DIR BYTES`: serves until it is killed; its first line is its port.
 pub fn serve(args: &[String]) {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let certificates = Certificates::in_folder(Path::new(&args[0]).join("tls"));
+    let certificates = Certificates::in_dir(Path::new(&args[0]).join("tls"));
     let large = Bytes::from(vec![b'x'; args[1].parse().expect("a size")]);
     let small = Bytes::from(vec![b'x'; 1024]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -231,7 +231,7 @@ pub fn serve(args: &[String]) {
                 let _ = tcp.set_nodelay(true);
                 let Ok(stream) = acceptor.accept(tcp).await else { return };
                 let service = hyper::service::service_fn(move |request| {
-                    answer(request, large.clone(), small.clone())
+                    respond(request, large.clone(), small.clone())
                 });
                 let mut builder = auto::Builder::new(TokioExecutor::new());
                 builder
@@ -245,7 +245,7 @@ pub fn serve(args: &[String]) {
 }
 
 /// Reads the whole request before responding, as the API server does.
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
     large: Bytes,
     small: Bytes,

@@ -2,7 +2,7 @@
 
 use crate::connection::Credentials;
 use crate::process::{Server, block_on, cpu_us, load, memory_mb, resident_mb, rkube};
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ const NODES: usize = 1000;
 const PODS: usize = 10_000;
 
 /// From the first create to the last binding.
-pub fn hollow() -> Vec<Figure> {
+pub fn hollow() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let began = Instant::now();
     let nodes = HollowNodes::start(&server, NODES);
@@ -24,7 +24,7 @@ pub fn hollow() -> Vec<Figure> {
     let memory = resident_mb(nodes.pid());
     nodes.stop();
     server.stop();
-    figures.push(Figure {
+    figures.push(Measurement {
         name: "pods from create to bound, 1,000 nodes",
         value: numbers[0],
         unit: "/s",
@@ -39,7 +39,7 @@ pub fn hollow() -> Vec<Figure> {
 }
 
 /// The server's memory after a hundred pods were created and deleted.
-pub fn came_and_went() -> Vec<Figure> {
+pub fn memory_after_churn() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, 3);
     let before = resident_mb(server.pid());
@@ -49,7 +49,7 @@ pub fn came_and_went() -> Vec<Figure> {
     let (value, heap) = (resident_mb(server.pid()), memory_mb(server.pid(), "RssAnon:"));
     nodes.stop();
     server.stop();
-    vec![Figure {
+    vec![Measurement {
         name: "the server 15 s after 100 pods came and went",
         value,
         unit: "MB",
@@ -59,12 +59,12 @@ pub fn came_and_went() -> Vec<Figure> {
 }
 
 /// The cost of a heartbeat, both when it needs a separate sync and when batched.
-fn leases(server: &Server) -> Vec<Figure> {
+fn leases(server: &Server) -> Vec<Measurement> {
     let figure = |name, count: usize, note: &str, work: &dyn Fn()| {
         let before = cpu_us(server.pid());
         work();
         let value = (cpu_us(server.pid()) - before) / count as f64;
-        Figure { name, value, unit: "µs", target: Target::Below(60.0), note: note.into() }
+        Measurement { name, value, unit: "µs", target: Target::Below(60.0), note: note.into() }
     };
     let flat_out = || drop(load(&server.kubeconfig(), &["requests", "renew", "64", "20000", ""]));
     // Let the work caused by node registration finish.

@@ -2,12 +2,12 @@
 //! change.
 
 use crate::process::{block_on, median};
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use rkube_api::family::nth;
 use rkube_net::services::proxy::{Proxy, Ranges};
-use rkube_net::services::{Here, Services, rules};
+use rkube_net::services::{NodeInfo, Services, rules};
 use serde_json::json;
 use std::time::Instant;
 
@@ -31,15 +31,15 @@ fn slice(ranges: Ranges, n: u32, endpoints: u32) -> EndpointSlice {
     serde_json::from_value(object).expect("a slice")
 }
 
-pub fn programmed() -> Vec<Figure> {
+pub fn programmed() -> Vec<Measurement> {
     let [services, pods] = ["10.43.0.0/16", "10.42.0.0/16"].map(|r| r.parse().expect("a range"));
     let ranges = Ranges { services, pods, dns: nth(services, 10) };
     let (mut known, mut proxy) = (Services::default(), Proxy::new(ranges));
     // Returns the total milliseconds and those spent writing the rules.
-    let mut time = |hear: &dyn Fn(&mut Services)| {
+    let mut time = |update: &dyn Fn(&mut Services)| {
         let began = Instant::now();
-        hear(&mut known);
-        let wanted = rules(&known, &Here::default(), proxy.family());
+        update(&mut known);
+        let wanted = rules(&known, &NodeInfo::default(), proxy.family());
         let writing = Instant::now();
         block_on(proxy.sync(wanted, &Default::default())).expect("rules");
         (began.elapsed().as_secs_f64() * 1e3, writing.elapsed().as_secs_f64() * 1e3)
@@ -53,7 +53,7 @@ pub fn programmed() -> Vec<Figure> {
     let changes =
         (0..ROUNDS).map(|n| time(&|known| known.apply_slice(&slice(ranges, n, ENDPOINTS + 1), "")));
     let (whole, writing) = changes.unzip();
-    let figure = |name, (value, writing): (f64, f64), limit| Figure {
+    let figure = |name, (value, writing): (f64, f64), limit| Measurement {
         name,
         value,
         unit: "ms",

@@ -4,7 +4,7 @@
 use crate::connection::{Connection, Credentials};
 use crate::process::{Server, block_on, cpu_us, resident_mb};
 use crate::scale::HollowNodes;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(10);
 
 /// Time from creating the object until its status reports all pods running or finished.
-pub fn thousand_pods() -> Vec<Figure> {
+pub fn thousand_pods() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, NODES);
     let template = template(json!({}));
@@ -37,7 +37,7 @@ pub fn thousand_pods() -> Vec<Figure> {
         let before = cpu_us(server.pid());
         let seconds = block_on(rolled_out(&server, kind, group, &spec, counter));
         let cpu = (cpu_us(server.pid()) - before) / PODS as f64;
-        Figure {
+        Measurement {
             name: match kind {
                 "Job" => "a Job of 1,000 pods until all have ended",
                 "StatefulSet" => "a parallel StatefulSet of 1,000 until all run",
@@ -57,7 +57,7 @@ pub fn thousand_pods() -> Vec<Figure> {
 }
 
 /// Resource usage with finished Jobs and idle nightly CronJobs.
-pub fn finished_jobs() -> Vec<Figure> {
+pub fn finished_jobs() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let nodes = HollowNodes::start(&server, NODES);
     let before = resident_mb(server.pid());
@@ -87,14 +87,14 @@ pub fn finished_jobs() -> Vec<Figure> {
     nodes.stop();
     server.stop();
     vec![
-        Figure {
+        Measurement {
             name: "idle CPU with 1,000 finished jobs",
             value: cpu,
             unit: "% core",
             target: Target::Below(1.0),
             note: "200 cron jobs wait; 50 simulated nodes renew their leases".into(),
         },
-        Figure {
+        Measurement {
             name: "memory per object",
             value: memory * 1000.0 / objects as f64,
             unit: "KB",

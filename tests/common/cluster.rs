@@ -1,6 +1,6 @@
 //! Test fixture that runs `rkube up`, with helpers to use the cluster.
 
-use crate::run::{Ran, eventually, finish, run};
+use crate::run::{CommandOutput, eventually, finish, run};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -25,7 +25,7 @@ pub fn at_a_terminal(line: &str) -> Command {
 }
 
 /// Runs a shell's line at a new terminal that receives no input.
-pub fn run_at_a_terminal(line: &str) -> Ran {
+pub fn run_at_a_terminal(line: &str) -> CommandOutput {
     let (input, _held_open) = std::io::pipe().expect("a pipe");
     finish(at_a_terminal(line).stdin(input), line)
 }
@@ -131,17 +131,17 @@ impl Cluster {
     }
 
     /// Runs rkubectl.
-    pub fn rkubectl(&self, args: &[&str]) -> Ran {
+    pub fn rkubectl(&self, args: &[&str]) -> CommandOutput {
         self.kubectl(&program("rkubectl"), args)
     }
 
     /// Runs the given kubectl binary.
-    pub fn kubectl(&self, program: &str, args: &[&str]) -> Ran {
+    pub fn kubectl(&self, program: &str, args: &[&str]) -> CommandOutput {
         self.kubectl_with(program, args, "")
     }
 
     /// Runs a kubectl with this on its standard input.
-    pub fn kubectl_with(&self, program: &str, args: &[&str], input: &str) -> Ran {
+    pub fn kubectl_with(&self, program: &str, args: &[&str], input: &str) -> CommandOutput {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), input).expect("a file");
         let mut command = Command::new(program);
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// Sends SIGINT and asserts that everything is cleaned up.
-    pub fn stop_and_look(&self) {
+    pub fn stop_and_check_cleanup(&self) {
         let Some(mut child) = self.up.lock().unwrap().take() else { return };
         run("kill", &["-INT", &child.id().to_string()]).ok();
         let status = eventually("rkube up ends", 60, || child.try_wait().expect("a child"));

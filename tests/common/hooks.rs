@@ -181,14 +181,15 @@ async fn serve(
         let (acceptor, handler, seen) = (acceptor.clone(), handler.clone(), seen.clone());
         tasks.spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else { return };
-            let service = service_fn(move |request| answer(request, handler.clone(), seen.clone()));
+            let service =
+                service_fn(move |request| respond(request, handler.clone(), seen.clone()));
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         });
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
     handler: Handler,
     seen: Arc<Mutex<Vec<Value>>>,

@@ -13,7 +13,7 @@ pub fn is_inside() -> bool {
 
 /// Re-executes this binary as PID 1 of new namespaces, so that the kernel kills all other processes in them when it
 /// exits for any reason. Returns only on failure.
-pub fn go_inside() -> ExitCode {
+pub fn reexec_in_namespaces() -> ExitCode {
     let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private";
     let own = std::env::current_exe().expect("a path of this program");
     let error = Command::new("unshare")
@@ -28,13 +28,13 @@ pub fn go_inside() -> ExitCode {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// Asserts success and returns stdout.
     #[track_caller]
     pub fn ok(self) -> String {
@@ -51,14 +51,14 @@ impl Ran {
 }
 
 /// Runs a command to completion.
-pub fn run(program: &str, args: &[&str]) -> Ran {
+pub fn run(program: &str, args: &[&str]) -> CommandOutput {
     finish(Command::new(program).args(args).stdin(Stdio::null()), program)
 }
 
 /// Runs a prepared command to completion. `what` names it in the panic message.
-pub fn finish(command: &mut Command, what: &str) -> Ran {
+pub fn finish(command: &mut Command, what: &str) -> CommandOutput {
     let output = command.output().unwrap_or_else(|e| panic!("running {what}: {e}"));
-    Ran {
+    CommandOutput {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

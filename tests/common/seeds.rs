@@ -19,7 +19,7 @@ pub fn check(targets: &[Target]) {
             let mut random = Random(round.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let mut bytes = seeds[random.below(seeds.len())].clone();
             for _ in 0..=random.below(6) {
-                damage(&mut bytes, &seeds, &mut random);
+                mutate(&mut bytes, &seeds, &mut random);
             }
             let outcome = std::panic::catch_unwind(|| run(&bytes));
             assert!(outcome.is_ok(), "{name}, round {round}: {}", bytes.escape_ascii());
@@ -46,7 +46,7 @@ impl Random {
     }
 }
 
-fn damage(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
+fn mutate(bytes: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     const WORDS: &[&str] = &[
         "null",
         "{}",

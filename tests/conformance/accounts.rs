@@ -56,17 +56,17 @@ async fn account(scene: &Scene<'_>, name: &str, automount: Option<bool>) -> Resu
 /// Gets a token from the TokenRequest API.
 async fn token(scene: &Scene<'_>, name: &str) -> Result<String> {
     let path = format!("{}/{name}/token", scene.path("v1", "serviceaccounts"));
-    let answer = scene.rest().create(&path, &json!({"spec": {}})).await?;
-    Ok(text(&answer, "/status/token")?.to_owned())
+    let response = scene.rest().create(&path, &json!({"spec": {}})).await?;
+    Ok(text(&response, "/status/token")?.to_owned())
 }
 
 async fn review(scene: &Scene<'_>, token: &str) -> Result<Value> {
     let review = json!({"spec": {"token": token}});
-    let answer =
+    let response =
         scene.rest().create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
-    ensure!(answer["status"]["authenticated"] == true, "{answer}");
-    ensure!(answer["status"]["error"].is_null(), "{answer}");
-    Ok(answer["status"]["user"].clone())
+    ensure!(response["status"]["authenticated"] == true, "{response}");
+    ensure!(response["status"]["error"].is_null(), "{response}");
+    Ok(response["status"]["user"].clone())
 }
 
 async fn token_review(scene: &Scene<'_>) -> Result<()> {
@@ -110,7 +110,7 @@ async fn root_ca(scene: &Scene<'_>) -> Result<()> {
 async fn opting_out(scene: &Scene<'_>) -> Result<()> {
     account(scene, "mount", Some(true)).await?;
     account(scene, "nomount", Some(false)).await?;
-    for (account, own, asked) in
+    for (account, own, expected) in
         [("default", None, true), ("mount", None, true), ("nomount", None, false)]
             .into_iter()
             .chain(["default", "mount", "nomount"].map(|account| (account, Some(true), true)))
@@ -123,7 +123,7 @@ async fn opting_out(scene: &Scene<'_>) -> Result<()> {
         let created = scene.rest().create(&scene.path("v1", "pods"), &pod).await?;
         let mounts = created["spec"]["containers"][0]["volumeMounts"].as_array().cloned();
         let mounted = mounts.unwrap_or_default().iter().any(|mount| mount["mountPath"] == MOUNT);
-        ensure!(mounted == asked, "{name}: {created}");
+        ensure!(mounted == expected, "{name}: {created}");
         let path = format!("{}/{name}", scene.path("v1", "pods"));
         scene.rest().delete(&path, &json!({"gracePeriodSeconds": 0})).await?;
     }
@@ -237,11 +237,11 @@ async fn subject_review(scene: &Scene<'_>) -> Result<()> {
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
     let mut cluster_wide = review(&user);
     cluster_wide["metadata"] = json!({});
-    let answer = rest.create(path, &cluster_wide).await?;
-    let allowed = at(&answer, "/status/allowed")?.as_bool().context("status.allowed")?;
+    let response = rest.create(path, &cluster_wide).await?;
+    let allowed = at(&response, "/status/allowed")?.as_bool().context("status.allowed")?;
     let path = scene.path("authorization.k8s.io/v1", "localsubjectaccessreviews");
-    let answer = rest.create(&path, &review("e2e")).await?;
-    ensure!(answer["status"]["allowed"] == allowed, "{answer}");
+    let response = rest.create(&path, &review("e2e")).await?;
+    ensure!(response["status"]["allowed"] == allowed, "{response}");
     let mut config = scene.config.clone();
     config.auth_info.impersonate = Some(user);
     config.auth_info.impersonate_groups = Some(groups.to_vec());
@@ -301,7 +301,7 @@ async fn signing_requests(scene: &Scene<'_>) -> Result<()> {
     approved(scene, &path).await?;
     signed(scene, &path, &certificate).await?;
     rest.delete(&path, &Value::Null).await?;
-    crate::wire::refused(rest.get(&path).await, 404)?;
+    crate::wire::rejected(rest.get(&path).await, 404)?;
     ensure!(rest.items(&selected).await?.len() == 2, "two are left");
     rest.delete(&selected, &Value::Null).await?;
     ensure!(rest.items(&selected).await?.is_empty(), "none is left");

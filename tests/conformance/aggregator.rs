@@ -40,7 +40,7 @@ async fn a_sample_server(scene: &Scene<'_>) -> Result<()> {
             "group": GROUP, "version": "v1alpha1", "caBundle": ca,
             "groupPriorityMinimum": 2000, "versionPriority": 200}});
     rest.create(API_SERVICES, &service).await?;
-    until_it_answers(&rest).await?;
+    until_available(&rest).await?;
     by_plain_requests(&rest).await?;
     let flunders = flunders(scene).await?;
     let flunder: DynamicObject = serde_json::from_value(flunder("dynamic-flunder"))?;
@@ -116,7 +116,7 @@ fn flunder(name: &str) -> Value {
         "metadata": {"name": name, "labels": {"sample-label": "true"}}, "spec": {}})
 }
 
-async fn until_it_answers(rest: &Rest) -> Result<()> {
+async fn until_available(rest: &Rest) -> Result<()> {
     wire::until(async || match rest.get(FLUNDERS).await {
         Ok(_) => Ok(true),
         Err(error) if [403, 404, 503].contains(&code(&error)) => Ok(false),
@@ -126,9 +126,12 @@ async fn until_it_answers(rest: &Rest) -> Result<()> {
 }
 
 async fn by_plain_requests(rest: &Rest) -> Result<()> {
-    let made = rest.create(FLUNDERS, &flunder("rest-flunder")).await?;
-    ensure!(made["apiVersion"] == format!("{GROUP}/v1alpha1"), "{made}");
-    ensure!(made["kind"] == "Flunder" && made["metadata"]["name"] == "rest-flunder", "{made}");
+    let created = rest.create(FLUNDERS, &flunder("rest-flunder")).await?;
+    ensure!(created["apiVersion"] == format!("{GROUP}/v1alpha1"), "{created}");
+    ensure!(
+        created["kind"] == "Flunder" && created["metadata"]["name"] == "rest-flunder",
+        "{created}"
+    );
     ensure!(rest.items(FLUNDERS).await?.len() == 1);
     rest.delete(&format!("{FLUNDERS}/rest-flunder"), &Value::Null).await?;
     ensure!(rest.items(FLUNDERS).await?.is_empty());

@@ -1,6 +1,6 @@
 //! Paginated lists.
 
-use crate::wire::{Rest, at, refused, text};
+use crate::wire::{Rest, at, rejected, text};
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -103,7 +103,7 @@ async fn after_compaction(scene: &Scene<'_>) -> Result<()> {
     let error = templates.rest.get(&late).await.err().context("the token is not too old")?;
     let Some(kube::Error::Api(status)) = error.downcast_ref() else { return Err(error) };
     ensure!(status.code == 410 && status.reason == "Expired", "{status:?}");
-    refused(templates.rest.get(&late).await, 410)?;
+    rejected(templates.rest.get(&late).await, 410)?;
     let metadata = status.metadata.as_ref().context("a token for the rest")?;
     let token = metadata.continue_.clone().context("a token for the rest")?;
     // After a write, the remaining pages come from a newer revision.

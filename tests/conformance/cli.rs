@@ -442,7 +442,7 @@ async fn guestbook(kubectl: &Kubectl<'_>) -> Result<()> {
         kubectl.with(&["create", "-f", "-"], &object.to_string());
     }
     let frontend = kubectl.scene.path("v1", "services") + "/frontend/proxy/guestbook?key=messages";
-    let answers = async |query: &str, wanted: Value| {
+    let responds = async |query: &str, wanted: Value| {
         // The tiers need some time to connect to each other.
         until(async || {
             let page = kubectl.scene.rest().text(&format!("{frontend}&{query}")).await;
@@ -450,9 +450,9 @@ async fn guestbook(kubectl: &Kubectl<'_>) -> Result<()> {
         })
         .await
     };
-    answers("cmd=get&value=", json!({"data": ""})).await?;
-    answers("cmd=set&value=TestEntry", json!({"message": "Updated"})).await?;
-    answers("cmd=get&value=", json!({"data": "TestEntry"})).await?;
+    responds("cmd=get&value=", json!({"data": ""})).await?;
+    responds("cmd=set&value=TestEntry", json!({"message": "Updated"})).await?;
+    responds("cmd=get&value=", json!({"data": "TestEntry"})).await?;
     for object in &parts {
         let delete = ["delete", "--grace-period=0", "--force", "-f", "-"];
         kubectl.with(&delete, &object.to_string());

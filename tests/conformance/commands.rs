@@ -2,7 +2,7 @@
 
 use crate::containers;
 use crate::image::SERVER;
-use crate::outputs::{ends_saying, env_of, pod, script, shows};
+use crate::outputs::{env_of, pod, pod_logs, script, shows};
 use crate::steps::{
     IMAGE, api, container_status, create, exec, is_ready, phase, pod_spec, update, wait, web_pod,
 };
@@ -151,7 +151,7 @@ async fn service_variables(scene: &Scene<'_>) -> Result<()> {
         format!("FOO_SERVICE_PORT=tcp://{ip}:8765"),
         format!("FOO_SERVICE_PORT_8765_TCP_ADDR={ip}"),
     ];
-    ends_saying(scene, pod(env_of(&[]), json!({})), lines.into()).await
+    pod_logs(scene, pod(env_of(&[]), json!({})), lines.into()).await
 }
 
 async fn pre_stop(scene: &Scene<'_>) -> Result<()> {
@@ -183,9 +183,9 @@ async fn runtime_class(scene: &Scene<'_>, overhead: Value) -> Result<()> {
     let class =
         json!({"metadata": {"name": name}, "handler": "test-handler", "overhead": overhead});
     classes.create(&PostParams::default(), &serde_json::from_value(class)?).await?;
-    let mut asking = web_pod("pod", json!({}));
-    asking["spec"]["runtimeClassName"] = name.as_str().into();
-    create::<Pod>(scene, asking).await?;
+    let mut requesting = web_pod("pod", json!({}));
+    requesting["spec"]["runtimeClassName"] = name.as_str().into();
+    create::<Pod>(scene, requesting).await?;
     let placed = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     let pod = wait(scene, "pod", placed).await?;
     classes.delete(&name, &DeleteParams::default()).await?;
@@ -203,7 +203,7 @@ async fn no_escalation(scene: &Scene<'_>) -> Result<()> {
 /// A pod does not start if its `subPathExpr` expands to a path outside the volume.
 async fn bad_sub_path(scene: &Scene<'_>, value: &str) -> Result<()> {
     let container = in_sub_path("true", json!({"name": "WHERE", "value": value}));
-    refused_sub_path(scene, pod(container, json!({}))).await
+    rejected_sub_path(scene, pod(container, json!({}))).await
 }
 
 /// A container that mounts the volume's subdirectory named by the variable `WHERE`.
@@ -221,7 +221,7 @@ async fn mended_sub_path(scene: &Scene<'_>) -> Result<()> {
     let container = in_sub_path("exec sleep 600", json!({"name": "WHERE", "valueFrom": field}));
     let mut pod = pod(container, json!({}));
     pod["metadata"]["annotations"] = json!({"where": "/absolute"});
-    refused_sub_path(scene, pod).await?;
+    rejected_sub_path(scene, pod).await?;
     let mend = |pod: &mut Pod| {
         pod.metadata.annotations.get_or_insert_default().insert("where".into(), "below".into());
     };
@@ -229,14 +229,14 @@ async fn mended_sub_path(scene: &Scene<'_>) -> Result<()> {
     wait(scene, "output", is_ready).await.map(drop)
 }
 
-async fn refused_sub_path(scene: &Scene<'_>, pod: Value) -> Result<()> {
+async fn rejected_sub_path(scene: &Scene<'_>, pod: Value) -> Result<()> {
     create::<Pod>(scene, pod).await?;
-    let refused = |pod: &Pod| {
+    let rejected = |pod: &Pod| {
         let state = container_status(pod, "main").and_then(|status| status.state.as_ref());
         let reason = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
         reason.as_deref() == Some("CreateContainerConfigError")
     };
-    wait(scene, "output", refused).await.map(drop)
+    wait(scene, "output", rejected).await.map(drop)
 }
 
 async fn written_sub_path(scene: &Scene<'_>) -> Result<()> {

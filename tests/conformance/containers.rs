@@ -25,7 +25,7 @@ pub const TESTS: &[Test] = &[
         "[sig-node] Container Runtime blackbox test on terminated container should report termination message as empty when pod succeeds and TerminationMessagePolicy FallbackToLogsOnError is set [NodeConformance] [Conformance]",
         |scene| {
             let policy = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
-            Box::pin(last_word(scene, "echo DONE; true", policy, (0, "")))
+            Box::pin(terminates_with(scene, "echo DONE; true", policy, (0, "")))
         },
     ),
     Test::new(
@@ -33,14 +33,14 @@ pub const TESTS: &[Test] = &[
         |scene| {
             let policy = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
             let line = "echo -n OK > /dev/termination-log; true";
-            Box::pin(last_word(scene, line, policy, (0, "OK")))
+            Box::pin(terminates_with(scene, line, policy, (0, "OK")))
         },
     ),
     Test::new(
         "[sig-node] Container Runtime blackbox test on terminated container should report termination message from log output if TerminationMessagePolicy FallbackToLogsOnError is set [NodeConformance] [Conformance]",
         |scene| {
             let policy = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
-            Box::pin(last_word(scene, "echo -n DONE; false", policy, (1, "DONE")))
+            Box::pin(terminates_with(scene, "echo -n DONE; false", policy, (1, "DONE")))
         },
     ),
     Test::new(
@@ -51,18 +51,18 @@ pub const TESTS: &[Test] = &[
                 "securityContext": {"runAsUser": 1000},
             });
             let line = "echo -n DONE > /dev/termination-custom-log";
-            Box::pin(last_word(scene, line, policy, (0, "DONE")))
+            Box::pin(terminates_with(scene, line, policy, (0, "DONE")))
         },
     ),
     Test::new(
         "[sig-node] Kubelet when scheduling a busybox command that always fails in a pod should have an terminated reason [NodeConformance] [Conformance]",
-        |scene| Box::pin(last_word(scene, "false", json!({}), (1, ""))),
+        |scene| Box::pin(terminates_with(scene, "false", json!({}), (1, ""))),
     ),
     Test::new(
         "[sig-node] Kubelet when scheduling a busybox command that always fails in a pod should be possible to delete [NodeConformance] [Conformance]",
         |scene| {
             Box::pin(async {
-                last_word(scene, "false", json!({}), (1, "")).await?;
+                terminates_with(scene, "false", json!({}), (1, "")).await?;
                 api::<Pod>(scene).delete("pod", &DeleteParams::default()).await?;
                 crate::steps::gone::<Pod>(scene, "pod").await
             })
@@ -172,7 +172,7 @@ async fn init_fails(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Runs a container and checks its exit code and termination message.
-async fn last_word(
+async fn terminates_with(
     scene: &Scene<'_>,
     line: &str,
     more: Value,
@@ -202,13 +202,13 @@ async fn hook(scene: &Scene<'_>, when: &str, handler: Handler) -> Result<()> {
     create::<Pod>(scene, target).await?;
     let target = wait(scene, "handler", is_ready).await?;
     let ip = target.status.and_then(|status| status.pod_ip).context("an address")?;
-    let asked = format!("/hook-{when}");
+    let hook_path = format!("/hook-{when}");
     let hook = match handler {
         Handler::Exec => {
-            let line = format!("wget -qO- http://{ip}:8080{asked} || true");
+            let line = format!("wget -qO- http://{ip}:8080{hook_path} || true");
             json!({"exec": {"command": ["sh", "-c", line]}})
         }
-        Handler::Http => json!({"httpGet": {"host": ip, "path": asked, "port": 8080}}),
+        Handler::Http => json!({"httpGet": {"host": ip, "path": hook_path, "port": 8080}}),
     };
     let more = json!({"lifecycle": {when: hook}});
     // An error response to the hook kills the container. Only the request matters here.
@@ -223,7 +223,7 @@ async fn hook(scene: &Scene<'_>, when: &str, handler: Handler) -> Result<()> {
     tokio::task::block_in_place(|| {
         eventually("the hook's request in the log", 30, || {
             let log = kubectl(&["-n", scene.namespace(), "logs", "handler"]).stdout;
-            log.contains(&asked).then_some(())
+            log.contains(&hook_path).then_some(())
         })
     });
     Ok(())

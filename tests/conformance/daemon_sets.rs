@@ -178,8 +178,8 @@ async fn rolled_back(daemons: &Daemons<'_>) -> Result<()> {
     daemons.has_image(IMAGE).await?;
     let after = daemons.rest.items(&daemons.pods).await?;
     for old in before.iter().filter(|old| !replaced.contains(old)) {
-        let goes_on = after.iter().any(|pod| pod["metadata"]["uid"] == old["metadata"]["uid"]);
-        ensure!(goes_on, "restarted without need: {old}");
+        let survived = after.iter().any(|pod| pod["metadata"]["uid"] == old["metadata"]["uid"]);
+        ensure!(survived, "restarted without need: {old}");
     }
     Ok(())
 }

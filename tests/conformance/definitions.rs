@@ -49,11 +49,11 @@ async fn come_and_go(scene: &Scene<'_>) -> Result<()> {
 
 async fn lists(scene: &Scene<'_>) -> Result<()> {
     let (client, label) = (&scene.client, unique());
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for _ in 0..10 {
         let mut definition = random();
         definition["metadata"]["labels"] = json!({"e2e-list-test-uuid": label});
-        made.push(define(client, &definition).await?);
+        created.push(define(client, &definition).await?);
     }
     let other = random();
     define(client, &other).await?;
@@ -62,7 +62,7 @@ async fn lists(scene: &Scene<'_>) -> Result<()> {
     let items = list["items"].as_array().context("items")?;
     assert_eq!(items.len(), 10);
     for item in items {
-        let expected = made.iter().find(|m| name(m) == name(item)).context("one of them")?;
+        let expected = created.iter().find(|m| name(m) == name(item)).context("one of them")?;
         assert_eq!(item["spec"], expected["spec"]);
     }
     rest::delete(client, &selected).await?.ok()?;
@@ -77,7 +77,7 @@ async fn lists(scene: &Scene<'_>) -> Result<()> {
 
 async fn status(scene: &Scene<'_>) -> Result<()> {
     let (client, definition) = (&scene.client, random());
-    let made = define(client, &definition).await?;
+    let created = define(client, &definition).await?;
     let status = format!("{}/status", path(&definition));
     let has = |object: &Value, message: &str| {
         let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -89,13 +89,13 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     };
     let updated = until("an update without conflict", async || {
         let mut read = rest::get(client, &status).await?.ok()?;
-        assert_eq!(read["spec"], made["spec"]);
+        assert_eq!(read["spec"], created["spec"]);
         let conditions = read["status"]["conditions"].as_array_mut().context("conditions")?;
         conditions.push(
             json!({"type": "", "status": "", "lastTransitionTime": null, "message": "updated"}),
         );
-        let answer = rest::put(client, &status, &read).await?;
-        if answer.status == 409 { Ok(None) } else { answer.ok().map(Some) }
+        let response = rest::put(client, &status, &read).await?;
+        if response.status == 409 { Ok(None) } else { response.ok().map(Some) }
     })
     .await?;
     assert!(has(&updated, "updated"), "{updated}");
@@ -172,17 +172,17 @@ async fn watches(scene: &Scene<'_>) -> Result<()> {
     let mut second = pin!(named(&api, "name2").await?);
     let more = json!({"content": {"key": "value"}, "num": {"num1": i64::MAX, "num2": 1_000_000}});
     let patch = json!([{"op": "add", "path": "/dummy", "value": "test"}]);
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for name in ["name1", "name2"] {
         let object = object(&kind, name, more.clone())?;
-        made.push(api.create(&PostParams::default(), &object).await?);
+        created.push(api.create(&PostParams::default(), &object).await?);
         let path = format!("/apis/mygroup.example.com/v1beta1/noxus/{name}");
         rest::patch(client, &path, "json-patch", &patch).await?.ok()?;
         api.delete(name, &DeleteParams::default()).await?;
     }
     // An event for the other object would show up among a watch's own events.
-    own_events(first.as_mut(), &made[0]).await?;
-    own_events(second.as_mut(), &made[1]).await?;
+    own_events(first.as_mut(), &created[0]).await?;
+    own_events(second.as_mut(), &created[1]).await?;
     undefine(client, &definition).await
 }
 

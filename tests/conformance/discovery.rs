@@ -71,10 +71,10 @@ const EXPECTED: [(&str, &str, &str); 18] = [
 
 async fn document(scene: &Scene<'_>, path: &str, accept: &str) -> Result<Value> {
     let headers = [("accept", accept)];
-    let answer = rest::send(&scene.client, Method::GET, path, &headers, "").await?;
-    let content = answer.headers.get("content-type").context("a type")?.to_str()?.to_owned();
+    let response = rest::send(&scene.client, Method::GET, path, &headers, "").await?;
+    let content = response.headers.get("content-type").context("a type")?.to_str()?.to_owned();
     assert_eq!(content, RAW);
-    answer.ok()
+    response.ok()
 }
 
 /// Whether an aggregated document has a resource.
@@ -161,9 +161,9 @@ async fn no_table(scene: &Scene<'_>) -> Result<()> {
         ("content-type", "application/json"),
     ];
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let answer =
+    let response =
         rest::send(&scene.client, Method::POST, path, &headers, review.to_string()).await?;
-    answer.fails(406).map(drop)
+    response.fails(406).map(drop)
 }
 
 async fn version(scene: &Scene<'_>) -> Result<()> {

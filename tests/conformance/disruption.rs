@@ -120,7 +120,7 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Checks that the budget blocks the eviction of a pod.
-async fn refused(scene: &Scene<'_>, pod: &str) -> Result<()> {
+async fn eviction_is_blocked(scene: &Scene<'_>, pod: &str) -> Result<()> {
     // By default the client would keep retrying on 429.
     let mut config = scene.config.clone();
     config.default_retry = false;
@@ -172,7 +172,7 @@ async fn blocks(scene: &Scene<'_>) -> Result<()> {
     });
     create::<ReplicaSet>(scene, json!({"metadata": {"name": "rs"}, "spec": spec})).await?;
     let pod = one_of(scene, 3).await?;
-    refused(scene, &pod).await?;
+    eviction_is_blocked(scene, &pod).await?;
 
     let two = |budget: &mut PodDisruptionBudget| {
         budget.spec.get_or_insert_default().min_available = Some(IntOrString::Int(2));
@@ -188,7 +188,7 @@ async fn blocks(scene: &Scene<'_>) -> Result<()> {
     budgets.patch(NAME, &PatchParams::default(), &none).await?;
     processed(scene).await?;
     let pod = one_of(scene, 3).await?;
-    refused(scene, &pod).await?;
+    eviction_is_blocked(scene, &pod).await?;
 
     budgets.delete(NAME, &DeleteParams::default()).await?;
     gone::<PodDisruptionBudget>(scene, NAME).await?;

@@ -39,19 +39,19 @@ impl Written {
     async fn slices(&self, service: &str) -> Result<Vec<(u64, Vec<String>)>> {
         let selector = format!("labelSelector=kubernetes.io/service-name%3D{service}");
         let slices = self.rest.items(&format!("{}?{selector}", self.slices)).await?;
-        let told = slices.iter().map(|slice| {
+        let groups = slices.iter().map(|slice| {
             let endpoints = slice["endpoints"].as_array().into_iter().flatten();
             let addresses = endpoints.filter_map(|e| e["addresses"][0].as_str().map(str::to_owned));
             (slice["ports"][0]["port"].as_u64().unwrap_or(0), sorted(addresses))
         });
-        Ok(sorted(told))
+        Ok(sorted(groups))
     }
 
     /// The subsets of a Service's Endpoints in the same form, or `None` if the object does not exist.
     async fn subsets(&self, service: &str) -> Result<Option<Vec<(u64, Vec<String>)>>> {
         let all = self.rest.items(&self.endpoints).await?;
         let found = all.iter().find(|endpoints| endpoints["metadata"]["name"] == service);
-        let told = |endpoints: &Value| {
+        let groups = |endpoints: &Value| {
             let subsets = endpoints["subsets"].as_array().into_iter().flatten();
             sorted(subsets.map(|subset| {
                 let addresses = subset["addresses"].as_array().into_iter().flatten();
@@ -59,7 +59,7 @@ impl Written {
                 (subset["ports"][0]["port"].as_u64().unwrap_or(0), sorted(ips))
             }))
         };
-        Ok(found.map(told))
+        Ok(found.map(groups))
     }
 }
 

@@ -44,8 +44,8 @@ async fn starts(scene: &Scene<'_>) -> Result<()> {
     ensure!(pod.metadata.generation == Some(2), "{:?}", pod.metadata.generation);
     ensure!(is_ready(&pod), "an ephemeral container must not affect readiness");
 
-    let said = exec(scene, POD, ADDED, &["/bin/echo", "marco"]).await?;
-    ensure!(said.contains("marco"), "{said}");
+    let output = exec(scene, POD, ADDED, &["/bin/echo", "marco"]).await?;
+    ensure!(output.contains("marco"), "{output}");
     let processes = exec(scene, POD, ADDED, &["ps", "-o", "args"]).await?;
     ensure!(processes.contains("sleep 10000"), "not the target's processes: {processes}");
     let follow = LogParams { container: Some(ADDED.into()), follow: true, ..LogParams::default() };

@@ -1,7 +1,7 @@
 //! Strict field validation of built-in and custom objects.
 
 use crate::fixtures::{define, open_schema, random_of_two, text, undefine};
-use crate::rest::{self, Answer};
+use crate::rest::{self, ApiResponse};
 use crate::world::{Scene, Test};
 use anyhow::Result;
 use http::Method;
@@ -39,7 +39,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// Posts a Deployment whose metadata and spec begin with these fields.
-async fn deployment(scene: &Scene<'_>, metadata: &str, spec: &str) -> Result<Answer> {
+async fn deployment(scene: &Scene<'_>, metadata: &str, spec: &str) -> Result<ApiResponse> {
     let body = format!(
         r#"{{"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {{"name": "my-dep", {metadata} "labels": {{"app": "nginx"}}}},
@@ -55,17 +55,17 @@ async fn deployment(scene: &Scene<'_>, metadata: &str, spec: &str) -> Result<Ans
 
 async fn typed(scene: &Scene<'_>) -> Result<()> {
     let spec = r#""unknownField": "foo", "replicas": 2, "replicas": 3,"#;
-    let said = deployment(scene, "", spec).await?.fails(400)?;
+    let message = deployment(scene, "", spec).await?.fails(400)?;
     let wanted = r#"strict decoding error: unknown field "spec.unknownField", duplicate field "spec.replicas""#;
-    assert!(said.contains(wanted), "{said}");
+    assert!(message.contains(wanted), "{message}");
     Ok(())
 }
 
 async fn typed_metadata(scene: &Scene<'_>) -> Result<()> {
-    let said = deployment(scene, r#""unknownMeta": "foo","#, "").await?.fails(400)?;
+    let message = deployment(scene, r#""unknownMeta": "foo","#, "").await?.fails(400)?;
     assert!(
-        said.contains(r#"strict decoding error: unknown field "metadata.unknownMeta""#),
-        "{said}"
+        message.contains(r#"strict decoding error: unknown field "metadata.unknownMeta""#),
+        "{message}"
     );
     Ok(())
 }
@@ -91,7 +91,7 @@ fn schema(open: bool) -> Value {
 
 /// Defines a kind with this schema and returns the response to a server-side apply. `head` is appended to the object's
 /// metadata, and `body` is prepended to its spec.
-async fn applied(scene: &Scene<'_>, schema: &Value, head: &str, body: &str) -> Result<Answer> {
+async fn applied(scene: &Scene<'_>, schema: &Value, head: &str, body: &str) -> Result<ApiResponse> {
     let definition = random_of_two(schema);
     define(&scene.client, &definition).await?;
     let kind = text(&definition, "/spec/names/kind");
@@ -102,9 +102,9 @@ async fn applied(scene: &Scene<'_>, schema: &Value, head: &str, body: &str) -> R
     );
     let plural = text(&definition, "/spec/names/plural");
     let path = format!("/apis/mygroup.example.com/v1beta1/{plural}/mytest");
-    let answer = rest::apply(&scene.client, &path, &manifest).await?;
+    let response = rest::apply(&scene.client, &path, &manifest).await?;
     undefine(&scene.client, &definition).await?;
-    Ok(answer)
+    Ok(response)
 }
 
 async fn valid(scene: &Scene<'_>) -> Result<()> {
@@ -117,8 +117,8 @@ async fn without_schema(scene: &Scene<'_>) -> Result<()> {
 
 async fn extra(scene: &Scene<'_>) -> Result<()> {
     let (schema, head) = (schema(false), "unknownField: unknown\n");
-    let said = applied(scene, &schema, head, "  foo: foo1\n").await?.text;
-    assert!(said.contains(".unknownField: field not declared in schema"), "{said}");
+    let message = applied(scene, &schema, head, "  foo: foo1\n").await?.text;
+    assert!(message.contains(".unknownField: field not declared in schema"), "{message}");
     Ok(())
 }
 
@@ -130,9 +130,9 @@ async fn metadata(scene: &Scene<'_>) -> Result<()> {
             "spec": {"type": "object"}}});
     let template = "  template:\n    apiversion: foo/v1\n    kind: Sub\n    metadata:\n        \
         unknownSubMeta: unknown\n        name: subobject\n        namespace: ns\n  foo: foo1\n";
-    let said = applied(scene, &schema, "  unknownMeta: unknown\n", template).await?.text;
+    let message = applied(scene, &schema, "  unknownMeta: unknown\n", template).await?.text;
     for field in [".spec.template.metadata.unknownSubMeta", ".metadata.unknownMeta"] {
-        assert!(said.contains(&format!("{field}: field not declared in schema")), "{said}");
+        assert!(message.contains(&format!("{field}: field not declared in schema")), "{message}");
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ async fn metadata(scene: &Scene<'_>) -> Result<()> {
 async fn duplicates(scene: &Scene<'_>) -> Result<()> {
     let schema = schema(true);
     let body = "  unknown: uk1\n  foo: foo1\n  foo: foo2\n";
-    let said = applied(scene, &schema, "", body).await?.text;
-    assert!(said.contains(r#"line 9: key \"foo\" already set in map"#), "{said}");
+    let message = applied(scene, &schema, "", body).await?.text;
+    assert!(message.contains(r#"line 9: key \"foo\" already set in map"#), "{message}");
     Ok(())
 }

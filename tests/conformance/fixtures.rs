@@ -66,13 +66,13 @@ pub fn served(definition: &Value) -> Vec<String> {
 
 /// Creates a definition and waits until discovery has every version of its kind.
 pub async fn define(client: &Client, definition: &Value) -> Result<Value> {
-    let made = rest::post(client, DEFINITIONS, definition).await?.ok()?;
+    let created = rest::post(client, DEFINITIONS, definition).await?.ok()?;
     for version in served(definition) {
         let what = format!("{version} in discovery");
         until(&what, async || Ok(is_discovered(client, definition, &version).await?.then_some(())))
             .await?;
     }
-    Ok(made)
+    Ok(created)
 }
 
 /// Deletes a definition and waits until discovery has no version of its kind.
@@ -89,12 +89,12 @@ pub async fn undefine(client: &Client, definition: &Value) -> Result<()> {
 }
 
 async fn is_discovered(client: &Client, definition: &Value, version: &str) -> Result<bool> {
-    let answer = rest::get(client, &format!("/apis/{version}")).await?;
-    if answer.status == 404 {
+    let response = rest::get(client, &format!("/apis/{version}")).await?;
+    if response.status == 404 {
         return Ok(false);
     }
     let plural = text(definition, "/spec/names/plural");
-    let resources = answer.ok()?["resources"].take();
+    let resources = response.ok()?["resources"].take();
     Ok(resources.as_array().is_some_and(|all| all.iter().any(|r| r["name"] == plural)))
 }
 

@@ -182,8 +182,8 @@ async fn unless_conflict(
     until("an update without conflict", async || {
         let mut object = rest::get(&scene.client, read).await?.ok()?;
         change(&mut object);
-        let answer = rest::put(&scene.client, write, &object).await?;
-        if answer.status == 409 { Ok(None) } else { answer.ok().map(Some) }
+        let response = rest::put(&scene.client, write, &object).await?;
+        if response.status == 409 { Ok(None) } else { response.ok().map(Some) }
     })
     .await
 }

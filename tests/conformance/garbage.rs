@@ -116,14 +116,14 @@ async fn controller(scene: &Scene<'_>, policy: &str) -> Result<()> {
 async fn two_owners(scene: &Scene<'_>) -> Result<()> {
     const REPLICAS: usize = 4;
     let rest = scene.rest();
-    let going = replication_controller(scene, "to-be-deleted", REPLICAS).await?;
+    let deleted = replication_controller(scene, "to-be-deleted", REPLICAS).await?;
     let staying = replication_controller(scene, "to-stay", 0).await?;
     let pods = scene.path("v1", "pods");
     let reference = json!({
         "apiVersion": "v1", "kind": "ReplicationController", "name": "to-stay",
         "uid": staying["metadata"]["uid"],
     });
-    let all = owned(&rest, &pods, &going).await?;
+    let all = owned(&rest, &pods, &deleted).await?;
     for pod in &all[..REPLICAS / 2] {
         let path = format!("{pods}/{}", crate::wire::name(pod)?);
         let add = |pod: &mut Value| {
@@ -134,7 +134,7 @@ async fn two_owners(scene: &Scene<'_>) -> Result<()> {
         rest.update(&path, add).await?;
     }
     let path = format!("{}/to-be-deleted", scene.path("v1", "replicationcontrollers"));
-    rest.delete(&path, &delete_options("Foreground", &going["metadata"]["uid"])).await?;
+    rest.delete(&path, &delete_options("Foreground", &deleted["metadata"]["uid"])).await?;
     rest.gone(&path).await?;
     let left = rest.items(&pods).await?;
     ensure!(left.len() == REPLICAS / 2, "{} are left", left.len());
@@ -149,12 +149,12 @@ async fn two_owners(scene: &Scene<'_>) -> Result<()> {
 async fn circle(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     let pods = scene.path("v1", "pods");
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for name in ["pod1", "pod2", "pod3"] {
-        made.push(rest.create(&pods, &pod(name)).await?);
+        created.push(rest.create(&pods, &pod(name)).await?);
     }
     for (number, owner) in [(0, 2), (1, 0), (2, 1)] {
-        let metadata = &made[owner]["metadata"];
+        let metadata = &created[owner]["metadata"];
         let reference = json!([{
             "apiVersion": "v1", "kind": "Pod", "name": metadata["name"], "uid": metadata["uid"],
             "controller": true, "blockOwnerDeletion": true,
@@ -162,7 +162,7 @@ async fn circle(scene: &Scene<'_>) -> Result<()> {
         let path = format!("{pods}/pod{}", number + 1);
         rest.update(&path, |pod| pod["metadata"]["ownerReferences"] = reference.clone()).await?;
     }
-    let options = delete_options("Foreground", &made[0]["metadata"]["uid"]);
+    let options = delete_options("Foreground", &created[0]["metadata"]["uid"]);
     rest.delete(&format!("{pods}/pod1"), &options).await?;
     until(async || Ok(rest.items(&pods).await?.is_empty())).await
 }

@@ -266,8 +266,8 @@ async fn forbids(scene: &Scene<'_>) -> Result<()> {
     let rest = scene.rest();
     rest.wait(&path, |cron| active(cron) == 1).await?;
     let events = scene.path("v1", "events");
-    let refused = |event: &Value| event["reason"] == "JobAlreadyActive";
-    until(async || Ok(rest.items(&events).await?.iter().any(refused))).await?;
+    let forbidden = |event: &Value| event["reason"] == "JobAlreadyActive";
+    until(async || Ok(rest.items(&events).await?.iter().any(forbidden))).await?;
     let jobs = rest.items(&scene.path("batch/v1", "jobs")).await?;
     ensure!(jobs.len() == 1, "{jobs:?}");
     Ok(())

@@ -1,7 +1,7 @@
 //! Lifecycle tests that do not fit the table in `operations.rs`: immutable objects, Endpoints, nodes, volumes and
 //! others.
 
-use crate::wire::{Patch, code, pod, refused, text, until};
+use crate::wire::{Patch, code, pod, rejected, text, until};
 use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ pub const TESTS: &[Test] = &[
 
 async fn empty_key(scene: &Scene<'_>, plural: &str, value: &str) -> Result<()> {
     let object = json!({"metadata": {"name": "empty-key"}, "data": {"": value}});
-    refused(scene.rest().create(&scene.path("v1", plural), &object).await, 422).map(drop)
+    rejected(scene.rest().create(&scene.path("v1", plural), &object).await, 422).map(drop)
 }
 
 /// Everything may change until the object is immutable, and after that only its metadata.
@@ -96,7 +96,7 @@ async fn immutable(scene: &Scene<'_>, plural: &str, [first, second]: [&str; 2]) 
         |object, _| object["immutable"] = false.into(),
     ];
     for change in changes {
-        refused(rest.update(&path, |object| change(object, second)).await, 422)?;
+        rejected(rest.update(&path, |object| change(object, second)).await, 422)?;
     }
     let label = |object: &mut Value| object["metadata"]["labels"] = json!({"label1": "value1"});
     let labelled = rest.update(&path, label).await?;
@@ -211,7 +211,7 @@ async fn endpoints(scene: &Scene<'_>) -> Result<()> {
     ensure!(subset["ports"][0]["port"] == 8080, "{patched}");
     rest.delete(&format!("{path}?{label}"), &Value::Null).await?;
     watch.until(|kind, _| kind == "DELETED").await?;
-    refused(rest.get(&one).await, 404).map(drop)
+    rejected(rest.get(&one).await, 404).map(drop)
 }
 
 /// The default ServiceCIDR, which every cluster has.
@@ -307,24 +307,25 @@ async fn limit_range(scene: &Scene<'_>) -> Result<()> {
     }]}});
     let (ranges, pods) = (scene.path("v1", "limitranges"), scene.path("v1", "pods"));
     rest.create(&ranges, &range).await?;
-    let asking = |name: &str, requests: Value, limits: Value| {
+    let requesting = |name: &str, requests: Value, limits: Value| {
         let mut pod = pod(name);
         let resources = json!({"requests": requests, "limits": limits});
         pod["spec"]["containers"][0]["resources"] = resources;
         pod
     };
-    let bare = rest.create(&pods, &asking("no-resources", json!({}), json!({}))).await?;
+    let bare = rest.create(&pods, &requesting("no-resources", json!({}), json!({}))).await?;
     let resources = &bare["spec"]["containers"][0]["resources"];
     ensure!(resources["requests"] == list("100m", "200Mi", "200Gi"), "{bare}");
     ensure!(resources["limits"] == list("500m", "500Mi", "500Gi"), "{bare}");
-    let some = asking("partial", json!({"cpu": "150m", "memory": "150Mi"}), json!({"cpu": "300m"}));
+    let some =
+        requesting("partial", json!({"cpu": "150m", "memory": "150Mi"}), json!({"cpu": "300m"}));
     let partial = rest.create(&pods, &some).await?;
     let resources = &partial["spec"]["containers"][0]["resources"];
     ensure!(resources["requests"] == list("150m", "150Mi", "200Gi"), "{partial}");
     ensure!(resources["limits"] == list("300m", "500Mi", "500Gi"), "{partial}");
-    let little = asking("little", list("10m", "50Mi", "50Gi"), json!({}));
-    refused(rest.create(&pods, &little).await, 403)?;
-    let much = asking("much", list("600m", "600Mi", "600Gi"), json!({}));
+    let little = requesting("little", list("10m", "50Mi", "50Gi"), json!({}));
+    rejected(rest.create(&pods, &little).await, 403)?;
+    let much = requesting("much", list("600m", "600Mi", "600Gi"), json!({}));
     ensure!(rest.create(&pods, &much).await.is_err(), "more than the default limit");
     let min = json!({"cpu": "9m", "memory": "49Mi", "ephemeral-storage": "49Gi"});
     let path = format!("{ranges}/limit-range");
@@ -336,10 +337,10 @@ async fn limit_range(scene: &Scene<'_>) -> Result<()> {
         Err(error) => Err(error),
     })
     .await?;
-    refused(
+    rejected(
         rest.create(
             &pods,
-            &asking("more", list("600m", "50Mi", "50Gi"), list("600m", "500Mi", "500Gi")),
+            &requesting("more", list("600m", "50Mi", "50Gi"), list("600m", "500Mi", "500Gi")),
         )
         .await,
         403,

@@ -119,7 +119,7 @@ const GROUPS: &[&[Test]] = &[
 ];
 
 fn main() -> ExitCode {
-    if let Some(ended) = server::run_if_meant() {
+    if let Some(ended) = server::run_if_in_image() {
         return ended;
     }
     let mut arguments = Arguments::from_args();
@@ -130,7 +130,7 @@ fn main() -> ExitCode {
         return libtest_mimic::run(&arguments, trials(None)).exit_code();
     }
     if !run::is_inside() {
-        return run::go_inside();
+        return run::reexec_in_namespaces();
     }
     assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
     let images = image::all();
@@ -139,7 +139,7 @@ fn main() -> ExitCode {
     if conclusion.has_failed() {
         cluster.show_logs();
     }
-    cluster.stop_and_look();
+    cluster.stop_and_check_cleanup();
     conclusion.exit_code()
 }
 

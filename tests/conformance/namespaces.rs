@@ -1,6 +1,6 @@
 //! Namespaces: ordered deletion of their contents, labels, status and finalizers.
 
-use crate::wire::{Patch, Rest, code, pod, refused};
+use crate::wire::{Patch, Rest, code, pod, rejected};
 use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -37,13 +37,13 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// A second namespace for a test.
-struct Another {
+struct SecondNamespace {
     rest: Rest,
     name: String,
     path: String,
 }
 
-impl Another {
+impl SecondNamespace {
     async fn create(scene: &Scene<'_>) -> Result<Self> {
         let name = format!("{}-second", scene.namespace());
         let path = format!("/api/v1/namespaces/{name}");
@@ -87,14 +87,14 @@ async fn removed(
     object: Value,
     ready: fn(&Value) -> bool,
 ) -> Result<()> {
-    let another = Another::create(scene).await?;
+    let another = SecondNamespace::create(scene).await?;
     let path = format!("{}/{plural}", another.path);
     another.rest.create(&path, &object).await?;
     another.rest.wait(&format!("{path}/test"), ready).await?;
     another.delete().await?;
     another.rest.gone(&another.path).await?;
     another.again().await?;
-    refused(another.rest.get(&format!("{path}/test")).await, 404)?;
+    rejected(another.rest.get(&format!("{path}/test")).await, 404)?;
     another.delete().await
 }
 
@@ -150,7 +150,7 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
 
 async fn finalizer(scene: &Scene<'_>) -> Result<()> {
     const FAKE: &str = "e2e.example.com/fakeFinalizer";
-    let another = Another::create(scene).await?;
+    let another = SecondNamespace::create(scene).await?;
     let finalize = async |wanted: Value| {
         loop {
             let mut namespace = another.rest.get(&another.path).await?;
@@ -171,7 +171,7 @@ async fn finalizer(scene: &Scene<'_>) -> Result<()> {
 
 /// While a finalizer blocks a pod's deletion, the other objects in its namespace are kept.
 async fn pods_first(scene: &Scene<'_>) -> Result<()> {
-    let another = Another::create(scene).await?;
+    let another = SecondNamespace::create(scene).await?;
     let rest = &another.rest;
     let mut held = pod("test-pod");
     held["metadata"]["finalizers"] = json!(["e2e.example.com/finalizer"]);

@@ -38,7 +38,7 @@ impl Operations {
         }
     }
 
-    const fn of_the_cluster(mut self) -> Self {
+    const fn cluster_scoped(mut self) -> Self {
         self.namespaced = false;
         self
     }
@@ -198,21 +198,21 @@ impl Run<'_> {
         let one = self.one(created)?;
         self.rest.delete(&one, &Value::Null).await?;
         match self.rest.get(&one).await {
-            Ok(object) => ensure!(is_going(&object), "still there: {object}"),
+            Ok(object) => ensure!(is_terminating(&object), "still there: {object}"),
             Err(error) => ensure!(code(&error) == 404, "{error:?}"),
         }
         let left = self.rest.items(&self.selected()).await?;
-        let staying = left.iter().filter(|object| !is_going(object)).count();
+        let staying = left.iter().filter(|object| !is_terminating(object)).count();
         ensure!(staying == 2, "2 are left, {staying} are listed");
         self.rest.delete(&self.selected(), &Value::Null).await?;
         let left = self.rest.items(&self.selected()).await?;
-        ensure!(left.iter().all(is_going), "still there: {left:?}");
+        ensure!(left.iter().all(is_terminating), "still there: {left:?}");
         Ok(())
     }
 }
 
 /// Whether the object is being deleted and only its finalizers keep it.
-fn is_going(object: &Value) -> bool {
+fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
         && object["metadata"]["finalizers"].as_array().is_some_and(|list| !list.is_empty())
 }
@@ -241,24 +241,24 @@ macro_rules! operations {
 operations! {
     "[sig-api-machinery] ValidatingAdmissionPolicy [Privileged:ClusterAdmin] should support ValidatingAdmissionPolicy API operations [Conformance]" =>
         Operations::new("admissionregistration.k8s.io/v1", "validatingadmissionpolicies", validating_policy)
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"failurePolicy": "Ignore"}}))
             .status(|| json!({"status": {"conditions": [condition()]}}));
     "[sig-api-machinery] ValidatingAdmissionPolicy [Privileged:ClusterAdmin] should support ValidatingAdmissionPolicyBinding API operations [Conformance]" =>
         Operations::new("admissionregistration.k8s.io/v1", "validatingadmissionpolicybindings", |_, _| {
             json!({"spec": {"policyName": "replicalimit-policy.example.com", "validationActions": ["Deny"]}})
         })
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"policyName": "another.example.com"}}));
     "[sig-api-machinery] MutatingAdmissionPolicy [Privileged:ClusterAdmin] should support MutatingAdmissionPolicy API operations [Conformance]" =>
         Operations::new("admissionregistration.k8s.io/v1", "mutatingadmissionpolicies", mutating_policy)
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"failurePolicy": "Ignore"}}));
     "[sig-api-machinery] MutatingAdmissionPolicy [Privileged:ClusterAdmin] should support MutatingAdmissionPolicyBinding API operations [Conformance]" =>
         Operations::new("admissionregistration.k8s.io/v1", "mutatingadmissionpolicybindings", |_, _| {
             json!({"spec": {"policyName": "replicalimit-policy.example.com"}})
         })
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"policyName": "another.example.com"}}));
     "[sig-apps] CronJob should support CronJob API operations [Conformance]" =>
         Operations::new("batch/v1", "cronjobs", |_, _| json!({
@@ -275,7 +275,7 @@ operations! {
         Operations::new("networking.k8s.io/v1", "ingressclasses", |_, _| json!({
             "spec": {"controller": "example.com/controller"},
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-network] Ingress API should support creating Ingress API operations [Conformance]" =>
         Operations::new("networking.k8s.io/v1", "ingresses", |_, number| json!({
             "spec": {"rules": [{"host": format!("{number}.example.com"), "http": {"paths": [{
@@ -300,13 +300,13 @@ operations! {
                 "group": "mygroup", "resource": "myresources", "namespace": "foo", "name": "bar",
             }},
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-node] RuntimeClass should support RuntimeClasses API operations [Conformance]" =>
         Operations::new("node.k8s.io/v1", "runtimeclasses", |scene, number| json!({
             "metadata": {"name": format!("{}-{number}", scene.namespace())},
             "handler": "e2e-handler",
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-storage] CSIStorageCapacity should support CSIStorageCapacities API operations [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "csistoragecapacities", |_, _| json!({
             "storageClassName": "test-class", "nodeTopology": {"matchLabels": {"zone": "a"}},
@@ -314,7 +314,7 @@ operations! {
             .changed(|| json!({"capacity": "1Gi"}));
     "[sig-node] [DRA] CRUD Tests resource.k8s.io/v1 DeviceClass [Conformance]" =>
         Operations::new("resource.k8s.io/v1", "deviceclasses", |_, _| json!({"spec": {}}))
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"selectors": [{"cel": {"expression": "device.driver == 'x'"}}]}}));
     "[sig-node] [DRA] CRUD Tests resource.k8s.io/v1 ResourceClaim [Conformance]" =>
         Operations::new("resource.k8s.io/v1", "resourceclaims", |_, _| json!({
@@ -334,42 +334,42 @@ operations! {
                 "pool": {"name": format!("pool-{number}"), "generation": 1, "resourceSliceCount": 1},
             },
         }))
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"spec": {"devices": [{"name": "another"}]}}));
     "[sig-storage] StorageClasses CSI Conformance should run through the lifecycle of a StorageClass [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "storageclasses", |_, _| json!({
             "provisioner": "e2e-fake-provisioner", "reclaimPolicy": "Delete",
             "volumeBindingMode": "Immediate", "allowVolumeExpansion": false,
         }))
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"allowVolumeExpansion": true}));
     "[sig-storage] CSINodes CSI Conformance should run through the lifecycle of a csinode [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "csinodes", |_, _| json!({
             "spec": {"drivers": [{"name": "e2e-driver", "nodeID": "e2e-node"}]},
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-storage] CSIInlineVolumes should run through the lifecycle of a CSIDriver [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "csidrivers", |_, _| json!({
             "spec": {"volumeLifecycleModes": ["Ephemeral", "Persistent"]},
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-storage] VolumeAttachment Conformance should run through the lifecycle of a VolumeAttachment [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "volumeattachments", volume_attachment)
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-storage] VolumeAttachment Conformance should apply changes to a volumeattachment status [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "volumeattachments", volume_attachment)
-            .of_the_cluster()
+            .cluster_scoped()
             .status(|| json!({"status": {"attached": true}}));
     "[sig-storage] VolumeAttributesClass [FeatureGate:VolumeAttributesClass] should run through the lifecycle of a VolumeAttributesClass [Conformance]" =>
         Operations::new("storage.k8s.io/v1", "volumeattributesclasses", |_, _| json!({
             "driverName": "e2e-fake-driver", "parameters": {"iops": "1000"},
         }))
-            .of_the_cluster();
+            .cluster_scoped();
     "[sig-scheduling] SchedulerPreemption [Serial] PriorityClass endpoints verify PriorityClass endpoints can be operated with different HTTP methods [Conformance]" =>
         Operations::new("scheduling.k8s.io/v1", "priorityclasses", |_, number| json!({
             "value": 1_000 + number,
         }))
-            .of_the_cluster()
+            .cluster_scoped()
             .changed(|| json!({"description": "changed"}));
     "[sig-node] PodTemplates should run the lifecycle of PodTemplates [Conformance]" =>
         Operations::new("v1", "podtemplates", pod_template)

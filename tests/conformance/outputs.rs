@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
             ];
             let namespace = format!("POD_NAMESPACE={}", scene.namespace());
             let lines = vec!["POD_NAME=output".to_owned(), namespace, "POD_IP=10.42.".to_owned()];
-            Box::pin(says(scene, env_of(&env), lines))
+            Box::pin(container_logs(scene, env_of(&env), lines))
         },
     ),
     Test::new(
@@ -151,7 +151,7 @@ pub const TESTS: &[Test] = &[
         |scene| {
             let security = json!({"runAsUser": 1001, "runAsGroup": 2002});
             let pod = pod(script("id"), json!({"securityContext": security}));
-            Box::pin(ends_saying(scene, pod, vec!["uid=1001".into(), "gid=2002".into()]))
+            Box::pin(pod_logs(scene, pod, vec!["uid=1001".into(), "gid=2002".into()]))
         },
     ),
     Test::new(
@@ -160,7 +160,7 @@ pub const TESTS: &[Test] = &[
             let sysctls = json!([{"name": "kernel.shm_rmid_forced", "value": "1"}]);
             let container = script("echo forced $(cat /proc/sys/kernel/shm_rmid_forced)");
             let pod = pod(container, json!({"securityContext": {"sysctls": sysctls}}));
-            Box::pin(ends_saying(scene, pod, vec!["forced 1".into()]))
+            Box::pin(pod_logs(scene, pod, vec!["forced 1".into()]))
         },
     ),
     Test::new(
@@ -181,7 +181,7 @@ pub const TESTS: &[Test] = &[
             let aliases = json!([{"ip": "123.45.67.89", "hostnames": ["foo", "bar"]}]);
             let pod = pod(script("cat /etc/hosts"), json!({"hostAliases": aliases}));
             let lines = ["# Entries added by HostAliases.", "123.45.67.89\tfoo\tbar"];
-            Box::pin(ends_saying(scene, pod, lines.map(str::to_owned).into()))
+            Box::pin(pod_logs(scene, pod, lines.map(str::to_owned).into()))
         },
     ),
 ];
@@ -227,15 +227,19 @@ pub fn pod(mut container: Value, more: Value) -> Value {
 
 /// Runs a container to success and checks that its log contains all `lines`.
 pub fn shows<'a>(scene: &'a Scene<'a>, container: Value, lines: &[&str]) -> Running<'a> {
-    Box::pin(says(scene, container, lines.iter().map(|line| (*line).to_owned()).collect()))
+    Box::pin(container_logs(
+        scene,
+        container,
+        lines.iter().map(|line| (*line).to_owned()).collect(),
+    ))
 }
 
-async fn says(scene: &Scene<'_>, container: Value, lines: Vec<String>) -> Result<()> {
-    ends_saying(scene, pod(container, json!({})), lines).await
+async fn container_logs(scene: &Scene<'_>, container: Value, lines: Vec<String>) -> Result<()> {
+    pod_logs(scene, pod(container, json!({})), lines).await
 }
 
 /// Runs a pod to success and checks that its log contains all `lines`.
-pub async fn ends_saying(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> Result<()> {
+pub async fn pod_logs(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> Result<()> {
     let log = output(scene, pod).await?;
     for line in lines {
         ensure!(log.contains(&line), "not in the log: {line:?}\n{log}");
@@ -267,7 +271,7 @@ async fn no_limits(scene: &Scene<'_>) -> Result<()> {
     let [cpu, memory, ..] = resource_fields();
     let cpu_line = format!("CPU_LIMIT={}", allocatable(scene, "cpu").await?);
     let memory_line = format!("MEMORY_LIMIT={}", allocatable(scene, "memory").await?);
-    says(scene, env_of(&[cpu, memory]), vec![cpu_line, memory_line]).await
+    container_logs(scene, env_of(&[cpu, memory]), vec![cpu_line, memory_line]).await
 }
 
 /// The node's allocatable amount of a resource, as an integer.
@@ -316,5 +320,5 @@ async fn environment(scene: &Scene<'_>, source: Source, how: How) -> Result<()> 
             (container, vec!["data_1=value-1", "data_2=value-2", "p-data_1=value-1"])
         }
     };
-    says(scene, container, lines.into_iter().map(str::to_owned).collect()).await
+    container_logs(scene, container, lines.into_iter().map(str::to_owned).collect()).await
 }

@@ -246,9 +246,9 @@ impl<'a> Hooked<'a> {
         name: &str,
         hooks: &[Value],
     ) -> Result<ValidatingWebhookConfiguration> {
-        let made = create(&self.validating(), self.configuration(name, hooks)).await?;
+        let created = create(&self.validating(), self.configuration(name, hooks)).await?;
         self.until_used().await?;
-        Ok(made)
+        Ok(created)
     }
 
     /// Registers mutating webhooks and waits until they take effect.
@@ -257,9 +257,9 @@ impl<'a> Hooked<'a> {
         name: &str,
         hooks: &[Value],
     ) -> Result<MutatingWebhookConfiguration> {
-        let made = create(&self.mutating(), self.configuration(name, hooks)).await?;
+        let created = create(&self.mutating(), self.configuration(name, hooks)).await?;
         self.until_used().await?;
-        Ok(made)
+        Ok(created)
     }
 
     pub async fn until_used(&self) -> Result<()> {
@@ -284,14 +284,14 @@ impl<'a> Hooked<'a> {
         // Match conditions use the name, and a generated name would be assigned only after the webhooks.
         let name = format!("map-{}", self.made.fetch_add(1, Ordering::Relaxed));
         let map = json!({"metadata": {"name": name}, "data": data});
-        let made = create(&self.maps(), map).await?;
+        let created = create(&self.maps(), map).await?;
         self.maps().delete(&name, &DeleteParams::default()).await?;
-        Ok(json!(made.data))
+        Ok(json!(created.data))
     }
 }
 
 /// Checks that the result is an error that contains `words`.
-pub fn refused<T: Debug>(result: Result<T>, words: &str) -> Result<()> {
+pub fn rejected<T: Debug>(result: Result<T>, words: &str) -> Result<()> {
     match result {
         Ok(made) => bail!("not rejected: {made:?}"),
         Err(error) => {

@@ -1,7 +1,7 @@
 //! Pods in the API: lifecycle, status, generation, QoS class and RuntimeClass.
 
 use crate::steps::SECOND_IMAGE;
-use crate::wire::{Patch, Rest, pod, refused};
+use crate::wire::{Patch, Rest, pod, rejected};
 use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -133,7 +133,7 @@ async fn life(scene: &Scene<'_>) -> Result<()> {
     let selected = format!("{path}?labelSelector=test-pod-static%3Dtrue");
     rest.delete(&selected, &json!({"gracePeriodSeconds": 1})).await?;
     watch.until(|kind, _| kind == "DELETED").await?;
-    refused(rest.get(&one).await, 404).map(drop)
+    rejected(rest.get(&one).await, 404).map(drop)
 }
 
 async fn updated(scene: &Scene<'_>) -> Result<()> {
@@ -254,7 +254,7 @@ async fn own_generation(scene: &Scene<'_>) -> Result<()> {
 async fn no_runtime_class(scene: &Scene<'_>) -> Result<()> {
     let mut pod = pod("runtime-class");
     pod["spec"]["runtimeClassName"] = format!("{}-nonexistent", scene.namespace()).into();
-    let message = refused(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 403)?;
+    let message = rejected(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 403)?;
     ensure!(message.contains("pod rejected: RuntimeClass"), "{message}");
     Ok(())
 }
@@ -269,7 +269,7 @@ async fn deleted_runtime_class(scene: &Scene<'_>) -> Result<()> {
     rest.gone(&format!("{classes}/{name}")).await?;
     let mut pod = pod("runtime-class");
     pod["spec"]["runtimeClassName"] = name.into();
-    let message = refused(rest.create(&scene.path("v1", "pods"), &pod).await, 403)?;
+    let message = rejected(rest.create(&scene.path("v1", "pods"), &pod).await, 403)?;
     ensure!(message.contains("pod rejected: RuntimeClass"), "{message}");
     Ok(())
 }
@@ -282,7 +282,7 @@ async fn bad_sysctls(scene: &Scene<'_>) -> Result<()> {
         {"name": "safe-and-unsafe", "value": "100000000"},
         {"name": "bar..", "value": "42"},
     ]});
-    let message = refused(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 422)?;
+    let message = rejected(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 422)?;
     for bad in ["foo-", "bar.."] {
         ensure!(message.contains(&format!("Invalid value: \"{bad}\"")), "{message}");
     }

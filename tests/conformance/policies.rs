@@ -1,6 +1,6 @@
 //! Validating and mutating CEL admission policies.
 
-use crate::wire::{code, refused, until};
+use crate::wire::{code, rejected, until};
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ async fn with_policy(
     scene: &Scene<'_>,
     which: &str,
     mut spec: Value,
-    trial: impl AsyncFnOnce() -> Result<()>,
+    test: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
     let (rest, name) = (scene.rest(), format!("{}.policy.example.com", scene.namespace()));
     let own = json!({"matchLabels": {"kubernetes.io/metadata.name": scene.namespace()}});
@@ -53,7 +53,7 @@ async fn with_policy(
         binding["spec"]["validationActions"] = json!(["Deny"]);
     }
     rest.create(&bindings, &binding).await?;
-    let done = trial().await;
+    let done = test().await;
     rest.delete(&format!("{bindings}/{name}"), &Value::Null).await?;
     rest.delete(&format!("{policies}/{name}"), &Value::Null).await?;
     done
@@ -81,7 +81,7 @@ async fn denied(scene: &Scene<'_>, name: &str, replicas: u32) -> Result<String> 
     until(async || match create(scene, "deployments", name, replicas).await {
         Ok(_) => Ok(false),
         Err(error) if code(&error) == 422 => {
-            message = refused::<()>(Err(error), 422)?;
+            message = rejected::<()>(Err(error), 422)?;
             Ok(true)
         }
         Err(error) => Err(error).context("not a policy denial"),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = tests! { "[sig-node] Probing container", "[NodeConformance] [Conformance]";
     "should *not* be restarted with a exec \"cat /tmp/health\" liveness probe" => |scene| {
-        let line = format!("cat /tmp/health && {TELL}");
+        let line = format!("cat /tmp/health && {LOG_PROBE}");
         kept(scene, "touch /tmp/health; exec sleep 600", json!({"exec": {"command": ["sh", "-c", line]}}))
     };
     "should *not* be restarted with a /healthz http liveness probe" => |scene| {
@@ -33,9 +33,9 @@ pub const TESTS: &[Test] = tests! { "[sig-node] Probing container", "[NodeConfor
 /// The port of the gRPC health service.
 const GRPC: u16 = 5000;
 /// A command that records a probe in the container's log.
-const TELL: &str = "echo /healthz > /proc/1/fd/1";
+const LOG_PROBE: &str = "echo /healthz > /proc/1/fd/1";
 /// After this many probes without a restart, none is expected.
-const ENOUGH: usize = 4;
+const MIN_PROBES: usize = 4;
 /// The initial delay of the readiness probe, in seconds.
 const DELAY: i64 = 3;
 
@@ -48,7 +48,7 @@ fn probed(line: &str, which: &str, mut probe: Value) -> Value {
 async fn until_probed(scene: &Scene<'_>, sign: &str) -> Result<()> {
     until(async || {
         let log = api::<Pod>(scene).logs("pod", &Default::default()).await;
-        Ok(log.is_ok_and(|log| log.matches(sign).count() >= ENOUGH))
+        Ok(log.is_ok_and(|log| log.matches(sign).count() >= MIN_PROBES))
     })
     .await
 }
@@ -62,10 +62,10 @@ async fn kept(scene: &Scene<'_>, line: &str, mut probe: Value) -> Result<()> {
     probe["initialDelaySeconds"] = 1.into();
     create::<Pod>(scene, probed(line, "livenessProbe", probe)).await?;
     until_probed(scene, "/healthz").await?;
-    goes_on(scene).await
+    was_not_restarted(scene).await
 }
 
-async fn goes_on(scene: &Scene<'_>) -> Result<()> {
+async fn was_not_restarted(scene: &Scene<'_>) -> Result<()> {
     let pod = api::<Pod>(scene).get("pod").await?;
     ensure!(status(&pod)?.restart_count == 0, "{:?}", pod.status);
     Ok(())
@@ -83,7 +83,7 @@ fn grpc_server(service: &str) -> Value {
 async fn serves(scene: &Scene<'_>) -> Result<()> {
     create::<Pod>(scene, grpc_server("")).await?;
     until_probed(scene, "/grpc.health.v1.Health/Check").await?;
-    goes_on(scene).await
+    was_not_restarted(scene).await
 }
 
 async fn ails(scene: &Scene<'_>) -> Result<()> {
@@ -121,7 +121,7 @@ async fn late(scene: &Scene<'_>) -> Result<()> {
 }
 
 async fn never_ready(scene: &Scene<'_>) -> Result<()> {
-    let line = format!("{TELL}; false");
+    let line = format!("{LOG_PROBE}; false");
     let probe = json!({"exec": {"command": ["sh", "-c", line]}});
     create::<Pod>(scene, probed("exec sleep 600", "readinessProbe", probe)).await?;
     until_probed(scene, "/healthz").await?;

@@ -33,7 +33,7 @@ pub const TESTS: &[Test] = &[
 const ROUNDS: usize = 4;
 
 /// Sends a request and returns the response's head and body.
-async fn ask(
+async fn send(
     scene: &Scene<'_>,
     method: &str,
     path: &str,
@@ -64,14 +64,14 @@ async fn through_a_service_and_a_pod(scene: &Scene<'_>) -> Result<()> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), ns);
     let list = pods.list(&ListParams::default().labels("proxy-service-target=true")).await?;
     let pod = list.items[0].metadata.name.clone().context("a name")?;
-    let wanted = answers(ns, &name, &pod);
+    let wanted = expected_bodies(ns, &name, &pod);
     for _ in 0..ROUNDS {
-        let asked = wanted.iter().map(|(path, wanted)| async move {
-            let (head, text) = ask(scene, "GET", path).await?;
+        let requests = wanted.iter().map(|(path, wanted)| async move {
+            let (head, text) = send(scene, "GET", path).await?;
             ensure!(head.status == StatusCode::OK && text == *wanted, "{path}: {head:?} {text}");
             Ok::<_, anyhow::Error>(())
         });
-        try_join_all(asked).await?;
+        try_join_all(requests).await?;
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ fn porter(name: &str, labels: &Value) -> Value {
 }
 
 /// The expected response body for each path.
-fn answers(ns: &str, service: &str, pod: &str) -> Vec<(String, String)> {
+fn expected_bodies(ns: &str, service: &str, pod: &str) -> Vec<(String, String)> {
     let proxy =
         |resource: &str, name: &str| format!("/api/v1/namespaces/{ns}/{resource}/{name}/proxy");
     let mut wanted = Vec::new();
@@ -161,17 +161,17 @@ async fn echoing(scene: &Scene<'_>) -> Result<[String; 2]> {
 }
 
 /// Retries until the server responds, as upstream does, because a running pod may not be listening yet.
-async fn until_answered(scene: &Scene<'_>, method: &str, path: &str) -> Result<()> {
+async fn until_served(scene: &Scene<'_>, method: &str, path: &str) -> Result<()> {
     loop {
-        let (head, text) = ask(scene, method, path).await?;
+        let (head, text) = send(scene, method, path).await?;
         if head.status == StatusCode::SERVICE_UNAVAILABLE {
             crate::pod_hooks::pause().await;
             continue;
         }
         ensure!(head.status == StatusCode::OK, "{method} {path}: {head:?} {text}");
         if method != "HEAD" {
-            let told: Value = serde_json::from_str(&text)?;
-            ensure!(told == json!({"Method": method, "Body": "foo"}), "{method} {path}: {text}");
+            let echo: Value = serde_json::from_str(&text)?;
+            ensure!(echo == json!({"Method": method, "Body": "foo"}), "{method} {path}: {text}");
         }
         return Ok(());
     }
@@ -180,7 +180,7 @@ async fn until_answered(scene: &Scene<'_>, method: &str, path: &str) -> Result<(
 async fn all_methods_with_a_path(scene: &Scene<'_>) -> Result<()> {
     for proxy in echoing(scene).await? {
         for method in ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"] {
-            until_answered(scene, method, &format!("{proxy}/some/path/with/{method}")).await?;
+            until_served(scene, method, &format!("{proxy}/some/path/with/{method}")).await?;
         }
     }
     Ok(())
@@ -189,10 +189,10 @@ async fn all_methods_with_a_path(scene: &Scene<'_>) -> Result<()> {
 async fn all_methods(scene: &Scene<'_>) -> Result<()> {
     for proxy in echoing(scene).await? {
         for method in ["DELETE", "OPTIONS", "PATCH", "POST", "PUT"] {
-            until_answered(scene, method, &format!("{proxy}?method={method}")).await?;
+            until_served(scene, method, &format!("{proxy}?method={method}")).await?;
         }
         for method in ["GET", "HEAD"] {
-            let (head, _) = ask(scene, method, &format!("{proxy}?method={method}")).await?;
+            let (head, _) = send(scene, method, &format!("{proxy}?method={method}")).await?;
             ensure!(head.status == StatusCode::MOVED_PERMANENTLY, "{method}: {head:?}");
             let target = head.headers["location"].to_str()?;
             ensure!(target == format!("{proxy}/?method={method}"), "{target}");

@@ -1,6 +1,6 @@
 //! ResourceQuota: usage is counted promptly, and limits are enforced.
 
-use crate::wire::{Patch, Rest, refused, text};
+use crate::wire::{Patch, Rest, rejected, text};
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
 use rkube_api::quantity::Quantity;
@@ -119,7 +119,7 @@ async fn services(scene: &Scene<'_>) -> Result<()> {
         quotas.rest.create(&path, &service(name, kind, false)).await?;
     }
     let balanced = service("test-service-lb", "LoadBalancer", true);
-    refused(quotas.rest.create(&path, &balanced).await, 403)?;
+    rejected(quotas.rest.create(&path, &balanced).await, 403)?;
     let used = json!({"resourcequotas": "1", "services": "2", "services.nodeports": "1"});
     quotas.used("test-quota", used).await?;
     for name in ["test-service", "test-service-np"] {
@@ -193,27 +193,27 @@ async fn pods(scene: &Scene<'_>) -> Result<()> {
     let quotas = Quotas::with_test_quota(scene, json!({})).await?;
     let path = scene.path("v1", "pods");
     let dongles = json!({"example.com/dongle": "2"});
-    let mut asked = json!({"cpu": "500m", "memory": "252Mi", "ephemeral-storage": "30Gi"});
-    merge(&mut asked, dongles.clone());
-    quotas.rest.create(&path, &pod("test-pod", &asked, &dongles)).await?;
+    let mut requests = json!({"cpu": "500m", "memory": "252Mi", "ephemeral-storage": "30Gi"});
+    merge(&mut requests, dongles.clone());
+    quotas.rest.create(&path, &pod("test-pod", &requests, &dongles)).await?;
     let used = json!({
         "resourcequotas": "1", "pods": "1", "cpu": "500m", "memory": "252Mi",
         "ephemeral-storage": "30Gi", "requests.example.com/dongle": "2",
     });
     quotas.used("test-quota", used.clone()).await?;
     let more = pod("fail-pod", &json!({"cpu": "600m", "memory": "100Mi"}), &json!({}));
-    refused(quotas.rest.create(&path, &more).await, 403)?;
-    let mut asked = json!({"cpu": "500m", "memory": "100Mi", "ephemeral-storage": "10Gi"});
-    merge(&mut asked, dongles.clone());
-    let more = pod("fail-pod-for-extended-resource", &asked, &dongles);
-    let why = refused(quotas.rest.create(&path, &more).await, 403)?;
+    rejected(quotas.rest.create(&path, &more).await, 403)?;
+    let mut requests = json!({"cpu": "500m", "memory": "100Mi", "ephemeral-storage": "10Gi"});
+    merge(&mut requests, dongles.clone());
+    let more = pod("fail-pod-for-extended-resource", &requests, &dongles);
+    let why = rejected(quotas.rest.create(&path, &more).await, 403)?;
     ensure!(why.contains("requests.example.com/dongle=2"), "{why}");
     let less = json!({"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "10Gi"});
-    let ask_less = |pod: &mut Value| {
+    let request_less = |pod: &mut Value| {
         pod["spec"]["containers"][0]["resources"]["requests"] = less.clone();
     };
     let one = format!("{path}/test-pod");
-    refused(quotas.rest.update(&one, ask_less).await, 422)?;
+    rejected(quotas.rest.update(&one, request_less).await, 422)?;
     quotas.used("test-quota", used.clone()).await?;
     let now = json!({"gracePeriodSeconds": 0});
     quotas.rest.delete(&one, &now).await?;
@@ -285,7 +285,7 @@ async fn update_and_delete(scene: &Scene<'_>) -> Result<()> {
     ensure!(updated["spec"]["hard"] == hard, "{updated}");
     ensure!(quotas.rest.get(&path).await?["spec"]["hard"] == hard);
     quotas.rest.delete(&path, &Value::Null).await?;
-    refused(quotas.rest.get(&path).await, 404).map(drop)
+    rejected(quotas.rest.get(&path).await, 404).map(drop)
 }
 
 async fn lifecycle(scene: &Scene<'_>) -> Result<()> {
@@ -322,17 +322,17 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     quotas.create("quota", json!({"hard": first})).await?;
     let (path, sub) = (quotas.path("quota"), quotas.path("quota/status"));
     quotas.rest.update(&sub, |quota| quota["status"] = json!({"hard": first})).await?;
-    let says = |hard: &Value| {
+    let has_limits = |hard: &Value| {
         let hard = hard.clone();
         move |_: &str, quota: &Value| quota["status"]["hard"] == hard
     };
-    watch.until(says(&first)).await?;
+    watch.until(has_limits(&first)).await?;
     let second = json!({"cpu": "1", "memory": "1Gi"});
     let hard = json!({"spec": {"hard": second}});
     quotas.rest.patch(&path, Patch::Strategic, &hard).await?;
     let hard = json!({"status": {"hard": second}});
     quotas.rest.patch(&sub, Patch::Strategic, &hard).await?;
-    watch.until(says(&second)).await?;
+    watch.until(has_limits(&second)).await?;
     let read = quotas.rest.get(&sub).await?;
     ensure!(read["status"]["hard"] == second, "{read}");
     let third = json!({"cpu": "2", "memory": "2Gi"});
@@ -340,8 +340,8 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     let patched = quotas.rest.patch(&sub, Patch::Strategic, &hard).await?;
     ensure!(patched["status"]["hard"] == third, "{patched}");
     ensure!(patched["spec"]["hard"] == second, "{patched}");
-    watch.until(says(&third)).await?;
-    watch.until(says(&second)).await?;
+    watch.until(has_limits(&third)).await?;
+    watch.until(has_limits(&second)).await?;
     ensure!(quotas.rest.get(&path).await?["spec"]["hard"] == second);
     Ok(())
 }

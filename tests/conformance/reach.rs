@@ -47,21 +47,21 @@ async fn start(scene: &Scene<'_>, name: &str, ports: (u16, u16), more: Value) ->
 }
 
 /// Waits until the pod `client`, which listens on `port`, gets the response `wanted` from `place`.
-async fn until_told(
+async fn until_dial_returns(
     scene: &Scene<'_>,
-    (asker, port): (&str, u16),
+    (client, port): (&str, u16),
     (protocol, place): (&str, (&str, u16)),
     wanted: &str,
 ) -> Result<()> {
     let (pods, (host, of_host)) = (scene.path("v1", "pods"), place);
     let query = format!("protocol={protocol}&host={host}&port={of_host}");
-    let path = format!("{pods}/{asker}:{port}/proxy/dial?{query}");
+    let path = format!("{pods}/{client}:{port}/proxy/dial?{query}");
     let mut last = Value::Null;
-    let told = until(async || {
+    let result = until(async || {
         last = scene.rest().get(&path).await?;
         Ok(last["responses"][0] == wanted)
     });
-    told.await.with_context(|| format!("{protocol} to {host}:{of_host}: {last}"))
+    result.await.with_context(|| format!("{protocol} to {host}:{of_host}: {last}"))
 }
 
 /// Checks that a client pod, on the host network if `from_node`, reaches each server pod.
@@ -77,7 +77,7 @@ async fn pods_answer(scene: &Scene<'_>, from_node: bool, protocol: &str) -> Resu
         let pod = start(scene, name, PORTS, json!({})).await?;
         let ip = pod.status.and_then(|status| status.pod_ip).context("an address")?;
         let port = if protocol == "udp" { PORTS.1 } else { PORTS.0 };
-        until_told(scene, ("asker", ports.0), (protocol, (&ip, port)), name).await?;
+        until_dial_returns(scene, ("asker", ports.0), (protocol, (&ip, port)), name).await?;
     }
     Ok(())
 }
@@ -85,8 +85,8 @@ async fn pods_answer(scene: &Scene<'_>, from_node: bool, protocol: &str) -> Resu
 /// Three pods share a host port: TCP on the loopback address, and TCP and UDP on the node's address.
 async fn host_ports(scene: &Scene<'_>) -> Result<()> {
     const PORT: u16 = 54_323;
-    let asker = start(scene, "asker", (18_084, 18_085), json!({"hostNetwork": true})).await?;
-    let node = asker.status.and_then(|status| status.host_ip).context("the node's address")?;
+    let client = start(scene, "asker", (18_084, 18_085), json!({"hostNetwork": true})).await?;
+    let node = client.status.and_then(|status| status.host_ip).context("the node's address")?;
     let pods = [
         ("one", "127.0.0.1", "TCP", "http", PORTS.0),
         ("two", node.as_str(), "TCP", "http", PORTS.0),
@@ -105,7 +105,7 @@ async fn host_ports(scene: &Scene<'_>) -> Result<()> {
         wait::<Pod>(scene, name, is_ready).await?;
     }
     for (name, ip, _, protocol, _) in pods {
-        until_told(scene, ("asker", 18_084), (protocol, (ip, PORT)), name).await?;
+        until_dial_returns(scene, ("asker", 18_084), (protocol, (ip, PORT)), name).await?;
     }
     Ok(())
 }
@@ -120,7 +120,7 @@ async fn one_port_for_both(scene: &Scene<'_>) -> Result<()> {
     start(scene, "server", PORTS, json!({})).await?;
     for protocol in ["http", "udp"] {
         let to = (protocol, ("both", 80));
-        until_told(scene, ("server", PORTS.0), to, "server").await?;
+        until_dial_returns(scene, ("server", PORTS.0), to, "server").await?;
     }
     let slices = scene.path("discovery.k8s.io/v1", "endpointslices");
     let slices = scene.rest().items(&slices).await?;
@@ -147,7 +147,10 @@ async fn soon(scene: &Scene<'_>) -> Result<()> {
     let all = stream::iter(0..SERVICES).map(took).buffer_unordered(AT_ONCE);
     let mut all: Vec<Duration> = all.try_collect().await?;
     all.sort_unstable();
-    let (half, most) = (all[SERVICES / 2], all[SERVICES * 9 / 10]);
-    ensure!(half < Duration::from_secs(20) && most < Duration::from_secs(50), "{half:?} {most:?}");
+    let (median, p90) = (all[SERVICES / 2], all[SERVICES * 9 / 10]);
+    ensure!(
+        median < Duration::from_secs(20) && p90 < Duration::from_secs(50),
+        "{median:?} {p90:?}"
+    );
     Ok(())
 }

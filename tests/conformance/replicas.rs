@@ -50,7 +50,7 @@ pub const TESTS: &[Test] = &[
         |scene| {
             Box::pin(async {
                 adopts::<ReplicaSet>(scene).await?;
-                let_go(scene, "name=pod-adoption").await
+                relabel_releases(scene, "name=pod-adoption").await
             })
         },
     ),
@@ -169,11 +169,11 @@ async fn adopts<K: Replicated>(scene: &Scene<'_>) -> Result<()> {
 async fn releases<K: Replicated>(scene: &Scene<'_>) -> Result<()> {
     keep::<K>(scene, "pod-release", 1).await?;
     eventually_some(scene, "name=pod-release").await?;
-    let_go(scene, "name=pod-release").await
+    relabel_releases(scene, "name=pod-release").await
 }
 
 /// A pod whose labels change is released.
-async fn let_go(scene: &Scene<'_>, selector: &str) -> Result<()> {
+async fn relabel_releases(scene: &Scene<'_>, selector: &str) -> Result<()> {
     let pods = pods(scene, selector).await?;
     let name = pods.first().context("a pod")?.name_any();
     let relabel = |pod: &mut Pod| {

@@ -44,9 +44,9 @@ pub const TESTS: &[Test] = &[
 const POD: &str = "resized";
 
 /// CPU request and limit in millicores, then memory request and limit in MiB. 0 means unset.
-type Of = [i64; 4];
+type Amounts = [i64; 4];
 
-fn resources([cpu, cpu_limit, memory, memory_limit]: Of) -> Value {
+fn resources([cpu, cpu_limit, memory, memory_limit]: Amounts) -> Value {
     let amounts = |cpu: i64, memory: i64| {
         let mut amounts = json!({});
         if cpu > 0 {
@@ -68,8 +68,8 @@ fn resources([cpu, cpu_limit, memory, memory_limit]: Of) -> Value {
     resources
 }
 
-fn containers(of: &[Of]) -> Vec<Value> {
-    let container = |(index, of): (usize, &Of)| {
+fn containers(of: &[Amounts]) -> Vec<Value> {
+    let container = |(index, of): (usize, &Amounts)| {
         json!({
             "name": format!("c{}", index + 1), "image": IMAGE,
             "command": ["sh", "-c", "trap exit TERM; while true; do sleep 1; done"],
@@ -79,7 +79,7 @@ fn containers(of: &[Of]) -> Vec<Value> {
     of.iter().enumerate().map(container).collect()
 }
 
-async fn created(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
+async fn created(scene: &Scene<'_>, of: &[Amounts]) -> Result<Pod> {
     let spec = json!({
         "restartPolicy": "OnFailure", "terminationGracePeriodSeconds": 0,
         "containers": containers(of),
@@ -89,7 +89,7 @@ async fn created(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
 }
 
 /// Waits until the container statuses report these amounts, and verifies them against the cgroups.
-async fn actuated(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
+async fn actuated(scene: &Scene<'_>, of: &[Amounts]) -> Result<Pod> {
     let wanted: Vec<ResourceRequirements> =
         of.iter().map(|of| serde_json::from_value(resources(*of))).collect::<Result<_, _>>()?;
     let has_all = |pod: &Pod| {
@@ -109,7 +109,7 @@ async fn actuated(scene: &Scene<'_>, of: &[Of]) -> Result<Pod> {
 }
 
 /// Checks the container's cgroup settings, under cgroup v1 or v2.
-async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Of) -> Result<()> {
+async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Amounts) -> Result<()> {
     let [cpu, cpu_limit, _, memory_limit] = of;
     let read = async |v1: &str, v2: &str| -> Result<String> {
         let script = format!("cd /sys/fs/cgroup; cat {v1} 2>/dev/null || cat {v2}");
@@ -134,15 +134,15 @@ async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Of) -> Result<()>
     Ok(())
 }
 
-async fn there(scene: &Scene<'_>, before: &[Of], after: &[Of]) -> Result<()> {
+async fn there(scene: &Scene<'_>, before: &[Amounts], after: &[Amounts]) -> Result<()> {
     let pod = created(scene, before).await?;
     ensure!(pod.metadata.generation == Some(1), "{:?}", pod.metadata.generation);
     resize(scene, after).await?;
     actuated(scene, after).await.map(drop)
 }
 
-async fn resize(scene: &Scene<'_>, of: &[Of]) -> Result<()> {
-    let only = |(index, of): (usize, &Of)| json!({"name": format!("c{}", index + 1), "resources": resources(*of)});
+async fn resize(scene: &Scene<'_>, of: &[Amounts]) -> Result<()> {
+    let only = |(index, of): (usize, &Amounts)| json!({"name": format!("c{}", index + 1), "resources": resources(*of)});
     let all: Vec<Value> = of.iter().enumerate().map(only).collect();
     let patch = Patch::Strategic(json!({"spec": {"containers": all}}));
     let patched = api::<Pod>(scene).patch_resize(POD, &PatchParams::default(), &patch).await?;
@@ -154,7 +154,7 @@ async fn resize(scene: &Scene<'_>, of: &[Of]) -> Result<()> {
     Ok(())
 }
 
-async fn there_and_back(scene: &Scene<'_>, before: &[Of], after: &[Of]) -> Result<()> {
+async fn there_and_back(scene: &Scene<'_>, before: &[Amounts], after: &[Amounts]) -> Result<()> {
     there(scene, before, after).await?;
     resize(scene, before).await?;
     actuated(scene, before).await.map(drop)
@@ -162,8 +162,8 @@ async fn there_and_back(scene: &Scene<'_>, before: &[Of], after: &[Of]) -> Resul
 
 async fn guaranteed(scene: &Scene<'_>, after: &[(i64, i64)]) -> Result<()> {
     let both = |(cpu, memory): &(i64, i64)| [*cpu, *cpu, *memory, *memory];
-    let before: Vec<Of> = [(20, 35), (22, 37), (24, 39)].iter().map(both).collect();
-    let after: Vec<Of> = after.iter().map(both).collect();
+    let before: Vec<Amounts> = [(20, 35), (22, 37), (24, 39)].iter().map(both).collect();
+    let after: Vec<Amounts> = after.iter().map(both).collect();
     there_and_back(scene, &before, &after).await
 }
 

@@ -9,17 +9,17 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 
 /// How long a condition may take to come true.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A response with its complete body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub text: String,
 }
 
-impl Answer {
+impl ApiResponse {
     /// The body, if the request succeeded.
     pub fn ok(self) -> Result<Value> {
         ensure!(self.status < 300, "{}: {}", self.status, self.text);
@@ -41,7 +41,7 @@ pub async fn send(
     path: &str,
     headers: &[(&str, &str)],
     body: impl Into<String>,
-) -> Result<Answer> {
+) -> Result<ApiResponse> {
     let mut request = Request::builder().method(method).uri(path);
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -51,48 +51,48 @@ pub async fn send(
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await?.to_bytes();
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, text })
+    Ok(ApiResponse { status: parts.status.as_u16(), headers: parts.headers, text })
 }
 
-pub async fn get(client: &Client, path: &str) -> Result<Answer> {
+pub async fn get(client: &Client, path: &str) -> Result<ApiResponse> {
     send(client, Method::GET, path, &[], "").await
 }
 
-pub async fn post(client: &Client, path: &str, body: &Value) -> Result<Answer> {
+pub async fn post(client: &Client, path: &str, body: &Value) -> Result<ApiResponse> {
     let json = [("content-type", "application/json")];
     send(client, Method::POST, path, &json, body.to_string()).await
 }
 
-pub async fn put(client: &Client, path: &str, body: &Value) -> Result<Answer> {
+pub async fn put(client: &Client, path: &str, body: &Value) -> Result<ApiResponse> {
     let json = [("content-type", "application/json")];
     send(client, Method::PUT, path, &json, body.to_string()).await
 }
 
-pub async fn delete(client: &Client, path: &str) -> Result<Answer> {
+pub async fn delete(client: &Client, path: &str) -> Result<ApiResponse> {
     send(client, Method::DELETE, path, &[], "").await
 }
 
 /// A patch of this type: `merge-patch`, `json-patch`.
-pub async fn patch(client: &Client, path: &str, kind: &str, body: &Value) -> Result<Answer> {
+pub async fn patch(client: &Client, path: &str, kind: &str, body: &Value) -> Result<ApiResponse> {
     let content = format!("application/{kind}+json");
     send(client, Method::PATCH, path, &[("content-type", &content)], body.to_string()).await
 }
 
 /// A server-side apply of a manifest, strict about fields.
-pub async fn apply(client: &Client, path: &str, manifest: &str) -> Result<Answer> {
+pub async fn apply(client: &Client, path: &str, manifest: &str) -> Result<ApiResponse> {
     let path = format!("{path}?fieldManager=field_validation_mgr&fieldValidation=Strict");
     let yaml = [("content-type", "application/apply-patch+yaml")];
     send(client, Method::PATCH, &path, &yaml, manifest).await
 }
 
 /// Polls until there is a value.
-pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+pub async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let started = Instant::now();
     loop {
-        if let Some(value) = ask().await? {
+        if let Some(value) = poll().await? {
             return Ok(value);
         }
-        ensure!(started.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        ensure!(started.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

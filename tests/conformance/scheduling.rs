@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::serial(
         "[sig-scheduling] SchedulerPredicates [Serial] validates resource limits of pods that are allowed to run [Conformance]",
-        |scene| Box::pin(room(scene)),
+        |scene| Box::pin(resource_limits(scene)),
     ),
     Test::serial(
         "[sig-scheduling] SchedulerPredicates [Serial] validates that NodeSelector is respected if matching [Conformance]",
@@ -92,23 +92,23 @@ fn spec(class: &str, slots: u32) -> Value {
 }
 
 /// Creates a pod and waits until it is unschedulable with a message that contains `why`.
-async fn refused(scene: &Scene<'_>, name: &str, spec: Value, why: &str) -> Result<()> {
+async fn unschedulable(scene: &Scene<'_>, name: &str, spec: Value, why: &str) -> Result<()> {
     create::<Pod>(scene, json!({"metadata": {"name": name}, "spec": spec})).await?;
-    let told = |pod: &Pod| {
+    let is_reported = |pod: &Pod| {
         let conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let mut refusals = conditions.into_iter().filter(|c| {
+        let mut failures = conditions.into_iter().filter(|c| {
             c.type_ == "PodScheduled"
                 && c.status == "False"
                 && c.reason.as_deref() == Some("Unschedulable")
         });
-        refusals.any(|c| c.message.as_deref().is_some_and(|message| message.contains(why)))
+        failures.any(|c| c.message.as_deref().is_some_and(|message| message.contains(why)))
     };
-    wait(scene, name, told).await.map(drop)
+    wait(scene, name, is_reported).await.map(drop)
 }
 
-async fn room(scene: &Scene<'_>) -> Result<()> {
+async fn resource_limits(scene: &Scene<'_>) -> Result<()> {
     fill(scene).await?;
-    refused(scene, "third", spec("", 1), &format!("1 Insufficient {SLOT}")).await?;
+    unschedulable(scene, "third", spec("", 1), &format!("1 Insufficient {SLOT}")).await?;
     clean(scene).await
 }
 
@@ -130,7 +130,7 @@ async fn selected(scene: &Scene<'_>) -> Result<()> {
 async fn not_selected(scene: &Scene<'_>) -> Result<()> {
     let mut spec = pod_spec(json!([{"name": "web", "image": IMAGE}]));
     spec["nodeSelector"] = json!({"example.com/trial": "nowhere"});
-    refused(scene, "lost", spec, "1 node(s) didn't match Pod's node affinity/selector").await
+    unschedulable(scene, "lost", spec, "1 node(s) didn't match Pod's node affinity/selector").await
 }
 
 async fn ports(scene: &Scene<'_>) -> Result<()> {
@@ -141,7 +141,7 @@ async fn ports(scene: &Scene<'_>) -> Result<()> {
     };
     create::<Pod>(scene, json!({"metadata": {"name": "all"}, "spec": on("0.0.0.0")})).await?;
     wait(scene, "all", is_ready).await?;
-    refused(scene, "one", on("127.0.0.1"), "didn't have free ports").await
+    unschedulable(scene, "one", on("127.0.0.1"), "didn't have free ports").await
 }
 
 /// Fills two slots with a low-priority and a medium-priority pod, and returns both.

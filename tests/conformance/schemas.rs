@@ -2,7 +2,7 @@
 
 use crate::fixtures::{self, definition, name, open_schema, path, text, undefine};
 use crate::rest::{self, unique, until};
-use crate::run::Ran;
+use crate::run::CommandOutput;
 use crate::steps::KUBECTL;
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
@@ -49,7 +49,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 fn foo() -> Value {
-    let text = |says: &str| json!({"type": "string", "description": says});
+    let text = |description: &str| json!({"type": "string", "description": description});
     json!({"type": "object", "description": "Foo CRD for Testing", "properties": {
         "spec": {"type": "object", "description": "Specification of Foo", "properties": {
             "bars": {"type": "array", "description": "List of Bars and their specs.", "items": {
@@ -161,35 +161,35 @@ impl<'a> Kubectl<'a> {
         Kubectl { scene, plural: text(definition, "/spec/names/plural"), head }
     }
 
-    fn run(&self, args: &[&str], input: &str) -> Ran {
+    fn run(&self, args: &[&str], input: &str) -> CommandOutput {
         let args = [&["--namespace", self.scene.namespace()], args].concat();
         self.scene.cluster.kubectl_with(&KUBECTL, &args, input)
     }
 
     /// Runs a command with an object on standard input.
-    fn says(&self, command: &str, rest: &str) -> Ran {
+    fn submit(&self, command: &str, rest: &str) -> CommandOutput {
         self.run(&[command, "-f", "-"], &format!("{{{},{rest}}}", self.head))
     }
 
     /// Creates, deletes, applies and deletes an object.
-    fn takes(&self, name: &str, rest: &str) {
+    fn accepts(&self, name: &str, rest: &str) {
         for command in ["create", "apply"] {
-            self.says(command, rest).ok();
+            self.submit(command, rest).ok();
             self.run(&["delete", self.plural, name], "").ok();
         }
     }
 
     /// Checks that `create` and `apply` both fail with one of these messages.
-    fn refuses(&self, rest: &str, wanted: &[&str]) {
+    fn rejects(&self, rest: &str, wanted: &[&str]) {
         for command in ["create", "apply"] {
-            let said = self.says(command, rest).fails();
-            assert!(wanted.iter().any(|w| said.contains(w)), "{said}");
+            let message = self.submit(command, rest).fails();
+            assert!(wanted.iter().any(|w| message.contains(w)), "{message}");
         }
     }
 
     fn explains(&self, below: &str, pattern: &str) -> Result<()> {
-        let said = self.run(&["explain", &format!("{}{below}", self.plural)], "").ok();
-        ensure!(Regex::new(pattern)?.is_match(&said), "{pattern}: {said}");
+        let output = self.run(&["explain", &format!("{}{below}", self.plural)], "").ok();
+        ensure!(Regex::new(pattern)?.is_match(&output), "{pattern}: {output}");
         Ok(())
     }
 }
@@ -197,13 +197,13 @@ impl<'a> Kubectl<'a> {
 async fn with_schema(scene: &Scene<'_>) -> Result<()> {
     let definition = publish(scene, &foo(), Some(&foo()), "foo", &["v1"]).await?;
     let kubectl = Kubectl::new(scene, &definition, "test-foo");
-    kubectl.takes("test-foo", r#""spec":{"bars":[{"name":"test-bar"}]}"#);
-    kubectl.refuses(
+    kubectl.accepts("test-foo", r#""spec":{"bars":[{"name":"test-bar"}]}"#);
+    kubectl.rejects(
         r#""spec":{"bars":[{"name":"test-bar","feeling":"NonExistentValue"}]}"#,
         &[r#"Unsupported value: "NonExistentValue""#],
     );
-    kubectl.refuses(r#""spec":{"foo":true}"#, &[r#"unknown field "spec.foo""#]);
-    kubectl.refuses(
+    kubectl.rejects(r#""spec":{"foo":true}"#, &[r#"unknown field "spec.foo""#]);
+    kubectl.rejects(
         r#""spec":{"bars":[{"age":"10"}]}"#,
         &[r#"missing required field "name""#, "spec.bars[0].name: Required value"],
     );
@@ -212,8 +212,8 @@ async fn with_schema(scene: &Scene<'_>) -> Result<()> {
     kubectl.explains(".spec", r"(?s)DESCRIPTION:.*Specification of Foo.*FIELDS:.*bars.*<\[\]Object>.*List of Bars and their specs")?;
     kubectl.explains(".spec.bars", r"(?s)(FIELD|RESOURCE):.*bars.*<\[\]Object>.*DESCRIPTION:.*List of Bars and their specs.*FIELDS:.*bazs.*<\[\]string>.*List of Bazs.*name.*<string>.*Name of Bar")?;
     let missing = format!("{}.spec.bars2", kubectl.plural);
-    let said = kubectl.run(&["explain", &missing], "").fails();
-    assert!(said.contains(r#"field "bars2" does not exist"#), "{said}");
+    let message = kubectl.run(&["explain", &missing], "").fails();
+    assert!(message.contains(r#"field "bars2" does not exist"#), "{message}");
     clean_up(scene, &definition).await
 }
 
@@ -221,7 +221,7 @@ async fn without_schema(scene: &Scene<'_>) -> Result<()> {
     let shown = json!({"type": "object"});
     let definition = publish(scene, &open_schema(), Some(&shown), "empty", &["v1"]).await?;
     let kubectl = Kubectl::new(scene, &definition, "test-cr");
-    kubectl.takes("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
+    kubectl.accepts("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
     kubectl.explains("", "(?s)DESCRIPTION:.*<empty>")?;
     clean_up(scene, &definition).await
 }
@@ -232,7 +232,7 @@ async fn open_root(scene: &Scene<'_>) -> Result<()> {
     schema["x-kubernetes-preserve-unknown-fields"] = true.into();
     let definition = publish(scene, &schema, None, "unknown-at-root", &["v1"]).await?;
     let kubectl = Kubectl::new(scene, &definition, "test-cr");
-    kubectl.takes("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
+    kubectl.accepts("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
     let kind = text(&definition, "/spec/names/kind");
     kubectl.explains("", &format!("(?s)KIND:.*{kind}"))?;
     clean_up(scene, &definition).await
@@ -244,7 +244,7 @@ async fn open_inside(scene: &Scene<'_>) -> Result<()> {
     schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
     let definition = publish(scene, &schema, None, "unknown-in-nested", &["v1"]).await?;
     let kubectl = Kubectl::new(scene, &definition, "test-cr");
-    kubectl.takes("test-cr", r#""spec":{"a":null,"b":[{"c":"d"}]}"#);
+    kubectl.accepts("test-cr", r#""spec":{"a":null,"b":[{"c":"d"}]}"#);
     kubectl.explains(
         "",
         "(?s)DESCRIPTION:.*preserve-unknown-properties in nested field for Testing",
@@ -297,8 +297,8 @@ async fn not_served(scene: &Scene<'_>) -> Result<()> {
     let changed = until("an update without conflict", async || {
         let mut read = rest::get(&scene.client, &path(&definition)).await?.ok()?;
         read["spec"]["versions"][1]["served"] = false.into();
-        let answer = rest::put(&scene.client, &path(&definition), &read).await?;
-        if answer.status == 409 { Ok(None) } else { answer.ok().map(Some) }
+        let response = rest::put(&scene.client, &path(&definition), &read).await?;
+        if response.status == 409 { Ok(None) } else { response.ok().map(Some) }
     })
     .await?;
     assert_eq!(name(&changed), name(&definition));

@@ -1,6 +1,6 @@
 //! `emptyDir` volumes: permissions on disk and in memory, and sharing between containers.
 
-use crate::outputs::{ends_saying, pod, script};
+use crate::outputs::{pod, pod_logs, script};
 use crate::steps::{IMAGE, create};
 use crate::world::{Scene, Test, tests};
 use anyhow::Result;
@@ -56,7 +56,7 @@ async fn ends(
     if medium == "Memory" {
         lines.push("in memory".into());
     }
-    ends_saying(scene, pod(container, json!({"volumes": volumes})), lines).await
+    pod_logs(scene, pod(container, json!({"volumes": volumes})), lines).await
 }
 
 async fn shared(scene: &Scene<'_>) -> Result<()> {
@@ -69,7 +69,7 @@ async fn shared(scene: &Scene<'_>) -> Result<()> {
     if let Some(containers) = pod["spec"]["containers"].as_array_mut() {
         containers.push(writer);
     }
-    ends_saying(scene, pod, vec!["Hello from the other".into()]).await
+    pod_logs(scene, pod, vec!["Hello from the other".into()]).await
 }
 
 async fn beside_others(scene: &Scene<'_>) -> Result<()> {
@@ -81,5 +81,5 @@ async fn beside_others(scene: &Scene<'_>) -> Result<()> {
         {"name": "map", "mountPath": "/map"}]);
     let volumes = json!([{"name": "secret", "secret": {"secretName": "source"}},
         {"name": "map", "configMap": {"name": "source"}}]);
-    ends_saying(scene, pod(container, json!({"volumes": volumes})), vec!["12".into()]).await
+    pod_logs(scene, pod(container, json!({"volumes": volumes})), vec!["12".into()]).await
 }

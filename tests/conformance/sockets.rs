@@ -43,7 +43,7 @@ async fn open(scene: &Scene<'_>, path: &str, protocol: &str) -> Result<Socket> {
 }
 
 /// Starts a pod that logs one line, and returns its path.
-async fn speaker(scene: &Scene<'_>) -> Result<String> {
+async fn start_pod(scene: &Scene<'_>) -> Result<String> {
     let path = scene.path("v1", "pods");
     let mut pod = pod("speaker");
     let script = "echo container is alive; sleep 10000";
@@ -55,18 +55,18 @@ async fn speaker(scene: &Scene<'_>) -> Result<String> {
 }
 
 async fn command(scene: &Scene<'_>) -> Result<()> {
-    let pod = speaker(scene).await?;
+    let pod = start_pod(scene).await?;
     let command = "command=echo&command=remote+execution+test";
     let query = format!("container=main&stdout=1&stderr=1&{command}");
     let mut socket = open(scene, &format!("{pod}/exec?{query}"), "channel.k8s.io").await?;
-    let mut said = String::new();
+    let mut output = String::new();
     while let Some(message) = socket.next().await {
         let bytes = match message? {
             Message::Close(_) => break,
             message => message.into_data(),
         };
         match bytes.split_first() {
-            Some((1, text)) => said.push_str(std::str::from_utf8(text)?),
+            Some((1, text)) => output.push_str(std::str::from_utf8(text)?),
             Some((3, status)) if !status.is_empty() => {
                 let status: Value = serde_json::from_slice(status).unwrap_or_default();
                 ensure!(status["status"] != "Failure", "{status}");
@@ -74,20 +74,20 @@ async fn command(scene: &Scene<'_>) -> Result<()> {
             _ => {}
         }
     }
-    ensure!(said.contains("remote execution test"), "{said:?}");
+    ensure!(output.contains("remote execution test"), "{output:?}");
     Ok(())
 }
 
 async fn log(scene: &Scene<'_>) -> Result<()> {
-    let pod = speaker(scene).await?;
+    let pod = start_pod(scene).await?;
     let path = format!("{pod}/log?container=main&follow=1");
     let mut socket = open(scene, &path, "binary.k8s.io").await?;
-    let mut said = String::new();
-    while !said.contains('\n') {
+    let mut output = String::new();
+    while !output.contains('\n') {
         let message = socket.next().await.context("the socket is closed")??;
-        said.push_str(message.to_text()?);
+        output.push_str(message.to_text()?);
     }
-    ensure!(said == "container is alive\n", "{said:?}");
+    ensure!(output == "container is alive\n", "{output:?}");
     watched(scene).await
 }
 

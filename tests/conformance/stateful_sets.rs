@@ -156,11 +156,11 @@ async fn evicted(scene: &Scene<'_>) -> Result<()> {
     let from = text(&list, "/metadata/resourceVersion")?.to_owned();
     let mut watch = rest.watch(&format!("{pods}?resourceVersion={from}")).await?;
     let set = Set::create(scene, &object).await?;
-    let refused = watch.until(|_, pod| pod["status"]["reason"] == "NodePorts").await?;
-    ensure!(refused["status"]["phase"] == "Failed", "{refused}");
+    let rejected = watch.until(|_, pod| pod["status"]["reason"] == "NodePorts").await?;
+    ensure!(rejected["status"]["phase"] == "Failed", "{rejected}");
     watch
         .until(|event, pod| {
-            event == "DELETED" && pod["metadata"]["uid"] == refused["metadata"]["uid"]
+            event == "DELETED" && pod["metadata"]["uid"] == rejected["metadata"]["uid"]
         })
         .await?;
     rest.delete(&format!("{pods}/first"), &json!({})).await?;

@@ -36,12 +36,12 @@ impl Node {
 /// Runs `test` and removes the node's taints afterwards, even if it fails.
 async fn with_node(
     scene: &Scene<'_>,
-    trial: impl AsyncFnOnce(&Scene<'_>, &Node) -> Result<()>,
+    test: impl AsyncFnOnce(&Scene<'_>, &Node) -> Result<()>,
 ) -> Result<()> {
     let rest = scene.rest();
     let node = rest.items("/api/v1/nodes").await?.pop().context("a node")?;
     let node = Node(rest, format!("/api/v1/nodes/{}", name(&node)?));
-    let done = trial(scene, &node).await;
+    let done = test(scene, &node).await;
     node.taint(&[]).await?;
     done
 }

@@ -1,6 +1,6 @@
 //! ConfigMap, Secret, downward API and projected volumes: their contents, permissions and updates.
 
-use crate::outputs::{ends_saying, pod, script};
+use crate::outputs::{pod, pod_logs, script};
 use crate::steps::{api, create, exec, is_ready, update, wait};
 use crate::wire::until;
 use crate::world::{Scene, Test};
@@ -130,7 +130,7 @@ impl Volume {
     }
 
     /// Creates an object whose key `data-1` has this value, with two more keys.
-    async fn make(self, scene: &Scene<'_>, name: &str, value: &str) -> Result<()> {
+    async fn create_source(self, scene: &Scene<'_>, name: &str, value: &str) -> Result<()> {
         let metadata = json!({"name": name});
         let data = json!({"data-1": value, "data-2": "value-2", "data-3": "value-3"});
         match self.0 {
@@ -182,8 +182,8 @@ fn with(line: &str, volumes: &[Value], more: Value) -> Value {
     pod
 }
 
-async fn says(scene: &Scene<'_>, pod: Value, wanted: &str) -> Result<()> {
-    ends_saying(scene, pod, vec![wanted.into()]).await
+async fn logs(scene: &Scene<'_>, pod: Value, wanted: &str) -> Result<()> {
+    pod_logs(scene, pod, vec![wanted.into()]).await
 }
 
 /// Reads one file of a volume made of an object with these fields; `more` goes into the pod's spec.
@@ -194,9 +194,9 @@ async fn reads(
     fields: Value,
     more: Value,
 ) -> Result<()> {
-    volume.make(scene, "source", "value-1").await?;
+    volume.create_source(scene, "source", "value-1").await?;
     let line = format!("cat /v/a/{path}; stat -L -c :%a /v/a/{path}");
-    says(scene, with(&line, &[volume.of("a", "source", fields)], more), wanted).await
+    logs(scene, with(&line, &[volume.of("a", "source", fields)], more), wanted).await
 }
 
 async fn plain(scene: &Scene<'_>, volume: Volume) -> Result<()> {
@@ -241,10 +241,10 @@ async fn item_mode(scene: &Scene<'_>, volume: Volume) -> Result<()> {
 }
 
 async fn twice(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.make(scene, "source", "value-1").await?;
+    volume.create_source(scene, "source", "value-1").await?;
     let volumes = ["a", "b"].map(|name| volume.of(name, "source", json!({})));
     let line = "cat /v/a/data-1; echo -n +; cat /v/b/data-1";
-    says(scene, with(line, &volumes, json!({})), "value-1+value-1").await
+    logs(scene, with(line, &volumes, json!({})), "value-1+value-1").await
 }
 
 async fn namesake(scene: &Scene<'_>, volume: Volume) -> Result<()> {
@@ -262,31 +262,31 @@ async fn staying(scene: &Scene<'_>, volumes: &[Value]) -> Result<()> {
 }
 
 /// Waits until a file in the pod has this content. An empty string stands for a missing file.
-async fn until_says(scene: &Scene<'_>, file: &str, wanted: &str) -> Result<()> {
+async fn until_file_is(scene: &Scene<'_>, file: &str, wanted: &str) -> Result<()> {
     until(async || Ok(exec(scene, "output", "main", &["cat", file]).await? == wanted)).await
 }
 
 async fn updated(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.make(scene, "source", "value-1").await?;
+    volume.create_source(scene, "source", "value-1").await?;
     staying(scene, &[volume.of("a", "source", json!({}))]).await?;
-    until_says(scene, "/v/a/data-1", "value-1").await?;
+    until_file_is(scene, "/v/a/data-1", "value-1").await?;
     volume.change(scene, "source", "value-4").await?;
-    until_says(scene, "/v/a/data-1", "value-4").await
+    until_file_is(scene, "/v/a/data-1", "value-4").await
 }
 
 async fn optional(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.make(scene, "gone", "value-1").await?;
-    volume.make(scene, "changed", "value-1").await?;
+    volume.create_source(scene, "gone", "value-1").await?;
+    volume.create_source(scene, "changed", "value-1").await?;
     let volumes = ["gone", "changed", "made"];
     staying(scene, &volumes.map(|name| volume.of(name, name, json!({"optional": true})))).await?;
-    until_says(scene, "/v/gone/data-1", "value-1").await?;
-    until_says(scene, "/v/made/data-1", "").await?;
+    until_file_is(scene, "/v/gone/data-1", "value-1").await?;
+    until_file_is(scene, "/v/made/data-1", "").await?;
     volume.remove(scene, "gone").await?;
     volume.change(scene, "changed", "value-4").await?;
-    volume.make(scene, "made", "value-5").await?;
-    until_says(scene, "/v/made/data-1", "value-5").await?;
-    until_says(scene, "/v/changed/data-1", "value-4").await?;
-    until_says(scene, "/v/gone/data-1", "").await
+    volume.create_source(scene, "made", "value-5").await?;
+    until_file_is(scene, "/v/made/data-1", "value-5").await?;
+    until_file_is(scene, "/v/changed/data-1", "value-4").await?;
+    until_file_is(scene, "/v/gone/data-1", "").await
 }
 
 async fn binary(scene: &Scene<'_>, volume: Volume) -> Result<()> {
@@ -295,7 +295,7 @@ async fn binary(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     create::<ConfigMap>(scene, map).await?;
     let line = "cat /v/a/data-1; od -An -tx1 /v/a/dump.bin";
     let pod = with(line, &[volume.of("a", "source", json!({}))], json!({}));
-    says(scene, pod, "value-1 de ad be ef").await
+    logs(scene, pod, "value-1 de ad be ef").await
 }
 
 /// Starts several pods at once, each with many volumes. None may block another.
@@ -303,7 +303,7 @@ async fn many_at_once(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     const VOLUMES: usize = 50;
     let name = |n: usize| format!("source-{n}");
     for n in 0..VOLUMES {
-        volume.make(scene, &name(n), "value-1").await?;
+        volume.create_source(scene, &name(n), "value-1").await?;
     }
     let volumes: Vec<Value> =
         (0..VOLUMES).map(|n| volume.of(&name(n), &name(n), json!({}))).collect();
@@ -322,8 +322,8 @@ async fn many_at_once(scene: &Scene<'_>, volume: Volume) -> Result<()> {
 }
 
 async fn combined(scene: &Scene<'_>, _: Volume) -> Result<()> {
-    Volume(Kind::ConfigMap, true).make(scene, "map", "value-1").await?;
-    Volume(Kind::Secret, true).make(scene, "secret", "value-1").await?;
+    Volume(Kind::ConfigMap, true).create_source(scene, "map", "value-1").await?;
+    Volume(Kind::Secret, true).create_source(scene, "secret", "value-1").await?;
     let item = |path: &str| json!([{"key": "data-1", "path": path}]);
     let own = json!([{"path": "podname", "fieldRef": {"fieldPath": "metadata.name"}}]);
     let sources = json!([{"configMap": {"name": "map", "items": item("from-map")}},
@@ -331,7 +331,7 @@ async fn combined(scene: &Scene<'_>, _: Volume) -> Result<()> {
         {"downwardAPI": {"items": own}}]);
     let volume = json!({"name": "a", "projected": {"sources": sources}});
     let line = "cd /v/a; cat podname from-map from-secret";
-    says(scene, with(line, &[volume], json!({})), "outputvalue-1value-1").await
+    logs(scene, with(line, &[volume], json!({})), "outputvalue-1value-1").await
 }
 
 /// A downward API source with one file for a field of the pod.
@@ -340,7 +340,7 @@ fn own_field(path: &str, field: &str) -> Value {
 }
 
 async fn sub_path(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.make(scene, "source", "output").await?;
+    volume.create_source(scene, "source", "output").await?;
     let fields = match volume.0 {
         Kind::Downward => own_field("data-1", "metadata.name"),
         _ => json!({}),
@@ -348,15 +348,15 @@ async fn sub_path(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     let mut pod = with("cat /v/file", &[volume.of("a", "source", fields)], json!({}));
     pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "a", "mountPath": "/v/file", "subPath": "data-1"}]);
-    says(scene, pod, "output").await
+    logs(scene, pod, "output").await
 }
 
 async fn over_a_file(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.make(scene, "source", "value-1").await?;
+    volume.create_source(scene, "source", "value-1").await?;
     let mut pod = with("cat /etc/passwd", &[volume.of("a", "source", json!({}))], json!({}));
     pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "a", "mountPath": "/etc/passwd", "subPath": "data-1"}]);
-    says(scene, pod, "value-1").await
+    logs(scene, pod, "value-1").await
 }
 
 async fn name(scene: &Scene<'_>, volume: Volume) -> Result<()> {
@@ -385,14 +385,14 @@ async fn amount(scene: &Scene<'_>, volume: Volume, field: &str, wanted: &str) ->
     let mut pod = with(line, &[volume.of("a", "", resource(field))], json!({}));
     pod["spec"]["containers"][0]["resources"] = json!({
         "requests": {"cpu": "250m", "memory": "32Mi"}, "limits": {"cpu": "1250m", "memory": "64Mi"}});
-    says(scene, pod, &format!("<{wanted}>")).await
+    logs(scene, pod, &format!("<{wanted}>")).await
 }
 
 async fn allocatable(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()> {
     let amount = crate::outputs::allocatable(scene, what).await?;
     let line = "echo \"<$(cat /v/a/amount)>\"";
     let pod = with(line, &[volume.of("a", "", resource(&format!("limits.{what}")))], json!({}));
-    says(scene, pod, &format!("<{amount}>")).await
+    logs(scene, pod, &format!("<{amount}>")).await
 }
 
 async fn own_change(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()> {
@@ -401,7 +401,7 @@ async fn own_change(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()>
     pod["metadata"][what] = json!({"key": "value1"});
     create::<Pod>(scene, pod).await?;
     wait(scene, "output", is_ready).await?;
-    until_tells(scene, "key=\"value1\"").await?;
+    until_has_line(scene, "key=\"value1\"").await?;
     update::<Pod>(scene, "output", |pod| {
         let map = match what {
             "labels" => &mut pod.metadata.labels,
@@ -410,10 +410,10 @@ async fn own_change(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()>
         map.get_or_insert_default().insert("key".into(), "value2".into());
     })
     .await?;
-    until_tells(scene, "key=\"value2\"").await
+    until_has_line(scene, "key=\"value2\"").await
 }
 
-async fn until_tells(scene: &Scene<'_>, wanted: &str) -> Result<()> {
+async fn until_has_line(scene: &Scene<'_>, wanted: &str) -> Result<()> {
     until(async || {
         let text = exec(scene, "output", "main", &["cat", "/v/a/told"]).await?;
         Ok(text.lines().any(|line| line == wanted))

@@ -1,7 +1,7 @@
 //! Admission webhooks in a pod: what they deny and change.
 
 use crate::image;
-use crate::pod_hooks::{DISALLOWED, Hooked, client_config, create, pause, refused};
+use crate::pod_hooks::{DISALLOWED, Hooked, client_config, create, pause, rejected};
 use crate::world::{Scene, Test};
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
@@ -83,25 +83,25 @@ async fn denies(scene: &Scene<'_>) -> Result<()> {
     hooked.validate(&name, &hooks).await?;
     let pods: Api<Pod> = Api::namespaced(scene.client.clone(), scene.namespace());
     let bad = pod("disallowed-pod", DISALLOWED.1, bad_data());
-    refused(create(&pods, bad.clone()).await, "the pod contains unwanted container name")?;
-    refused(create(&pods, bad).await, "the pod contains unwanted label")?;
+    rejected(create(&pods, bad.clone()).await, "the pod contains unwanted container name")?;
+    rejected(create(&pods, bad).await, "the pod contains unwanted label")?;
     let hanging = pod("hanging-pod", "wait-forever", json!({DISALLOWED.0: "wait-forever"}));
-    let refusal = create(&pods, hanging).await.map_err(|error| error.to_string());
-    let Err(why) = refusal else { anyhow::bail!("the hanging pod was created") };
+    let result = create(&pods, hanging).await.map_err(|error| error.to_string());
+    let Err(why) = result else { anyhow::bail!("the hanging pod was created") };
     ensure!(why.contains("webhook") && why.contains("deadline"), "{why}");
     ensure!(pods.get_opt("hanging-pod").await?.is_none());
     let maps = hooked.maps();
     let bad = json!({"metadata": {"name": "disallowed-configmap"}, "data": bad_data()});
-    refused(create(&maps, bad.clone()).await, UNWANTED)?;
+    rejected(create(&maps, bad.clone()).await, UNWANTED)?;
     let good = json!({"metadata": {"name": "allowed-configmap"}, "data": {"admit": "this"}});
     create(&maps, good).await?;
     let mut changed = maps.get("allowed-configmap").await?;
     changed.data.get_or_insert_default().insert(DISALLOWED.0.into(), DISALLOWED.1.into());
     let put = maps.replace("allowed-configmap", &PostParams::default(), &changed).await;
-    refused(put.map_err(Into::into), UNWANTED)?;
+    rejected(put.map_err(Into::into), UNWANTED)?;
     let patch = Patch::Strategic(json!({"data": bad_data()}));
     let patched = maps.patch("allowed-configmap", &PatchParams::default(), &patch).await;
-    refused(patched.map_err(Into::into), UNWANTED)?;
+    rejected(patched.map_err(Into::into), UNWANTED)?;
     let exempt = hooked.namespace("exempted", "skip-webhook-admission").await?;
     create(&Api::<ConfigMap>::namespaced(scene.client.clone(), &exempt.name), bad).await?;
     hooked.validating().delete(&name, &DeleteParams::default()).await?;
@@ -117,8 +117,8 @@ async fn denies_attaching(scene: &Scene<'_>) -> Result<()> {
     create(&pods, pod("to-be-attached-pod", "container1", json!({}))).await?;
     await_condition(pods, "to-be-attached-pod", is_pod_running()).await?;
     let attach = ["attach", "-n", scene.namespace(), "to-be-attached-pod", "-i", "-c=container1"];
-    let said = scene.cluster.rkubectl(&attach).fails();
-    ensure!(said.contains("attaching to pod 'to-be-attached-pod' is not allowed"), "{said}");
+    let message = scene.cluster.rkubectl(&attach).fails();
+    ensure!(message.contains("attaching to pod 'to-be-attached-pod' is not allowed"), "{message}");
     hooked.validating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     Ok(())
 }
@@ -146,10 +146,10 @@ async fn mutates_in_order(scene: &Scene<'_>) -> Result<()> {
     let hooked = Hooked::new(scene).await?;
     let hooks = [hooked.mutate_configmaps(1), hooked.mutate_configmaps(2)];
     hooked.mutate(hooked.label_key(), &hooks).await?;
-    let made = hooked.made_of(json!({"mutation-start": "yes"})).await?;
+    let created = hooked.made_of(json!({"mutation-start": "yes"})).await?;
     let wanted =
         json!({"mutation-start": "yes", "mutation-stage-1": "yes", "mutation-stage-2": "yes"});
-    ensure!(made == wanted, "{made}");
+    ensure!(created == wanted, "{created}");
     hooked.mutating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     Ok(())
 }
@@ -159,8 +159,8 @@ async fn mutates_pods(scene: &Scene<'_>) -> Result<()> {
     let hook = hooked.hook("adding-init-container", "/mutating-pods", (&["CREATE"], PODS));
     hooked.mutate(hooked.label_key(), &[hook]).await?;
     let pods: Api<Pod> = Api::namespaced(scene.client.clone(), scene.namespace());
-    let made = create(&pods, pod("webhook-to-be-mutated", "example", json!({}))).await?;
-    let added = made.spec.and_then(|spec| spec.init_containers).unwrap_or_default();
+    let created = create(&pods, pod("webhook-to-be-mutated", "example", json!({}))).await?;
+    let added = created.spec.and_then(|spec| spec.init_containers).unwrap_or_default();
     ensure!(added.len() == 1, "{added:?}");
     ensure!(added[0].name == "webhook-added-init-container", "{added:?}");
     ensure!(added[0].termination_message_policy.as_deref() == Some("File"), "{added:?}");
@@ -184,11 +184,11 @@ async fn honors_timeouts(scene: &Scene<'_>) -> Result<()> {
             hook["timeoutSeconds"] = seconds.into();
         }
         hooked.validate(hooked.label_key(), &[hook]).await?;
-        let made = hooked.made_of(json!({})).await;
+        let created = hooked.made_of(json!({})).await;
         match fails {
-            false => drop(made?),
+            false => drop(created?),
             true => {
-                let why = made.map_err(|error| error.to_string()).err().unwrap_or_default();
+                let why = created.map_err(|error| error.to_string()).err().unwrap_or_default();
                 let late = why.contains("context deadline exceeded") || why.contains("timeout");
                 ensure!(late && why.contains("/always-allow-delay-5s?timeout=1s"), "{why:?}");
             }
@@ -199,7 +199,7 @@ async fn honors_timeouts(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Waits until disallowed ConfigMaps are denied (`wanted`) or admitted.
-async fn until_refused(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
+async fn until_denied(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     loop {
         match hooked.made_of(bad_data()).await {
             Err(error) if !error.to_string().contains("denied") => return Err(error),
@@ -212,8 +212,8 @@ async fn until_refused(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
 /// Waits until ConfigMaps are mutated (`wanted`) or left unchanged.
 async fn until_marked(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
     loop {
-        let made = hooked.made_of(json!({"mutation-start": "yes"})).await?;
-        if made["mutation-stage-1"].is_string() == wanted {
+        let created = hooked.made_of(json!({"mutation-start": "yes"})).await?;
+        if created["mutation-stage-1"].is_string() == wanted {
             return Ok(());
         }
         pause().await;
@@ -231,14 +231,14 @@ async fn a_validating_one_changes(scene: &Scene<'_>) -> Result<()> {
     let hooked = Hooked::new(scene).await?;
     let (api, name) = (hooked.validating(), hooked.label_key());
     hooked.validate(name, &[hooked.deny_configmaps()]).await?;
-    until_refused(&hooked, true).await?;
+    until_denied(&hooked, true).await?;
     let mut known = api.get(name).await?;
     let hooks = known.webhooks.get_or_insert_default();
     hooks[0].rules.get_or_insert_default()[0].operations = Some(vec!["UPDATE".into()]);
     api.replace(name, &PostParams::default(), &known).await?;
-    until_refused(&hooked, false).await?;
+    until_denied(&hooked, false).await?;
     api.patch(name, &PatchParams::default(), &create_again()?).await?;
-    until_refused(&hooked, true).await?;
+    until_denied(&hooked, true).await?;
     api.delete(name, &DeleteParams::default()).await?;
     Ok(())
 }
@@ -266,9 +266,9 @@ async fn many_validating_ones(scene: &Scene<'_>) -> Result<()> {
     }
     let labels = ListParams::default().labels(&format!("{}=true", hooked.label_key()));
     ensure!(hooked.validating().list(&labels).await?.items.len() == 10);
-    until_refused(&hooked, true).await?;
+    until_denied(&hooked, true).await?;
     hooked.validating().delete_collection(&DeleteParams::default(), &labels).await?;
-    until_refused(&hooked, false).await
+    until_denied(&hooked, false).await
 }
 
 async fn many_mutating_ones(scene: &Scene<'_>) -> Result<()> {

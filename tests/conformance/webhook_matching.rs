@@ -1,7 +1,7 @@
 //! Admission webhooks in a pod: custom kinds, conditions, and the configurations themselves.
 
 use crate::custom::{Custom, anything, versions};
-use crate::pod_hooks::{DISALLOWED, Hooked, create, refused};
+use crate::pod_hooks::{DISALLOWED, Hooked, create, rejected};
 use crate::world::{Scene, Test};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::admissionregistration::v1::MatchCondition;
@@ -111,18 +111,18 @@ async fn denies_custom_objects(scene: &Scene<'_>) -> Result<()> {
     hooked.validate(hooked.label_key(), &[hook]).await?;
     let objects = custom.objects(scene, "v1");
     let with =
-        |name: &str, wish: &str| custom.object("v1", name, json!({"data": {DISALLOWED.0: wish}}));
+        |name: &str, value: &str| custom.object("v1", name, json!({"data": {DISALLOWED.0: value}}));
     let params = PostParams::default();
     let unwanted = "the custom resource contains unwanted data";
-    let made = objects.create(&params, &with("cr-instance-1", DISALLOWED.1)).await;
-    refused(made.map_err(Into::into), unwanted)?;
+    let created = objects.create(&params, &with("cr-instance-1", DISALLOWED.1)).await;
+    rejected(created.map_err(Into::into), unwanted)?;
     let name = "cr-instance-2";
     let mut kept = objects.create(&params, &with(name, "webhook-nondeletable")).await?;
     kept.data["data"][DISALLOWED.0] = DISALLOWED.1.into();
-    refused(objects.replace(name, &params, &kept).await.map_err(Into::into), unwanted)?;
+    rejected(objects.replace(name, &params, &kept).await.map_err(Into::into), unwanted)?;
     let gone = objects.delete(name, &DeleteParams::default()).await;
     let why = "the custom resource cannot be deleted because it contains unwanted key and value";
-    refused(gone.map_err(Into::into), why)?;
+    rejected(gone.map_err(Into::into), why)?;
     kept.data["data"][DISALLOWED.0] = "webhook-allow".into();
     objects.replace(name, &params, &kept).await?;
     objects.delete(name, &DeleteParams::default()).await?;
@@ -151,8 +151,8 @@ fn both_stages() -> Value {
 async fn mutates_custom_objects(scene: &Scene<'_>) -> Result<()> {
     let hooked = Hooked::new(scene).await?;
     let custom = any_kind(scene).await?;
-    let made = marked(scene, &hooked, &custom).await?;
-    ensure!(made.data["data"] == both_stages(), "{made:?}");
+    let created = marked(scene, &hooked, &custom).await?;
+    ensure!(created.data["data"] == both_stages(), "{created:?}");
     hooked.mutating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     custom.remove().await
 }
@@ -164,9 +164,9 @@ async fn prunes_afterwards(scene: &Scene<'_>) -> Result<()> {
         "properties": {"mutation-start": text, "mutation-stage-1": text}}}});
     let none = json!({"strategy": "None"});
     let custom = Custom::define(scene, versions([schema.clone(), schema], 0), none).await?;
-    let made = marked(scene, &hooked, &custom).await?;
+    let created = marked(scene, &hooked, &custom).await?;
     let wanted = json!({"mutation-start": "yes", "mutation-stage-1": "yes"});
-    ensure!(made.data["data"] == wanted, "{made:?}");
+    ensure!(created.data["data"] == wanted, "{created:?}");
     hooked.mutating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     custom.remove().await
 }
@@ -203,7 +203,7 @@ async fn denies_definitions(scene: &Scene<'_>) -> Result<()> {
             "names": {"plural": "denied", "singular": "denied", "kind": "Denied",
                 "listKind": "DeniedList"}}});
     let definitions: Api<CustomResourceDefinition> = Api::all(scene.client.clone());
-    refused(create(&definitions, definition).await, "the crd contains unwanted label")?;
+    rejected(create(&definitions, definition).await, "the crd contains unwanted label")?;
     hooked.validating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     Ok(())
 }
@@ -294,13 +294,13 @@ fn nonsense() -> [MatchCondition; 1] {
 async fn bad_validating_conditions(scene: &Scene<'_>) -> Result<()> {
     let hooked = Hooked::new(scene).await?;
     let hook = conditional(&hooked, "/always-deny", &nonsense());
-    refused(hooked.validate(hooked.label_key(), &[hook]).await, "compilation failed")
+    rejected(hooked.validate(hooked.label_key(), &[hook]).await, "compilation failed")
 }
 
 async fn bad_mutating_conditions(scene: &Scene<'_>) -> Result<()> {
     let hooked = Hooked::new(scene).await?;
     let hook = conditional(&hooked, "/mutating-configmaps", &nonsense());
-    refused(hooked.mutate(hooked.label_key(), &[hook]).await, "compilation failed")
+    rejected(hooked.mutate(hooked.label_key(), &[hook]).await, "compilation failed")
 }
 
 async fn skips_some(scene: &Scene<'_>) -> Result<()> {
@@ -309,8 +309,8 @@ async fn skips_some(scene: &Scene<'_>) -> Result<()> {
     hook["matchConditions"] =
         json!([{"name": "skip-me", "expression": "object.metadata.name != 'skip-me'"}]);
     hooked.mutate(hooked.label_key(), &[hook]).await?;
-    let made = hooked.made_of(json!({"mutation-start": "yes"})).await?;
-    ensure!(made == json!({"mutation-start": "yes", "mutation-stage-1": "yes"}), "{made}");
+    let created = hooked.made_of(json!({"mutation-start": "yes"})).await?;
+    ensure!(created == json!({"mutation-start": "yes", "mutation-stage-1": "yes"}), "{created}");
     let map = json!({"metadata": {"name": "skip-me"}, "data": {"mutation-start": "yes"}});
     let skipped = json!(create(&hooked.maps(), map).await?.data);
     ensure!(skipped == json!({"mutation-start": "yes"}), "{skipped}");

@@ -1,6 +1,6 @@
 //! An untyped JSON client, so that a test sends exactly what it specifies and no field is lost in a typed struct.
 
-use crate::rest::{self, PATIENCE};
+use crate::rest::{self, TIMEOUT};
 use crate::world::Scene;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::stream::BoxStream;
@@ -93,9 +93,9 @@ impl Rest {
         loop {
             let mut object = self.get(path.trim_end_matches("/status")).await?;
             change(&mut object);
-            let answer = self.replace(path, &object).await;
-            if !matches!(&answer, Err(error) if code(error) == 409) {
-                return answer;
+            let response = self.replace(path, &object).await;
+            if !matches!(&response, Err(error) if code(error) == 409) {
+                return response;
             }
         }
     }
@@ -140,7 +140,7 @@ pub fn code(error: &anyhow::Error) -> u16 {
 }
 
 /// Checks that the request was rejected with this status code, and returns the message.
-pub fn refused<T>(result: Result<T>, status: u16) -> Result<String> {
+pub fn rejected<T>(result: Result<T>, status: u16) -> Result<String> {
     let error =
         result.err().with_context(|| format!("the request succeeded, expected status {status}"))?;
     match error.downcast_ref::<kube::Error>() {
@@ -156,7 +156,7 @@ impl Watch {
     /// The next event's type and object; bookmarks are skipped.
     pub async fn next(&mut self) -> Result<(String, Value)> {
         loop {
-            let next = tokio::time::timeout(PATIENCE, self.0.next()).await.context("no event")?;
+            let next = tokio::time::timeout(TIMEOUT, self.0.next()).await.context("no event")?;
             let mut event = next.context("the watch has ended")??;
             let kind = event["type"].as_str().context("an event has a type")?.to_owned();
             if kind == "ERROR" {

@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::RwLock;
 
 /// How long a test may take. Upstream's timeouts are longer.
-const LIMIT: Duration = Duration::from_secs(300);
+const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Run = for<'a> fn(&'a Scene<'a>) -> LocalBoxFuture<'a, Result<()>>;
 
@@ -90,7 +90,9 @@ impl World {
                 client: Client::try_from(config)?,
                 namespace: self.cluster.namespace(&name),
             };
-            tokio::time::timeout(LIMIT, run(&scene)).await.context("not within the time limit")?
+            tokio::time::timeout(TEST_TIMEOUT, run(&scene))
+                .await
+                .context("not within the time limit")?
         };
         self.runtime.block_on(work)
     }

@@ -160,8 +160,8 @@ fn programs(cluster: &Cluster) {
     assert_eq!(on_node(cluster, "node-1", || page(&first)), "own");
     assert!(page(&second).contains("Hello from "));
     eventually("`why` names the port", 30, || {
-        let told = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).ok();
-        told.contains("port 8101/TCP of node-1 is in use by a process").then_some(())
+        let report = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).ok();
+        report.contains("port 8101/TCP of node-1 is in use by a process").then_some(())
     });
     assert_eq!(addresses(cluster, ns, "web", 2), all[1..]);
     drop(program);
@@ -172,8 +172,8 @@ fn programs(cluster: &Cluster) {
         spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 10250, targetPort: 8080}]}\n";
     cluster.apply(greedy);
     eventually("`why` reports the reserved port", 30, || {
-        let told = cluster.rkubectl(&["-n", ns, "why", "svc/greedy"]).ok();
-        told.contains("port 10250/TCP on the nodes is reserved for the kubelet").then_some(())
+        let report = cluster.rkubectl(&["-n", ns, "why", "svc/greedy"]).ok();
+        report.contains("port 10250/TCP on the nodes is reserved for the kubelet").then_some(())
     });
 }
 
@@ -184,8 +184,10 @@ fn in_turn(cluster: &Cluster) {
     let place = format!("{}:8102", addresses(cluster, ns, "first", 3)[0]);
     serve(cluster, ns, "second", 8102, "");
     eventually("the second one waits", 30, || {
-        let told = cluster.rkubectl(&["-n", ns, "why", "svc/second"]).ok();
-        told.contains("port 8102/TCP on the nodes is in use by Service in-turn/first").then_some(())
+        let report = cluster.rkubectl(&["-n", ns, "why", "svc/second"]).ok();
+        report
+            .contains("port 8102/TCP on the nodes is in use by Service in-turn/first")
+            .then_some(())
     });
     until_page("the first one", "from first-", || page(&place));
     cluster.rkubectl(&["-n", ns, "delete", "svc", "first"]).ok();
@@ -250,7 +252,7 @@ fn host_ports(cluster: &Cluster) {
 }
 
 /// Replies to every datagram with `words` until the process exits. Returns the port.
-pub fn say(words: &'static str) -> u16 {
+pub fn serve_udp(words: &'static str) -> u16 {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a port");
     let port = socket.local_addr().expect("its port").port();
     std::thread::spawn(move || {
@@ -297,7 +299,7 @@ fn datagrams(cluster: &Cluster) {
     };
     clients.iter().for_each(|client| assert_eq!(answers(client), ""));
     for words in ["one", "two"] {
-        lead(say(words));
+        lead(serve_udp(words));
         for client in &clients {
             until_page(&client.1, words, || answers(client));
         }

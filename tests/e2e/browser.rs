@@ -3,14 +3,14 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::ingress::{Authority, DEMO, nodes};
-use crate::run::{Ran, eventually, finish, run};
+use crate::run::{CommandOutput, eventually, finish, run};
 use std::path::Path;
 use std::process::Command;
 
 pub const TESTS: &[Test] = &[("browser_trusts_an_ingress_with_tls", shows)];
 
 /// Loads a URL, resolving its host to the node.
-fn browse(home: &Path, node: &str, url: &str) -> Ran {
+fn browse(home: &Path, node: &str, url: &str) -> CommandOutput {
     let resolve = format!("--host-resolver-rules=MAP *.web.example {node}");
     let profile = format!("--user-data-dir={}", home.join("profile").display());
     let mut browser = Command::new("chromium-headless-shell");

@@ -29,12 +29,12 @@ pub fn pod(name: &str, volume: Value) -> Value {
         "volumes": [volume]}})
 }
 
-pub struct Place<'a> {
+pub struct InNamespace<'a> {
     pub cluster: &'a Cluster,
     pub ns: &'a str,
 }
 
-impl Place<'_> {
+impl InNamespace<'_> {
     #[track_caller]
     pub fn k(&self, args: &[&str]) -> String {
         self.cluster.rkubectl(&[&["-n", self.ns], args].concat()).ok()
@@ -66,7 +66,7 @@ impl Place<'_> {
 
 fn sizes(cluster: &Cluster) {
     let namespace = cluster.namespace("sizes");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let volume = || json!({"persistentVolumeClaim": {"claimName": "c"}});
     place.apply(&[claim("c", "32Mi", "ReadWriteOnce"), pod("writer", volume())]);
     place.runs("writer");
@@ -104,7 +104,7 @@ fn sizes(cluster: &Cluster) {
 
 fn foreign_manifests(cluster: &Cluster) {
     let namespace = cluster.namespace("foreign");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let node = cluster.get(&["nodes"], "{.items[0].metadata.name}");
     let of_class = |name: &str| {
         let mut claim = claim(name, "16Mi", "ReadWriteOnce");
@@ -146,7 +146,7 @@ fn foreign_manifests(cluster: &Cluster) {
 
 fn ephemeral(cluster: &Cluster) {
     let namespace = cluster.namespace("ephemeral");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let template = claim("", "16Mi", "ReadWriteOncePod")["spec"].clone();
     let mut pod = pod("p", json!({"ephemeral": {"volumeClaimTemplate": {"spec": template}}}));
     let settings = |text: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "s"}, "data": {"a": text}});
@@ -172,7 +172,7 @@ fn ephemeral(cluster: &Cluster) {
 
 fn block_device(cluster: &Cluster) {
     let namespace = cluster.namespace("block");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let mut disk = claim("c", "16Mi", "ReadWriteOnce");
     disk["spec"]["volumeMode"] = "Block".into();
     let user = |name: &str, read_only: bool| {
@@ -198,8 +198,8 @@ fn block_device(cluster: &Cluster) {
     place.apply(&[user("reader", true)]);
     place.runs("reader");
     assert_eq!(place.sh("reader", "head -c 4 /dev/xvda"), "kept");
-    let refused = place.sh("reader", "echo x > /dev/xvda");
-    assert!(refused.contains("Operation not permitted"), "{refused}");
+    let denied = place.sh("reader", "echo x > /dev/xvda");
+    assert!(denied.contains("Operation not permitted"), "{denied}");
 
     let patch = r#"{"spec": {"resources": {"requests": {"storage": "32Mi"}}}}"#;
     place.k(&["patch", "pvc", "c", "-p", patch]);

@@ -15,8 +15,11 @@ fn clean_and_use_again(_: &Cluster) {
     let machine = Machine::start();
     machine.serve(&[]);
     let first = machine.container_after("");
-    let said = machine.cleanup();
-    assert!(said.contains("stopped `rkube server`") && said.contains("the data is kept"), "{said}");
+    let output = machine.cleanup();
+    assert!(
+        output.contains("stopped `rkube server`") && output.contains("the data is kept"),
+        "{output}"
+    );
     machine.assert_nothing_left();
     let again = machine.cleanup();
     assert!(again.starts_with("nothing to clean up"), "{again}");

@@ -13,13 +13,13 @@ fn root() -> &'static Path {
 }
 
 /// The path of something that `make clients` installed.
-fn made(name: &str) -> PathBuf {
+fn installed(name: &str) -> PathBuf {
     let path = root().join("target/clients").join(name);
     assert!(path.exists(), "{} is missing: `make clients` installs it", path.display());
     path
 }
 
-fn trial(cluster: &Cluster, program: &Path, script: &Path, name: &str) {
+fn run_script(cluster: &Cluster, program: &Path, script: &Path, name: &str) {
     let namespace = cluster.namespace(name);
     let mut command = Command::new(program);
     command.arg(script).arg(&namespace.name).stdin(Stdio::null());
@@ -32,12 +32,12 @@ fn trial(cluster: &Cluster, program: &Path, script: &Path, name: &str) {
 
 fn python(cluster: &Cluster) {
     let script = root().join("tests/clients/python/trial.py");
-    trial(cluster, &made("python/bin/python"), &script, "python");
+    run_script(cluster, &installed("python/bin/python"), &script, "python");
 }
 
 fn javascript(cluster: &Cluster) {
     // Node resolves imports relative to the script.
-    let script = made("node/node_modules").with_file_name("trial.mjs");
+    let script = installed("node/node_modules").with_file_name("trial.mjs");
     std::fs::copy(root().join("tests/clients/node/trial.mjs"), &script).expect("a copy");
-    trial(cluster, Path::new("node"), &script, "javascript");
+    run_script(cluster, Path::new("node"), &script, "javascript");
 }

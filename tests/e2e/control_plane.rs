@@ -7,14 +7,14 @@ use crate::run::{eventually, run};
 pub const TESTS: &[Test] = &[
     ("invalid_input_gets_upstream_error_messages", bad_input),
     ("broken_yaml_names_line_and_column", broken_yaml),
-    ("unauthenticated_requests_are_rejected", nobody_gets_in),
+    ("unauthenticated_requests_are_rejected", unauthenticated),
     ("a_second_server_on_the_data_directory_is_rejected", second_server),
     ("unreachable_server_error_names_the_address", unreachable),
     ("objects_survive_a_control_plane_kill", killed_and_started),
     ("join_with_a_wrong_token_fails", wrong_token),
 ];
 
-fn refused(cluster: &Cluster, manifest: &str) -> String {
+fn apply_error(cluster: &Cluster, manifest: &str) -> String {
     let rkubectl = env!("CARGO_BIN_EXE_rkubectl");
     cluster.kubectl_with(rkubectl, &["apply", "-f", "-"], manifest).fails()
 }
@@ -48,10 +48,10 @@ fn bad_input(cluster: &Cluster) {
         ("labels: {a: b} => labels: {'a b': b}", "Invalid value: \"a b\""),
     ];
     for (change, expected) in cases {
-        let answer = refused(cluster, &deployment("bad", change));
+        let answer = apply_error(cluster, &deployment("bad", change));
         assert!(answer.contains(expected), "{change}: {answer}");
     }
-    let answer = refused(cluster, &deployment("Bad_Name", ""));
+    let answer = apply_error(cluster, &deployment("Bad_Name", ""));
     assert!(answer.contains("a lowercase RFC 1123 subdomain must consist of"), "{answer}");
     let none = cluster.rkubectl(&["get", "deployments", "-A", "-o", "name"]).ok();
     assert!(!none.contains("bad"), "{none}");
@@ -74,7 +74,7 @@ fn broken_yaml(cluster: &Cluster) {
     assert!(answer.contains("alias"), "{answer}");
 }
 
-fn nobody_gets_in(_: &Cluster) {
+fn unauthenticated(_: &Cluster) {
     let curl = |args: &[&str]| {
         let mut all = vec!["-sk", "-o", "/dev/null", "-w", "%{http_code}"];
         all.extend(args);

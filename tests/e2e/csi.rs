@@ -1,11 +1,11 @@
 //! Volumes of a CSI driver that is installed like any other and runs in containers.
 
 use crate::Test;
-use crate::claims::{Place, claim, pod};
+use crate::claims::{InNamespace, claim, pod};
 use crate::cluster::{Cluster, Namespace};
-use crate::lost_nodes::Away;
+use crate::lost_nodes::KilledNode;
 use crate::run::eventually;
-use rkube_csi_driver::{Order, Pool};
+use rkube_csi_driver::{Injection, Pool};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ pub const TESTS: &[Test] = &[
     ("inline_volume_is_removed_with_its_pod", inline),
     ("volume_is_provisioned_in_its_pods_zone_and_pins_later_pods", zones),
     ("claim_can_request_a_csi_block_device", block_device),
-    ("volume_is_force_detached_from_an_out_of_service_node", seized),
+    ("volume_is_force_detached_from_an_out_of_service_node", force_detach),
     ("call_is_retried_after_the_driver_is_killed", killed),
 ];
 
@@ -32,33 +32,33 @@ pub fn as_driver() -> Option<ExitCode> {
 }
 
 /// A cluster with the driver.
-struct Scene<'a> {
+struct Fixture<'a> {
     cluster: &'a Cluster,
     namespace: Namespace<'a>,
     /// Where the driver runs. Removed after the pods and claims, which need it.
     system: Namespace<'a>,
     pool: Pool,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Fixture<'a> {
     fn start(cluster: &'a Cluster, name: &str) -> Self {
         Self::start_as(cluster, name, str::to_owned)
     }
 
     /// Installs the driver with a modified manifest.
     fn start_as(cluster: &'a Cluster, name: &str, change: impl FnOnce(&str) -> String) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let pool = Pool::open(folder.path()).expect("a pool");
+        let dir = tempfile::tempdir().expect("a directory");
+        let pool = Pool::open(dir.path()).expect("a pool");
         let system = cluster.namespace(&format!("{name}-driver"));
         let namespace = cluster.namespace(name);
         let program = std::env::current_exe().expect("a path of this program");
         let manifest = change(include_str!("../csi/deploy.yaml"))
             .replace("NAMESPACE", &system.name)
             .replace("PROGRAM", &program.display().to_string())
-            .replace("POOL", &folder.path().display().to_string());
+            .replace("POOL", &dir.path().display().to_string());
         cluster.apply(&manifest);
-        let scene = Scene { cluster, namespace, system, pool, _folder: folder };
+        let scene = Fixture { cluster, namespace, system, pool, _dir: dir };
         scene.runs();
         eventually("all nodes have the driver", 60, || {
             let drivers = cluster.get(&["csinodes"], "{.items[*].spec.drivers[*].name}");
@@ -74,8 +74,8 @@ impl<'a> Scene<'a> {
         }
     }
 
-    fn place(&self) -> Place<'_> {
-        Place { cluster: self.cluster, ns: &self.namespace.name }
+    fn place(&self) -> InNamespace<'_> {
+        InNamespace { cluster: self.cluster, ns: &self.namespace.name }
     }
 
     /// The pod of the driver on a node.
@@ -87,17 +87,17 @@ impl<'a> Scene<'a> {
     }
 
     /// Prints objects, logs and the journal, for debugging a failure.
-    fn tell_all(&self) {
+    fn dump_state(&self) {
         let (driver, user) = (["-n", &self.system.name], ["-n", &self.namespace.name]);
-        let say = |place: &[&str], args: &[&str]| {
-            let said = self.cluster.rkubectl(&[place, args].concat());
-            eprintln!("--- {args:?}\n{}{}", said.stdout, said.stderr);
+        let dump = |place: &[&str], args: &[&str]| {
+            let output = self.cluster.rkubectl(&[place, args].concat());
+            eprintln!("--- {args:?}\n{}{}", output.stdout, output.stderr);
         };
-        say(&user, &["get", "events,pods,pvc,pv,volumeattachments", "-o", "wide"]);
-        say(&driver, &["get", "events,pods", "-o", "wide"]);
+        dump(&user, &["get", "events,pods,pvc,pv,volumeattachments", "-o", "wide"]);
+        dump(&driver, &["get", "events,pods", "-o", "wide"]);
         let volumes = "jsonpath={.items[*].status['volumesInUse','volumesAttached']}";
-        say(&[], &["get", "nodes", "-o", volumes]);
-        say(&driver, &["logs", "--prefix", "-l", "app in (folders-controller,folders-node)"]);
+        dump(&[], &["get", "nodes", "-o", volumes]);
+        dump(&driver, &["logs", "--prefix", "-l", "app in (folders-controller,folders-node)"]);
         eprintln!("{:#?}", self.pool.journal().entries());
     }
 
@@ -116,17 +116,17 @@ impl<'a> Scene<'a> {
                 let mounts = self.cluster.rkubectl(&[&args[..], &["cat", "/proc/mounts"]].concat());
                 let status = self.cluster.get(&["node", node], "{.status}");
                 let is_mounted = mounts.ok().contains("kubernetes.io~csi");
-                let is_told = status.contains(&format!("kubernetes.io/csi/{DRIVER}"));
-                (!is_mounted && !is_told).then_some(())
+                let is_reported = status.contains(&format!("kubernetes.io/csi/{DRIVER}"));
+                (!is_mounted && !is_reported).then_some(())
             });
         }
     }
 }
 
-impl Drop for Scene<'_> {
+impl Drop for Fixture<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.tell_all();
+            self.dump_state();
         }
         // A failed test may have left pods and claims.
         let args = ["-n", &self.namespace.name, "delete", "pods,pvc", "--all", "--timeout=30s"];
@@ -154,7 +154,7 @@ fn user(name: &str, claim: &str) -> Value {
 }
 
 fn moves(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-moves");
+    let scene = Fixture::start(cluster, "csi-moves");
     let place = scene.place();
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let nodes: Vec<&str> = nodes.split(' ').collect();
@@ -166,8 +166,8 @@ fn moves(cluster: &Cluster) {
     place.apply(&[on(nodes[2], user("reader", "c"))]);
     eventually("the reader has a multi-attach event", 30, || {
         let about = "involvedObject.name=reader,reason=FailedAttachVolume";
-        let said = place.k(&["get", "events", "--field-selector", about, "-o", "wide"]);
-        said.contains("Volume is already used by pod(s) writer").then_some(())
+        let events_text = place.k(&["get", "events", "--field-selector", about, "-o", "wide"]);
+        events_text.contains("Volume is already used by pod(s) writer").then_some(())
     });
     place.k(&["delete", "pod", "writer"]);
     place.runs("reader");
@@ -195,7 +195,7 @@ fn moves(cluster: &Cluster) {
 }
 
 fn snapshot(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-snapshot");
+    let scene = Fixture::start(cluster, "csi-snapshot");
     let place = scene.place();
     cluster.apply(include_str!("../csi/snapshots.yaml"));
     for kind in ["volumesnapshots", "volumesnapshotclasses", "volumesnapshotcontents"] {
@@ -244,7 +244,7 @@ fn snapshot(cluster: &Cluster) {
 }
 
 fn inline(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-inline");
+    let scene = Fixture::start(cluster, "csi-inline");
     let place = scene.place();
     let attributes = json!({"purpose": "scratch"});
     place.apply(&[pod("p", json!({"csi": {"driver": DRIVER, "volumeAttributes": attributes}}))]);
@@ -252,16 +252,16 @@ fn inline(cluster: &Cluster) {
     assert_eq!(place.sh("p", "echo x > /data/f; cat /data/f"), "x\n");
     let entries = scene.pool.journal().entries().expect("calls");
     let published = entries.iter().find(|e| e.call == "NodePublishVolume").expect("a call");
-    let told = |key: &str| published.context.get(key).map(String::as_str);
-    assert_eq!(told("purpose"), Some("scratch"));
-    assert_eq!(told("csi.storage.k8s.io/pod.name"), Some("p"));
+    let context = |key: &str| published.context.get(key).map(String::as_str);
+    assert_eq!(context("purpose"), Some("scratch"));
+    assert_eq!(context("csi.storage.k8s.io/pod.name"), Some("p"));
     scene.assert_nothing_left();
     assert_eq!(scene.pool.journal().done(&published.volume).expect("calls").len(), 2);
 }
 
 fn zones(cluster: &Cluster) {
     // Each node is a separate zone.
-    let scene = Scene::start_as(cluster, "csi-zones", |manifest| {
+    let scene = Fixture::start_as(cluster, "csi-zones", |manifest| {
         let manifest = manifest.replace("Immediate", "WaitForFirstConsumer");
         let manifest = manifest.replace("--attach,", "--attach, --zone=any,");
         manifest.replace("- --attach\n", "- --attach\n            - --zone=$(NODE_NAME)\n")
@@ -290,7 +290,7 @@ fn zones(cluster: &Cluster) {
 }
 
 fn block_device(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-block");
+    let scene = Fixture::start(cluster, "csi-block");
     let place = scene.place();
     let mut disk = of_driver("c", "16Mi");
     disk["spec"]["volumeMode"] = "Block".into();
@@ -314,8 +314,8 @@ fn block_device(cluster: &Cluster) {
     scene.assert_nothing_left();
 }
 
-fn seized(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-seized");
+fn force_detach(cluster: &Cluster) {
+    let scene = Fixture::start(cluster, "csi-seized");
     let place = scene.place();
     place.apply(&[of_driver("c", "10Mi")]);
     // Not where the driver's controller runs, which would first have to be replaced.
@@ -330,7 +330,7 @@ fn seized(cluster: &Cluster) {
     place.apply(&[on(other, user("reader", "c"))]);
 
     cluster.node("kill", lost);
-    let away = Away { cluster, node: lost.to_owned() };
+    let away = KilledNode { cluster, node: lost.to_owned() };
     cluster
         .rkubectl(&["wait", "--for=condition=Ready=Unknown", "node", lost, "--timeout=60s"])
         .ok();
@@ -346,9 +346,9 @@ fn seized(cluster: &Cluster) {
 }
 
 fn killed(cluster: &Cluster) {
-    let scene = Scene::start(cluster, "csi-killed");
+    let scene = Fixture::start(cluster, "csi-killed");
     let place = scene.place();
-    let orders = scene.pool.orders();
+    let orders = scene.pool.injector();
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let node = nodes.split(' ').nth(1).expect("a node");
     let held = ["NodeStageVolume", "NodePublishVolume", "NodeUnpublishVolume", "NodeUnstageVolume"];
@@ -363,7 +363,7 @@ fn killed(cluster: &Cluster) {
         });
     };
     for call in held {
-        orders.give(call, &Order::HoldAfter).expect("an injection");
+        orders.inject(call, &Injection::HoldAfter).expect("an injection");
     }
     place.apply(&[of_driver("c", "10Mi"), on(node, user("p", "c"))]);
     die_in("NodeStageVolume");

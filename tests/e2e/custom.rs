@@ -47,8 +47,8 @@ fn large_set(cluster: &Cluster) {
         assert!(v2[&name].is_object() && v3[&name].is_object(), "{name}");
     }
     let below = "notaries.spec.office.solvers.pod.podTemplate.spec.affinity.nodeAffinity";
-    let said = k(&["explain", below], "").ok();
-    assert!(said.contains("By nodes' labels."), "{said}");
+    let explained = k(&["explain", below], "").ok();
+    assert!(explained.contains("By nodes' labels."), "{explained}");
 
     let deed = |name: &str, spec: Value| {
         json!({"apiVersion": format!("{}/v1", definitions::GROUP), "kind": "Deed",
@@ -73,8 +73,8 @@ fn large_set(cluster: &Cluster) {
         (json!({"notaryRef": {"name": "n"}, "names": ["x", "x"]}), "Duplicate value"),
         (json!({"notaryRef": {"name": "n"}, "copies": 200}), "too many copies"),
     ] {
-        let said = k(&["create", "-f", "-"], &deed("b", spec)).fails();
-        assert!(said.contains(wanted), "{said}");
+        let stderr = k(&["create", "-f", "-"], &deed("b", spec)).fails();
+        assert!(stderr.contains(wanted), "{stderr}");
     }
     let listed = k(&["get", "registry", "-o", "name"], "").ok();
     assert_eq!(listed.trim(), "deed.deeds.example.com/a");
@@ -129,8 +129,8 @@ fn collected(cluster: &Cluster) {
     cluster.rkubectl(&["delete", "namespace", ns, "--wait=false"]).ok();
     let condition = "{.status.conditions[?(@.type==\"NamespaceFinalizersRemaining\")].message}";
     eventually("the namespace reports the remaining finalizer", 30, || {
-        let said = cluster.get(&["namespace", ns], condition);
-        said.contains("example.com/hold in 1 resource instances").then_some(())
+        let message = cluster.get(&["namespace", ns], condition);
+        message.contains("example.com/hold in 1 resource instances").then_some(())
     });
     let release = r#"{"metadata":{"finalizers":null}}"#;
     cluster.rkubectl(&["-n", ns, "patch", "owner", "held", "--type=merge", "-p", release]).ok();

@@ -62,29 +62,29 @@ fn definition((kind, plural, scope, short, categories): &Names) -> Value {
     })
 }
 
-fn text(says: &str) -> Value {
-    json!({"type": "string", "description": says})
+fn text(description: &str) -> Value {
+    json!({"type": "string", "description": description})
 }
 
-fn number(says: &str) -> Value {
-    json!({"type": "integer", "format": "int32", "description": says})
+fn number(description: &str) -> Value {
+    json!({"type": "integer", "format": "int32", "description": description})
 }
 
-fn list(says: &str, items: Value) -> Value {
-    json!({"type": "array", "description": says, "items": items, "x-kubernetes-list-type": "atomic"})
+fn list(description: &str, items: Value) -> Value {
+    json!({"type": "array", "description": description, "items": items, "x-kubernetes-list-type": "atomic"})
 }
 
-fn object(says: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Value {
+fn object(description: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Value {
     let fields: Map<String, Value> = fields.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
-    let mut out = json!({"type": "object", "description": says, "properties": fields});
+    let mut out = json!({"type": "object", "description": description, "properties": fields});
     if !required.is_empty() {
         out["required"] = json!(required);
     }
     out
 }
 
-fn texts(says: &str) -> Value {
-    json!({"type": "object", "description": says, "additionalProperties": {"type": "string"}})
+fn texts(description: &str) -> Value {
+    json!({"type": "object", "description": description, "additionalProperties": {"type": "string"}})
 }
 
 fn notary_ref() -> Value {
@@ -401,9 +401,9 @@ fn node_term() -> Value {
     )
 }
 
-fn selector(says: &str) -> Value {
+fn selector(description: &str) -> Value {
     let mut out = object(
-        says,
+        description,
         &[],
         vec![
             ("matchExpressions", expressions()),

@@ -1,7 +1,7 @@
 //! Devices of a plugin and of a DRA driver, as pods without privileges see them.
 
 use crate::Test;
-use crate::claims::Place;
+use crate::claims::InNamespace;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
 use rkube_device_driver::dra::{DRIVER, Gadgets};
@@ -22,17 +22,17 @@ fn pod(name: &str) -> Value {
 }
 
 fn one_after_another(cluster: &Cluster) {
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     // Another /dev/zero.
-    let file = folder.path().join("widget0").display().to_string();
+    let file = dir.path().join("widget0").display().to_string();
     run("mknod", &["-m", "444", &file, "c", "1", "5"]).ok();
-    let widgets = Widgets::of(folder.path());
+    let widgets = Widgets::of(dir.path());
     widgets.offer(&["widget0"], &[]);
     let _serving =
         widgets.serve(&cluster.data_dir().join("nodes/node-2/agent/kubelet/device-plugins"));
 
     let namespace = cluster.namespace("devices");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let has_it = |pod: &str| {
         place.runs(pod);
         let script = "echo $WIDGETS; head -c 3 /dev/widget0 | wc -c; grep -c ' /widgets .* ro,' /proc/mounts";
@@ -79,7 +79,7 @@ fn by_claims(cluster: &Cluster) {
     let gadgets = Gadgets::new("/var/run/cdi");
     let _serving = gadgets.serve(&cluster.data_dir().join("nodes/node-2/agent/kubelet"));
     let namespace = cluster.namespace("gadgets");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let has_it = |pod: &str| {
         place.runs(pod);
         let path = "{.status.resourceClaimStatuses[0].resourceClaimName}";

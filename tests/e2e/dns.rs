@@ -2,7 +2,7 @@
 
 use crate::Test;
 use crate::balancers::{on_node, serve as serve_web};
-use crate::claims::Place;
+use crate::claims::InNamespace;
 use crate::cluster::Cluster;
 use crate::run::eventually;
 use serde_json::json;
@@ -67,7 +67,7 @@ fn stub_domain(cluster: &Cluster) {
 }
 
 /// Starts the pod `client` on node-1.
-fn start_client(place: &Place) {
+fn start_client(place: &InNamespace) {
     place.apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"},
         "spec": {"nodeName": "node-1", "terminationGracePeriodSeconds": 0,
             "containers": [{"name": "c", "image": "registry.rkube.local/web:1"}]}})]);
@@ -76,7 +76,7 @@ fn start_client(place: &Place) {
 
 fn custom(cluster: &Cluster) {
     let namespace = cluster.namespace("dns-custom");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     start_client(&place);
     let block =
         "--from-literal=home.server=home.test {\n log\n hosts {\n 192.0.2.9 nas.home.test\n }\n}";
@@ -91,7 +91,7 @@ fn custom(cluster: &Cluster) {
 
 fn host_port_53(cluster: &Cluster) {
     let namespace = cluster.namespace("dns-host");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     start_client(&place);
     let resolves = || {
         let query = "nslookup -type=a kubernetes.default.svc.cluster.local kube-dns.kube-system.svc.cluster.local";

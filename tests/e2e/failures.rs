@@ -15,7 +15,7 @@ pub const TESTS: &[Test] = &[
 const WEB: &str = "--image=registry.rkube.local/web:1";
 
 /// Container ids, restart counts and Ready transition times of a namespace's pods.
-fn lives(cluster: &Cluster, ns: &str) -> String {
+fn container_states(cluster: &Cluster, ns: &str) -> String {
     let path = "{range .items[*]}{.metadata.name} {.status.containerStatuses[0].containerID} \
         {.status.containerStatuses[0].restartCount} \
         {.status.conditions[?(@.type=='Ready')].status} \
@@ -48,7 +48,7 @@ fn killed_agent(cluster: &Cluster) {
     let namespace = cluster.namespace("agent");
     let ns = namespace.name.as_str();
     start(cluster, ns, "3");
-    let before = lives(cluster, ns);
+    let before = container_states(cluster, ns);
     run("pkill", &["-KILL", "-f", "rkube agent.*--node-name=node-2"]);
     eventually("its death is seen", 10, || {
         cluster.up_log().contains("the agent of node-2 ended").then_some(())
@@ -63,18 +63,18 @@ fn killed_agent(cluster: &Cluster) {
         let ran = cluster.rkubectl(&["-n", ns, "logs", "-l", "app=d"]);
         (ran.code == 0).then_some(())
     });
-    assert_eq!(lives(cluster, ns), before);
+    assert_eq!(container_states(cluster, ns), before);
 }
 
 fn killed_control_plane(cluster: &Cluster) {
     let namespace = cluster.namespace("control");
     let ns = namespace.name.as_str();
     start(cluster, ns, "3");
-    let before = lives(cluster, ns);
+    let before = container_states(cluster, ns);
     cluster.node("kill", "control-plane");
     cluster.node("start", "control-plane");
     let after = eventually("the API server responds", 20, || {
-        Some(lives(cluster, ns)).filter(|l| !l.is_empty())
+        Some(container_states(cluster, ns)).filter(|l| !l.is_empty())
     });
     assert_eq!(after, before);
     cluster.rkubectl(&["-n", ns, "scale", "deploy/d", "--replicas=4"]).ok();

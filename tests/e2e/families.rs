@@ -160,16 +160,16 @@ fn both(_: &Cluster) {
         reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
         further_range(cluster);
         many_endpoints(cluster);
-        own_addresses(cluster);
+        virtual_ips(cluster);
         policy(cluster);
         cluster.node("stop", "control-plane");
         let dir = format!("--data-dir={}", cluster.data_dir().display());
-        let told =
+        let stderr =
             run("timeout", &["30", env!("CARGO_BIN_EXE_rkube"), "server", "--no-agent", &dir])
                 .fails();
         assert!(
-            told.contains("cannot change the cluster's IP families from IPv4,IPv6 to IPv4"),
-            "{told}"
+            stderr.contains("cannot change the cluster's IP families from IPv4,IPv6 to IPv4"),
+            "{stderr}"
         );
     });
 }
@@ -205,7 +205,7 @@ fn many_endpoints(cluster: &Cluster) {
     }
 }
 
-fn own_addresses(cluster: &Cluster) {
+fn virtual_ips(cluster: &Cluster) {
     let _pool = Pool::of(
         cluster,
         "addresses: '10.99.0.200, fd00:10:99::200', ingress: '10.99.0.201, fd00:10:99::201'",
@@ -215,8 +215,8 @@ fn own_addresses(cluster: &Cluster) {
     let places =
         ["10.99.0.200:81", "[fd00:10:99::200]:81", "10.99.0.201:80", "[fd00:10:99::201]:80"];
     places.iter().for_each(|place| until_page(place, HELLO, || page(place)));
-    let told = cluster.rkubectl(&["why", "ingress/web"]).ok();
-    assert!(told.contains("1 of 1 endpoint ready"), "{told}");
+    let report = cluster.rkubectl(&["why", "ingress/web"]).ok();
+    assert!(report.contains("1 of 1 endpoint ready"), "{report}");
     let first = holder(cluster, NS, "fd00:10:99::200", "");
     cluster.rkubectl(&["label", "node", &first, &format!("{EXCLUDED}=")]).ok();
     let next = holder(cluster, NS, "fd00:10:99::200", &first);

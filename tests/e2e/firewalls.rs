@@ -2,7 +2,7 @@
 
 use crate::Test;
 use crate::cluster::Cluster;
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 
 pub const TESTS: &[Test] = &[
     ("cluster_traffic_passes_a_default_drop_firewall", closed_machines),
@@ -26,7 +26,7 @@ END";
 const OPEN: &str = "nft delete table ip filter";
 
 /// Runs a script in a node's network namespace, or on the host.
-fn shell(node: Option<&str>, script: &str) -> Ran {
+fn shell(node: Option<&str>, script: &str) -> CommandOutput {
     let Some(node) = node else { return run("sh", &["-ec", script]) };
     let agent = format!("agent .*--node-name={node} ");
     let pid = run("pgrep", &["--full", "--oldest", "--", &agent]).ok();

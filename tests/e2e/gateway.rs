@@ -35,12 +35,12 @@ impl Drop for Installed<'_> {
     }
 }
 
-fn until_answer(options: &[&str], wanted: &str) {
+fn until_response(options: &[&str], wanted: &str) {
     let what = format!("{wanted:?} from {options:?}");
     eventually(&what, 60, || curl(options).stdout.contains(wanted).then_some(()));
 }
 
-fn until_told(cluster: &Cluster, ns: &str, object: &str, wanted: &str) {
+fn until_why_reports(cluster: &Cluster, ns: &str, object: &str, wanted: &str) {
     eventually(&format!("{wanted:?} of {object}"), 30, || {
         cluster.rkubectl(&["-n", ns, "why", object]).ok().contains(wanted).then_some(())
     });
@@ -52,13 +52,13 @@ fn demo(cluster: &Cluster) {
     let k = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
     k(&["apply", "-f", GATEWAY]);
     k(&["wait", "--for=condition=Programmed", "gateway/web"]);
-    until_told(cluster, ns, "httproute/web", "ResolvedRefs=False (BackendNotFound)");
+    until_why_reports(cluster, ns, "httproute/web", "ResolvedRefs=False (BackendNotFound)");
     k(&["apply", "-f", DEMO]);
     let hosts = nodes(cluster).into_iter().chain(["localhost".to_owned()]);
     let urls: Vec<String> = hosts.map(|host| format!("http://{host}:8080/old")).collect();
-    urls.iter().for_each(|url| until_answer(&["-L", url], PAGE));
+    urls.iter().for_each(|url| until_response(&["-L", url], PAGE));
     for line in ["accepted by 1 of 1 parent", "listener http: 1 route", "3 of 3 endpoints ready"] {
-        until_told(cluster, ns, "httproute/web", line);
+        until_why_reports(cluster, ns, "httproute/web", line);
     }
     // A load balancer lists no node while the older Gateway holds its port.
     k(&["create", "service", "loadbalancer", "late", "--tcp=8080:8080"]);
@@ -73,7 +73,7 @@ fn demo(cluster: &Cluster) {
 
 /// Port 443 terminates TLS for the demo, and port 8443 passes TLS through to the API server. The listener on port 80
 /// conflicts with the Ingress.
-const ENTRANCE: &str = "
+const EDGE_GATEWAY: &str = "
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata: {namespace: gateway-edge, name: edge}
@@ -115,7 +115,7 @@ fn granted(cluster: &Cluster) {
     let k = |args: &[&str]| cluster.rkubectl(&[&["-n", &app.name], args].concat()).ok();
     let (authority, to_node) = (Authority::new(), format!("::{}:", nodes(cluster)[0]));
     let until = |url: &str, wanted: &str| {
-        until_answer(&["--connect-to", &to_node, "--cacert", authority.path(), url], wanted);
+        until_response(&["--connect-to", &to_node, "--cacert", authority.path(), url], wanted);
     };
     authority.certify(cluster, &app.name, "web", "web.example");
     authority.certify(cluster, &app.name, "old", "old.example");
@@ -124,10 +124,10 @@ fn granted(cluster: &Cluster) {
     until("https://old.example/", PAGE);
 
     let _installed = Installed::new(cluster);
-    cluster.apply(ENTRANCE);
-    until_told(cluster, &edge.name, "gateway/edge", "RefNotPermitted");
-    until_told(cluster, &edge.name, "gateway/edge", "cannot listen on port 80");
-    until_answer(
+    cluster.apply(EDGE_GATEWAY);
+    until_why_reports(cluster, &edge.name, "gateway/edge", "RefNotPermitted");
+    until_why_reports(cluster, &edge.name, "gateway/edge", "cannot listen on port 80");
+    until_response(
         &["--connect-to", &to_node, "-k", "https://api.example:8443/version"],
         "gitVersion",
     );

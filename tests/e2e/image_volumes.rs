@@ -1,7 +1,7 @@
 //! Image volumes, which mount the files of an image.
 
 use crate::Test;
-use crate::claims::Place;
+use crate::claims::InNamespace;
 use crate::cluster::Cluster;
 use crate::run::eventually;
 use serde_json::{Value, json};
@@ -21,19 +21,19 @@ fn pod(name: &str, image: &str, mounts: Value) -> Value {
 
 fn files(cluster: &Cluster) {
     let namespace = cluster.namespace("image-volumes");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let mounts = json!([{"name": "tools", "mountPath": "/tools"},
         {"name": "tools", "mountPath": "/part", "subPath": "bin", "readOnly": true}]);
     place.apply(&[pod("p", "registry.rkube.local/web:2", mounts)]);
     place.runs("p");
     assert!(place.sh("p", "cat /tools/etc/passwd").starts_with("root:"));
     for refused in ["touch /tools/new", "rm /part/busybox"] {
-        let told = place.sh("p", refused);
-        assert!(told.contains("Read-only file system"), "{refused}: {told}");
+        let output = place.sh("p", refused);
+        assert!(output.contains("Read-only file system"), "{refused}: {output}");
     }
     for program in ["/tools/bin/busybox", "/part/busybox"] {
-        let told = place.sh("p", &format!("{program} true"));
-        assert!(told.contains("Permission denied"), "{program}: {told}");
+        let output = place.sh("p", &format!("{program} true"));
+        assert!(output.contains("Permission denied"), "{program}: {output}");
     }
 
     let status = place.get("pod/p", "{.status.containerStatuses[0].volumeMounts[0]}");
@@ -45,12 +45,12 @@ fn files(cluster: &Cluster) {
 
 fn missing(cluster: &Cluster) {
     let namespace = cluster.namespace("image-missing");
-    let place = Place { cluster, ns: &namespace.name };
+    let place = InNamespace { cluster, ns: &namespace.name };
     let image = "registry.rkube.local/none:1";
     place.apply(&[pod("p", image, json!([{"name": "tools", "mountPath": "/tools"}]))]);
     let waiting = eventually("the pod waits for its volume's image", 60, || {
         let path = "{.status.containerStatuses[0].state.waiting.reason}:{.status.containerStatuses[0].state.waiting.message}";
-        Some(place.get("pod/p", path)).filter(|told| told.starts_with("ImagePullBackOff:"))
+        Some(place.get("pod/p", path)).filter(|state| state.starts_with("ImagePullBackOff:"))
     });
     assert!(waiting.contains(image), "{waiting}");
     place.k(&["delete", "pod", "p"]);

@@ -2,7 +2,7 @@
 
 use crate::Test;
 use crate::cluster::Cluster;
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use http::{HeaderMap, Request, Response};
@@ -37,7 +37,7 @@ pub fn nodes(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Runs curl with these options.
-pub fn curl(options: &[&str]) -> Ran {
+pub fn curl(options: &[&str]) -> CommandOutput {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
 
@@ -64,8 +64,8 @@ fn demo(cluster: &Cluster) {
     assert!(why("web").contains("3 of 3"), "{}", why("web"));
     let rule = "broken.example/x*=none:80,tls=lost";
     cluster.rkubectl(&["-n", ns, "create", "ingress", "broken", "--rule", rule]).ok();
-    let told = why("broken");
-    assert!(told.contains("service/none") && told.contains("secret/lost"), "{told}");
+    let report = why("broken");
+    assert!(report.contains("service/none") && report.contains("secret/lost"), "{report}");
     eventually("a Service that is not there", 20, || {
         let host = ["-H", "host: broken.example"];
         let url = format!("http://{}/x", nodes[0]);
@@ -250,11 +250,11 @@ fn certificates(cluster: &Cluster) {
     assert_ne!(ask(&second).code, 0, "a certificate from another CA is not trusted");
     second.certify(cluster, ns, "web", "*.web.example");
     eventually("the new certificate", 20, || served(&second));
-    let told = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
-    assert!(!told.contains("certificate"), "{told}");
+    let report = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
+    assert!(!report.contains("certificate"), "{report}");
     first.certify(cluster, ns, "web", "other.example");
-    let told = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
-    assert!(told.contains("other.example"), "{told}");
+    let report = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
+    assert!(report.contains("other.example"), "{report}");
 }
 
 /// A port of this machine, as the nodes reach it.
@@ -364,7 +364,7 @@ fn streams(cluster: &Cluster) {
     runtime.spawn(async move {
         while let Ok((stream, _)) = calls.accept().await {
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            tokio::spawn(server.serve_connection(TokioIo::new(stream), service_fn(answer)));
+            tokio::spawn(server.serve_connection(TokioIo::new(stream), service_fn(grpc_echo)));
         }
     });
     for host in ["chat.example", "calls.example"] {
@@ -398,7 +398,7 @@ fn streams(cluster: &Cluster) {
 }
 
 /// Responds as gRPC does, with the status in the trailers.
-async fn answer(
+async fn grpc_echo(
     request: Request<Incoming>,
 ) -> Result<
     Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>>,
@@ -426,11 +426,11 @@ fn taken_port(cluster: &Cluster) {
     let node = cluster.get(&["-n", ns, "pod", "squatter"], "{.status.hostIP}");
     let options = ["-n", ns, "create", "ingress", "web", "--rule", "/*=web:80"];
     cluster.rkubectl(&options).ok();
-    let told = eventually("the Ingress reports the occupied port", 30, || {
-        let told = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
-        told.contains("PortClosed").then_some(told)
+    let report = eventually("the Ingress reports the occupied port", 30, || {
+        let report = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
+        report.contains("PortClosed").then_some(report)
     });
-    assert!(told.contains("port 80") && told.contains("--ingress-http-port"), "{told}");
+    assert!(report.contains("port 80") && report.contains("--ingress-http-port"), "{report}");
     let until_addresses = |count: usize| {
         eventually("the status lists the nodes that have the port", 30, || {
             let all =
@@ -469,11 +469,14 @@ fn older_balancer(cluster: &Cluster) {
         }
         is_younger.then_some(())
     });
-    let told = eventually("the Ingress reports the port's owner", 30, || {
-        let told = k(&["why", "ingress/late"]);
-        told.contains("PortClosed").then_some(told)
+    let report = eventually("the Ingress reports the port's owner", 30, || {
+        let report = k(&["why", "ingress/late"]);
+        report.contains("PortClosed").then_some(report)
     });
-    assert!(told.contains(&format!("in use by the older LoadBalancer Service {ns}/web")), "{told}");
+    assert!(
+        report.contains(&format!("in use by the older LoadBalancer Service {ns}/web")),
+        "{report}"
+    );
     assert!(page().contains("Hello from rkube"), "{}", page());
     k(&["delete", "service", "web"]);
     eventually("the Ingress takes over", 30, || {

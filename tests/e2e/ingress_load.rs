@@ -16,14 +16,14 @@ pub const TESTS: &[Test] = &[
 
 const CLIENTS: usize = 8;
 /// Longer than any request may take.
-const PATIENCE: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Sends requests until `is_over`, a hundred per connection. Returns the errors.
-fn ask(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> {
-    let mut faults = Vec::new();
+fn send_requests(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> {
+    let mut errors = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
         let result = TcpStream::connect((node, 80)).and_then(|mut stream| {
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
             for _ in 0..100 {
                 stream.write_all(b"GET / HTTP/1.1\r\nhost: load.example\r\n\r\n")?;
                 let answer = read(&mut stream)?;
@@ -37,9 +37,9 @@ fn ask(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> 
             }
             Ok(())
         });
-        faults.extend(result.err().map(|error| error.to_string()));
+        errors.extend(result.err().map(|error| error.to_string()));
     }
-    faults
+    errors
 }
 
 /// Reads one complete response.
@@ -67,23 +67,23 @@ fn read(stream: &mut TcpStream) -> std::io::Result<String> {
 /// Sends load to the node while `what` runs.
 fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
     let (is_over, answered) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let faults: Vec<String> = std::thread::scope(|scope| {
-        let ask = || ask(node, &is_over, &answered);
+    let errors: Vec<String> = std::thread::scope(|scope| {
+        let ask = || send_requests(node, &is_over, &answered);
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(ask)).collect();
-        let over = Over(&is_over);
+        let over = SetOnDrop(&is_over);
         eventually("responses", 20, || (answered.load(Ordering::Relaxed) > 100).then_some(()));
         what(&answered);
         drop(over);
         clients.into_iter().flat_map(|client| client.join().expect("a client")).collect()
     });
     let answered = answered.into_inner();
-    assert!(faults.is_empty(), "{} of {answered} failed: {:?}", faults.len(), &faults[..1]);
+    assert!(errors.is_empty(), "{} of {answered} failed: {:?}", errors.len(), &errors[..1]);
 }
 
 /// Sets the flag on drop, including during a panic.
-pub struct Over<'a>(pub &'a AtomicBool);
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }

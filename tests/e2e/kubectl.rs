@@ -129,14 +129,14 @@ fn proxied_upgrade(cluster: &Cluster) {
          Sec-WebSocket-Protocol: v4.channel.k8s.io\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = BufReader::new(stream);
+    let mut response = BufReader::new(stream);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        assert_ne!(answer.read_line(&mut head).unwrap(), 0, "{head}");
+        assert_ne!(response.read_line(&mut head).unwrap(), 0, "{head}");
     }
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
     let mut message = [0; 5];
-    answer.read_exact(&mut message).unwrap();
+    response.read_exact(&mut message).unwrap();
     // A binary message of 3 bytes: channel 0, and 8080 with its low byte first.
     assert_eq!(message, [0x82, 3, 0, 0x90, 0x1f]);
     proxy.kill().unwrap();

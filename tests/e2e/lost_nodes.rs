@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     ("updates_and_jobs_complete_once_a_lost_node_is_back", comes_back),
-    ("updates_and_jobs_complete_once_a_lost_node_is_out_of_service", given_up),
+    ("updates_and_jobs_complete_once_a_lost_node_is_out_of_service", out_of_service),
 ];
 
 /// Pods per workload, one per node.
@@ -75,7 +75,7 @@ impl<'a> Workloads<'a> {
     }
 
     /// Starts the updates and kills the node whose StatefulSet pod is updated last.
-    fn lose_a_node_while_updating(&self) -> Away<'a> {
+    fn lose_a_node_while_updating(&self) -> KilledNode<'a> {
         let node = self.get("pod/named-0", "{.spec.nodeName}");
         for workload in UPDATED {
             let image = "*=registry.rkube.local/web:2";
@@ -84,7 +84,7 @@ impl<'a> Workloads<'a> {
         let last = format!("pod/named-{}", PODS - 1);
         self.until(&last, "{.spec.containers[0].image}", "registry.rkube.local/web:2");
         self.cluster.node("kill", &node);
-        Away { cluster: self.cluster, node }
+        KilledNode { cluster: self.cluster, node }
     }
 
     fn get(&self, what: &str, path: &str) -> String {
@@ -161,19 +161,19 @@ impl<'a> Workloads<'a> {
 }
 
 /// A killed node, which is restarted and untainted on drop.
-pub struct Away<'a> {
+pub struct KilledNode<'a> {
     pub cluster: &'a Cluster,
     pub node: String,
 }
 
-impl Away<'_> {
+impl KilledNode<'_> {
     pub fn taint(&self, taint: &str) {
         let taint = format!("{OUT_OF_SERVICE}{taint}");
         self.cluster.rkubectl(&["taint", "node", &self.node, &taint]);
     }
 }
 
-impl Drop for Away<'_> {
+impl Drop for KilledNode<'_> {
     fn drop(&mut self) {
         let dir = self.cluster.data_dir().display().to_string();
         let start = ["node", "start", "--data-dir", &dir, &self.node];
@@ -205,7 +205,7 @@ fn comes_back(cluster: &Cluster) {
     workloads.assert_jobs_complete();
 }
 
-fn given_up(cluster: &Cluster) {
+fn out_of_service(cluster: &Cluster) {
     let namespace = cluster.namespace("given-up");
     let workloads = Workloads::start(cluster, &namespace.name);
     let away = workloads.lose_a_node_while_updating();

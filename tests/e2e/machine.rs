@@ -1,6 +1,6 @@
 //! A simulated host, made of Linux namespaces, on which rkube runs directly.
 
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -49,13 +49,13 @@ impl Machine {
     }
 
     /// A command on the machine.
-    pub fn run(&self, command: &[&str]) -> Ran {
+    pub fn run(&self, command: &[&str]) -> CommandOutput {
         let enter = ["--target", &self.init, "--net", "--pid", "--mount", "--ipc"];
         run("nsenter", &[&enter[..], command].concat())
     }
 
     /// Runs a script on the machine, in its directory, with `PATH`, the data directory and the kubeconfig set.
-    pub fn shell(&self, script: &str) -> Ran {
+    pub fn shell(&self, script: &str) -> CommandOutput {
         let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().unwrap().display();
         let prelude = format!(
             "cd {}; export PATH={programs}:$PATH RKUBE_DATA_DIR=$PWD/data RKUBE_CGROUP_ROOT=/${{PWD##*/}} \
@@ -109,7 +109,7 @@ impl Machine {
         });
     }
 
-    pub fn rkubectl(&self, args: &[&str]) -> Ran {
+    pub fn rkubectl(&self, args: &[&str]) -> CommandOutput {
         let config = format!("--kubeconfig={}", self.data().join("admin.kubeconfig").display());
         self.run(&[&[env!("CARGO_BIN_EXE_rkubectl"), config.as_str()], args].concat())
     }

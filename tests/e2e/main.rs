@@ -66,14 +66,14 @@ fn main() -> ExitCode {
         return libtest_mimic::run(&arguments, trials(None)).exit_code();
     }
     if !run::is_inside() {
-        return run::go_inside();
+        return run::reexec_in_namespaces();
     }
     assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
     // They share one cluster, and some of them kill parts of it.
     arguments.test_threads = Some(1);
     let cluster = Arc::new(Cluster::start(3));
     let conclusion = libtest_mimic::run(&arguments, trials(Some(cluster.clone())));
-    let clean = noted("what is left behind", || cluster.stop_and_look());
+    let clean = record_failure("what is left behind", || cluster.stop_and_check_cleanup());
     if conclusion.has_failed() || clean.is_err() {
         cluster.show_logs();
         FAILURES.lock().unwrap().iter().for_each(|failure| eprintln!("FAILED {failure}"));
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs `what`. If it panics, records the message under `name` and returns it.
-fn noted(name: &str, what: impl FnOnce()) -> Result<(), String> {
+fn record_failure(name: &str, what: impl FnOnce()) -> Result<(), String> {
     catch_unwind(AssertUnwindSafe(what)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("panicked");
@@ -137,7 +137,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
             let name = format!("{group}::{name}");
             Trial::test(name.clone(), move || {
                 let cluster = cluster.ok_or_else(|| Failed::from("no cluster"))?;
-                Ok(noted(&name, || test(&cluster))?)
+                Ok(record_failure(&name, || test(&cluster))?)
             })
             .with_ignored_flag(has_own_command)
         })

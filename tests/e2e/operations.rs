@@ -10,7 +10,7 @@ pub const TESTS: &[Test] = &[
     ("certificates_renew_over_years_without_restarts", years),
     ("keys_are_rotated_and_nothing_is_restarted", rotated),
     ("rotate_all_revokes_stolen_keys_immediately", all_rotated),
-    ("node_changes_address_and_is_revoked", moved_and_shut_out),
+    ("node_changes_address_and_is_revoked", moved_and_revoked),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
 ];
@@ -56,8 +56,8 @@ fn years(_: &Cluster) {
     // All certificates expire at once, as on machines that were suspended.
     set_clock("+730d");
     until(&machine, &faked("rkubectl get --raw /api/v1/nodes/n/proxy/healthz"));
-    let refused = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
-    assert!(refused.contains("logged in"), "{refused}");
+    let rejected = machine.shell(&faked("rkubectl --kubeconfig copy get nodes")).fails();
+    assert!(rejected.contains("logged in"), "{rejected}");
     // Members query each other over new connections.
     until(&machine, &faked("rkube member list | grep -c ' Ok$' | grep -x 2"));
     let pods = machine.shell(&faked("rkubectl get pod p -o yaml")).ok();
@@ -111,18 +111,18 @@ fn rotated(_: &Cluster) {
 
     shell("rkube rotate ca --finish && rkube rotate token-key --finish --force");
     until(&machine, "test -e ended");
-    for refused in &of_old_keys {
-        until(&machine, &format!("! {refused}"));
+    for request in &of_old_keys {
+        until(&machine, &format!("! {request}"));
     }
     shell(&format!("{reach_node} && {}", by_token("rkubectl create token default")));
     until(&machine, &by_token(&lasting("token")));
-    for told in [
+    for read_ca in [
         "cat data/agent/pki/ca.crt",
         "find data/agent/pods -name ca.crt -type l -exec cat {} +",
         "rkubectl -n kube-system get cm extension-apiserver-authentication -o jsonpath={.data.client-ca-file}",
         &lasting("ca\\.crt"),
     ] {
-        until(&machine, &format!("{told} | cmp - data/server/pki/ca.crt"));
+        until(&machine, &format!("{read_ca} | cmp - data/server/pki/ca.crt"));
     }
 
     // A backup has the new keys, and the node needs no other token.
@@ -174,8 +174,8 @@ fn all_rotated(_: &Cluster) {
     );
 
     // It would take an hour if it waited for the silent node.
-    let said = shell("timeout 120 rkube rotate all --timeout=1h 2>&1");
-    assert!(said.contains("still trust the old CA: away."), "{said}");
+    let output = shell("timeout 120 rkube rotate all --timeout=1h 2>&1");
+    assert!(output.contains("still trust the old CA: away."), "{output}");
     machine.shell(&by_token("$(cat stolen/token)")).fails();
     until(&machine, "test -e api.ended -a -e node.ended");
     until(&machine, &format!("! {curl} https://10.9.0.1:10250/healthz"));
@@ -193,7 +193,7 @@ fn all_rotated(_: &Cluster) {
     machine.cleanup();
 }
 
-fn moved_and_shut_out(_: &Cluster) {
+fn moved_and_revoked(_: &Cluster) {
     let machine = Machine::start();
     machine.shell(&format!("setsid -f {SERVER} >>log 2>&1")).ok();
     until(&machine, "rkube token create --role node >token");
@@ -244,11 +244,14 @@ fn installed(_: &Cluster) {
         machine.shell("rkube install server --secure-prot 1").fails().contains("--secure-port")
     );
     assert_eq!(inventory(), before);
-    let said = shell(
+    let output = shell(
         "rkube install server --data-dir data --cgroup-root $RKUBE_CGROUP_ROOT --node-name m --node-ip 10.9.0.1 \
          --advertise-address 10.9.0.1",
     );
-    shell(&format!("setsid -f env -i -C / PATH=$PATH {} >>log 2>&1", said.lines().last().unwrap()));
+    shell(&format!(
+        "setsid -f env -i -C / PATH=$PATH {} >>log 2>&1",
+        output.lines().last().unwrap()
+    ));
     machine.apply_pod();
     machine.container_after("");
     // The sandbox's and the container's.
@@ -263,8 +266,8 @@ fn installed(_: &Cluster) {
         r#"printf '#!/bin/sh\n[ "$*" = "save -- engine:1" ] && cat engine.tar' >docker; chmod +x docker
         PATH=$PWD:$PATH rkube image push engine:1"#,
     );
-    let refused = machine.shell("head -c 9000000 /dev/urandom | rkube image load -").fails();
-    assert!(refused.starts_with("m: the server responded with 400"), "{refused}");
+    let rejected = machine.shell("head -c 9000000 /dev/urandom | rkube image load -").fails();
+    assert!(rejected.starts_with("m: the server responded with 400"), "{rejected}");
     for name in ["folder", "file", "piped", "engine"] {
         until(&machine, &format!("rkube image list | grep '^docker.io/library/{name}:1 .* m$'"));
     }

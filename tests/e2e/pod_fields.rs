@@ -12,7 +12,7 @@ pub const TESTS: &[Test] = &[
     ("set_hostname_as_fqdn_sets_the_kernel_hostname", full_hostname),
     ("runtime_class_selects_the_handler", runtime_class),
     ("pod_has_a_pid_limit", pids),
-    ("unsupported_fields_are_reported_by_name", refusals),
+    ("unsupported_fields_are_reported_by_name", unsupported_fields),
 ];
 
 /// Applies a pod with one container `c` that has these further fields.
@@ -147,14 +147,14 @@ fn runtime_class(cluster: &Cluster) {
     };
     assert_eq!([handler("plain"), handler("stays")], [Some("plain".into()), Some(String::new())]);
     assert_eq!(cluster.get(&["-n", ns, "pod", "stays"], started), since);
-    told(cluster, ns, "none", "no runtime for \"missing\" is configured");
+    await_sandbox_failure(cluster, ns, "none", "no runtime for \"missing\" is configured");
     for class in ["plain", "none"] {
         cluster.rkubectl(&["delete", "runtimeclass", class]).ok();
     }
 }
 
 /// Waits for a `FailedCreatePodSandBox` event that contains `words`.
-fn told(cluster: &Cluster, ns: &str, pod: &str, words: &str) {
+fn await_sandbox_failure(cluster: &Cluster, ns: &str, pod: &str, words: &str) {
     let field = format!("--field-selector=involvedObject.name={pod},reason=FailedCreatePodSandBox");
     eventually(&format!("{pod}: {words}"), 60, || {
         let messages = cluster.get(&["-n", ns, "events", &field], "{.items[*].message}");
@@ -162,11 +162,16 @@ fn told(cluster: &Cluster, ns: &str, pod: &str, words: &str) {
     });
 }
 
-fn refusals(cluster: &Cluster) {
+fn unsupported_fields(cluster: &Cluster) {
     let namespace = cluster.namespace("refused");
     let ns = namespace.name.as_str();
     pod(cluster, ns, "users", "", "hostUsers: false");
     pod(cluster, ns, "signal", "lifecycle: {stopSignal: SIGNONE}", "os: {name: linux}");
-    told(cluster, ns, "users", "spec.hostUsers cannot be applied: ");
-    told(cluster, ns, "signal", "spec.containers{c}.lifecycle.stopSignal cannot be applied: ");
+    await_sandbox_failure(cluster, ns, "users", "spec.hostUsers cannot be applied: ");
+    await_sandbox_failure(
+        cluster,
+        ns,
+        "signal",
+        "spec.containers{c}.lifecycle.stopSignal cannot be applied: ",
+    );
 }

@@ -68,13 +68,13 @@ spec: {{selector: {{app: server}}, ports: [{{port: 80, targetPort: 8080}}]}}
     // The server counts what reaches it from an address that the client has, and from another.
     let forged = server.rsplit_once('.').unwrap().0.to_owned() + ".250";
     exec(cluster, ns, "client", &format!("ip addr add {forged}/32 dev eth0"));
-    let heard_from = |source: &str| {
+    let received_from = |source: &str| {
         let before = echoes(cluster, ns, "server");
         let ping = format!("ping -c 2 -W 1 -I {source} {server} || true");
         exec(cluster, ns, "client", &ping);
         echoes(cluster, ns, "server") - before
     };
-    assert_eq!((heard_from(&client), heard_from(&forged)), (2, 0));
+    assert_eq!((received_from(&client), received_from(&forged)), (2, 0));
 }
 
 /// How many echo requests have reached a pod.

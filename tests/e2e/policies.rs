@@ -20,7 +20,7 @@ const PODS: [&str; 3] = ["a", "b", "c"];
 
 /// A source pod, a destination pod, a protocol and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Talk {
+struct Flow {
     from: String,
     to: String,
     protocol: &'static str,
@@ -28,7 +28,7 @@ struct Talk {
 }
 
 /// Three namespaces of three pods each, on two nodes.
-struct Scene<'a> {
+struct Fixture<'a> {
     cluster: &'a Cluster,
     namespaces: Vec<Namespace<'a>>,
     /// Network and address by `x/a`.
@@ -36,7 +36,7 @@ struct Scene<'a> {
     _servers: Vec<Running>,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Fixture<'a> {
     fn new(cluster: &'a Cluster, prefix: &str, names: &[&str]) -> Self {
         let namespaces: Vec<_> =
             names.iter().map(|name| cluster.namespace(&format!("{prefix}-{name}"))).collect();
@@ -61,7 +61,8 @@ spec:
             }
         }
         cluster.apply(&manifest);
-        let mut scene = Scene { cluster, namespaces, pods: BTreeMap::new(), _servers: Vec::new() };
+        let mut scene =
+            Fixture { cluster, namespaces, pods: BTreeMap::new(), _servers: Vec::new() };
         for (i, name) in names.iter().enumerate() {
             for pod in PODS {
                 scene.add(i, name, pod);
@@ -77,41 +78,41 @@ spec:
         self.cluster.rkubectl(&["-n", ns, "wait", ready, &of, "--timeout=60s"]).ok();
         let net = Net::of(self.cluster, ns, pod);
         let mut server = net.start("serve", &PORTS.map(|port| port.to_string()));
-        server.first_word();
+        server.await_output();
         self._servers.push(server);
         let ip = self.cluster.get(&["-n", ns, "pod", pod], "{.status.podIP}");
         self.pods.insert(format!("{short}/{pod}"), (net, ip));
     }
 
-    fn every_talk(&self) -> impl Iterator<Item = Talk> {
+    fn all_flows(&self) -> impl Iterator<Item = Flow> {
         let ends = self.pods.keys().flat_map(|from| self.pods.keys().map(move |to| (from, to)));
         let ways = ["tcp", "udp"].into_iter().flat_map(|p| PORTS.map(|port| (p, port)));
         let ways: Vec<_> = ways.collect();
         ends.flat_map(move |(from, to)| {
             let talk =
-                move |(protocol, port)| Talk { from: from.clone(), to: to.clone(), protocol, port };
+                move |(protocol, port)| Flow { from: from.clone(), to: to.clone(), protocol, port };
             ways.clone().into_iter().map(talk)
         })
     }
 
     /// The flows that currently succeed.
-    fn working(&self) -> BTreeSet<Talk> {
+    fn working(&self) -> BTreeSet<Flow> {
         let asking: Vec<_> = self
             .pods
             .iter()
             .map(|(from, (net, _))| {
-                let of_pod: Vec<Talk> = self.every_talk().filter(|t| t.from == *from).collect();
-                let target = |t: &Talk| format!("{}/{}:{}", t.protocol, self.pods[&t.to].1, t.port);
+                let of_pod: Vec<Flow> = self.all_flows().filter(|t| t.from == *from).collect();
+                let target = |t: &Flow| format!("{}/{}:{}", t.protocol, self.pods[&t.to].1, t.port);
                 let targets: Vec<String> = of_pod.iter().map(target).collect();
                 (net.start("ask", &targets), of_pod, targets)
             })
             .collect();
         let answered = asking.into_iter().flat_map(|(asked, of_pod, targets)| {
-            let said = asked.output();
-            let said: BTreeSet<&str> = said.lines().collect();
+            let stdout = asked.output();
+            let reached: BTreeSet<&str> = stdout.lines().collect();
             let pairs = of_pod.into_iter().zip(targets);
             pairs
-                .filter(|(_, target)| said.contains(target.as_str()))
+                .filter(|(_, target)| reached.contains(target.as_str()))
                 .map(|(talk, _)| talk)
                 .collect::<Vec<_>>()
         });
@@ -120,9 +121,9 @@ spec:
 
     /// Waits until exactly the allowed flows succeed.
     #[track_caller]
-    fn expect(&self, case: &str, allowed: impl Fn(&Talk) -> bool) {
-        let expected: BTreeSet<Talk> =
-            self.every_talk().filter(|t| t.from == t.to || allowed(t)).collect();
+    fn expect(&self, case: &str, allowed: impl Fn(&Flow) -> bool) {
+        let expected: BTreeSet<Flow> =
+            self.all_flows().filter(|t| t.from == t.to || allowed(t)).collect();
         let mut found = BTreeSet::new();
         for _ in 0..5 {
             found = self.working();
@@ -153,7 +154,7 @@ spec: {spec}
 }
 
 fn truth_table(cluster: &Cluster) {
-    let scene = Scene::new(cluster, "truth", &["x", "w", "z"]);
+    let scene = Fixture::new(cluster, "truth", &["x", "w", "z"]);
     scene.expect("without policies", |_| true);
 
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
@@ -161,11 +162,11 @@ fn truth_table(cluster: &Cluster) {
 
     scene.policy(0, "from-w", "{podSelector: {matchLabels: {pod: a}}, ingress: [{from: [{namespaceSelector: {matchLabels: {ns: w}}}], ports: [{port: 80}]}]}");
     let from_w =
-        |t: &Talk| t.to == "x/a" && t.from.starts_with("w/") && (t.protocol, t.port) == ("tcp", 80);
+        |t: &Flow| t.to == "x/a" && t.from.starts_with("w/") && (t.protocol, t.port) == ("tcp", 80);
     scene.expect("w reaches one port of x/a", |t| !t.to.starts_with("x/") || from_w(t));
 
     scene.policy(0, "own", "{podSelector: {matchLabels: {pod: b}}, ingress: [{from: [{podSelector: {matchLabels: {pod: c}}}, {namespaceSelector: {matchLabels: {ns: z}}, podSelector: {matchExpressions: [{key: pod, operator: In, values: [a, b]}]}}], ports: [{protocol: UDP, port: 80, endPort: 81}, {port: web}]}]}");
-    let own = |t: &Talk| {
+    let own = |t: &Flow| {
         t.to == "x/b"
             && ["x/c", "z/a", "z/b"].contains(&&*t.from)
             && (t.protocol == "udp" || t.port == 81)
@@ -176,12 +177,12 @@ fn truth_table(cluster: &Cluster) {
 
     // Restrict the egress of w/a. Its responses to others are unaffected.
     scene.policy(1, "egress", "{podSelector: {matchLabels: {pod: a}}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {ns: z}}}], ports: [{protocol: UDP}]}, {to: [{podSelector: {}}], ports: [{port: web}]}]}");
-    let egress = |t: &Talk| {
+    let egress = |t: &Flow| {
         t.from != "w/a"
             || t.to.starts_with("z/") && t.protocol == "udp"
             || t.to.starts_with("w/") && (t.protocol, t.port) == ("tcp", 81)
     };
-    let ingress = |t: &Talk| !t.to.starts_with("x/") || from_w(t) || own(t);
+    let ingress = |t: &Flow| !t.to.starts_with("x/") || from_w(t) || own(t);
     scene.expect("both directions", |t| egress(t) && ingress(t));
 
     // A namespace's label changes, and two policies are deleted.
@@ -206,12 +207,12 @@ fn truth_table(cluster: &Cluster) {
 }
 
 fn cut_and_kept(cluster: &Cluster) {
-    let scene = Scene::new(cluster, "cut", &["x"]);
+    let scene = Fixture::new(cluster, "cut", &["x"]);
     let ns = scene.namespaces[0].name.as_str();
     let (client, server) = (&scene.pods["x/a"], &scene.pods["x/c"]);
     let target = format!("{}:80", server.1);
     let mut held = client.0.start("hold", std::slice::from_ref(&target));
-    held.first_word();
+    held.await_output();
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
     let since = Instant::now();
     eventually("the connection is cut", 10, || held.has_ended().then_some(()));
@@ -234,13 +235,13 @@ spec:
 "
     ));
     eventually("the new pod has tried", 30, || {
-        let said = cluster.rkubectl(&["-n", ns, "logs", "new"]).stdout;
-        assert!(!said.contains("LEAK"), "{said}");
-        said.contains("closed").then_some(())
+        let logs = cluster.rkubectl(&["-n", ns, "logs", "new"]).stdout;
+        assert!(!logs.contains("LEAK"), "{logs}");
+        logs.contains("closed").then_some(())
     });
 
     let mut knocking = client.0.start("knock", &[target]);
-    knocking.first_word();
+    knocking.await_output();
     restart_agent(cluster, "node-1");
     let again = "{.status.conditions[?(@.type=='Ready')].status}";
     eventually("the node is back", 30, || {
@@ -254,8 +255,8 @@ spec:
     );
     let other = format!("tcp/{}:81", server.1);
     eventually("a later policy is enforced", 30, || {
-        let said = client.0.start("ask", std::slice::from_ref(&other)).output();
-        (!said.is_empty()).then_some(())
+        let reached = client.0.start("ask", std::slice::from_ref(&other)).output();
+        (!reached.is_empty()).then_some(())
     });
     assert!(!knocking.has_ended(), "a denied connection was let in");
     scene.delete(0, "deny");
@@ -264,7 +265,7 @@ spec:
 }
 
 fn flushed(cluster: &Cluster) {
-    let scene = Scene::new(cluster, "flushed", &["x"]);
+    let scene = Fixture::new(cluster, "flushed", &["x"]);
     scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
     scene.expect("nothing passes", |_| false);
     // Both nodes' rules, all of them.
@@ -277,7 +278,7 @@ fn flushed(cluster: &Cluster) {
 }
 
 fn dns_and_services(cluster: &Cluster) {
-    let scene = Scene::new(cluster, "front", &["x"]);
+    let scene = Fixture::new(cluster, "front", &["x"]);
     let ns = scene.namespaces[0].name.as_str();
     cluster.apply(&format!(
         "apiVersion: v1

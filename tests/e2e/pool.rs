@@ -1,10 +1,10 @@
 //! Load balancers with virtual IPs, which fail over between nodes.
 
 use crate::Test;
-use crate::balancers::{addresses, page, say, serve, until_page};
+use crate::balancers::{addresses, page, serve, serve_udp, until_page};
 use crate::cluster::Cluster;
 use crate::ingress::DEMO;
-use crate::ingress_load::Over;
+use crate::ingress_load::SetOnDrop;
 use crate::run::eventually;
 use rkube_api::ingress::EXCLUDED;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -53,8 +53,8 @@ fn why(cluster: &Cluster, ns: &str, name: &str) -> String {
 pub fn holder(cluster: &Cluster, ns: &str, address: &str, except: &str) -> String {
     let words = format!("{address} is at ");
     eventually(&format!("a node has {address}"), 30, || {
-        let told = why(cluster, ns, "web");
-        let node = told.split(&words).nth(1)?.split_whitespace().next()?.to_owned();
+        let report = why(cluster, ns, "web");
+        let node = report.split(&words).nth(1)?.split_whitespace().next()?.to_owned();
         (node != except).then_some(node)
     })
 }
@@ -103,7 +103,7 @@ addressType: IPv4
 endpoints: [{{addresses: [10.99.0.1]}}]
 ports: [{{port: {}, protocol: UDP}}]
 ",
-        say("pong")
+        serve_udp("pong")
     ));
     let annotate = [
         "-n",
@@ -183,7 +183,7 @@ fn moves(cluster: &Cluster) {
     let is_over = AtomicBool::new(false);
     let silence = std::thread::scope(|scope| {
         let longest = scope.spawn(|| silence(at, &is_over));
-        let over = Over(&is_over);
+        let over = SetOnDrop(&is_over);
         cluster.node("kill", &first);
         let next = holder(cluster, ns, "10.99.0.210", &first);
         until_page("the address at another node", "Hello from ", || page(at));

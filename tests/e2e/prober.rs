@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The environment variable that selects the prober's role.
 const ROLE: &str = "RKUBE_TEST_PROBER";
 /// How long a probe waits for a response.
-const PATIENCE: Duration = Duration::from_millis(700);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Runs the role that [`ROLE`] selects; `None` if it is unset.
 pub fn as_prober() -> Option<ExitCode> {
@@ -18,7 +18,7 @@ pub fn as_prober() -> Option<ExitCode> {
     let targets: Vec<String> = std::env::args().skip(1).collect();
     match role.as_str() {
         "serve" => serve(&targets),
-        "ask" => ask(&targets),
+        "ask" => probe(&targets),
         "hold" => hold(&targets[0]),
         _ => knock(&targets[0]),
     }
@@ -67,7 +67,7 @@ impl Running {
     }
 
     /// Waits for the first byte of output.
-    pub fn first_word(&mut self) {
+    pub fn await_output(&mut self) {
         let mut word = [0];
         self.0.stdout.as_mut().expect("an output").read_exact(&mut word).expect("a word");
     }
@@ -84,7 +84,7 @@ impl Drop for Running {
     }
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     println!("{text}");
     let _ = std::io::stdout().flush();
 }
@@ -109,32 +109,32 @@ fn serve(ports: &[String]) {
             }
         });
     }
-    say("served");
+    print_line("served");
     loop {
         std::thread::park();
     }
 }
 
 /// Prints the targets that respond. Each is `tcp/ADDRESS:PORT` or `udp/ADDRESS:PORT`.
-fn ask(targets: &[String]) {
+fn probe(targets: &[String]) {
     let asked = targets.iter().cloned().map(|target| {
         std::thread::spawn(move || {
             let (protocol, address) = target.split_once('/').expect("a protocol");
             let address: SocketAddr = address.parse().expect("an address");
             let answers = match protocol {
-                "tcp" => TcpStream::connect_timeout(&address, PATIENCE).is_ok(),
-                _ => asked_by_udp(address),
+                "tcp" => TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok(),
+                _ => probe_udp(address),
             };
             answers.then_some(target)
         })
     });
     let asked: Vec<_> = asked.collect();
-    asked.into_iter().filter_map(|one| one.join().expect("a thread")).for_each(|t| say(&t));
+    asked.into_iter().filter_map(|one| one.join().expect("a thread")).for_each(|t| print_line(&t));
 }
 
-fn asked_by_udp(address: SocketAddr) -> bool {
+fn probe_udp(address: SocketAddr) -> bool {
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(PROBE_TIMEOUT)).expect("a timeout");
     socket.connect(address).is_ok() && socket.send(b"?").is_ok() && socket.recv(&mut [0]).is_ok()
 }
 
@@ -144,7 +144,7 @@ fn hold(target: &str) {
     stream.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
     let mut echo = || stream.write_all(b"?").and_then(|()| stream.read_exact(&mut [0]));
     echo().expect("an answer");
-    say("open");
+    print_line("open");
     while echo().is_ok() {
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -153,6 +153,6 @@ fn hold(target: &str) {
 /// Retries a connection until it succeeds.
 fn knock(target: &str) {
     let address: SocketAddr = target.parse().expect("an address");
-    say("knocking");
+    print_line("knocking");
     while TcpStream::connect_timeout(&address, Duration::from_millis(20)).is_err() {}
 }

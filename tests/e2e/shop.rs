@@ -48,7 +48,7 @@ fn no_order_is_lost(cluster: &Cluster) {
         for victim in victims {
             std::thread::sleep(Duration::from_millis(rng.random_range(0..2000)));
             shop.kill(victim);
-            shop.goes_on(victim);
+            shop.await_recovery(victim);
         }
         drop(_closing);
         customer.join().expect("the customer")
@@ -84,12 +84,12 @@ impl Shop<'_> {
         self.k(&["rollout", "status", "statefulset/db", "--timeout=120s"]);
         self.k(&["wait", "--for=condition=Complete", "job/orders", "--timeout=60s"]);
         eventually("each copy has the job's orders", 60, || {
-            let count = |pod: &str| self.ask(pod, "select count(*) from orders").stdout;
+            let count = |pod: &str| self.query(pod, "select count(*) from orders").stdout;
             ["db-0", "db-1"].iter().all(|pod| count(pod) == "1000\n").then_some(())
         });
     }
 
-    fn ask(&self, pod: &str, question: &str) -> crate::run::Ran {
+    fn query(&self, pod: &str, question: &str) -> crate::run::CommandOutput {
         let psql =
             ["-n", self.ns, "exec", pod, "--", "psql", "--host=localhost", "-qtAc", question];
         self.cluster.rkubectl(&psql)
@@ -147,7 +147,7 @@ impl Shop<'_> {
     }
 
     /// Waits until orders are taken again.
-    fn goes_on(&self, after: Victim) {
+    fn await_recovery(&self, after: Victim) {
         let before = self.taken.load(Ordering::Relaxed);
         eventually(&format!("orders are taken after the death of {after:?}"), 120, || {
             (self.taken.load(Ordering::Relaxed) > before + 5).then_some(())
@@ -157,7 +157,7 @@ impl Shop<'_> {
 
     /// This test's orders in the database.
     fn orders(&self) -> BTreeSet<String> {
-        let kept = self.ask("db-0", "select what from orders where what like 'test %'").ok();
+        let kept = self.query("db-0", "select what from orders where what like 'test %'").ok();
         kept.lines().map(str::to_owned).collect()
     }
 

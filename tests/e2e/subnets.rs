@@ -3,7 +3,7 @@
 
 use crate::Test;
 use crate::cluster::Cluster;
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -48,7 +48,7 @@ impl Machines {
         self.dir.path().join(name)
     }
 
-    fn rkubectl(&self, args: &[&str]) -> Ran {
+    fn rkubectl(&self, args: &[&str]) -> CommandOutput {
         let config = format!("--kubeconfig={}", self.path("server/admin.kubeconfig").display());
         let enter = ["-t", &self.init, "-n", env!("CARGO_BIN_EXE_rkubectl"), &config];
         run("nsenter", &[&enter[..], args].concat())
@@ -93,11 +93,11 @@ fn meet(_: &Cluster) {
         let ran = machines.rkubectl(&["get", "nodes", "-o", path]);
         (ran.stdout.trim() == "True True True").then_some(())
     });
-    let told = eventually("a node reports which port is closed", 60, || {
-        let told = machines.rkubectl(&["why", "node/n2"]).ok();
-        told.contains("PodNetworkBlocked").then_some(told)
+    let report = eventually("a node reports which port is closed", 60, || {
+        let report = machines.rkubectl(&["why", "node/n2"]).ok();
+        report.contains("PodNetworkBlocked").then_some(report)
     });
-    assert!(told.contains("ufw allow 8472/udp") && told.contains("10.2.0.12"), "{told}");
+    assert!(report.contains("ufw allow 8472/udp") && report.contains("10.2.0.12"), "{report}");
     std::fs::write(machines.path("open"), "").unwrap();
     eventually("the node clears the condition", 60, || {
         machines.rkubectl(&["why", "node/n2"]).ok().contains("node/n2: ready").then_some(())

@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::kubectls::kubectls;
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 
 pub const TESTS: &[Test] = &[
     ("top_reports_cpu_usage", top),
@@ -50,7 +50,9 @@ fn top(cluster: &Cluster) {
     let mut programs: Vec<String> = kubectls().into_iter().map(|(_, path)| path).collect();
     programs.push(env!("CARGO_BIN_EXE_rkubectl").into());
     for program in &programs {
-        let top = |args: &[&str]| -> Ran { cluster.kubectl(program, &[&["top"], args].concat()) };
+        let top = |args: &[&str]| -> CommandOutput {
+            cluster.kubectl(program, &[&["top"], args].concat())
+        };
         let sorted = ["pod", "-n", ns, "--sort-by=cpu", "--no-headers"];
         eventually(&format!("{program}: one burns, one sleeps"), 60, || {
             let rows = rows(&top(&sorted).ok());
@@ -102,7 +104,7 @@ fn monitors(cluster: &Cluster) {
     let pod = pods.iter().find(|pod| pod["podRef"]["name"] == "burns").expect("the pod");
     assert!(pod["memory"]["workingSetBytes"].as_u64() > Some(0), "{pod}");
     assert_eq!(pod["network"]["name"], "eth0");
-    ask_the_agent(cluster, ns, &node);
+    scrape_agent(cluster, ns, &node);
 }
 
 fn dashboards(cluster: &Cluster) {
@@ -150,7 +152,7 @@ fn dashboards(cluster: &Cluster) {
 }
 
 /// Scrapes the agent directly with a service account token, as Prometheus does.
-fn ask_the_agent(cluster: &Cluster, ns: &str, node: &str) {
+fn scrape_agent(cluster: &Cluster, ns: &str, node: &str) {
     let k = |args: &[&str]| cluster.rkubectl(args).ok();
     let address = "{.status.addresses[?(@.type=='InternalIP')].address}";
     let address = cluster.get(&["node", node], address);
@@ -161,12 +163,12 @@ fn ask_the_agent(cluster: &Cluster, ns: &str, node: &str) {
         run("curl", &["-sk", "--max-time", "30", "-H", &bearer, &url]).ok()
     };
     let user = format!("user=system:serviceaccount:{ns}:default");
-    let refused = ask();
-    assert!(refused.starts_with("Forbidden") && refused.contains(&user), "{refused}");
+    let denied = ask();
+    assert!(denied.starts_with("Forbidden") && denied.contains(&user), "{denied}");
     k(&["create", "clusterrole", ns, "--verb=get", "--resource=nodes/metrics"]);
     let subject = format!("--serviceaccount={ns}:default");
     k(&["create", "clusterrolebinding", ns, &format!("--clusterrole={ns}"), &subject]);
-    let told = ask();
+    let metrics = ask();
     k(&["delete", "clusterrole,clusterrolebinding", ns]);
-    assert!(told.contains("\nresource_scrape_error 0"), "{told}");
+    assert!(metrics.contains("\nresource_scrape_error 0"), "{metrics}");
 }

@@ -37,8 +37,8 @@ fn deployment(cluster: &Cluster) {
         let found = |page: &&str| run("curl", &["-s", "--max-time", "5", page]).stdout;
         pages.iter().all(|page| found(page).starts_with("Hello from rkube")).then_some(())
     });
-    let told = "http://localhost/ leads to the service default/web\n";
-    assert!(cluster.up_log().contains(told), "{}", cluster.up_log());
+    let expected = "http://localhost/ leads to the service default/web\n";
+    assert!(cluster.up_log().contains(expected), "{}", cluster.up_log());
 
     k(&["scale", "deploy/web", "--replicas=10"]).ok();
     k(&["rollout", "status", "deploy/web", "--timeout=90s"]).ok();
@@ -117,12 +117,12 @@ fn port_forward(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     cluster.rkubectl(&["-n", ns, "run", "web", "--image=registry.rkube.local/web:1"]).ok();
     cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
-    let told = tempfile::NamedTempFile::new().expect("a file");
+    let stderr_file = tempfile::NamedTempFile::new().expect("a file");
     let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_rkubectl"))
         .args(["-n", ns, "port-forward", "pod/web", "18080:8080", "18081:8081"])
         .env("KUBECONFIG", cluster.kubeconfig())
         .stdout(std::process::Stdio::null())
-        .stderr(told.reopen().expect("a file"))
+        .stderr(stderr_file.reopen().expect("a file"))
         .spawn()
         .expect("rkubectl");
     let page = eventually("a response through the tunnel", 20, || {
@@ -131,15 +131,15 @@ fn port_forward(cluster: &Cluster) {
     });
     // Nothing listens on that port: the connection closes promptly, and stderr has the reason.
     let closed = run("curl", &["-s", "--max-time", "10", "http://127.0.0.1:18081/"]);
-    let told = eventually("the reason", 10, || {
-        let told = std::fs::read_to_string(told.path()).unwrap_or_default();
-        told.contains("error occurred forwarding 18081 -> 8081: ").then_some(told)
+    let errors = eventually("the reason", 10, || {
+        let text = std::fs::read_to_string(stderr_file.path()).unwrap_or_default();
+        text.contains("error occurred forwarding 18081 -> 8081: ").then_some(text)
     });
     let _ = child.kill();
     let _ = child.wait();
     assert!(page.contains("from web"), "{page}");
     assert!([52, 56].contains(&closed.code), "the connection closes immediately: {closed:?}");
-    assert!(told.contains("refused"), "{told}");
+    assert!(errors.contains("refused"), "{errors}");
 }
 
 fn no_image(cluster: &Cluster) {

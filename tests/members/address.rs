@@ -1,7 +1,7 @@
 //! The API server's virtual IP.
 
 use crate::Test;
-use crate::cluster::{Cluster, PATIENCE, RKUBECTL};
+use crate::cluster::{Cluster, RKUBECTL, TIMEOUT_SECS};
 use crate::run::{eventually, run};
 use serde_yaml::Value;
 use std::time::{Duration, Instant};
@@ -35,12 +35,12 @@ fn a_client_survives_its_member() {
     };
     let mut moves = 0;
     for member in 0..3 {
-        eventually("the API responds at its virtual IP", PATIENCE, ask);
+        eventually("the API responds at its virtual IP", TIMEOUT_SECS, ask);
         let before = cluster.log(member).matches("this machine now announces").count();
         moves += usize::from(before > 0);
         cluster.kill(member);
         let killed = Instant::now();
-        eventually("the API responds without the member", PATIENCE, ask);
+        eventually("the API responds without the member", TIMEOUT_SECS, ask);
         let silence = killed.elapsed();
         eprintln!("responded {silence:?} after m{} was killed", member + 1);
         assert!(silence < Duration::from_secs(10));

@@ -34,7 +34,7 @@ pub struct Records {
     /// Creates with no response or an unknown outcome.
     pub unknown: Vec<String>,
     /// Creates that the server reported as not applied.
-    pub refused: Vec<String>,
+    pub rejected: Vec<String>,
     pub watched: Vec<Vec<Event>>,
     /// Violations detected during the run.
     pub broken: Vec<String>,
@@ -47,8 +47,8 @@ pub type Objects = BTreeMap<String, (u64, u64)>;
 pub fn judge(records: &Records, start: &Objects, end: &[Objects]) -> Vec<String> {
     let mut wrong = records.broken.clone();
     for (n, events) in records.watched.iter().enumerate() {
-        let says = |what: String| format!("watcher {n}: {what}");
-        wrong.extend(order(events).into_iter().map(says));
+        let prefixed = |what: String| format!("watcher {n}: {what}");
+        wrong.extend(order(events).into_iter().map(prefixed));
         if *events != records.watched[0] {
             wrong.push(format!("watchers 0 and {n} saw different things"));
         }
@@ -65,8 +65,8 @@ pub fn judge(records: &Records, start: &Objects, end: &[Objects]) -> Vec<String>
     }
     let added: BTreeSet<&str> =
         events.iter().filter(|e| e.kind == Kind::Added).map(|e| &*e.name).collect();
-    let refused = records.refused.iter().filter(|name| added.contains(&***name));
-    wrong.extend(refused.map(|name| format!("{name} was rejected but exists")));
+    let applied = records.rejected.iter().filter(|name| added.contains(&***name));
+    wrong.extend(applied.map(|name| format!("{name} was rejected but exists")));
     let known: BTreeSet<&str> = records
         .acknowledged
         .iter()
@@ -128,7 +128,7 @@ fn difference(a: &Objects, b: &Objects) -> String {
 }
 
 /// Tests that the checks detect each kind of violation.
-pub fn find_what_they_should() {
+pub fn detect_violations() {
     let event =
         |kind, name: &str, revision, value| Event { kind, name: name.into(), revision, value };
     let events = vec![
@@ -145,7 +145,7 @@ pub fn find_what_they_should() {
             acked(Kind::Deleted, "w0-1", 0),
         ],
         unknown: vec!["w1-1".into(), "w1-2".into()],
-        refused: vec!["w2-1".into()],
+        rejected: vec!["w2-1".into()],
         watched: vec![events.clone(), events],
         broken: Vec::new(),
     };
@@ -169,7 +169,7 @@ pub fn find_what_they_should() {
     finds("follows", &|r, _| both(r, &|e| e.push(event(Kind::Added, "w1-1", 20, 1))));
     finds("follows", &|r, _| both(r, &|e| e[1].value = 2));
     finds("something else", &|_, m| m.retain(|name, _| name != "w1-1"));
-    finds("was rejected", &|r, _| r.refused.push("w1-1".into()));
+    finds("was rejected", &|r, _| r.rejected.push("w1-1".into()));
     finds("never written", &|r, _| r.unknown.clear());
     finds("no watcher saw it", &|r, _| r.acknowledged[0].revision = 13);
     finds("out loud", &|r, _| r.broken.push("out loud".into()));

@@ -1,7 +1,7 @@
 //! Runs control plane members as processes, with helpers for requests and fault injection.
 
 use crate::net::Net;
-use crate::run::{Ran, eventually, run};
+use crate::run::{CommandOutput, eventually, run};
 use rkube_client::Endpoints;
 use serde_json::Value;
 use std::fmt::Write;
@@ -15,7 +15,7 @@ pub const RKUBE: &str = env!("CARGO_BIN_EXE_rkube");
 pub const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
 
 /// In seconds; longer than an election takes on a busy machine.
-pub const PATIENCE: u64 = 20;
+pub const TIMEOUT_SECS: u64 = 20;
 
 /// Machines for members m1, m2, … on a dedicated network. Member indexes start at 0.
 pub struct Cluster {
@@ -42,13 +42,13 @@ impl Cluster {
     /// Starts `count` voters; the first bootstraps the cluster.
     pub fn start(count: usize) -> Self {
         let cluster = Cluster::machines(count);
-        cluster.found(0);
+        cluster.bootstrap(0);
         cluster.join_all(1..count);
         cluster
     }
 
     /// Starts the first member of a new cluster.
-    pub fn found(&self, member: usize) {
+    pub fn bootstrap(&self, member: usize) {
         self.spawn(member, &[]);
         self.await_ready(member);
     }
@@ -133,13 +133,13 @@ impl Cluster {
     }
 
     /// Starts a server that is expected to exit, and waits for it.
-    pub fn server_ends(&self, member: usize, more: &[&str]) -> Ran {
+    pub fn server_ends(&self, member: usize, more: &[&str]) -> CommandOutput {
         let before = self.log(member).len();
         self.spawn(member, more);
         let status = self.await_end(member);
         let log = self.log(member);
         let stderr = log[before..].to_owned();
-        Ran { code: status.code().unwrap_or(-1), stdout: String::new(), stderr }
+        CommandOutput { code: status.code().unwrap_or(-1), stdout: String::new(), stderr }
     }
 
     /// A member's complete log.
@@ -153,7 +153,8 @@ impl Cluster {
     pub fn await_end(&self, member: usize) -> ExitStatus {
         let mut process = self.processes[member].lock().unwrap();
         let child = process.as_mut().expect("a running member");
-        let status = eventually("a member ends", PATIENCE, || child.try_wait().expect("a child"));
+        let status =
+            eventually("a member ends", TIMEOUT_SECS, || child.try_wait().expect("a child"));
         *process = None;
         status
     }
@@ -186,19 +187,19 @@ impl Cluster {
     }
 
     /// Runs `rkube` for a member's data directory.
-    pub fn rkube(&self, member: usize, args: &[&str]) -> Ran {
+    pub fn rkube(&self, member: usize, args: &[&str]) -> CommandOutput {
         let dir = self.data_dir(member).display().to_string();
         run(RKUBE, &[args, &["--data-dir", &dir]].concat())
     }
 
     /// Runs rkubectl against one member alone.
-    pub fn rkubectl(&self, member: usize, args: &[&str]) -> Ran {
+    pub fn rkubectl(&self, member: usize, args: &[&str]) -> CommandOutput {
         self.kubectl(RKUBECTL, member, args)
     }
 
     /// Runs a kubectl against one member. `--server` keeps rkubectl from failing over to the other members in the
     /// kubeconfig.
-    pub fn kubectl(&self, program: &str, member: usize, args: &[&str]) -> Ran {
+    pub fn kubectl(&self, program: &str, member: usize, args: &[&str]) -> CommandOutput {
         let (kubeconfig, url) = (self.kubeconfig(member), self.url(member));
         run(program, &[&["--kubeconfig", &kubeconfig, "--server", &url], args].concat())
     }
@@ -229,8 +230,8 @@ impl Cluster {
     }
 
     /// The response to a GET, or `None` if there is none within `limit`.
-    pub fn get(&self, client: &kube::Client, path: &str, patience: Duration) -> Option<Answer> {
-        self.block_on(async { tokio::time::timeout(patience, get(client, path)).await.ok()? })
+    pub fn get(&self, client: &kube::Client, path: &str, limit: Duration) -> Option<ApiResponse> {
+        self.block_on(async { tokio::time::timeout(limit, get(client, path)).await.ok()? })
     }
 
     /// The member list as reported to this client; empty on failure.
@@ -252,7 +253,7 @@ impl Cluster {
             });
             answer.flatten().filter(|a| a.code == 200)
         };
-        eventually("a member serves", PATIENCE, ready);
+        eventually("a member serves", TIMEOUT_SECS, ready);
     }
 
     /// Waits until there are `voters` voters, one leader and no lag. Returns the leader.
@@ -272,7 +273,7 @@ impl Cluster {
         let running = (0..self.count()).filter(|&m| self.runs(m));
         let clients: Vec<kube::Client> = running.map(|m| self.client(m, &[m])).collect();
         let mut tries = 0;
-        eventually(&format!("{voters} members vote and none lags"), PATIENCE, || {
+        eventually(&format!("{voters} members vote and none lags"), TIMEOUT_SECS, || {
             tries += 1;
             settled(&self.members_by(&clients[tries % clients.len()]), voters, lag)
         })
@@ -318,21 +319,21 @@ impl Drop for Cluster {
 
 /// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     pub code: u16,
     pub warning: Option<String>,
     pub body: Value,
 }
 
-async fn get(client: &kube::Client, path: &str) -> Option<Answer> {
+async fn get(client: &kube::Client, path: &str) -> Option<ApiResponse> {
     use http_body_util::BodyExt;
     let request = http::Request::get(path).body(kube::client::Body::empty()).expect("a request");
-    let answer = client.send(request).await.ok()?;
-    let (head, body) = answer.into_parts();
+    let response = client.send(request).await.ok()?;
+    let (head, body) = response.into_parts();
     let body = body.collect().await.ok()?.to_bytes();
     let warning = head.headers.get("warning").and_then(|w| w.to_str().ok()).map(str::to_owned);
     let body = serde_json::from_slice(&body).unwrap_or_default();
-    Some(Answer { code: head.status.as_u16(), warning, body })
+    Some(ApiResponse { code: head.status.as_u16(), warning, body })
 }
 
 /// The leader, if there are exactly `voters` members, all healthy voters and at most `lag` behind.

@@ -11,8 +11,8 @@ use serde_json::json;
 use std::process::{Child, Command, Stdio};
 
 pub const TESTS: &[Test] = &[
-    ("nothing is created twice when the leader dies", nothing_is_made_twice),
-    ("a node fails over when its server dies", a_node_goes_on),
+    ("nothing is created twice when the leader dies", nothing_is_created_twice),
+    ("a node fails over when its server dies", node_fails_over),
 ];
 
 const REPLICAS: usize = 60;
@@ -40,7 +40,7 @@ where
 }
 
 /// The leader dies while creating a Deployment's pods; the next leader continues from the existing ones.
-fn nothing_is_made_twice() {
+fn nothing_is_created_twice() {
     let cluster = Cluster::start(3);
     let leader = cluster.await_voters(3);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -85,7 +85,7 @@ impl Drop for Running {
 }
 
 /// A hollow node finds the other members through its kubeconfig.
-fn a_node_goes_on() {
+fn node_fails_over() {
     let cluster = Cluster::start(3);
     let log = cluster.log_file("hollow");
     let _node = Running(

@@ -9,8 +9,8 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[Test] = &[
-    ("the checks detect violations", crate::checks::find_what_they_should),
-    ("nothing is lost and writes continue", nothing_is_lost_and_writes_go_on),
+    ("the checks detect violations", crate::checks::detect_violations),
+    ("nothing is lost and writes continue", nothing_is_lost_and_writes_continue),
     ("a clean stop of the leader hands over", a_clean_stop_hands_over),
 ];
 
@@ -20,7 +20,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// granting and counting votes, and the client's retry.
 const STEPS: u32 = 5;
 /// How long a pause or partition lasts, and the measurement window after a kill.
-const LASTS: Duration = Duration::from_secs(3);
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -33,7 +33,7 @@ const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Pause, Fault::Cut];
 
 impl Fault {
     /// Injects the fault into the leader and then restores it. Returns the time of the injection.
-    fn inflict(self, cluster: &Cluster, leader: usize) -> Instant {
+    fn inject(self, cluster: &Cluster, leader: usize) -> Instant {
         // These are the times that are measured: nothing else is waited for.
         let wait_until = |end: Instant| {
             std::thread::sleep(end.saturating_duration_since(Instant::now()));
@@ -46,17 +46,17 @@ impl Fault {
         let done = Instant::now();
         match self {
             Fault::Kill => {
-                wait_until(done + LASTS / 3);
+                wait_until(done + FAULT_DURATION / 3);
                 cluster.spawn(leader, &[]);
-                wait_until(done + LASTS);
+                wait_until(done + FAULT_DURATION);
             }
             Fault::Pause => {
-                wait_until(done + LASTS);
+                wait_until(done + FAULT_DURATION);
                 cluster.signal(leader, "CONT");
             }
             Fault::Cut => {
-                wait_until(done + LASTS);
-                cluster.net.mend(leader);
+                wait_until(done + FAULT_DURATION);
+                cluster.net.heal(leader);
             }
         }
         done
@@ -64,7 +64,7 @@ impl Fault {
 }
 
 /// An injected fault.
-struct Done {
+struct InjectedFault {
     fault: Fault,
     leader: usize,
     /// When, on this machine's clock, to find it in the logs.
@@ -74,11 +74,11 @@ struct Done {
 
 /// How many faults of each kind.
 fn rounds() -> usize {
-    let told = std::env::var("RKUBE_FAULTS").ok();
-    told.map_or(2, |n| n.parse().expect("RKUBE_FAULTS is a number"))
+    let configured = std::env::var("RKUBE_FAULTS").ok();
+    configured.map_or(2, |n| n.parse().expect("RKUBE_FAULTS is a number"))
 }
 
-fn nothing_is_lost_and_writes_go_on() {
+fn nothing_is_lost_and_writes_continue() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster);
     let start = objects(&cluster, 0);
@@ -86,12 +86,12 @@ fn nothing_is_lost_and_writes_go_on() {
         start.into_iter().filter(|(name, _)| name.starts_with("counter")).map(zeroed).collect();
     assert_eq!(start.len(), COUNTERS);
     eventually("the load is under way", 10, || (load.acknowledged_at().len() > 100).then_some(()));
-    let mut done: Vec<Done> = Vec::new();
+    let mut done: Vec<InjectedFault> = Vec::new();
     for _ in 0..rounds() {
         for fault in FAULTS {
             let leader = cluster.await_health(3);
             let clock = jiff::Timestamp::now();
-            done.push(Done { fault, leader, clock, at: fault.inflict(&cluster, leader) });
+            done.push(InjectedFault { fault, leader, clock, at: fault.inject(&cluster, leader) });
         }
     }
     cluster.await_health(3);
@@ -99,14 +99,14 @@ fn nothing_is_lost_and_writes_go_on() {
     let acknowledged = load.acknowledged_at();
     let late = load.late();
     let records = load.finish(&cluster);
-    let told = cluster.await_voters(3);
+    let final_leader = cluster.await_voters(3);
     eprintln!(
         "{} writes acknowledged, {} of unknown outcome, {} rejected; m{} leads; the machine was late by \
          {late:.0?} at worst",
         acknowledged.len(),
         records.unknown.len(),
-        records.refused.len(),
-        told + 1
+        records.rejected.len(),
+        final_leader + 1
     );
     let members: Vec<Objects> = (0..3).map(|member| objects(&cluster, member)).collect();
     let wrong = judge(&records, &start, &members);
@@ -164,7 +164,12 @@ fn gap(from: Instant, to: Instant, acknowledged: &[Instant]) -> Duration {
 
 /// Prints the write gaps and returns those that are too long, with their times. The limits allow for the machine's
 /// scheduling delay.
-fn measure(done: &[Done], end: Instant, acknowledged: &[Instant], late: Duration) -> Vec<String> {
+fn measure(
+    done: &[InjectedFault],
+    end: Instant,
+    acknowledged: &[Instant],
+    late: Duration,
+) -> Vec<String> {
     let ends = done.iter().skip(1).map(|next| next.at).chain([end]);
     let gaps: Vec<Duration> =
         done.iter().zip(ends).map(|(fault, to)| gap(fault.at, to, acknowledged)).collect();

@@ -15,35 +15,35 @@ use tokio_rustls::TlsConnector;
 
 pub const TESTS: &[Test] = &[(
     "idle unauthenticated connections do not slow down an admin",
-    an_administrator_does_not_notice,
+    flood_does_not_slow_down_an_admin,
 )];
 
 /// The server's file descriptor limit.
 const DESCRIPTORS: usize = 400;
 /// Connections to each of the API port and the peer port.
-const STRANGERS: usize = 640;
+const IDLE_CONNECTIONS: usize = 640;
 /// Below the connection limit, or they would evict each other before their handshakes complete.
 const AT_ONCE: usize = 16;
 const REQUESTS: usize = 100;
 /// Timeout of a TLS handshake.
-const PATIENCE: Duration = Duration::from_secs(20);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// In total more than one log segment, so that the store must open a new file.
 const WRITES: usize = 24;
 
-fn an_administrator_does_not_notice() {
+fn flood_does_not_slow_down_an_admin() {
     let cluster = Cluster::machines(1);
     cluster.spawn_limited(0, DESCRIPTORS);
     cluster.await_ready(0);
     let calm = slowest(&cluster);
-    let strangers = cluster.block_on(flood(&cluster));
-    assert!(strangers >= STRANGERS, "only {strangers} connections were accepted");
+    let accepted = cluster.block_on(flood(&cluster));
+    assert!(accepted >= IDLE_CONNECTIONS, "only {accepted} connections were accepted");
 
     let flooded = eventually("requests take less than twice their time", 60, || {
         let flooded = slowest(&cluster);
         (flooded < 2 * calm).then_some(flooded)
     });
     eprintln!(
-        "99 of 100 requests within {calm:.1?}, among {strangers} idle connections {flooded:.1?}"
+        "99 of 100 requests within {calm:.1?}, among {accepted} idle connections {flooded:.1?}"
     );
     let file = cluster.path("large");
     std::fs::write(&file, "x".repeat(900_000)).unwrap();
@@ -83,8 +83,9 @@ async fn flood(cluster: &Cluster) -> usize {
     };
     let mut greeted = 0;
     for port in [6443, 2380] {
-        for _ in 0..STRANGERS / AT_ONCE {
-            let greetings = (0..AT_ONCE).map(|_| tokio::time::timeout(PATIENCE, greet(port)));
+        for _ in 0..IDLE_CONNECTIONS / AT_ONCE {
+            let greetings =
+                (0..AT_ONCE).map(|_| tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(port)));
             for stream in join_all(greetings).await.into_iter().filter_map(|g| g.ok().flatten()) {
                 // Closing the connection would free its slot.
                 std::mem::forget(stream);

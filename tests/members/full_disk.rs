@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub const TESTS: &[Test] =
-    &[("clients fail over from a member with a full disk", one_of_three_has_no_room)];
+    &[("clients fail over from a member with a full disk", clients_fail_over_from_a_full_disk)];
 
 const STARVED: usize = 2;
 /// Longer than a client needs to find another member.
-const GOES_ON: Duration = Duration::from_secs(5);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A small tmpfs mounted at a member's data directory.
 struct SmallDisk(PathBuf);
@@ -62,10 +62,10 @@ fn write_until_full(cluster: &Cluster, writer: &Api<ConfigMap>) {
     });
 }
 
-fn one_of_three_has_no_room() {
+fn clients_fail_over_from_a_full_disk() {
     let cluster = Cluster::machines(3);
     let disk = SmallDisk::mount(&cluster.data_dir(STARVED));
-    cluster.found(0);
+    cluster.bootstrap(0);
     cluster.join_all(1..3);
     let maps = |members: &[usize]| Api::default_namespaced(cluster.client(STARVED, members));
     let map = |name: &str| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
@@ -76,7 +76,8 @@ fn one_of_three_has_no_room() {
     write_until_full(&cluster, &healthy);
 
     // Watches on this member are closed, and requests are served by another member.
-    let ended = async { tokio::time::timeout(GOES_ON, watch.for_each(async |_| {})).await };
+    let ended =
+        async { tokio::time::timeout(FAILOVER_TIMEOUT, watch.for_each(async |_| {})).await };
     cluster.block_on(ended).expect("the watch ends");
     cluster.block_on(async {
         let created = async {
@@ -86,13 +87,13 @@ fn one_of_three_has_no_room() {
                 assert!(full, "{status:?}");
             }
         };
-        tokio::time::timeout(GOES_ON, created).await.expect("a write by another member");
+        tokio::time::timeout(FAILOVER_TIMEOUT, created).await.expect("a write by another member");
         moving.get("elsewhere").await.expect("a read by another member");
     });
 
-    let said = cluster.rkubectl(STARVED, &["get", "--raw", "/readyz?verbose"]).fails();
-    assert!(said.contains("[-]disk failed: no disk space for the write-ahead log"), "{said}");
-    assert!(said.contains("[+]leader ok"), "{said}");
+    let readyz = cluster.rkubectl(STARVED, &["get", "--raw", "/readyz?verbose"]).fails();
+    assert!(readyz.contains("[-]disk failed: no disk space for the write-ahead log"), "{readyz}");
+    assert!(readyz.contains("[+]leader ok"), "{readyz}");
     cluster.rkubectl(STARVED, &["get", "--raw", "/livez"]).ok();
     for member in [STARVED, 0] {
         for table in [

@@ -23,9 +23,9 @@ const WRITERS: usize = 6;
 /// One starts on each member; the last one keeps switching members.
 const WATCHERS: usize = 4;
 /// The last watcher switches members after this many events.
-const RESTLESS: usize = 25;
+const SWITCH_AFTER_EVENTS: usize = 25;
 /// How long a client waits for a response before it tries another member.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between a client's requests, which leaves CPU for the members on a two-core machine.
 const PACE: Duration = Duration::from_millis(20);
 /// A writer deletes the object that it created this many writes ago; a multiple of the number of write kinds.
@@ -58,8 +58,8 @@ impl Seen {
         self.records.lock().unwrap().unknown.push(name.into());
     }
 
-    fn refused(&self, name: &str) {
-        self.records.lock().unwrap().refused.push(name.into());
+    fn rejected(&self, name: &str) {
+        self.records.lock().unwrap().rejected.push(name.into());
     }
 
     fn broken(&self, what: String) {
@@ -70,19 +70,19 @@ impl Seen {
 
 /// The outcome of a request.
 enum Sent {
-    Answer(u16, Value),
+    Response(u16, Value),
     /// It may have arrived.
     Unknown,
 }
 
 /// A client for each member, and the index of the current one.
 #[derive(Clone)]
-struct Ways {
+struct MemberClients {
     clients: Vec<kube::Client>,
     at: usize,
 }
 
-impl Ways {
+impl MemberClients {
     async fn send(&mut self, method: Method, path: &str, body: Option<&Value>) -> Sent {
         let text = body.map(|b| b.to_string().into_bytes()).unwrap_or_default();
         let request = Request::builder().method(method).uri(path);
@@ -95,12 +95,12 @@ impl Ways {
             let value = serde_json::from_slice(&bytes).unwrap_or_default();
             Some((head.status.as_u16(), value))
         };
-        match tokio::time::timeout(PATIENCE, work).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, work).await {
             Ok(Some((code, value))) => {
                 if code >= 500 {
                     self.next();
                 }
-                Sent::Answer(code, value)
+                Sent::Response(code, value)
             }
             _ => {
                 self.next();
@@ -121,7 +121,7 @@ impl Ways {
 /// The running clients.
 pub struct Load {
     seen: Arc<Seen>,
-    ways: Ways,
+    ways: MemberClients,
     stop: CancellationToken,
     writers: Vec<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
@@ -133,17 +133,17 @@ impl Load {
     pub fn start(cluster: &Cluster) -> Self {
         cluster.rkubectl(0, &["create", "namespace", "load"]).ok();
         let clients = || (0..cluster.count()).map(|m| cluster.client(0, &[m])).collect();
-        let ways = |at: usize| Ways { clients: clients(), at: at % cluster.count() };
+        let ways = |at: usize| MemberClients { clients: clients(), at: at % cluster.count() };
         let mut setting_up = ways(0);
         let revision = cluster.block_on(async {
             let ways = &mut setting_up;
             for counter in 0..COUNTERS {
                 let made =
                     ways.send(Method::POST, MAPS, Some(&map(&counter_name(counter), 0))).await;
-                assert!(matches!(made, Sent::Answer(201, _)), "a counter");
+                assert!(matches!(made, Sent::Response(201, _)), "a counter");
             }
             match ways.send(Method::GET, MAPS, None).await {
-                Sent::Answer(200, list) => revision_of(&list),
+                Sent::Response(200, list) => revision_of(&list),
                 _ => panic!("no list"),
             }
         });
@@ -184,7 +184,7 @@ impl Load {
                 task.await.expect("a client");
             }
             let last = self.ways.send(Method::POST, MAPS, Some(&map(LAST, 0))).await;
-            assert!(matches!(last, Sent::Answer(201, _)), "the last write");
+            assert!(matches!(last, Sent::Response(201, _)), "the last write");
             for (n, watcher) in self.watchers.drain(..).enumerate() {
                 let end = tokio::time::timeout(Duration::from_secs(20), watcher).await;
                 let events = end.unwrap_or_else(|_| panic!("watcher {n} does not come to the end"));
@@ -215,7 +215,7 @@ pub fn value_of(object: &Value) -> u64 {
 }
 
 /// Creates uniquely named objects, increments a shared counter, and deletes old objects.
-async fn write(own: usize, mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
+async fn write(own: usize, mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
     let mut pace = tokio::time::interval(PACE);
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for n in 0u64.. {
@@ -232,58 +232,58 @@ async fn write(own: usize, mut ways: Ways, seen: Arc<Seen>, stop: CancellationTo
     }
 }
 
-async fn create(ways: &mut Ways, name: &str, value: u64, seen: &Seen) {
+async fn create(ways: &mut MemberClients, name: &str, value: u64, seen: &Seen) {
     match ways.send(Method::POST, MAPS, Some(&map(name, value))).await {
-        Sent::Answer(201, object) => {
+        Sent::Response(201, object) => {
             seen.acknowledge(Kind::Added, name, revision_of(&object), value);
             *seen.made_last.lock().unwrap() = Some(name.into());
         }
         // The server guarantees that the write was not applied.
-        Sent::Answer(503, _) => seen.refused(name),
-        Sent::Answer(500.., _) | Sent::Unknown => seen.unknown(name),
-        Sent::Answer(code, why) => seen.broken(format!("creating {name}: {code} {why}")),
+        Sent::Response(503, _) => seen.rejected(name),
+        Sent::Response(500.., _) | Sent::Unknown => seen.unknown(name),
+        Sent::Response(code, why) => seen.broken(format!("creating {name}: {code} {why}")),
     }
 }
 
-async fn count_up(ways: &mut Ways, counter: usize, seen: &Seen) {
+async fn count_up(ways: &mut MemberClients, counter: usize, seen: &Seen) {
     let name = counter_name(counter);
     let path = format!("{MAPS}/{name}");
-    let Sent::Answer(200, mut object) = ways.send(Method::GET, &path, None).await else { return };
+    let Sent::Response(200, mut object) = ways.send(Method::GET, &path, None).await else { return };
     let value = value_of(&object) + 1;
     object["data"]["value"] = value.to_string().into();
     match ways.send(Method::PUT, &path, Some(&object)).await {
-        Sent::Answer(200, object) => {
+        Sent::Response(200, object) => {
             seen.acknowledge(Kind::Modified, &name, revision_of(&object), value);
         }
         // A conflict or an unknown outcome; the next read resolves it.
-        Sent::Answer(409 | 500.., _) | Sent::Unknown => {}
-        Sent::Answer(code, why) => seen.broken(format!("counting {name} up: {code} {why}")),
+        Sent::Response(409 | 500.., _) | Sent::Unknown => {}
+        Sent::Response(code, why) => seen.broken(format!("counting {name} up: {code} {why}")),
     }
 }
 
-async fn remove(ways: &mut Ways, name: &str, seen: &Seen) {
+async fn remove(ways: &mut MemberClients, name: &str, seen: &Seen) {
     match ways.send(Method::DELETE, &format!("{MAPS}/{name}"), None).await {
-        Sent::Answer(200, _) => seen.acknowledge(Kind::Deleted, name, 0, 0),
+        Sent::Response(200, _) => seen.acknowledge(Kind::Deleted, name, 0, 0),
         // The object may never have been created.
-        Sent::Answer(404 | 500.., _) | Sent::Unknown => {}
-        Sent::Answer(code, why) => seen.broken(format!("removing {name}: {code} {why}")),
+        Sent::Response(404 | 500.., _) | Sent::Unknown => {}
+        Sent::Response(code, why) => seen.broken(format!("removing {name}: {code} {why}")),
     }
 }
 
 /// Reads from random members and checks that every acknowledged write is visible.
-async fn read_fresh(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
+async fn read_fresh(mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         ways.anywhere();
         let newest = seen.newest.load(Ordering::SeqCst);
         let name = seen.made_last.lock().unwrap().clone();
-        if let Sent::Answer(200, list) = ways.send(Method::GET, SMALL, None).await
+        if let Sent::Response(200, list) = ways.send(Method::GET, SMALL, None).await
             && revision_of(&list) < newest
         {
             let (at, revision) = (ways.at, revision_of(&list));
             seen.broken(format!("member {at} is at {revision}, {newest} was acknowledged"));
         }
         if let Some(name) = name
-            && let Sent::Answer(404, _) =
+            && let Sent::Response(404, _) =
                 ways.send(Method::GET, &format!("{MAPS}/{name}"), None).await
         {
             seen.broken(format!("{name} was acknowledged and a member does not know it"));
@@ -293,12 +293,12 @@ async fn read_fresh(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
 }
 
 /// Reads with `resourceVersion=0` from random members and checks that the revision never decreases.
-async fn read_any(mut ways: Ways, seen: Arc<Seen>, stop: CancellationToken) {
+async fn read_any(mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
     let path = format!("{SMALL}?resourceVersion=0");
     let mut before = 0;
     while !stop.is_cancelled() {
         ways.anywhere();
-        if let Sent::Answer(200, list) = ways.send(Method::GET, &path, None).await {
+        if let Sent::Response(200, list) = ways.send(Method::GET, &path, None).await {
             let now = revision_of(&list);
             if now < before {
                 seen.broken(format!("resourceVersion=0 went back from {before} to {now}"));
@@ -319,19 +319,24 @@ async fn note_lateness(seen: Arc<Seen>, stop: CancellationToken) {
 }
 
 /// Watches until the last write, over however many streams.
-async fn watch(number: usize, mut ways: Ways, mut revision: u64, seen: Arc<Seen>) -> Vec<Event> {
+async fn watch(
+    number: usize,
+    mut ways: MemberClients,
+    mut revision: u64,
+    seen: Arc<Seen>,
+) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     let (mut streams, restless) = (0, number + 1 == WATCHERS);
     loop {
         let path = format!("{MAPS}?watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
         let request = Request::get(path).body(Body::empty()).expect("a request");
         let opened = ways.clients[ways.at].send(request);
-        if let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, opened).await
+        if let Ok(Ok(answer)) = tokio::time::timeout(REQUEST_TIMEOUT, opened).await
             && answer.status() == 200
         {
             streams += 1;
             let mut lines = Lines::of(answer.into_body());
-            let leaves = if restless { events.len() + RESTLESS } else { usize::MAX };
+            let leaves = if restless { events.len() + SWITCH_AFTER_EVENTS } else { usize::MAX };
             while events.len() < leaves
                 && let Some(line) = lines.next().await
             {

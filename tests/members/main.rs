@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         return libtest_mimic::run(&arguments, trials()).exit_code();
     }
     if !run::is_inside() {
-        return run::go_inside();
+        return run::reexec_in_namespaces();
     }
     net::prepare();
     // As rkube does: without it the first handshake panics.

@@ -11,10 +11,13 @@ use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("members join and any of them serves", members_join_and_any_serves),
-    ("invalid joins are rejected", who_must_not_join_is_refused),
+    ("invalid joins are rejected", invalid_joins_are_rejected),
     ("members are removed and replaced", members_are_removed_and_replaced),
     ("a member restarts on another peer port", a_member_comes_back_elsewhere),
-    ("writes continue while their member is removed", writes_go_on_while_their_member_is_removed),
+    (
+        "writes continue while their member is removed",
+        writes_continue_while_their_member_is_removed,
+    ),
 ];
 
 /// Upstream's newest kubectl, and ours.
@@ -29,7 +32,7 @@ fn rows(table: &str) -> Vec<Vec<String>> {
 
 fn members_join_and_any_serves() {
     let cluster = Cluster::machines(3);
-    cluster.found(0);
+    cluster.bootstrap(0);
     assert_eq!(cluster.await_voters(1), 0);
     let made = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "before"}});
     let file = cluster.path("before.json");
@@ -54,8 +57,8 @@ fn a_member_comes_back_elsewhere() {
     cluster.spawn(2, &["--peer-port", "2399"]);
     cluster.await_ready(2);
     cluster.await_voters(3);
-    let told = || cluster.rkube(0, &["member", "list"]).ok().contains(":2399").then_some(());
-    eventually("the new address is listed", 20, told);
+    let is_listed = || cluster.rkube(0, &["member", "list"]).ok().contains(":2399").then_some(());
+    eventually("the new address is listed", 20, is_listed);
 }
 
 /// Everywhere one leader and two voters are shown, none of them behind.
@@ -100,35 +103,35 @@ fn everybody_reads_at_once(cluster: &Cluster) {
     });
 }
 
-fn who_must_not_join_is_refused() {
+fn invalid_joins_are_rejected() {
     let cluster = Cluster::start(3);
     let url = cluster.url(0);
     let token = cluster.token(0, &[]);
-    let refused = |member: usize, more: &[&str]| {
-        let said = cluster.server_ends(member, more).fails();
-        said.lines().last().unwrap_or_default().to_owned()
+    let join_error = |member: usize, more: &[&str]| {
+        let stderr = cluster.server_ends(member, more).fails();
+        stderr.lines().last().unwrap_or_default().to_owned()
     };
     cluster.stop(2);
     let dir = cluster.data_dir(2);
     let aside = cluster.data_dir(2).with_extension("aside");
     std::fs::rename(&dir, &aside).unwrap();
 
-    let said = refused(2, &["--join", &url, "--token", &token]);
+    let error = join_error(2, &["--join", &url, "--token", &token]);
     assert!(
-        said.contains("member m3 already exists; if its disk is lost, remove it first"),
-        "{said}"
+        error.contains("member m3 already exists; if its disk is lost, remove it first"),
+        "{error}"
     );
-    assert!(said.contains("rkube member remove m3"), "{said}");
+    assert!(error.contains("rkube member remove m3"), "{error}");
     let (_, hash) = token.split_once(':').unwrap();
     let wrong = format!("abcdef.{}:{hash}", "0".repeat(32));
-    let said = refused(2, &["--node-name", "m4", "--join", &url, "--token", &wrong]);
-    assert!(said.contains("the join token is invalid or has expired"), "{said}");
+    let error = join_error(2, &["--node-name", "m4", "--join", &url, "--token", &wrong]);
+    assert!(error.contains("the join token is invalid or has expired"), "{error}");
     let for_nodes = cluster.token(0, &["--role", "node"]);
-    let said = refused(2, &["--node-name", "m4", "--join", &url, "--token", &for_nodes]);
-    assert!(said.contains("this token is for nodes only"), "{said}");
-    let nobody = format!("https://{}:1", cluster.net.address(0));
-    let said = refused(2, &["--node-name", "m4", "--join", &nobody, "--token", &token]);
-    assert!(said.contains(&nobody) && said.contains("Connection refused"), "{said}");
+    let error = join_error(2, &["--node-name", "m4", "--join", &url, "--token", &for_nodes]);
+    assert!(error.contains("this token is for nodes only"), "{error}");
+    let closed_port = format!("https://{}:1", cluster.net.address(0));
+    let error = join_error(2, &["--node-name", "m4", "--join", &closed_port, "--token", &token]);
+    assert!(error.contains(&closed_port) && error.contains("Connection refused"), "{error}");
     assert!(!dir.exists(), "a rejected member leaves nothing behind");
 
     // With its disk back, the member resumes its identity and ignores `--join`.
@@ -140,14 +143,14 @@ fn who_must_not_join_is_refused() {
 
 fn members_are_removed_and_replaced() {
     let cluster = Cluster::machines(5);
-    cluster.found(0);
+    cluster.bootstrap(0);
     cluster.join_all(1..5);
 
     // A lost disk: remove the old member and join a new one under its name.
     cluster.kill(4);
     std::fs::remove_dir_all(cluster.data_dir(4)).unwrap();
-    let said = cluster.rkube(0, &["member", "remove", "m5"]).ok();
-    assert!(said.starts_with("member m5 (") && said.ends_with("removed\n"), "{said}");
+    let output = cluster.rkube(0, &["member", "remove", "m5"]).ok();
+    assert!(output.starts_with("member m5 (") && output.ends_with("removed\n"), "{output}");
     let token = cluster.token(1, &[]);
     cluster.spawn(4, &["--join", &cluster.url(1), "--token", &token]);
     cluster.await_ready(4);
@@ -155,20 +158,20 @@ fn members_are_removed_and_replaced() {
     // Remove the leader, then a follower.
     let leader = cluster.await_voters(5);
     let asked = (leader + 1) % 5;
-    goes_for_good(&cluster, leader, asked);
+    remove_permanently(&cluster, leader, asked);
     cluster.await_voters(4);
     let follower = (leader + 2) % 5;
-    goes_for_good(&cluster, follower, asked);
+    remove_permanently(&cluster, follower, asked);
     cluster.await_voters(3);
     let name = cluster.name(follower);
-    let said = cluster.rkube(asked, &["member", "remove", &name]).fails();
-    assert!(said.contains(&format!("no member has the name or id {name:?}")), "{said}");
+    let error = cluster.rkube(asked, &["member", "remove", &name]).fails();
+    assert!(error.contains(&format!("no member has the name or id {name:?}")), "{error}");
     let list = cluster.rkube(asked, &["member", "list"]).ok();
     assert_eq!(rows(&list).len(), 3, "{list}");
     cluster.rkubectl(asked, &["create", "configmap", "after"]).ok();
 }
 
-fn writes_go_on_while_their_member_is_removed() {
+fn writes_continue_while_their_member_is_removed() {
     let cluster = Cluster::start(3);
     let leader = cluster.await_voters(3);
     let asked = (leader + 1) % 3;
@@ -205,13 +208,13 @@ fn writes_go_on_while_their_member_is_removed() {
 }
 
 /// A removed member exits with an explanation, and does so again when restarted.
-fn goes_for_good(cluster: &Cluster, member: usize, asked: usize) {
+fn remove_permanently(cluster: &Cluster, member: usize, asked: usize) {
     cluster.rkube(asked, &["member", "remove", &cluster.name(member)]).ok();
     let status = cluster.await_end(member);
-    let said = cluster.log(member);
+    let log = cluster.log(member);
     assert!(!status.success(), "{status}");
     let why = "was removed from its cluster and cannot rejoin";
-    assert!(last_line(&said).contains(why), "{said}");
+    assert!(last_line(&log).contains(why), "{log}");
     let again = cluster.server_ends(member, &[]).fails();
     assert!(last_line(&again).contains(why), "{again}");
     let client = cluster.client(asked, &[asked]);

@@ -41,7 +41,7 @@ impl Net {
     }
 
     /// The bridge's end of a machine's veth pair.
-    fn cable(&self, machine: usize) -> String {
+    fn veth(&self, machine: usize) -> String {
         format!("v{}-{machine}", self.number)
     }
 
@@ -50,10 +50,10 @@ impl Net {
     }
 
     fn plug_in(&self, machine: usize) {
-        let (name, cable) = (self.namespace(machine), self.cable(machine));
+        let (name, veth_name) = (self.namespace(machine), self.veth(machine));
         ip(&format!("netns add {name}"));
-        ip(&format!("link add {cable} type veth peer name eth0 netns {name}"));
-        ip(&format!("link set {cable} master {} up", self.bridge()));
+        ip(&format!("link add {veth_name} type veth peer name eth0 netns {name}"));
+        ip(&format!("link set {veth_name} master {} up", self.bridge()));
         ip(&format!("-n {name} addr add {}/24 dev eth0", self.address(machine)));
         ip(&format!("-n {name} link set eth0 up"));
         ip(&format!("-n {name} link set lo up"));
@@ -61,11 +61,11 @@ impl Net {
 
     /// Partitions a machine from all others.
     pub fn cut(&self, machine: usize) {
-        ip(&format!("link set {} down", self.cable(machine)));
+        ip(&format!("link set {} down", self.veth(machine)));
     }
 
-    pub fn mend(&self, machine: usize) {
-        ip(&format!("link set {} up", self.cable(machine)));
+    pub fn heal(&self, machine: usize) {
+        ip(&format!("link set {} up", self.veth(machine)));
     }
 }
 

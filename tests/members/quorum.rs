@@ -10,7 +10,7 @@ pub const TESTS: &[Test] =
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The longest that a rejection may take.
-const REFUSED_WITHIN: Duration = Duration::from_secs(8);
+const REJECT_TIMEOUT: Duration = Duration::from_secs(8);
 
 fn one_of_three_is_left() {
     let cluster = Cluster::start(3);
@@ -26,16 +26,16 @@ fn one_of_three_is_left() {
     let client = cluster.client(left, &[left]);
     for path in [MAPS.to_owned(), format!("{MAPS}/kept"), format!("{MAPS}?resourceVersion=0")] {
         let began = Instant::now();
-        let answer = cluster.get(&client, &path, REFUSED_WITHIN).expect("an answer in time");
+        let answer = cluster.get(&client, &path, REJECT_TIMEOUT).expect("an answer in time");
         let message = answer.body["message"].as_str().unwrap_or_default();
         assert_eq!(answer.code, 503, "{path}: {answer:?}");
         assert!(names_them(message), "{path}: the missing members are not named: {message}");
         eprintln!("{path}: rejected after {:.1?}: {message}", began.elapsed());
     }
     let began = Instant::now();
-    let said = cluster.rkubectl(left, &["create", "configmap", "refused"]).fails();
-    assert!(names_them(&said), "{said}");
-    assert!(began.elapsed() < 2 * REFUSED_WITHIN, "{:?}", began.elapsed());
+    let error = cluster.rkubectl(left, &["create", "configmap", "refused"]).fails();
+    assert!(names_them(&error), "{error}");
+    assert!(began.elapsed() < 2 * REJECT_TIMEOUT, "{:?}", began.elapsed());
 
     for path in [format!("{MAPS}?allowStale=true"), format!("{MAPS}/kept?allowStale=true")] {
         let answer = cluster.get(&client, &path, Duration::from_secs(2)).expect("an answer");
@@ -59,8 +59,8 @@ fn one_of_three_is_left() {
     };
     eventually("writes resume once there is a quorum", 10, create);
     cluster.rkubectl(left, &["get", "configmap", "kept"]).ok();
-    let said = cluster.rkubectl(left, &["get", "configmap", "refused"]).fails();
-    assert!(said.contains("not found"), "{said}");
+    let error = cluster.rkubectl(left, &["get", "configmap", "refused"]).fails();
+    assert!(error.contains("not found"), "{error}");
     cluster.spawn(leader, &[]);
     cluster.await_voters(3);
 }

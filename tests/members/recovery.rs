@@ -21,19 +21,19 @@ fn revision(cluster: &Cluster, member: usize) -> u64 {
     revision_of(&list.body)
 }
 
-fn make(cluster: &Cluster, member: usize, name: &str) {
+fn create_configmap(cluster: &Cluster, member: usize, name: &str) {
     cluster.rkubectl(member, &["create", "configmap", name, "--from-literal=a=b"]).ok();
 }
 
 fn a_snapshot_is_a_new_cluster() {
     let cluster = Cluster::start(3);
-    make(&cluster, 1, "saved");
+    create_configmap(&cluster, 1, "saved");
     let file = cluster.path("state.snapshot");
     let saved = cluster.rkube(2, &["snapshot", "save", &file]).ok();
     let rkube = crate::cluster::RKUBE;
     let status = run(rkube, &["snapshot", "status", &file]).ok();
     assert_eq!(saved, status, "what is saved is what is checked");
-    make(&cluster, 0, "unsaved");
+    create_configmap(&cluster, 0, "unsaved");
     let before = revision(&cluster, 0);
     (0..3).for_each(|member| cluster.stop(member));
 
@@ -47,12 +47,12 @@ fn a_snapshot_is_a_new_cluster() {
     std::fs::rename(cluster.data_dir(0), &aside).unwrap();
     cluster.rkube(0, &["snapshot", "restore", &bad]).fails();
     assert!(!cluster.data_dir(0).join("server").exists(), "a bad file leaves nothing behind");
-    let said = cluster.rkube(0, &["snapshot", "restore", &file]).ok();
-    assert!(said.contains("restored"), "{said}");
+    let output = cluster.rkube(0, &["snapshot", "restore", &file]).ok();
+    assert!(output.contains("restored"), "{output}");
     let again = cluster.rkube(0, &["snapshot", "restore", &file]).fails();
     assert!(again.contains("already contains a member"), "{again}");
 
-    cluster.found(0);
+    cluster.bootstrap(0);
     cluster.rkubectl(0, &["get", "configmap", "saved"]).ok();
     cluster.rkubectl(0, &["get", "configmap", "unsaved"]).fails();
     let after = revision(&cluster, 0);
@@ -75,22 +75,22 @@ fn a_snapshot_is_a_new_cluster() {
 
 fn one_of_three_is_recovered() {
     let cluster = Cluster::start(3);
-    make(&cluster, 0, "kept");
+    create_configmap(&cluster, 0, "kept");
     let before = revision(&cluster, 0);
-    let said = cluster.rkube(1, &["member", "recover", "--yes"]).fails();
-    assert!(!said.is_empty(), "a running member can't be recovered");
+    let error = cluster.rkube(1, &["member", "recover", "--yes"]).fails();
+    assert!(!error.is_empty(), "a running member can't be recovered");
     (0..3).for_each(|member| cluster.kill(member));
-    let said = cluster.rkube(1, &["member", "recover"]).fails();
-    assert!(said.contains("--yes"), "{said}");
-    let said = cluster.rkube(1, &["member", "recover", "--yes"]).ok();
-    assert!(said.contains("this one") && said.matches("unreachable").count() == 2, "{said}");
-    assert!(said.contains("with one member"), "{said}");
+    let error = cluster.rkube(1, &["member", "recover"]).fails();
+    assert!(error.contains("--yes"), "{error}");
+    let output = cluster.rkube(1, &["member", "recover", "--yes"]).ok();
+    assert!(output.contains("this one") && output.matches("unreachable").count() == 2, "{output}");
+    assert!(output.contains("with one member"), "{output}");
 
-    cluster.found(1);
+    cluster.bootstrap(1);
     assert_eq!(cluster.await_voters(1), 1);
     cluster.rkubectl(1, &["get", "configmap", "kept"]).ok();
     assert!(revision(&cluster, 1) >= before);
-    make(&cluster, 1, "new");
+    create_configmap(&cluster, 1, "new");
 
     // The old members return and form a quorum of the old cluster. They contact the recovered member, learn that their
     // cluster was replaced, and stop permanently.

@@ -1,7 +1,7 @@
 //! Key rotation on running members. `tests/e2e/operations.rs` covers nodes and pods.
 
 use crate::Test;
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIMEOUT_SECS};
 use crate::run::{eventually, run};
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// The status code that `member` returns for the admin credentials of `owner`.
-fn answers(cluster: &Cluster, owner: usize, member: usize) -> u16 {
+fn status_code(cluster: &Cluster, owner: usize, member: usize) -> u16 {
     let answer = cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
     answer.expect("an answer").code
 }
 
 fn lost_member() {
     let cluster = Cluster::machines(4);
-    cluster.found(0);
+    cluster.bootstrap(0);
     cluster.join_all(1..3);
     let first_token = cluster.token(0, &[]);
     let rotate = |member, args: &[&str]| cluster.rkube(member, &[&["rotate"], args].concat());
     let file = |member, name: &str| cluster.data_dir(member).join("server").join(name);
     let read = |member, name: &str| std::fs::read_to_string(file(member, name)).unwrap();
-    let answers = |owner, member| answers(&cluster, owner, member);
+    let status = |owner, member| status_code(&cluster, owner, member);
     // Whether the peer port accepts a connection with the certificate of `owner`.
     let is_peer = |owner| {
         let [cert, key] =
@@ -46,15 +46,15 @@ fn lost_member() {
     cluster.spawn(3, &["--join", &cluster.url(0), "--token", &cluster.token(0, &[])]);
     cluster.await_ready(3);
     cluster.await_voters(3);
-    assert_eq!([0, 1, 3].map(|member| answers(2, member)), [200; 3]);
+    assert_eq!([0, 1, 3].map(|member| status(2, member)), [200; 3]);
     assert!(is_peer(2));
 
     assert!(rotate(0, &["token-key", "--finish"]).fails().contains("pods may have tokens"));
     rotate(0, &["token-key", "--finish", "--force"]).ok();
     rotate(3, &["ca", "--finish"]).ok();
     assert_eq!(rotate(0, &["status"]).ok(), "ca         one key\ntoken-key  one key\n");
-    assert_eq!([0, 1, 3].map(|member| answers(2, member)), [401; 3]);
-    eventually("peer certificates of the old CA are rejected", PATIENCE, || {
+    assert_eq!([0, 1, 3].map(|member| status(2, member)), [401; 3]);
+    eventually("peer certificates of the old CA are rejected", TIMEOUT_SECS, || {
         (!is_peer(2) && is_peer(1)).then_some(())
     });
     for name in ["pki/ca.key", "pki/sa.key"] {
@@ -78,13 +78,13 @@ fn lost_member() {
 
 fn stolen_member() {
     let cluster = Cluster::machines(3);
-    cluster.found(0);
+    cluster.bootstrap(0);
     cluster.join_all(1..3);
     let pki = |member, name: &str| cluster.data_dir(member).join("server/pki").join(name);
     let keys = |member| ["ca.key", "sa.key"].map(|name| std::fs::read(pki(member, name)).unwrap());
     let front_proxy = || {
         let get = ["-n", "kube-system", "get", "secret", "front-proxy-ca", "-o=jsonpath={.data}"];
-        eventually("there is a front proxy's CA", PATIENCE, || {
+        eventually("there is a front proxy's CA", TIMEOUT_SECS, || {
             let ran = cluster.rkubectl(1, &get);
             (ran.code == 0).then_some(ran.stdout)
         })
@@ -97,8 +97,8 @@ fn stolen_member() {
     cluster.rkube(1, &["rotate", "ca"]).ok();
     cluster.rkube(1, &["rotate", "token-key"]).ok();
     let stolen = keys(0);
-    let said = cluster.rkube(1, &["member", "revoke", "m1"]).ok();
-    assert!(said.contains("m1 (") && said.contains("keys are revoked"), "{said}");
+    let output = cluster.rkube(1, &["member", "revoke", "m1"]).ok();
+    assert!(output.contains("m1 (") && output.contains("keys are revoked"), "{output}");
     assert_eq!(keys(1), keys(2));
     assert!(keys(1).iter().all(|key| !stolen.contains(key)));
     assert_ne!(front_proxy(), first_proxy);
@@ -110,9 +110,9 @@ fn stolen_member() {
     for member in [1, 2] {
         let url = format!("{}/api", cluster.url(member));
         let [cert, key] = certificate.each_ref().map(String::as_str);
-        let said = run("curl", &["-sk", "--noproxy", "*", "--cert", cert, "--key", key, &url]).ok();
-        assert!(said.contains("Unauthorized"), "{said}");
-        assert_eq!(answers(&cluster, member, member), 200);
+        let body = run("curl", &["-sk", "--noproxy", "*", "--cert", cert, "--key", key, &url]).ok();
+        assert!(body.contains("Unauthorized"), "{body}");
+        assert_eq!(status_code(&cluster, member, member), 200);
     }
     let revoked =
         ["-n", "kube-system", "get", "configmap", "revoked-nodes", "-o=jsonpath={.data.m1}"];

@@ -1,7 +1,7 @@
 //! Members with a longer election timeout, for high-latency networks.
 
 use crate::Test;
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIMEOUT_SECS};
 use crate::run::eventually;
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ pub const TESTS: &[Test] = &[("one member's election timeout applies to all", ke
 
 fn kept_by_all() {
     let cluster = Cluster::machines(3);
-    let refused = cluster.server_ends(0, &["--election-timeout", "1ms"]).fails();
-    assert!(refused.contains("between 500ms and 4s"), "{refused}");
+    let error = cluster.server_ends(0, &["--election-timeout", "1ms"]).fails();
+    assert!(error.contains("between 500ms and 4s"), "{error}");
     cluster.spawn(0, &["--election-timeout", "4s"]);
     cluster.await_ready(0);
     cluster.join_all(1..3);
@@ -23,7 +23,7 @@ fn kept_by_all() {
     let leader = cluster.await_voters(3);
     let began = Instant::now();
     cluster.signal(leader, "STOP");
-    eventually("another one leads", 3 * PATIENCE, || {
+    eventually("another one leads", 3 * TIMEOUT_SECS, || {
         (cluster.rkubectl((leader + 1) % 3, &["get", "namespace", "default"]).code == 0)
             .then_some(())
     });

@@ -12,19 +12,19 @@ use std::process::ExitCode;
 type Test = (&'static str, fn(&Stored));
 
 const RELEASES: &[(&str, &[Test])] = &[
-    ("ec86cc0", &[GOES_ON, IS_RESTORED]),
+    ("ec86cc0", &[RESUMES, IS_RESTORED]),
     // The last one that bound no claims.
-    ("8891ca8", &[GOES_ON, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
+    ("8891ca8", &[RESUMES, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
     // The last one without `revision-times.json`.
-    ("a5b6d45", &[GOES_ON, IS_RESTORED]),
+    ("a5b6d45", &[RESUMES, IS_RESTORED]),
 ];
-const GOES_ON: Test = ("its_cluster_resumes", goes_on);
+const RESUMES: Test = ("its_cluster_resumes", resumes);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     if !arguments.list && !run::is_inside() {
-        return run::go_inside();
+        return run::reexec_in_namespaces();
     }
     // The tests share one network namespace, so they run sequentially.
     arguments.test_threads = Some(1);
@@ -68,7 +68,7 @@ fn cluster_of(stored: &Stored) -> Cluster {
     cluster
 }
 
-fn goes_on(stored: &Stored) {
+fn resumes(stored: &Stored) {
     let cluster = cluster_of(stored);
     let node = cluster.data_dir().join("nodes/node-1/agent/pki/node.crt");
     let certificate = std::fs::read(&node).expect("the node's certificate");
@@ -78,7 +78,7 @@ fn goes_on(stored: &Stored) {
     // Written after the snapshot that the control plane starts from.
     assert_eq!(cluster.get(&["configmap", "kept"], "{.data.second}"), "two");
     assert_eq!(cluster.get(&["configmap", "after"], "{.data.written}"), "later");
-    cluster.stop_and_look();
+    cluster.stop_and_check_cleanup();
 }
 
 fn binds_claims(stored: &Stored) {
@@ -87,7 +87,7 @@ fn binds_claims(stored: &Stored) {
     cluster.rkubectl(&["rollout", "status", "statefulset/waiting", "--timeout=60s"]).ok();
     let claim = ["pvc", "data-waiting-0"];
     assert_eq!(cluster.get(&claim, "{.status.phase} {.spec.storageClassName}"), "Bound local");
-    cluster.stop_and_look();
+    cluster.stop_and_check_cleanup();
 }
 
 fn is_restored(stored: &Stored) {
@@ -98,7 +98,7 @@ fn is_restored(stored: &Stored) {
     cluster.up();
     assert_kept(&cluster);
     assert_eq!(cluster.get(&["configmap", "kept"], "{.data.second}"), "");
-    cluster.stop_and_look();
+    cluster.stop_and_check_cleanup();
 }
 
 fn rkube(args: &[&str]) -> String {

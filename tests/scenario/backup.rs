@@ -7,13 +7,13 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-pub const TESTS: &[(&str, fn())] = &[("in_a_directory", in_a_folder)];
+pub const TESTS: &[(&str, fn())] = &[("in_a_directory", in_a_directory)];
 
 const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "secret-key")];
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn in_a_folder() {
+fn in_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     lose_and_restore(dir.path(), "backups/daily");
 }
@@ -35,13 +35,13 @@ pub fn in_a_bucket() {
     let place = format!("http://{address}/bucket/daily");
     lose_and_restore(dir.path(), &place);
     let mut list = backup(dir.path(), &format!("list {place}"));
-    assert!(refusal(list.env("AWS_SECRET_ACCESS_KEY", "wrong")).contains("403"));
+    assert!(failure(list.env("AWS_SECRET_ACCESS_KEY", "wrong")).contains("403"));
     store.kill().unwrap();
     store.wait().unwrap();
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    eventually(what, PATIENCE.as_secs(), || condition().then_some(()));
+    eventually(what, TIMEOUT.as_secs(), || condition().then_some(()));
 }
 
 fn backup(dir: &Path, args: &str) -> Command {
@@ -56,8 +56,8 @@ fn printed(output: Output) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-fn refusal(command: &mut Command) -> String {
-    let output = within(PATIENCE, command);
+fn failure(command: &mut Command) -> String {
+    let output = within(TIMEOUT, command);
     assert!(!output.status.success(), "{command:?}");
     String::from_utf8(output.stderr).unwrap()
 }
@@ -79,7 +79,7 @@ fn lose_and_restore(dir: &Path, place: &str) {
     printed(lost.rkubectl(&["create", "secret", "generic", "kept", "--from-literal=a=b"]));
     let token = printed(lost.rkubectl(&["create", "token", "default"]));
     std::fs::copy(lost.kubeconfig(), dir.join("kubeconfig")).unwrap();
-    let run = |args: String| printed(within(PATIENCE, &mut backup(dir, &args)));
+    let run = |args: String| printed(within(TIMEOUT, &mut backup(dir, &args)));
     let manual =
         run(format!("create {place} --passphrase-file=pass --data-dir={}", lost.data().display()));
     let made = || lost.log().matches("backed up to").count();
@@ -97,8 +97,8 @@ fn lose_and_restore(dir: &Path, place: &str) {
     let restored = Server::start_with(|data, port| {
         let restore =
             format!("restore {} --data-dir={}", list.lines().last().unwrap(), data.display());
-        let said = refusal(backup(dir, &restore).arg("--passphrase-file=wrong"));
-        assert!(said.contains("the passphrase is wrong"), "{said}");
+        let error = failure(backup(dir, &restore).arg("--passphrase-file=wrong"));
+        assert!(error.contains("the passphrase is wrong"), "{error}");
         run(format!("{restore} --passphrase-file=notepad"));
         server::command(data, port)
     });

@@ -1,6 +1,6 @@
 //! Bad input and a full disk get an error that gives the reason, and the server keeps running.
 
-use crate::curl::ask;
+use crate::curl::request;
 use crate::ports::free_port;
 use crate::server::{self, Server, within};
 use std::io::Write;
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 pub const TESTS: &[(&str, fn())] = &[
     ("bodies", bodies),
     ("yaml_bombs", yaml_bombs),
-    ("extreme_numbers_and_sizes", numbers_and_masses),
-    ("invalid_credentials", strangers),
+    ("extreme_numbers_and_sizes", extreme_numbers_and_sizes),
+    ("invalid_credentials", invalid_credentials),
     ("a_port_in_use", a_port_in_use),
     ("a_data_directory_in_use", a_data_directory_in_use),
     ("a_full_disk", a_full_disk),
@@ -22,7 +22,7 @@ pub const TESTS: &[(&str, fn())] = &[
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -30,7 +30,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// A request as the administrator: the status code and the body.
 fn send(server: &Server, method: &str, path: &str, kind: &str, body: &[u8]) -> (u16, String) {
-    let answer = ask(server, method, path, &[&format!("content-type: {kind}")], body);
+    let answer = request(server, method, path, &[&format!("content-type: {kind}")], body);
     (answer.code, answer.body)
 }
 
@@ -42,7 +42,7 @@ fn config_map(name: &str, data: &str) -> String {
 
 /// Asserts that the server is running, stored no bad object, and accepts a valid one.
 #[track_caller]
-fn goes_on(server: &mut Server) {
+fn assert_healthy(server: &mut Server) {
     server.assert_alive();
     let names = || text(&server.rkubectl(&["get", "configmaps", "-o", "name"]).stdout);
     assert_eq!(names(), "configmap/kube-root-ca.crt\n", "nothing bad was stored");
@@ -97,7 +97,7 @@ fn bodies() {
             send(&server, "PATCH", &path, &format!("application/{kind}+{suffix}"), body.as_bytes());
         assert!((400..500).contains(&code), "{kind}: {code} {answer}");
     }
-    goes_on(&mut server);
+    assert_healthy(&mut server);
 }
 
 /// Aliases that expand to a billion values.
@@ -130,10 +130,10 @@ fn yaml_bombs() {
         assert!(text(&output.stderr).starts_with("error"), "{}", text(&output.stderr));
     }
     assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
-    goes_on(&mut server);
+    assert_healthy(&mut server);
 }
 
-fn numbers_and_masses() {
+fn extreme_numbers_and_sizes() {
     let mut server = Server::start();
     let deployment = |replicas: &str| {
         format!(
@@ -186,7 +186,7 @@ fn numbers_and_masses() {
         let (code, answer) = send(&server, "GET", &format!("{path}?{query}"), JSON, b"");
         assert!(matches!(code, 200 | 400 | 410 | 422), "{query}: {code} {answer}");
     }
-    goes_on(&mut server);
+    assert_healthy(&mut server);
 }
 
 /// Runs curl with these arguments against a path.
@@ -194,7 +194,7 @@ fn curl(server: &Server, args: &[&str], path: &str) -> Output {
     let mut command = Command::new("curl");
     command.args(["-sSk", "-A", "scenario/1", "-w", "\n%{http_code}"]).args(args);
     command.arg(format!("{}{path}", server.address()));
-    within(PATIENCE, &mut command)
+    within(TIMEOUT, &mut command)
 }
 
 /// A client's certificate and key that the cluster's CA signed, valid until that many seconds from
@@ -222,7 +222,7 @@ fn certificate(server: &Server, dir: &Path, ends_in: i64) -> (String, String) {
     (cert.display().to_string(), private.display().to_string())
 }
 
-fn strangers() {
+fn invalid_credentials() {
     let mut server = Server::start();
     let code = |output: &Output| text(&output.stdout).rsplit('\n').next().unwrap().to_string();
     for args in [
@@ -245,14 +245,14 @@ fn strangers() {
     assert_eq!(code(&output), "401", "expired an hour ago: {}", text(&output.stdout));
     assert!(text(&output.stdout).contains(r#""reason":"Unauthorized""#));
     let log = server.log();
-    let refusals: Vec<_> =
+    let rejections: Vec<_> =
         log.lines().filter(|l| l.contains("rejected client certificate")).collect();
-    assert!(matches!(*refusals, [l] if l.contains("expired") && l.contains("late")), "{log}");
+    assert!(matches!(*rejections, [l] if l.contains("expired") && l.contains("late")), "{log}");
     let output =
         server.rkubectl(&["get", "pods", "--client-certificate", &cert, "--client-key", &key]);
     assert_eq!(output.status.code(), Some(1));
-    let told = text(&output.stderr);
-    assert_eq!(told, "error: You must be logged in to the server (Unauthorized)\n");
+    let stderr = text(&output.stderr);
+    assert_eq!(stderr, "error: You must be logged in to the server (Unauthorized)\n");
     let output = server.rkubectl(&[
         "get",
         "pods",
@@ -264,31 +264,31 @@ fn strangers() {
         "--token",
         "wrong",
     ]);
-    let told = text(&output.stderr);
-    assert!(told.contains("You must be logged in to the server (Unauthorized)"), "{told}");
-    goes_on(&mut server);
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("You must be logged in to the server (Unauthorized)"), "{stderr}");
+    assert_healthy(&mut server);
 }
 
 fn a_port_in_use() {
     let mut server = Server::start_with(|data, port| {
         let taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let output = within(PATIENCE, &mut server::command(data, port));
+        let output = within(TIMEOUT, &mut server::command(data, port));
         assert!(!output.status.success());
-        let told = text(&output.stderr);
-        assert!(told.contains(&port.to_string()) && told.contains("in use"), "{told}");
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains(&port.to_string()) && stderr.contains("in use"), "{stderr}");
         drop(taken);
         server::command(data, port)
     });
-    goes_on(&mut server);
+    assert_healthy(&mut server);
 }
 
 fn a_data_directory_in_use() {
     let mut server = Server::start();
-    let output = within(PATIENCE, &mut server::command(&server.data(), free_port()));
+    let output = within(TIMEOUT, &mut server::command(&server.data(), free_port()));
     assert!(!output.status.success());
-    let told = text(&output.stderr);
-    assert!(told.contains(&server.data().display().to_string()), "{told}");
-    goes_on(&mut server);
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains(&server.data().display().to_string()), "{stderr}");
+    assert_healthy(&mut server);
     server.kill_and_start();
     let kept = server.rkubectl(&["get", "configmap", "good", "-o", "name"]);
     assert_eq!(text(&kept.stdout), "configmap/good\n");
@@ -309,7 +309,7 @@ fn on_small_disk(data: &Path, port: u16) -> Command {
 /// Kills the first run of a server from [`on_small_disk`] as a power cut would.
 fn kill_first_run(server: &Server) {
     let shell = server.pid().to_string();
-    let output = within(PATIENCE, Command::new("pkill").args(["-KILL", "-P", &shell]));
+    let output = within(TIMEOUT, Command::new("pkill").args(["-KILL", "-P", &shell]));
     assert!(output.status.success(), "no server to kill below {shell}");
 }
 
@@ -327,7 +327,7 @@ fn a_full_disk() {
     let (code, answer) = loop {
         match post(&server, acknowledged) {
             (201, _) => acknowledged += 1,
-            refused => break refused,
+            failure => break failure,
         }
         assert!(acknowledged < 1000, "the disk is never full");
     };
@@ -346,7 +346,7 @@ fn a_full_disk() {
     std::fs::remove_file(&filler).unwrap();
     let started = Instant::now();
     while post(&server, acknowledged).0 != 201 {
-        assert!(started.elapsed() < PATIENCE, "no write after space was freed: {}", server.log());
+        assert!(started.elapsed() < TIMEOUT, "no write after space was freed: {}", server.log());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(count(&server), acknowledged + 1);

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-pub const TESTS: &[(&str, fn())] = &[("python_watch_outlives_the_history", python_is_away)];
+pub const TESTS: &[(&str, fn())] =
+    &[("python_watch_outlives_the_history", python_watch_outlives_the_history)];
 
-fn python_is_away() {
+fn python_watch_outlives_the_history() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = root.join("target/clients/python/bin/python");
     assert!(python.exists(), "{} is missing: `make clients` installs it", python.display());
@@ -19,6 +20,6 @@ fn python_is_away() {
     let mut trial = Command::new(python);
     trial.arg(root.join("tests/clients/python/away.py")).env("KUBECONFIG", server.kubeconfig());
     let ran = within(Duration::from_secs(60), &mut trial);
-    let said = [&ran.stdout[..], &ran.stderr].concat();
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&said));
+    let output = [&ran.stdout[..], &ran.stderr].concat();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&output));
 }

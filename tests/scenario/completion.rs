@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Name and test.
-pub const TESTS: &[(&str, fn())] = &[("in_bash", in_bash), ("server_unreachable", server_away)];
+pub const TESTS: &[(&str, fn())] =
+    &[("in_bash", in_bash), ("server_unreachable", server_unreachable)];
 
 /// Ctrl-T prints the line that is being typed, and clears it.
 const BASHRC: &str = r#"
@@ -76,7 +77,7 @@ const CASES: &[(&str, &str)] = &[
 
 fn bash(server: &Server, script: &str, args: &[&str]) -> String {
     let mut command = Command::new("bash");
-    server.equip(command.args(["-ec", script, "bash"]).args(args));
+    server.configure_env(command.args(["-ec", script, "bash"]).args(args));
     let output = within(Duration::from_secs(120), &mut command);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -100,7 +101,7 @@ fn in_bash() {
     }
 }
 
-fn server_away() {
+fn server_unreachable() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let cases = [
         (free_port(), "get secr", "secrets\n:4\n"),

@@ -4,17 +4,17 @@ use crate::server::{Server, within};
 use std::process::Command;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response.
-pub struct Answer {
+pub struct Response {
     pub code: u16,
     /// The status line and headers, in lowercase.
     pub head: String,
     pub body: String,
 }
 
-impl Answer {
+impl Response {
     /// The body as JSON.
     #[track_caller]
     pub fn json(&self) -> serde_json::Value {
@@ -35,8 +35,14 @@ fn credential(server: &Server, key: &str) -> Vec<u8> {
 ///
 /// A connection that breaks without a response is logged and retried once: on a busy machine that happened once in a
 /// few thousand requests, for an unknown reason.
-pub fn ask(server: &Server, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Answer {
-    let answered = |(answer, errors): (Answer, String)| match answer.code {
+pub fn request(
+    server: &Server,
+    method: &str,
+    path: &str,
+    headers: &[&str],
+    body: &[u8],
+) -> Response {
+    let answered = |(answer, errors): (Response, String)| match answer.code {
         0 => Err(format!("{method} {path}: no response: {errors}")),
         _ => Ok(answer),
     };
@@ -56,7 +62,7 @@ fn send(
     path: &str,
     headers: &[&str],
     body: &[u8],
-) -> (Answer, String) {
+) -> (Response, String) {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, bytes: &[u8]| {
         std::fs::write(dir.path().join(name), bytes).unwrap();
@@ -76,11 +82,11 @@ fn send(
         command.args(["--data-binary", &format!("@{}", file("body", body))]);
     }
     command.arg(format!("{}{path}", server.address()));
-    let output = within(PATIENCE, &mut command);
+    let output = within(TIMEOUT, &mut command);
     let answer = String::from_utf8_lossy(&output.stdout).into_owned();
     let (body, code) = answer.rsplit_once('\n').unwrap_or(("", ""));
     let errors = String::from_utf8_lossy(&output.stderr);
     let code = code.parse().unwrap_or_else(|_| panic!("{answer} {errors}"));
     let head = std::fs::read_to_string(dir.path().join("head")).unwrap_or_default();
-    (Answer { code, head: head.to_lowercase(), body: body.to_owned() }, errors.into_owned())
+    (Response { code, head: head.to_lowercase(), body: body.to_owned() }, errors.into_owned())
 }

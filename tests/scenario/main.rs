@@ -25,8 +25,8 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
-    let mut trials: Vec<Trial> = scripts(&folder).into_iter().map(trial).collect();
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
+    let mut trials: Vec<Trial> = scripts(&dir).into_iter().map(trial).collect();
     let groups = [
         ("backup", backup::TESTS),
         ("bad_input", bad_input::TESTS),
@@ -53,13 +53,13 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn scripts(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("the directory of the scripts");
+fn scripts(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).expect("the directory of the scripts");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let mut scripts: Vec<PathBuf> =
         paths.filter(|p| p.extension().is_some_and(|e| e == "txt")).collect();
     scripts.sort();
-    assert!(!scripts.is_empty(), "no scripts in {}", folder.display());
+    assert!(!scripts.is_empty(), "no scripts in {}", dir.display());
     scripts
 }
 

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The longest that one command may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether a command must succeed, and whether rkubectl's output is compared with kubectl's.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -56,17 +56,17 @@ fn line(text: &str) -> Line {
 
 /// Runs all lines in a dedicated namespace and directory.
 fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
-    let folder = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let namespace = format!("m-{name}");
     let shell = |command: &str| {
         let mut bash = Command::new("bash");
         bash.args(["-c", command])
-            .current_dir(folder.path())
-            .env("HOME", folder.path())
-            .env("KUBECONFIG", folder.path().join("config"));
-        within(PATIENCE, &mut bash)
+            .current_dir(dir.path())
+            .env("HOME", dir.path())
+            .env("KUBECONFIG", dir.path().join("config"));
+        within(COMMAND_TIMEOUT, &mut bash)
     };
-    std::fs::copy(server.kubeconfig(), folder.path().join("config")).expect("a kubeconfig");
+    std::fs::copy(server.kubeconfig(), dir.path().join("config")).expect("a kubeconfig");
     let kubectl = kubectl.display();
     let made = shell(&format!(
         "{kubectl} create namespace {namespace} && {kubectl} config set-context --current --namespace={namespace} && until {kubectl} get sa default; do sleep 0.05; done"
@@ -128,7 +128,7 @@ fn plain(text: &str, namespace: &str) -> String {
 pub fn check() -> Result<(), String> {
     let server = Server::start();
     let all = kubectls();
-    let mut faults = String::new();
+    let mut failures = String::new();
     let mut names: Vec<(String, PathBuf)> =
         all.into_iter().map(|(minor, path)| (minor.to_string(), path.into())).collect();
     names.push(("own".into(), env!("CARGO_BIN_EXE_rkubectl").into()));
@@ -139,7 +139,7 @@ pub fn check() -> Result<(), String> {
         ended.collect::<Vec<_>>()
     });
     for ((name, _), ended) in names.iter().zip(&results) {
-        judge(ended, name, &mut faults);
+        judge(ended, name, &mut failures);
     }
     let ours = results.pop().expect("rkubectl's own run");
     let newest = results.pop().expect("a kubectl's run");
@@ -147,7 +147,7 @@ pub fn check() -> Result<(), String> {
     for ((command, _, own), theirs) in compared {
         if (own.out.as_str(), own.err.as_str()) != (theirs.out.as_str(), theirs.err.as_str()) {
             let _ = writeln!(
-                faults,
+                failures,
                 "{command}\n--- kubectl\n{}{}--- rkubectl\n{}{}",
                 theirs.out, theirs.err, own.out, own.err
             );
@@ -155,7 +155,7 @@ pub fn check() -> Result<(), String> {
     }
     let count = lines().iter().filter(|l| matches!(l, Line::Command(..))).count();
     assert!(count >= 60, "only {count} commands");
-    if faults.is_empty() { Ok(()) } else { Err(faults) }
+    if failures.is_empty() { Ok(()) } else { Err(failures) }
 }
 
 /// Pairs each line's command with its result; shell lines have an empty command.
@@ -166,11 +166,11 @@ fn commands(ended: &[Ended]) -> impl Iterator<Item = (String, Wanted, &Ended)> {
     })
 }
 
-fn judge(ended: &[Ended], who: &str, faults: &mut String) {
+fn judge(ended: &[Ended], who: &str, failures: &mut String) {
     for (command, wanted, ended) in commands(ended) {
         if ended.success != wanted.success {
             let how = if ended.success { "succeeded" } else { "failed" };
-            let _ = writeln!(faults, "{who} {command}: {how}\n{}{}", ended.out, ended.err);
+            let _ = writeln!(failures, "{who} {command}: {how}\n{}{}", ended.out, ended.err);
         }
     }
 }

@@ -17,7 +17,7 @@ const NO_NEWLINE: &str = "<no newline>";
 const PRELUDE: &str = "eventually() { until \"$@\" >eventually.log 2>&1; do sleep 0.02; done; }\n";
 
 /// The longest that one command may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Step {
@@ -99,10 +99,10 @@ impl Step {
         }
         let mut command = Command::new("bash");
         command.args(["-c", &format!("exec 2>&1\n{script}")]);
-        server.equip(&mut command);
-        let output = within(PATIENCE, &mut command);
+        server.configure_env(&mut command);
+        let output = within(COMMAND_TIMEOUT, &mut command);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let text = text.replace(&server.address(), "<server>").replace(&server.folder(), "<dir>");
+        let text = text.replace(&server.address(), "<server>").replace(&server.work_dir(), "<dir>");
         let mut lines: Vec<String> = text.lines().map(String::from).collect();
         trim_end(&mut lines);
         if !text.is_empty() && !text.ends_with('\n') {

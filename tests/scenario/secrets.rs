@@ -1,7 +1,7 @@
 //! Tokens, keys and Secrets must not leak into logs at any level or into `rkubectl -v`, and Secrets must not be on disk
 //! in plain text.
 
-use crate::curl::{Answer, ask};
+use crate::curl::{Response, request};
 use crate::server::{self, Server, within};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -26,7 +26,7 @@ const PLAIN: [&str; 5] = [
 ];
 
 /// Sends a request without a client certificate and returns the status code.
-fn stranger(server: &Server, headers: &[String], path: &str) -> u16 {
+fn status_without_cert(server: &Server, headers: &[String], path: &str) -> u16 {
     let mut command = Command::new("curl");
     command.args(["-sk", "-o", "/dev/null", "-w", "%{http_code}"]);
     command.args(headers.iter().flat_map(|header| ["-H", header]));
@@ -36,7 +36,7 @@ fn stranger(server: &Server, headers: &[String], path: &str) -> u16 {
 }
 
 #[track_caller]
-fn fine(answer: Answer) -> Answer {
+fn expect_success(answer: Response) -> Response {
     assert!(matches!(answer.code, 200 | 201), "{} {}", answer.code, answer.body);
     answer
 }
@@ -44,11 +44,11 @@ fn fine(answer: Answer) -> Answer {
 /// Writes Secrets in every way.
 fn write_secrets(server: &Server) {
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"a": PLAIN[0]}}).to_string();
-    fine(ask(server, "POST", SECRETS, &[JSON], secret.as_bytes()));
+    expect_success(request(server, "POST", SECRETS, &[JSON], secret.as_bytes()));
     let patch = json!({"stringData": {"b": PLAIN[1]}}).to_string();
     let merge = "content-type: application/merge-patch+json";
-    fine(ask(server, "PATCH", &format!("{SECRETS}/s"), &[merge], patch.as_bytes()));
-    let file = Path::new(&server.folder()).join("s.yaml");
+    expect_success(request(server, "PATCH", &format!("{SECRETS}/s"), &[merge], patch.as_bytes()));
+    let file = Path::new(&server.work_dir()).join("s.yaml");
     let manifest = format!(
         "apiVersion: v1\nkind: Secret\nmetadata: {{name: t}}\nstringData: {{a: {}}}\n",
         PLAIN[2]
@@ -59,43 +59,49 @@ fn write_secrets(server: &Server) {
     // The error for a rejected Secret does not include its values.
     let wrong = json!({"metadata": {"name": "S"}, "stringData": {"a": PLAIN[0]}, "x": PLAIN[1]});
     let path = format!("{SECRETS}?fieldValidation=Strict");
-    let refused = ask(server, "POST", &path, &[JSON], wrong.to_string().as_bytes());
-    assert!(matches!(refused.code, 400 | 422), "{}", refused.body);
-    assert!(!PLAIN.iter().any(|word| refused.body.contains(word)), "{}", refused.body);
+    let rejected = request(server, "POST", &path, &[JSON], wrong.to_string().as_bytes());
+    assert!(matches!(rejected.code, 400 | 422), "{}", rejected.body);
+    assert!(!PLAIN.iter().any(|word| rejected.body.contains(word)), "{}", rejected.body);
 }
 
 /// Creates tokens, uses each, and returns them.
 fn use_tokens(server: &Server) -> Vec<String> {
     let asked = json!({"spec": {}}).to_string();
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let made = fine(ask(server, "POST", path, &[JSON], asked.as_bytes())).json();
+    let made = expect_success(request(server, "POST", path, &[JSON], asked.as_bytes())).json();
     let token = made["status"]["token"].as_str().expect("a token").to_owned();
-    let made =
-        fine(ask(server, "POST", "/rkube/v1/tokens", &[JSON], b"{\"ttlSeconds\":600}")).json();
+    let made = expect_success(request(
+        server,
+        "POST",
+        "/rkube/v1/tokens",
+        &[JSON],
+        b"{\"ttlSeconds\":600}",
+    ))
+    .json();
     let bootstrap = made["token"].as_str().expect("a token").split(':').next().unwrap().to_owned();
     let bearer = |token: &str| format!("authorization: Bearer {token}");
     let pods = "/api/v1/namespaces/default/pods";
-    assert_eq!(stranger(server, &[bearer(&token)], pods), 403);
-    assert_eq!(stranger(server, &[bearer(&bootstrap)], pods), 403);
-    assert_eq!(stranger(server, &[bearer(PLAIN[3])], pods), 401);
+    assert_eq!(status_without_cert(server, &[bearer(&token)], pods), 403);
+    assert_eq!(status_without_cert(server, &[bearer(&bootstrap)], pods), 403);
+    assert_eq!(status_without_cert(server, &[bearer(PLAIN[3])], pods), 401);
     let basic = STANDARD.encode(format!("admin:{}", PLAIN[4]));
-    assert_eq!(stranger(server, &[format!("authorization: Basic {basic}")], pods), 401);
+    assert_eq!(status_without_cert(server, &[format!("authorization: Basic {basic}")], pods), 401);
     let exec = format!("{pods}/none/exec?command=sh");
     let upgrade = ["connection: Upgrade".to_owned(), "upgrade: websocket".into()];
     let shown = [&upgrade[..], &[bearer(&token)]].concat();
-    assert_eq!(stranger(server, &shown, &exec), 403);
+    assert_eq!(status_without_cert(server, &shown, &exec), 403);
     let word = format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(&token));
     let protocols = format!("sec-websocket-protocol: {word}, v4.channel.k8s.io");
-    assert_eq!(stranger(server, &[&upgrade[..], &[protocols]].concat(), &exec), 403);
+    assert_eq!(status_without_cert(server, &[&upgrade[..], &[protocols]].concat(), &exec), 403);
     let review = json!({"spec": {"token": token}}).to_string();
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-    let reviewed = fine(ask(server, "POST", path, &[JSON], review.as_bytes())).json();
+    let reviewed = expect_success(request(server, "POST", path, &[JSON], review.as_bytes())).json();
     assert_eq!(reviewed["status"]["authenticated"], true);
     vec![token, bootstrap, basic]
 }
 
 /// rkubectl's most verbose output for a request with a token.
-fn talkative(server: &Server, token: &str) -> String {
+fn verbose_output(server: &Server, token: &str) -> String {
     let address = server.address();
     let output = server.rkubectl(&[
         "-v=9",
@@ -106,10 +112,10 @@ fn talkative(server: &Server, token: &str) -> String {
         "get",
         "pods",
     ]);
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(told.contains(&address), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains(&address), "{stderr}");
     let shown = server.rkubectl(&["config", "view"]);
-    told + &String::from_utf8_lossy(&shown.stdout)
+    stderr + &String::from_utf8_lossy(&shown.stdout)
 }
 
 /// The forms in which something may leak: as it is, and in base64 at each of its three offsets.
@@ -123,8 +129,8 @@ fn forms(secret: &str) -> Vec<String> {
 }
 
 /// Collects the files below `dir` that contain one of `texts`.
-fn files_with(folder: &Path, texts: &[String], found: &mut Vec<String>) {
-    for entry in std::fs::read_dir(folder).expect("a directory").flatten() {
+fn files_with(dir: &Path, texts: &[String], found: &mut Vec<String>) {
+    for entry in std::fs::read_dir(dir).expect("a directory").flatten() {
         let path = entry.path();
         if path.is_dir() {
             files_with(&path, texts, found);
@@ -146,7 +152,7 @@ fn stay_secret() {
     });
     write_secrets(&server);
     let tokens = use_tokens(&server);
-    let told = talkative(&server, &tokens[0]);
+    let verbose = verbose_output(&server, &tokens[0]);
     let key = std::fs::read_to_string(server.data().join("server/pki/ca.key")).expect("a key");
     let lines: Vec<&str> = key.lines().collect();
     let key = lines[1..lines.len() - 1].iter().map(|line| line.to_string());
@@ -157,7 +163,7 @@ fn stay_secret() {
         for form in forms(&secret) {
             let line = log.lines().find(|line| line.contains(&form));
             assert!(line.is_none(), "in the log: {line:?}");
-            assert!(!told.contains(&form), "printed by rkubectl: {told}");
+            assert!(!verbose.contains(&form), "printed by rkubectl: {verbose}");
         }
     }
     let mut found = Vec::new();

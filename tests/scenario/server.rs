@@ -30,7 +30,7 @@ pub fn command(data: &Path, port: u16) -> Command {
 }
 
 /// Runs a command to completion; kills it and panics after `timeout`.
-pub fn within(patience: Duration, command: &mut Command) -> Output {
+pub fn within(timeout: Duration, command: &mut Command) -> Output {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let errors = tempfile::NamedTempFile::new().expect("a file");
     let mut child = command
@@ -45,10 +45,10 @@ pub fn within(patience: Duration, command: &mut Command) -> Output {
         if let Some(status) = child.try_wait().expect("a child") {
             return Output { status, stdout: read(&log), stderr: read(&errors) };
         }
-        if started.elapsed() > patience {
+        if started.elapsed() > timeout {
             let _ = child.kill();
-            let said = [read(&log), read(&errors)].concat();
-            panic!("{command:?}: not within {patience:?}: {}", String::from_utf8_lossy(&said));
+            let output = [read(&log), read(&errors)].concat();
+            panic!("{command:?}: not within {timeout:?}: {}", String::from_utf8_lossy(&output));
         }
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -122,12 +122,12 @@ impl Server {
     }
 
     /// The working directory of commands.
-    pub fn folder(&self) -> String {
+    pub fn work_dir(&self) -> String {
         self.dir.path().join("work").display().to_string()
     }
 
     /// Sets a command's directory and environment so that it finds rkubectl, rkube and the server.
-    pub fn equip(&self, command: &mut Command) {
+    pub fn configure_env(&self, command: &mut Command) {
         let path = std::env::var("PATH").unwrap_or_default();
         command
             .current_dir(self.dir.path().join("work"))
@@ -143,7 +143,7 @@ impl Server {
     pub fn rkubectl(&self, args: &[&str]) -> Output {
         let mut command = Command::new(RKUBECTL);
         command.args(args);
-        self.equip(&mut command);
+        self.configure_env(&mut command);
         within(Duration::from_secs(60), &mut command)
     }
 

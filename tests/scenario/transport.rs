@@ -79,7 +79,7 @@ fn serve(mut client: TcpStream, requests: &Mutex<Vec<String>>) -> std::io::Resul
 /// Runs a shell command and returns its output, or its errors if it fails.
 fn sh(server: &Server, line: &str) -> Result<String, String> {
     let mut command = Command::new("sh");
-    server.equip(command.args(["-ec", line]));
+    server.configure_env(command.args(["-ec", line]));
     let output = within(Duration::from_secs(60), &mut command);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

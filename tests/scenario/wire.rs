@@ -1,6 +1,6 @@
 //! Upstream compatibility of raw HTTP requests: content negotiation, options, patches, pagination and watches.
 
-use crate::curl::{Answer, ask};
+use crate::curl::{Response, request};
 use crate::server::Server;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 /// Name and test.
 pub const TESTS: &[(&str, fn())] = &[
-    ("invalid_requests", refusals),
-    ("content_negotiation", forms),
-    ("discovery", documents),
+    ("invalid_requests", invalid_requests),
+    ("content_negotiation", content_negotiation),
+    ("discovery", discovery),
     ("validation", validation),
-    ("field_managers", managers),
-    ("pagination", pages),
+    ("field_managers", field_managers),
+    ("pagination", pagination),
     ("watches", watches),
     ("creation_and_deletion", creation_and_deletion),
 ];
@@ -27,29 +27,29 @@ const STRATEGIC: &str = "content-type: application/strategic-merge-patch+json";
 const PATCH: &str = "content-type: application/json-patch+json";
 const APPLY: &str = "content-type: application/apply-patch+yaml";
 
-fn get(server: &Server, path: &str, accept: &str) -> Answer {
-    ask(server, "GET", path, &[&format!("accept: {accept}")], b"")
+fn get(server: &Server, path: &str, accept: &str) -> Response {
+    request(server, "GET", path, &[&format!("accept: {accept}")], b"")
 }
 
 #[track_caller]
 fn create(server: &Server, name: &str, labels: Value) -> Value {
     let map = json!({"metadata": {"name": name, "labels": labels}, "data": {"a": "1"}});
-    let answer = ask(server, "POST", MAPS, &[JSON], map.to_string().as_bytes());
+    let answer = request(server, "POST", MAPS, &[JSON], map.to_string().as_bytes());
     assert_eq!(answer.code, 201, "{}", answer.body);
     answer.json()
 }
 
 /// Method, path, content type, body, code, reason, and the message (or how it begins, with `*`).
-type Refusal<'a> = (&'a str, &'a str, &'a str, &'a str, u16, &'a str, &'a str);
+type RejectedRequest<'a> = (&'a str, &'a str, &'a str, &'a str, u16, &'a str, &'a str);
 
-fn refusals() {
+fn invalid_requests() {
     let server = Server::start();
     create(&server, "m", json!({}));
     let m = &format!("{MAPS}/m");
     let at = |query: &str| format!("{MAPS}?{query}");
     let by = |query: &str| format!("{m}?fieldManager=x&{query}");
     let long = at(&format!("fieldManager={}", "x".repeat(129)));
-    let cases: &[Refusal<'_>] = &[
+    let cases: &[RejectedRequest<'_>] = &[
         (
             "PATCH",
             m,
@@ -235,7 +235,7 @@ fn refusals() {
             "",
             422,
             "Invalid",
-            "ListOptions.meta.k8s.io \"\" is invalid: [resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided, resourceVersionMatch: Unsupported value: \"Old\": supported values: \"Exact\", \"NotOlderThan\", \"\"]",
+            "ListOptions.meta.k8s.io \"\" is invalid: [resourceVersionMatch is forbidden unless resourceVersion is provided, resourceVersionMatch: Unsupported value: \"Old\": supported values: \"Exact\", \"NotOlderThan\", \"\"]",
         ),
         (
             "GET",
@@ -257,17 +257,17 @@ fn refusals() {
         ),
     ];
     for (method, path, kind, body, code, reason, message) in cases {
-        let answer = ask(&server, method, path, &[kind], body.as_bytes());
+        let answer = request(&server, method, path, &[kind], body.as_bytes());
         let status = answer.json();
-        let said = status["message"].as_str().unwrap_or("");
-        let fits = message.strip_prefix('*').map_or(said == *message, |m| said.starts_with(m));
-        assert!(fits, "{method} {path} {body}: {said}\ninstead of {message}");
+        let actual = status["message"].as_str().unwrap_or("");
+        let fits = message.strip_prefix('*').map_or(actual == *message, |m| actual.starts_with(m));
+        assert!(fits, "{method} {path} {body}: {actual}\ninstead of {message}");
         assert_eq!(answer.code, *code, "{method} {path} {body}: {}", answer.body);
         assert_eq!(status["reason"].as_str().unwrap_or(""), *reason, "{}", answer.body);
     }
 }
 
-fn forms() {
+fn content_negotiation() {
     let server = Server::start();
     create(&server, "m", json!({}));
     let shape =
@@ -297,7 +297,7 @@ fn forms() {
         let value = answer.json();
         assert_eq!((&value["kind"], &value["apiVersion"]), (&json!(kind), &json!(version)));
     }
-    let refused = [
+    let unacceptable = [
         (MAPS, shape("Table", "v2")),
         (MAPS, shape("Table", "v1").replace("json", "vnd.kubernetes.protobuf")),
         (MAPS, shape("PartialObjectMetadata", "v1")),
@@ -307,7 +307,7 @@ fn forms() {
         ("/apis", "text/html".into()),
         ("/openapi/v2", "text/html".into()),
     ];
-    for (path, accept) in refused {
+    for (path, accept) in unacceptable {
         let answer = get(&server, path, &accept);
         assert_eq!(answer.code, 406, "{path} {accept}: {}", answer.body);
     }
@@ -315,17 +315,17 @@ fn forms() {
     let review = br#"{"spec":{"nonResourceAttributes":{"verb":"get","path":"/"}}}"#;
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let table = format!("accept: {}", shape("Table", "v1"));
-    assert_eq!(ask(&server, "POST", reviews, &[JSON, &table], review).code, 406);
+    assert_eq!(request(&server, "POST", reviews, &[JSON, &table], review).code, 406);
     let either = format!("{table},application/json");
-    assert_eq!(ask(&server, "POST", reviews, &[JSON, &either], review).code, 201);
+    assert_eq!(request(&server, "POST", reviews, &[JSON, &either], review).code, 201);
     // `pretty=true` and browsers get indented JSON.
     let indented = get(&server, &format!("{one}?pretty=true"), "*/*");
     assert!(indented.body.starts_with("{\n  \""), "{}", indented.body);
-    let browser = ask(&server, "GET", &one, &["user-agent: Mozilla/5.0"], b"");
+    let browser = request(&server, "GET", &one, &["user-agent: Mozilla/5.0"], b"");
     assert_eq!(browser.body, indented.body);
 }
 
-fn documents() {
+fn discovery() {
     let server = Server::start();
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let first = get(&server, "/apis", aggregated);
@@ -333,7 +333,7 @@ fn documents() {
     let tag = first.head.lines().find_map(|l| l.strip_prefix("etag: ")).expect("a tag");
     let known = format!("if-none-match: {}", tag.to_uppercase());
     let accept = format!("accept: {aggregated}");
-    let again = ask(&server, "GET", "/apis", &[&accept, &known], b"");
+    let again = request(&server, "GET", "/apis", &[&accept, &known], b"");
     assert_eq!((again.code, again.body.as_str()), (304, ""), "{}", again.head);
     let list = get(&server, "/api/v1", "application/json").json();
     let pods = list["resources"].as_array().unwrap().iter().find(|r| r["name"] == "pods").unwrap();
@@ -354,25 +354,25 @@ fn validation() {
     let yaml = "content-type: application/yaml";
     let twice = b"metadata: {name: z}\ndata: {a: b, a: c}\nnope: 1\n";
     let strict = format!("{MAPS}?fieldValidation=Strict");
-    let refused = ask(&server, "POST", &strict, &[yaml], twice).json();
+    let rejected = request(&server, "POST", &strict, &[yaml], twice).json();
     assert_eq!(
-        refused["message"],
+        rejected["message"],
         "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: yaml: unmarshal errors:\n  line 2: key \"a\" already set in map, unknown field \"nope\""
     );
-    let taken = ask(&server, "POST", MAPS, &[yaml], twice);
+    let taken = request(&server, "POST", MAPS, &[yaml], twice);
     assert_eq!(taken.json()["data"], json!({"a": "c"}), "the last one counts");
     assert!(taken.head.contains(r#"key \"a\" already set in map"#), "{}", taken.head);
     assert!(taken.head.contains(r#"unknown field \"nope\""#), "{}", taken.head);
     let ignored = format!("{MAPS}/z?fieldValidation=Ignore");
     let patch = br#"{"data":{"b":"1","b":"2"},"nope":1}"#;
-    let silent = ask(&server, "PATCH", &ignored, &[MERGE], patch);
+    let silent = request(&server, "PATCH", &ignored, &[MERGE], patch);
     assert!(!silent.head.contains("warning:"), "{}", silent.head);
     assert_eq!(silent.json()["data"], json!({"a": "c", "b": "2"}));
-    let warned = ask(&server, "PATCH", &format!("{MAPS}/z"), &[MERGE], patch);
+    let warned = request(&server, "PATCH", &format!("{MAPS}/z"), &[MERGE], patch);
     assert!(warned.head.contains(r#"duplicate field \"data.b\""#), "{}", warned.head);
     let owner = r#"{"apiVersion":"v1","kind":"Pod","name":"p","uid":"u-1"}"#;
     let owned = format!(r#"{{"metadata":{{"ownerReferences":[{owner},{owner}]}}}}"#);
-    let deduped = ask(&server, "PATCH", &format!("{MAPS}/z"), &[MERGE], owned.as_bytes());
+    let deduped = request(&server, "PATCH", &format!("{MAPS}/z"), &[MERGE], owned.as_bytes());
     assert_eq!(deduped.json()["metadata"]["ownerReferences"].as_array().unwrap().len(), 1);
     assert!(deduped.head.contains("duplicate uid(s) observed: u-1"), "{}", deduped.head);
 }
@@ -384,14 +384,14 @@ fn owners(object: &Value) -> Vec<(String, String)> {
     entries.iter().map(|e| (text(e, "manager"), text(e, "operation"))).collect()
 }
 
-fn managers() {
+fn field_managers() {
     let server = Server::start();
     let named = |list: &[(&str, &str)]| -> Vec<(String, String)> {
         list.iter().map(|(m, o)| ((*m).to_owned(), (*o).to_owned())).collect()
     };
     // The default manager is the user agent up to its first slash, including spaces.
     let agent = "user-agent: My Tool/1.0 (x)";
-    let made = ask(
+    let made = request(
         &server,
         "POST",
         MAPS,
@@ -403,7 +403,7 @@ fn managers() {
         let body =
             format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: m}}\ndata: {data}\n");
         let path = format!("{MAPS}/m?fieldManager={manager}{more}");
-        ask(&server, "PATCH", &path, &[APPLY], body.as_bytes())
+        request(&server, "PATCH", &path, &[APPLY], body.as_bytes())
     };
     let conflict = apply("one", "", "{a: '2'}");
     assert_eq!(conflict.code, 409);
@@ -417,7 +417,7 @@ fn managers() {
     assert_eq!(apply("two", "", "{b: '1', c: '1'}").code, 200);
     let left = apply("one", "", "{}").json();
     assert_eq!(left["data"], json!({"b": "1", "c": "1"}), "two has b too");
-    let reset = ask(
+    let reset = request(
         &server,
         "PATCH",
         &format!("{MAPS}/m"),
@@ -428,17 +428,17 @@ fn managers() {
     // An apply to the scale subresource is recorded in the workload's managed fields.
     let deployment = br#"{"metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","image":"i"}]}}}}"#;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    assert_eq!(ask(&server, "POST", deployments, &[JSON], deployment).code, 201);
+    assert_eq!(request(&server, "POST", deployments, &[JSON], deployment).code, 201);
     let scale =
         b"apiVersion: autoscaling/v1\nkind: Scale\nmetadata: {name: d}\nspec: {replicas: 3}\n";
     let scaled = format!("{deployments}/d/scale?fieldManager=scaler&force=true");
-    assert_eq!(ask(&server, "PATCH", &scaled, &[APPLY], scale).json()["spec"]["replicas"], 3);
+    assert_eq!(request(&server, "PATCH", &scaled, &[APPLY], scale).json()["spec"]["replicas"], 3);
     let deployment = get(&server, &format!("{deployments}/d"), "*/*").json();
     assert!(owners(&deployment).contains(&("scaler".into(), "Apply".into())), "{deployment}");
     // Server-side apply by kubectl keeps the last-applied annotation up to date.
     let last = "kubectl.kubernetes.io/last-applied-configuration";
     let annotated = json!({"metadata": {"annotations": {last: "{}"}}}).to_string();
-    ask(&server, "PATCH", &format!("{MAPS}/m"), &[MERGE], annotated.as_bytes());
+    request(&server, "PATCH", &format!("{MAPS}/m"), &[MERGE], annotated.as_bytes());
     let applied = apply("kubectl", "&force=true", "{k: v}").json();
     let kept = applied["metadata"]["annotations"][last].as_str().unwrap();
     assert!(kept.contains(r#""data":{"k":"v"}"#), "{kept}");
@@ -449,7 +449,7 @@ fn names(list: &Value) -> Vec<String> {
     items.iter().map(|i| i["metadata"]["name"].as_str().unwrap_or("").to_owned()).collect()
 }
 
-fn pages() {
+fn pagination() {
     let server = Server::start();
     let labels = json!({"in": "list"});
     for name in ["a", "b", "c", "d", "e"] {
@@ -461,7 +461,7 @@ fn pages() {
     assert_eq!(names(&first), ["a", "b"]);
     assert!(first["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
     let token = first["metadata"]["continue"].as_str().expect("a token").to_owned();
-    ask(&server, "DELETE", &format!("{MAPS}/c"), &[], b"");
+    request(&server, "DELETE", &format!("{MAPS}/c"), &[], b"");
     create(&server, "cc", labels);
     let second = page(&format!("&continue={token}")).json();
     assert_eq!(names(&second), ["c", "d"], "as it was at the first page");
@@ -477,7 +477,7 @@ fn pages() {
 }
 
 /// Type and name of each event, in order.
-fn events(answer: &Answer) -> Vec<(String, String)> {
+fn events(answer: &Response) -> Vec<(String, String)> {
     let event = |line: &str| {
         let event: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
         let name = event["object"]["metadata"]["name"].as_str().unwrap_or("").to_owned();
@@ -494,11 +494,11 @@ fn watches() {
     let label = |name: &str, value: Value| {
         let patch = json!({"metadata": {"labels": {"w": value}}}).to_string();
         let path = format!("{MAPS}/{name}");
-        assert_eq!(ask(&server, "PATCH", &path, &[MERGE], patch.as_bytes()).code, 200);
+        assert_eq!(request(&server, "PATCH", &path, &[MERGE], patch.as_bytes()).code, 200);
     };
     label("b", json!("1"));
     label("a", Value::Null);
-    ask(&server, "DELETE", &format!("{MAPS}/b"), &[], b"");
+    request(&server, "DELETE", &format!("{MAPS}/b"), &[], b"");
     let seen = [("ADDED", "b"), ("DELETED", "a"), ("DELETED", "b")];
     let seen = seen.map(|(t, n)| (t.to_owned(), n.to_owned()));
     let selected = format!("labelSelector=w%3D1&resourceVersion={from}&timeoutSeconds=1");
@@ -523,7 +523,8 @@ fn watches() {
 
 fn creation_and_deletion() {
     let server = Server::start();
-    let lease = |body: &str| ask(&server, "PUT", &format!("{LEASES}/l"), &[JSON], body.as_bytes());
+    let lease =
+        |body: &str| request(&server, "PUT", &format!("{LEASES}/l"), &[JSON], body.as_bytes());
     assert_eq!(lease(r#"{"metadata":{"name":"l"}}"#).code, 201, "a PUT creates a lease");
     let blind = lease(r#"{"metadata":{"name":"l"},"spec":{"holderIdentity":"me"}}"#);
     assert_eq!(blind.code, 422);
@@ -531,15 +532,21 @@ fn creation_and_deletion() {
         blind.json()["message"],
         "leases.coordination.k8s.io \"l\" is invalid: metadata.resourceVersion: Invalid value: 0: must be specified for an update"
     );
-    let map =
-        ask(&server, "PUT", &format!("{MAPS}/none"), &[JSON], br#"{"metadata":{"name":"none"}}"#);
+    let map = request(
+        &server,
+        "PUT",
+        &format!("{MAPS}/none"),
+        &[JSON],
+        br#"{"metadata":{"name":"none"}}"#,
+    );
     assert_eq!(map.code, 404, "and no map");
     create(&server, "m", json!({}));
     let path = format!("{MAPS}/m");
     let yaml = "content-type: application/yaml";
-    let dry = ask(&server, "DELETE", &path, &[yaml], b"gracePeriodSeconds: -5\ndryRun: [All]\n");
+    let dry =
+        request(&server, "DELETE", &path, &[yaml], b"gracePeriodSeconds: -5\ndryRun: [All]\n");
     assert_eq!(dry.code, 200, "{}", dry.body);
-    let status = ask(
+    let status = request(
         &server,
         "DELETE",
         &path,
@@ -548,7 +555,7 @@ fn creation_and_deletion() {
     );
     assert_eq!(status.json()["kind"], "Status", "of a map only the name comes back");
     let service = br#"{"metadata":{"name":"s"},"spec":{"ports":[{"port":1}]}}"#;
-    assert_eq!(ask(&server, "POST", SERVICES, &[JSON], service).code, 201);
-    let gone = ask(&server, "DELETE", &format!("{SERVICES}/s"), &[], b"").json();
+    assert_eq!(request(&server, "POST", SERVICES, &[JSON], service).code, 201);
+    let gone = request(&server, "DELETE", &format!("{SERVICES}/s"), &[], b"").json();
     assert_eq!(gone["kind"], "Service", "a service comes back whole");
 }

@@ -15,7 +15,7 @@ pub use jobs::is_tracked;
 
 use crate::history::{Change, Event, Objects, fold, name_of};
 use crate::nodes::{MEBIBYTES, MILLI_CPU, PODS};
-use crate::rest::{condition, controller, is_going, is_terminal};
+use crate::rest::{condition, controller, is_terminal, is_terminating};
 use crate::user::HOLD;
 use crate::wire::Acknowledged;
 use serde_json::Value;
@@ -32,31 +32,31 @@ pub struct Record {
     pub events: Vec<Event>,
     pub acknowledged: Vec<Acknowledged>,
     /// UIDs whose finalizer the user removed or tried to remove.
-    pub let_go: BTreeSet<String>,
+    pub released: BTreeSet<String>,
     /// The revision range in which no fault was injected.
     pub calm: Option<(u64, u64)>,
     /// The revision after which only evictions removed pods.
     pub drain: Option<u64>,
     /// Violations by the watch streams themselves.
-    pub stream_faults: Vec<String>,
+    pub watch_violations: Vec<String>,
 }
 
 /// Returns the first 20 violations.
 pub fn check(record: &Record) -> Vec<String> {
-    let mut faults = record.stream_faults.clone();
-    faults.extend(lost_writes(record));
-    let mut walk = Walk::new(record);
+    let mut violations = record.watch_violations.clone();
+    violations.extend(lost_writes(record));
+    let mut walk = Checker::new(record);
     for event in &record.events {
         walk.take(event);
     }
-    faults.extend(walk.faults);
-    faults.truncate(20);
-    faults
+    violations.extend(walk.violations);
+    violations.truncate(20);
+    violations
 }
 
 /// Each acknowledged write must be in the history.
 fn lost_writes(record: &Record) -> Vec<String> {
-    let told: BTreeSet<(&str, u64)> = record
+    let observed: BTreeSet<(&str, u64)> = record
         .events
         .iter()
         .map(|e| (e.object["metadata"]["uid"].as_str().unwrap_or_default(), e.revision))
@@ -65,12 +65,12 @@ fn lost_writes(record: &Record) -> Vec<String> {
     let lost = record
         .acknowledged
         .iter()
-        .filter(|a| watched(&a.kind) && !told.contains(&(&a.uid, a.revision)));
+        .filter(|a| watched(&a.kind) && !observed.contains(&(&a.uid, a.revision)));
     lost.map(|a| format!("lost: {} gave {} of {}", a.what, a.revision, a.uid)).collect()
 }
 
 /// The cluster state immediately after an event.
-struct Now<'a> {
+struct State<'a> {
     objects: &'a HashMap<&'static str, Objects>,
     /// No faults are injected, and changes happen one at a time.
     is_calm: bool,
@@ -78,7 +78,7 @@ struct Now<'a> {
     is_drain: bool,
 }
 
-impl Now<'_> {
+impl State<'_> {
     fn all(&self, kind: &str) -> impl Iterator<Item = &Value> {
         self.objects.get(kind).into_iter().flat_map(BTreeMap::values).map(|object| &**object)
     }
@@ -99,28 +99,34 @@ impl Now<'_> {
 }
 
 /// The invariants of one workload kind.
-trait Law {
+trait Invariant {
     /// Processes an event; `old` is the object's previous state. Adds any violations to `violations`.
-    fn take(&mut self, now: &Now, event: &Event, old: Option<&Value>, faults: &mut Vec<String>);
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        old: Option<&Value>,
+        violations: &mut Vec<String>,
+    );
 }
 
 /// Replays the events, tracking the state at each.
-struct Walk<'a> {
+struct Checker<'a> {
     record: &'a Record,
     objects: HashMap<&'static str, Objects>,
     bound: HashMap<String, String>,
-    laws: Vec<Box<dyn Law>>,
+    invariants: Vec<Box<dyn Invariant>>,
     calm_broken: bool,
-    faults: Vec<String>,
+    violations: Vec<String>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Checker<'a> {
     fn new(record: &'a Record) -> Self {
-        Walk {
+        Checker {
             record,
             objects: HashMap::new(),
             bound: HashMap::new(),
-            laws: vec![
+            invariants: vec![
                 Box::new(deployments::Deployments::default()),
                 Box::new(identities::Identities::default()),
                 Box::new(daemons::Daemons::default()),
@@ -130,13 +136,13 @@ impl<'a> Walk<'a> {
                 Box::new(claims::Claims),
             ],
             calm_broken: false,
-            faults: Vec::new(),
+            violations: Vec::new(),
         }
     }
 
-    fn fault(&mut self, event: &Event, what: &str) {
+    fn report(&mut self, event: &Event, what: &str) {
         let name = name_of(&event.object);
-        self.faults.push(format!("at {} {} {name:?}: {what}", event.revision, event.kind));
+        self.violations.push(format!("at {} {} {name:?}: {what}", event.revision, event.kind));
     }
 
     fn is_calm(&self, event: &Event) -> bool {
@@ -151,9 +157,9 @@ impl<'a> Walk<'a> {
     fn take(&mut self, event: &Event) {
         let objects = self.objects.entry(event.kind).or_default();
         let old = objects.get(&name_of(&event.object)).cloned();
-        let misfit = fold(objects, event);
-        if let Some(misfit) = misfit {
-            self.fault(event, &misfit);
+        let inconsistency = fold(objects, event);
+        if let Some(problem) = inconsistency {
+            self.report(event, &problem);
         }
         self.owners(event);
         self.finalizers(event, old.as_deref());
@@ -166,15 +172,15 @@ impl<'a> Walk<'a> {
             }
             _ => {}
         }
-        self.laws(event, old.as_deref());
+        self.check_invariants(event, old.as_deref());
     }
 
-    fn laws(&mut self, event: &Event, old: Option<&Value>) {
+    fn check_invariants(&mut self, event: &Event, old: Option<&Value>) {
         let (is_calm, is_drain) = (self.is_calm(event), self.is_drain(event));
-        let now = Now { objects: &self.objects, is_calm, is_drain };
-        let mut faults = Vec::new();
-        self.laws.iter_mut().for_each(|law| law.take(&now, event, old, &mut faults));
-        faults.iter().for_each(|fault| self.fault(event, fault));
+        let now = State { objects: &self.objects, is_calm, is_drain };
+        let mut violations = Vec::new();
+        self.invariants.iter_mut().for_each(|law| law.take(&now, event, old, &mut violations));
+        violations.iter().for_each(|fault| self.report(event, fault));
     }
 
     fn owners(&mut self, event: &Event) {
@@ -182,7 +188,7 @@ impl<'a> Walk<'a> {
         let controllers =
             owners.map_or(0, |o| o.iter().filter(|o| o["controller"] == true).count());
         if controllers > 1 {
-            self.fault(event, "two controllers");
+            self.report(event, "two controllers");
         }
     }
 
@@ -191,9 +197,9 @@ impl<'a> Walk<'a> {
             let finalizers = o["metadata"]["finalizers"].as_array();
             finalizers.is_some_and(|f| f.iter().any(|f| f == HOLD))
         };
-        let let_go = self.record.let_go.contains(uid(&event.object));
-        if event.change == Change::Deleted && old.is_some_and(held) && !let_go {
-            self.fault(event, "gone though a finalizer held it");
+        let released = self.record.released.contains(uid(&event.object));
+        if event.change == Change::Deleted && old.is_some_and(held) && !released {
+            self.report(event, "gone though a finalizer held it");
         }
     }
 
@@ -203,10 +209,10 @@ impl<'a> Walk<'a> {
         let of = |o: &Value| o["metadata"]["generation"].as_i64().unwrap_or(0);
         let observed = |o: &Value| o["status"]["observedGeneration"].as_i64().unwrap_or(0);
         if of(new) < of(old) || observed(new) < observed(old) {
-            self.fault(event, "a generation went back");
+            self.report(event, "a generation went back");
         }
         if observed(new) > of(new) {
-            self.fault(event, "a generation was observed that never was");
+            self.report(event, "a generation was observed that never was");
         }
         // For Deployments, annotations bump the generation like the spec, except the revision annotation, which is
         // written with the status.
@@ -219,9 +225,9 @@ impl<'a> Walk<'a> {
         };
         let same = old["spec"] == new["spec"]
             && notes(old) == notes(new)
-            && is_going(old) == is_going(new);
+            && is_terminating(old) == is_terminating(new);
         if WITH_GENERATION.contains(&event.kind) && same != (of(old) == of(new)) {
-            self.fault(event, "generation and spec do not change together");
+            self.report(event, "generation and spec do not change together");
         }
     }
 
@@ -230,16 +236,16 @@ impl<'a> Walk<'a> {
         let uid = uid(&event.object).to_owned();
         let known = self.bound.get(&uid).cloned().unwrap_or_default();
         if known != node && !known.is_empty() {
-            self.fault(event, &format!("moved from {known} to {node:?}"));
+            self.report(event, &format!("moved from {known} to {node:?}"));
         }
         if known.is_empty() && !node.is_empty() {
             self.bound.insert(uid, node.to_owned());
-            self.room(event, node);
+            self.check_fit(event, node);
         }
     }
 
     /// A node's pods must fit whenever a pod is bound to it.
-    fn room(&mut self, event: &Event, node: &str) {
+    fn check_fit(&mut self, event: &Event, node: &str) {
         let pods: Vec<Arc<Value>> = self.objects["Pod"]
             .values()
             .filter(|p| p["spec"]["nodeName"] == node && !is_terminal(p))
@@ -250,10 +256,10 @@ impl<'a> Walk<'a> {
         let distinct: BTreeSet<u64> = ports.iter().copied().collect();
         let (cpu, memory) = (total("cpu"), total("memory"));
         if cpu > MILLI_CPU || memory > MEBIBYTES || pods.len() > PODS {
-            self.fault(event, &format!("{node}: {cpu}m, {memory}Mi, {} pods", pods.len()));
+            self.report(event, &format!("{node}: {cpu}m, {memory}Mi, {} pods", pods.len()));
         }
         if distinct.len() != ports.len() {
-            self.fault(event, &format!("{node}: a host port twice"));
+            self.report(event, &format!("{node}: a host port twice"));
         }
     }
 }

@@ -5,7 +5,7 @@ use rkube_runtime::Clock;
 use std::time::{Duration, Instant};
 
 /// A simulated minute takes two seconds.
-const TIMES: u32 = 30;
+const SPEEDUP: u32 = 30;
 
 #[derive(Clone, Copy, Debug)]
 pub struct FastClock {
@@ -21,12 +21,12 @@ impl FastClock {
 
 impl Clock for FastClock {
     fn now(&self) -> Timestamp {
-        let passed = self.since.elapsed().saturating_mul(TIMES);
+        let passed = self.since.elapsed().saturating_mul(SPEEDUP);
         let passed = SignedDuration::try_from(passed).unwrap_or(SignedDuration::MAX);
         self.start.saturating_add(passed).unwrap_or(Timestamp::MAX)
     }
 
     fn timer(&self, span: Duration) -> Duration {
-        span / TIMES
+        span / SPEEDUP
     }
 }

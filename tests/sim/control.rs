@@ -31,8 +31,8 @@ struct Running {
 impl Running {
     /// Stops the component, gracefully or by aborting it. Its in-flight requests have completed when this returns, as
     /// with a process that exited.
-    async fn end(self, politely: bool) {
-        match politely {
+    async fn end(self, gracefully: bool) {
+        match gracefully {
             true => self.stop.cancel(),
             false => self.task.abort(),
         }
@@ -154,16 +154,16 @@ impl ControlPlane {
         self.scheduler = Some(Running { task, stop, requests });
     }
 
-    pub async fn restart_controllers(&mut self, politely: bool) {
+    pub async fn restart_controllers(&mut self, gracefully: bool) {
         if let Some(running) = self.controllers.take() {
-            running.end(politely).await;
+            running.end(gracefully).await;
         }
         self.start_controllers();
     }
 
-    pub async fn restart_scheduler(&mut self, politely: bool) {
+    pub async fn restart_scheduler(&mut self, gracefully: bool) {
         if let Some(running) = self.scheduler.take() {
-            running.end(politely).await;
+            running.end(gracefully).await;
         }
         self.start_scheduler();
     }

@@ -72,7 +72,7 @@ struct Kind {
 #[derive(Default)]
 pub struct History {
     kinds: BTreeMap<&'static str, Mutex<Kind>>,
-    faults: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
 }
 
 pub fn name_of(object: &Value) -> Name {
@@ -152,8 +152,8 @@ impl History {
         writes.iter().all(reached)
     }
 
-    pub fn faults(&self) -> Vec<String> {
-        self.faults.lock().clone()
+    pub fn violations(&self) -> Vec<String> {
+        self.violations.lock().clone()
     }
 
     /// All events in order of revision; what was there at first comes as added.
@@ -173,10 +173,10 @@ impl History {
         all
     }
 
-    fn take(&self, kind: &'static str, told: &Value) -> Result<(), String> {
-        let object = bare(told["object"].clone());
+    fn take(&self, kind: &'static str, watch_event: &Value) -> Result<(), String> {
+        let object = bare(watch_event["object"].clone());
         let revision = revision_of(&object);
-        let change = match told["type"].as_str().unwrap_or_default() {
+        let change = match watch_event["type"].as_str().unwrap_or_default() {
             "ADDED" => Change::Added,
             "MODIFIED" => Change::Modified,
             "DELETED" => Change::Deleted,
@@ -185,17 +185,17 @@ impl History {
                 state.revision = state.revision.max(revision);
                 return Ok(());
             }
-            _ => return Err(format!("{kind}: {told}")),
+            _ => return Err(format!("{kind}: {watch_event}")),
         };
         let mut state = self.kinds[kind].lock();
         if revision <= state.revision {
             let last = state.revision;
-            self.faults.lock().push(format!("watch of {kind}: {revision} after {last}"));
+            self.violations.lock().push(format!("watch of {kind}: {revision} after {last}"));
         }
         state.revision = revision;
         let event = Event { revision, kind, change, object };
-        let fault = fold(Arc::make_mut(&mut state.objects), &event);
-        self.faults.lock().extend(fault.map(|f| format!("watch out of step: {f}")));
+        let violation = fold(Arc::make_mut(&mut state.objects), &event);
+        self.violations.lock().extend(violation.map(|f| format!("watch out of step: {f}")));
         state.events.push(event);
         Ok(())
     }
@@ -212,7 +212,7 @@ impl History {
         kind: &'static str,
         path: &'static str,
     ) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut violations = Vec::new();
         let (upto, listed) = list(client, path).await.expect("a list");
         let start = self.kinds[kind].lock().start;
         let again = replay(client, kind, path, start, upto).await;
@@ -220,7 +220,7 @@ impl History {
         let last = again.last().map_or(0, |e| e.revision);
         let caught_up = || reached() || self.kinds[kind].lock().revision >= last;
         if !wait_until(Duration::from_secs(10), caught_up).await {
-            faults.push(format!("the watch of {kind} ends before {last}"));
+            violations.push(format!("the watch of {kind} ends before {last}"));
         }
         let state = self.kinds[kind].lock();
         let mut objects = state.listed.clone();
@@ -229,13 +229,13 @@ impl History {
         drop(state);
         seen.iter().for_each(|event| drop(fold(&mut objects, event)));
         if objects != listed {
-            faults.push(format!("{kind}: what was watched is not what is listed at {upto}"));
+            violations.push(format!("{kind}: what was watched is not what is listed at {upto}"));
         }
         if seen != again {
             let at = seen.iter().zip(&again).position(|(a, b)| a != b);
-            faults.push(format!("{kind}: a second watch differs, at {at:?} of {}", seen.len()));
+            violations.push(format!("{kind}: a second watch differs, at {at:?} of {}", seen.len()));
         }
-        faults
+        violations
     }
 }
 
@@ -266,10 +266,10 @@ async fn keep_watching(
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        while let Some(Ok(told)) = events.next().await {
+        while let Some(Ok(watch_event)) = events.next().await {
             let Some(history) = history.upgrade() else { return };
-            if let Err(fault) = history.take(kind, &told) {
-                history.faults.lock().push(fault);
+            if let Err(violation) = history.take(kind, &watch_event) {
+                history.violations.lock().push(violation);
                 return;
             }
         }
@@ -290,9 +290,10 @@ async fn replay(
         return Vec::new();
     };
     // Past events arrive immediately, so a silence this long means that there are no more.
-    while let Ok(Some(Ok(told))) = tokio::time::timeout(Duration::from_secs(2), events.next()).await
+    while let Ok(Some(Ok(watch_event))) =
+        tokio::time::timeout(Duration::from_secs(2), events.next()).await
     {
-        if again.take(kind, &told).is_err() || again.kinds[kind].lock().revision >= upto {
+        if again.take(kind, &watch_event).is_err() || again.kinds[kind].lock().revision >= upto {
             break;
         }
     }

@@ -20,7 +20,7 @@ pub fn of(autoscaler: &Value) -> Option<u64> {
 }
 
 /// The response for `path`, or `None` if it is not an external metrics path.
-pub fn answer(path: &str) -> Option<Value> {
+pub fn respond(path: &str) -> Option<Value> {
     let (_, load) = path.strip_prefix("/apis/external.metrics.k8s.io/")?.rsplit_once(PREFIX)?;
     Some(json!({"items": [{"value": load}]}))
 }

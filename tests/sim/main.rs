@@ -43,7 +43,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The default number of seeds: all workloads together once, and each leading workload twice.
 const FIXED_SEEDS: u64 = 15;
 /// How long the cluster may take to converge; far more than it needs on a busy machine.
-const REST_WITHIN: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn seeds() -> Vec<u64> {
     let seed = |text: &str| text.parse::<u64>().expect("a number of a seed");
@@ -68,7 +68,7 @@ fn number(variable: &str) -> Option<usize> {
 }
 
 #[test]
-fn a_cluster_survives_what_happens_to_it() {
+fn cluster_keeps_its_invariants_under_random_faults() {
     if std::env::var_os("RUST_LOG").is_some() {
         tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -119,48 +119,48 @@ async fn simulate(seed: u64) -> Vec<String> {
     let user = user::User::new(wire.client("sim-user"), history.clone(), cast, rng.random());
     let provisioner = tokio::spawn(provisioner::run(wire.client("sim-storage"), history.clone()));
     let mut sim = Sim { wire, history, control, nodes, user, rng, drain: None };
-    let mut faults = sim.run(seed, steps).await;
+    let mut violations = sim.run(seed, steps).await;
     provisioner.abort();
     sim.control.stop().await;
-    if !faults.is_empty() {
-        faults.push(format!("the full history is in {}", sim.write_down(seed).display()));
+    if !violations.is_empty() {
+        violations.push(format!("the full history is in {}", sim.dump_history(seed).display()));
     }
     // Each client holds the wire.
     let wire = Arc::downgrade(&sim.wire);
     drop(sim);
-    if !history::wait_until(REST_WITHIN, || wire.strong_count() == 0).await {
-        faults.push(format!("{} clients outlive their components", wire.strong_count()));
+    if !history::wait_until(CONVERGE_TIMEOUT, || wire.strong_count() == 0).await {
+        violations.push(format!("{} clients outlive their components", wire.strong_count()));
     }
-    faults
+    violations
 }
 
 impl Sim {
     async fn run(&mut self, seed: u64, steps: usize) -> Vec<String> {
-        self.user.found().await;
+        self.user.create_all().await;
         self.chaos(steps).await;
         let chaos_actions = self.user.journal.len();
         self.end_faults().await;
-        if let Err(why) = self.rest_refurnished().await {
+        if let Err(why) = self.converge_and_recreate().await {
             let why = why.into_iter().map(|w| format!("did not converge: {w}"));
             return why.chain(check::check(&self.record(None).await)).collect();
         }
         let calm = self.history.revision();
-        let (rollouts, mut faults) = self.calm().await;
+        let (rollouts, mut violations) = self.calm().await;
         let upto = self.history.revision();
-        faults.extend(self.schedules_and_drain().await);
-        faults.extend(self.history.compare(&self.wire.client("sim-user")).await);
-        faults.extend(check::check(&self.record(Some((calm, upto))).await));
+        violations.extend(self.schedules_and_drain().await);
+        violations.extend(self.history.compare(&self.wire.client("sim-user")).await);
+        violations.extend(check::check(&self.record(Some((calm, upto))).await));
         let events = self.history.merged().len();
         println!(
             "seed {seed}: {chaos_actions} actions, {rollouts} calm changes, {events} events, {} \
              acknowledged writes",
             self.wire.acknowledged().len()
         );
-        faults
+        violations
     }
 
     /// Writes a file with one JSON line for each user action, then one for each event.
-    fn write_down(&self, seed: u64) -> PathBuf {
+    fn dump_history(&self, seed: u64) -> PathBuf {
         let did = self.user.journal.iter().map(|line| json!({"did": line}));
         let events = self.history.merged().into_iter().map(|event| {
             let change = format!("{:?}", event.change);
@@ -175,14 +175,14 @@ impl Sim {
     async fn record(&self, calm: Option<(u64, u64)>) -> check::Record {
         let acknowledged = self.wire.acknowledged();
         // A write that never appears is reported as lost.
-        history::wait_until(REST_WITHIN, || self.history.has_reached(&acknowledged)).await;
+        history::wait_until(CONVERGE_TIMEOUT, || self.history.has_reached(&acknowledged)).await;
         check::Record {
             events: self.history.merged(),
             acknowledged,
-            let_go: self.user.let_go.clone(),
+            released: self.user.released.clone(),
             calm,
             drain: self.drain,
-            stream_faults: self.history.faults(),
+            watch_violations: self.history.violations(),
         }
     }
 
@@ -222,14 +222,14 @@ impl Sim {
     }
 
     /// Waits for convergence, recreates what users deleted, and waits again.
-    async fn rest_refurnished(&mut self) -> Result<(), Vec<String>> {
+    async fn converge_and_recreate(&mut self) -> Result<(), Vec<String>> {
         tokio::select! {
-            rested = rest::wait(&self.history, &self.wire, REST_WITHIN) => rested?,
+            rested = rest::wait(&self.history, &self.wire, CONVERGE_TIMEOUT) => rested?,
             never = self.user.sweep() => match never {},
         }
-        self.user.found().await;
+        self.user.create_all().await;
         self.user.set_schedules(false).await;
-        rest::wait(&self.history, &self.wire, REST_WITHIN).await
+        rest::wait(&self.history, &self.wire, CONVERGE_TIMEOUT).await
     }
 
     /// Rolls out changes under the strictest invariants: no faults, and one change per Deployment at a time.
@@ -237,7 +237,7 @@ impl Sim {
         let mut changes = 0;
         for _ in 0..2 {
             changes += self.user.roll_all().await;
-            if let Err(why) = rest::wait(&self.history, &self.wire, REST_WITHIN).await {
+            if let Err(why) = rest::wait(&self.history, &self.wire, CONVERGE_TIMEOUT).await {
                 return (
                     changes,
                     why.iter().map(|w| format!("did not converge without faults: {w}")).collect(),
@@ -249,18 +249,18 @@ impl Sim {
 
     /// Runs the CronJobs again, then evicts pods within their budgets.
     async fn schedules_and_drain(&mut self) -> Vec<String> {
-        let mut faults = self.user.run_schedules(REST_WITHIN).await;
-        faults.extend(self.rest().await);
+        let mut violations = self.user.run_schedules(CONVERGE_TIMEOUT).await;
+        violations.extend(self.converge().await);
         self.drain = Some(self.history.revision());
-        faults.extend(self.user.drain(REST_WITHIN).await);
-        faults.extend(self.rest().await);
-        faults
+        violations.extend(self.user.drain(CONVERGE_TIMEOUT).await);
+        violations.extend(self.converge().await);
+        violations
     }
 
     /// Waits for convergence and returns what did not converge.
-    async fn rest(&self) -> Vec<String> {
+    async fn converge(&self) -> Vec<String> {
         let unrest =
-            rest::wait(&self.history, &self.wire, REST_WITHIN).await.err().unwrap_or_default();
+            rest::wait(&self.history, &self.wire, CONVERGE_TIMEOUT).await.err().unwrap_or_default();
         unrest.into_iter().map(|why| format!("did not converge: {why}")).collect()
     }
 }

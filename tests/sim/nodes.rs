@@ -3,7 +3,7 @@
 
 use crate::clock::FastClock;
 use crate::history::{History, Name, path_of, revision_of};
-use crate::rest::{claim_of, condition, is_going, is_ready, is_terminal};
+use crate::rest::{claim_of, condition, is_ready, is_terminal, is_terminating};
 use crate::wire::Wire;
 use http::Request;
 use jiff::Timestamp;
@@ -25,8 +25,8 @@ const COUNT: usize = 4;
 pub const MILLI_CPU: u64 = 2700;
 pub const MEBIBYTES: u64 = 2048;
 pub const PODS: usize = 22;
-const RENEW_EVERY: Duration = Duration::from_millis(700);
-const LOOK_EVERY: Duration = Duration::from_millis(40);
+const RENEW_INTERVAL: Duration = Duration::from_millis(700);
+const SYNC_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The nodes; those without a task are dead.
 pub struct Nodes {
@@ -115,7 +115,7 @@ struct Node {
 impl Node {
     async fn live(mut self) {
         while self.register().await.is_err() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
         }
         loop {
             self.keep_alive().await;
@@ -126,12 +126,12 @@ impl Node {
                 self.keep_alive().await;
             }
             drop(pods);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
         }
     }
 
     async fn keep_alive(&mut self) {
-        let due = self.renewed.is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let due = self.renewed.is_none_or(|at| at.elapsed() > RENEW_INTERVAL);
         if due && self.renew().await.is_ok() {
             self.renewed = Some(Instant::now());
         }
@@ -162,7 +162,7 @@ impl Node {
         }});
         node["status"] = status["status"].clone();
         match self.send("POST", "/api/v1/nodes", node).await {
-            Err(kube::Error::Api(refusal)) if refusal.code == 409 => {}
+            Err(kube::Error::Api(error)) if error.code == 409 => {}
             other => return other.map(drop),
         }
         self.send("PATCH", &format!("/api/v1/nodes/{}/status", self.name), status).await.map(drop)
@@ -182,7 +182,7 @@ impl Node {
         });
         let path = format!("{LEASES}/{}", self.name);
         match self.send("PATCH", &path, json!({"spec": spec})).await {
-            Err(kube::Error::Api(refusal)) if refusal.code == 404 => {}
+            Err(kube::Error::Api(error)) if error.code == 404 => {}
             other => return other.map(drop),
         }
         let owner = json!({
@@ -198,8 +198,8 @@ impl Node {
 
     /// Performs the kubelet's next step for a pod once it is due; a failed step is retried.
     async fn step(&mut self, (namespace, name): &Name, pod: &Value) {
-        let going = is_going(pod);
-        let step = match (going, is_terminal(pod)) {
+        let terminating = is_terminating(pod);
+        let step = match (terminating, is_terminal(pod)) {
             (true, true) => "remove",
             (true, false) => "stop",
             (false, true) => return,
@@ -228,7 +228,7 @@ impl Node {
             }
             "run" if !self.can_mount(namespace, pod).await => return,
             "run" => self.outcome(pod),
-            _ => self.end(going),
+            _ => self.end(terminating),
         };
         // The write is conditional, so that it does not overwrite a newer change to the pod.
         let seen = json!({"uid": uid, "resourceVersion": revision_of(pod).to_string()});
@@ -245,7 +245,7 @@ impl Node {
         let path = format!("{}/{name}", path_of("PersistentVolumeClaim", namespace));
         let request = Request::get(path).body(Vec::new()).expect("a request");
         self.client.request::<Value>(request).await.is_ok_and(|claim| {
-            let may_vanish = is_going(&claim) && self.slow.load(Ordering::SeqCst);
+            let may_vanish = is_terminating(&claim) && self.slow.load(Ordering::SeqCst);
             claim["status"]["phase"] == "Bound" && !may_vanish
         })
     }
@@ -271,8 +271,8 @@ impl Node {
     }
 
     /// The status after the container exits, on its own or because it was stopped.
-    fn end(&mut self, told: bool) -> Value {
-        let fails = match (told, self.slow.load(Ordering::SeqCst)) {
+    fn end(&mut self, stopped: bool) -> Value {
+        let fails = match (stopped, self.slow.load(Ordering::SeqCst)) {
             (true, _) => 0.6,
             (false, true) => 0.2,
             (false, false) => 0.0,

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The class of such claims.
 pub const CLASS: &str = "sim";
 pub const VOLUMES: &str = "/api/v1/persistentvolumes";
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SYNC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether a claim or volume has the provisioner's class.
 pub fn is_provided(object: &Value) -> bool {
@@ -23,7 +23,7 @@ pub async fn run(client: Client, history: Arc<History>) {
         for request in due(&history) {
             let _ = client.request_text(request.expect("a request")).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SYNC_INTERVAL).await;
     }
 }
 

@@ -26,7 +26,7 @@ impl State {
     }
 
     /// Describes the objects that have not converged.
-    pub fn unrest(&self) -> Vec<String> {
+    pub fn unconverged(&self) -> Vec<String> {
         let mut unrest = self.dangling();
         for (kind, test) in TESTS {
             let found = self.kind(kind).filter_map(|(name, o)| Some((name, test(self, o)?)));
@@ -46,7 +46,7 @@ impl State {
                 .is_some_and(|o| !o.iter().any(|o| uids.contains(o["uid"].as_str().unwrap_or(""))))
         };
         all()
-            .filter(|(_, o)| gone(o) && !is_going(o))
+            .filter(|(_, o)| gone(o) && !is_terminating(o))
             .map(|(k, o)| format!("{k} {:?}: its owner is gone", crate::history::name_of(o)))
             .collect()
     }
@@ -57,12 +57,12 @@ impl State {
 }
 
 /// Whether the object has a deletion timestamp.
-pub fn is_going(object: &Value) -> bool {
+pub fn is_terminating(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
 pub fn is_active(pod: &Value) -> bool {
-    !is_going(pod) && !is_terminal(pod)
+    !is_terminating(pod) && !is_terminal(pod)
 }
 
 pub fn is_terminal(pod: &Value) -> bool {
@@ -98,7 +98,7 @@ pub fn controller(object: &Value) -> Option<&str> {
 type Test = fn(&State, &Value) -> Option<String>;
 
 const TESTS: [(&str, Test); 14] = [
-    ("Namespace", |_, ns| going(ns)),
+    ("Namespace", |_, ns| stuck_terminating(ns)),
     ("Node", |_, node| {
         let taints = node["spec"]["taints"].as_array().is_some_and(|t| !t.is_empty());
         let unwell = taints || condition(node, "Ready") != Some("True");
@@ -106,24 +106,25 @@ const TESTS: [(&str, Test); 14] = [
     }),
     ("Pod", |_, pod| {
         let serves = is_terminal(pod) || is_ready(pod);
-        going(pod)
+        stuck_terminating(pod)
             .or_else(|| controller(pod).is_none().then(|| "has no controller".into()))
             .or_else(|| (!serves).then(|| format!("{} {}", pod["spec"]["nodeName"], pod["status"])))
     }),
     ("ReplicaSet", |state, set| {
         let wanted = set["spec"]["replicas"].as_u64().unwrap_or(1);
         let pods = state.pods_of(&set["metadata"]["uid"]) as u64;
-        let told = (&set["status"]["replicas"], &set["status"]["readyReplicas"]);
-        let told = (told.0.as_u64().unwrap_or(0), told.1.as_u64().unwrap_or(0));
-        let right = pods == wanted && told == (wanted, wanted) && observed(set);
-        going(set).or_else(|| (!right).then(|| format!("{pods} of {wanted}: {}", set["status"])))
+        let reported = (&set["status"]["replicas"], &set["status"]["readyReplicas"]);
+        let reported_counts = (reported.0.as_u64().unwrap_or(0), reported.1.as_u64().unwrap_or(0));
+        let right = pods == wanted && reported_counts == (wanted, wanted) && observed(set);
+        stuck_terminating(set)
+            .or_else(|| (!right).then(|| format!("{pods} of {wanted}: {}", set["status"])))
     }),
     ("Deployment", |_, deployment| {
         let wanted = deployment["spec"]["replicas"].as_u64().unwrap_or(1);
         let status = &deployment["status"];
         let fields = ["replicas", "updatedReplicas", "readyReplicas", "availableReplicas"];
         let right = fields.iter().all(|f| status[f].as_u64().unwrap_or(0) == wanted);
-        going(deployment)
+        stuck_terminating(deployment)
             .or_else(|| (!(right && observed(deployment))).then(|| format!("{wanted}: {status}")))
     }),
     ("StatefulSet", workloads::stateful_set),
@@ -137,9 +138,9 @@ const TESTS: [(&str, Test); 14] = [
     ("Service", services::service),
 ];
 
-fn going(object: &Value) -> Option<String> {
+fn stuck_terminating(object: &Value) -> Option<String> {
     let finalizers = &object["metadata"]["finalizers"];
-    is_going(object).then(|| format!("still terminating, finalizers {finalizers}"))
+    is_terminating(object).then(|| format!("still terminating, finalizers {finalizers}"))
 }
 
 fn observed(object: &Value) -> bool {
@@ -153,9 +154,9 @@ pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<()
     loop {
         // On a busy machine the watches may be so late that nothing seems to happen.
         let written = wire.acknowledged();
-        let is_told = wait_until(within, || history.has_reached(&written)).await;
-        let mut unrest = State::of(history).unrest();
-        unrest.extend((!is_told).then(|| "a write was never observed".to_owned()));
+        let is_observed = wait_until(within, || history.has_reached(&written)).await;
+        let mut unrest = State::of(history).unconverged();
+        unrest.extend((!is_observed).then(|| "a write was never observed".to_owned()));
         let revision = resting_revision(history);
         // Converged twice in a row, with no write in between.
         if unrest.is_empty() && quiet_at == Some(revision) {

@@ -7,7 +7,7 @@ mod workloads;
 
 use crate::cast::{APPS, Cast, DAEMON, SCALED, STATEFUL};
 use crate::history::{History, Name, path_of};
-use crate::rest::{controller, is_going};
+use crate::rest::{controller, is_terminating};
 use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
@@ -48,7 +48,7 @@ pub struct User {
     /// The requests so far, with their results.
     pub journal: Vec<String>,
     /// UIDs whose finalizer the user tried to remove.
-    pub let_go: BTreeSet<String>,
+    pub released: BTreeSet<String>,
 }
 
 type Act = (&'static str, &'static str, String, Value);
@@ -86,7 +86,7 @@ fn eviction(name: &Name) -> (String, Value) {
 impl User {
     pub fn new(client: Client, history: Arc<History>, cast: Cast, seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed);
-        User { client, history, rng, cast, journal: Vec::new(), let_go: BTreeSet::new() }
+        User { client, history, rng, cast, journal: Vec::new(), released: BTreeSet::new() }
     }
 
     async fn send(&mut self, method: &str, path: &str, body: Value) -> kube::Result<Value> {
@@ -98,23 +98,23 @@ impl User {
         let request = Request::builder().method(method).uri(path).header("content-type", media);
         let bytes = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         let request = request.body(bytes).map_err(kube::Error::HttpError)?;
-        let answer = self.client.request::<Value>(request).await;
-        let told = match &answer {
+        let response = self.client.request::<Value>(request).await;
+        let summary = match &response {
             Ok(object) => object["metadata"]["resourceVersion"].to_string(),
             Err(error) => error.to_string(),
         };
-        self.journal.push(format!("{method} {path} {body} → {told}"));
-        answer
+        self.journal.push(format!("{method} {path} {body} → {summary}"));
+        response
     }
 
     /// Creates the namespaces with their Services and initial workloads.
-    pub async fn found(&mut self) {
+    pub async fn create_all(&mut self) {
         for namespace in self.cast.namespaces {
-            self.furnish(namespace).await;
+            self.populate(namespace).await;
         }
     }
 
-    async fn furnish(&mut self, namespace: &str) {
+    async fn populate(&mut self, namespace: &str) {
         self.make_namespace(namespace).await;
         self.create_services(namespace).await;
         for app in self.cast.among(&APPS) {
@@ -182,7 +182,7 @@ impl User {
     pub async fn act(&mut self) {
         if self.rng.random_bool(0.04) {
             let namespace = self.any_namespace();
-            return self.furnish(namespace).await;
+            return self.populate(namespace).await;
         }
         let weight =
             |(kind, weight): &(&str, u32)| if self.cast.has_kind(kind) { *weight } else { 0 };
@@ -191,7 +191,7 @@ impl User {
             return self.delete_namespace().await;
         }
         let Some((name, object)) = self.any(kind) else {
-            return self.found().await;
+            return self.create_all().await;
         };
         let act = match kind {
             "Deployment" => self.on_deployment(&name, &object),
@@ -236,7 +236,7 @@ impl User {
             75..83 => self.roll_back(&path, object),
             83..88 => self.delete(path),
             88..92 => patch(json!({"metadata": {"finalizers": [HOLD]}})),
-            92..95 => patch(self.let_go(object)),
+            92..95 => patch(self.release_patch(object)),
             _ => {
                 let app = *self.cast.among(&APPS).choose(&mut self.rng)?;
                 Some(("POST", "", path_of("Deployment", &name.0), self.deployment(app)))
@@ -271,9 +271,9 @@ impl User {
     }
 
     /// The patch that removes the user's finalizer.
-    fn let_go(&mut self, object: &Value) -> Value {
+    fn release_patch(&mut self, object: &Value) -> Value {
         let finalizers = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-        self.let_go.insert(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
+        self.released.insert(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
         let Some(at) = finalizers.iter().position(|f| f == HOLD) else {
             return json!({"metadata": {"annotations": {"held": "no"}}});
         };
@@ -312,7 +312,7 @@ impl User {
                 patch(json!({"metadata": {"labels": {"app": app}}}))
             }
             75..82 => patch(hold(object)),
-            82..88 => patch(self.let_go(object)),
+            82..88 => patch(self.release_patch(object)),
             _ => {
                 Some(("POST", "", format!("/api/v1/namespaces/{}/pods", name.0), self.large_pod()))
             }
@@ -357,7 +357,8 @@ impl User {
         loop {
             for kind in ["ReplicaSet", "Pod"] {
                 let all = self.history.objects(kind);
-                let orphans = all.iter().filter(|(_, o)| controller(o).is_none() && !is_going(o));
+                let orphans =
+                    all.iter().filter(|(_, o)| controller(o).is_none() && !is_terminating(o));
                 for ((namespace, name), object) in orphans {
                     let seen = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                     let path = format!("{}/{name}", path_of(kind, namespace));
@@ -384,7 +385,7 @@ impl User {
             .as_array()
             .is_some_and(|f| f.iter().any(|f| f == HOLD))
         {
-            let patch = self.let_go(&object);
+            let patch = self.release_patch(&object);
             self.insist("PATCH", path, patch).await;
             object = self.insist("GET", path, Value::Null).await;
         }
@@ -395,7 +396,7 @@ impl User {
         for _ in 0..100 {
             match self.send(method, path, body.clone()).await {
                 Ok(answer) => return answer,
-                Err(kube::Error::Api(refusal)) if refusal.code < 500 && refusal.code != 429 => {
+                Err(kube::Error::Api(error)) if error.code < 500 && error.code != 429 => {
                     break;
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

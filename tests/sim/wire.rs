@@ -42,7 +42,7 @@ enum Fate {
     Passes,
     IsLate(Duration),
     IsLost,
-    LosesItsAnswer,
+    LosesResponse,
 }
 
 impl Wire {
@@ -88,7 +88,7 @@ impl Wire {
         let mut rng = self.rng.lock();
         match rng.random_range(0..100) {
             0..3 => Fate::IsLost,
-            3..7 => Fate::LosesItsAnswer,
+            3..7 => Fate::LosesResponse,
             7..15 => Fate::IsLate(Duration::from_millis(rng.random_range(0..150))),
             _ => Fate::Passes,
         }
@@ -150,7 +150,7 @@ impl Link {
             Fate::IsLate(by) => tokio::time::sleep(by).await,
             _ => {}
         }
-        if let Some(answer) = crate::load::answer(request.uri().path()) {
+        if let Some(answer) = crate::load::respond(request.uri().path()) {
             return Ok(Response::new(Body::from(Bytes::from(answer.to_string()))));
         }
         let server = self.wire.server.read().clone().ok_or("connection refused")?;
@@ -163,7 +163,7 @@ impl Link {
             false => answer,
         };
         match fate {
-            Fate::LosesItsAnswer => Err("the response was lost".into()),
+            Fate::LosesResponse => Err("the response was lost".into()),
             _ => Ok(answer),
         }
     }
@@ -173,9 +173,9 @@ impl Wire {
     async fn read_noting(
         &self,
         what: String,
-        answer: Response<Body>,
+        response: Response<Body>,
     ) -> Result<Response<Body>, BoxError> {
-        let (parts, body) = answer.into_parts();
+        let (parts, body) = response.into_parts();
         let bytes: Bytes = body.collect().await?.to_bytes();
         if parts.status == StatusCode::OK || parts.status == StatusCode::CREATED {
             self.note(what, &bytes);

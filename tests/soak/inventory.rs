@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The directories of an agent that have one entry per pod, sandbox or container.
-const FOLDERS: [&str; 6] = [
+const STATE_DIRS: [&str; 6] = [
     "pods",
     "logs",
     "containerd/run/runc/k8s.io",
@@ -39,7 +39,7 @@ impl Inventory {
     }
 
     /// The items that are not in the baseline.
-    pub fn news(&self, cluster: &Cluster) -> BTreeSet<String> {
+    pub fn additions(&self, cluster: &Cluster) -> BTreeSet<String> {
         everything(cluster).difference(&self.steady).cloned().collect()
     }
 
@@ -108,8 +108,8 @@ fn everything(cluster: &Cluster) -> BTreeSet<String> {
             found.extend(names.into_iter().map(|name| format!("{node} {what} {name}")));
         };
         let dir = agent_dir(cluster, &node);
-        for folder in FOLDERS {
-            add(folder, names(&dir.join(folder)));
+        for state_dir in STATE_DIRS {
+            add(state_dir, names(&dir.join(state_dir)));
         }
         add("address", addresses(&dir.join("containerd/ipam").join(format!("rkube-{node}"))));
         add("cgroup", cgroups(cluster, &node));

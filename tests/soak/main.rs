@@ -21,14 +21,14 @@ const NODES: usize = 2;
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     if !arguments.list && !run::is_inside() {
-        return run::go_inside();
+        return run::reexec_in_namespaces();
     }
     let trial = Trial::test("nodes_survive_random_deaths", || {
         assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
         let cluster = Cluster::start(NODES);
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             rounds::run(&cluster);
-            cluster.stop_and_look();
+            cluster.stop_and_check_cleanup();
         }));
         outcome.map_err(|panic| {
             cluster.show_logs();

@@ -20,9 +20,9 @@ const SECOND_CONTAINER: &str =
 const START_CHECK_INTERVAL: u32 = 5;
 /// After this many rounds, the test pauses until all resources of the transient pods are gone. An agent that keeps
 /// being killed, or always has pods to start, cleans up late.
-const STRETCH: u32 = 25;
+const CLEANUP_CHECK_INTERVAL: u32 = 25;
 /// How long that cleanup may take.
-const LONGEST_CLEANUP: Duration = Duration::from_secs(200);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(200);
 /// How long the Service may take to have all its endpoints again.
 const FULL_SECONDS: u64 = 30;
 
@@ -59,8 +59,8 @@ pub fn run(cluster: &Cluster) {
         if soak.round.is_multiple_of(START_CHECK_INTERVAL) {
             starts::assert_new_pods_start(cluster, &format!("round-{}", soak.round));
         }
-        if soak.round.is_multiple_of(STRETCH) {
-            starts::burst(cluster, soak.round / STRETCH);
+        if soak.round.is_multiple_of(CLEANUP_CHECK_INTERVAL) {
+            starts::burst(cluster, soak.round / CLEANUP_CHECK_INTERVAL);
             soak.rest();
         }
     }
@@ -154,9 +154,9 @@ impl Soak<'_> {
     fn rest(&self) {
         let all = ["-n", NS, "delete", "pods", "-l", "app=passing", "--timeout=60s"];
         self.cluster.rkubectl(&all).ok();
-        let deadline = Instant::now() + LONGEST_CLEANUP;
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
         loop {
-            let left = self.inventory.news(self.cluster);
+            let left = self.inventory.additions(self.cluster);
             if left.is_empty() {
                 break;
             }

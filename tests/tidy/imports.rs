@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub type Imports = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 /// A module's path from the crate root.
-type Place = Vec<String>;
+type ModulePath = Vec<String>;
 
 #[derive(Default)]
 struct Module {
@@ -31,7 +31,7 @@ pub fn read(root: &Path) -> Imports {
 }
 
 /// The groups of files that import each other, directly or indirectly; largest first.
-pub fn circles(imports: &Imports) -> Vec<BTreeSet<PathBuf>> {
+pub fn cycles(imports: &Imports) -> Vec<BTreeSet<PathBuf>> {
     let reached = |from: &PathBuf| {
         let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
         while let Some(file) = open.pop() {
@@ -56,17 +56,17 @@ pub fn circles(imports: &Imports) -> Vec<BTreeSet<PathBuf>> {
 
 #[derive(Default)]
 struct Crate {
-    modules: BTreeMap<Place, Module>,
+    modules: BTreeMap<ModulePath, Module>,
 }
 
 impl Crate {
-    fn read_file(&mut self, file: &Path, place: Place) {
+    fn read_file(&mut self, file: &Path, place: ModulePath) {
         let text = std::fs::read_to_string(file).unwrap_or_else(|e| panic!("{file:?}: {e}"));
         let tokens: TokenStream = text.parse().unwrap_or_else(|e| panic!("{file:?}: {e}"));
         self.read_module(file, place, tokens);
     }
 
-    fn read_module(&mut self, file: &Path, place: Place, tokens: TokenStream) {
+    fn read_module(&mut self, file: &Path, place: ModulePath, tokens: TokenStream) {
         let mut module = Module { file: file.to_owned(), ..Module::default() };
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let (mut at, mut plain) = (0, Vec::new());
@@ -134,10 +134,10 @@ impl Crate {
     }
 
     /// The file that defines what a path in a module names; none for what lies outside of the crate.
-    fn find(&self, from: &Place, path: &[String], depth: usize) -> Option<PathBuf> {
+    fn find(&self, from: &ModulePath, path: &[String], depth: usize) -> Option<PathBuf> {
         let (first, mut rest) = path.split_first()?;
         let mut place = match first.as_str() {
-            "crate" => Place::new(),
+            "crate" => ModulePath::new(),
             "self" => from.clone(),
             "super" => from[..from.len().checked_sub(1)?].to_vec(),
             _ => {
@@ -305,7 +305,7 @@ fn end_of_item(tokens: &[TokenTree], from: usize) -> usize {
 }
 
 /// The path of a module's file: beside its parent's file, or in a directory named after the parent.
-fn file_of(parent: &Path, place: &Place, name: &str, own_path: Option<String>) -> PathBuf {
+fn file_of(parent: &Path, place: &ModulePath, name: &str, own_path: Option<String>) -> PathBuf {
     let beside = parent.parent().expect("a directory");
     if let Some(path) = own_path {
         return beside.join(path);

@@ -4,7 +4,7 @@ use crate::imports::{self, Imports};
 use std::path::{Path, PathBuf};
 
 /// A few closely related files may import each other.
-const MOST_IN_A_CIRCLE: usize = 9;
+const MAX_FILES_IN_CYCLE: usize = 9;
 
 /// The crates of the workspace that have a library.
 fn libraries() -> Vec<PathBuf> {
@@ -16,13 +16,13 @@ fn libraries() -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_circle_of_files_is_large() {
+fn import_cycles_are_small() {
     let libraries = libraries();
     assert!(libraries.len() > 15, "{libraries:?}");
     for library in libraries {
-        for circle in imports::circles(&imports::read(&library)) {
+        for circle in imports::cycles(&imports::read(&library)) {
             assert!(
-                circle.len() <= MOST_IN_A_CIRCLE,
+                circle.len() <= MAX_FILES_IN_CYCLE,
                 "{} files in a cycle: {circle:#?}",
                 circle.len()
             );
@@ -41,17 +41,17 @@ fn the_api_servers_directories_form_no_cycle() {
         modules.entry(module_of(&file)).or_default().extend(imported.iter().map(module_of));
     }
     assert!(modules[Path::new("rest")].contains(Path::new("core.rs")), "{modules:#?}");
-    let cycles = imports::circles(&modules);
+    let cycles = imports::cycles(&modules);
     assert!(cycles.is_empty(), "these modules import each other: {cycles:#?}");
 }
 
 /// Modules that import each other through a re-export, a parent, a macro and a function-local `use`.
 #[test]
-fn a_circle_is_found() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let root = folder.path().join("lib.rs");
+fn import_cycle_is_detected() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let root = dir.path().join("lib.rs");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
         std::fs::write(path, text).expect("a file");
     };
@@ -61,9 +61,9 @@ fn a_circle_is_found() {
     write("c/mod.rs", "pub mod inner;\npub struct Small;\n");
     write("c/inner.rs", "use super::super::d;\npub fn deep() -> u8 { d::last() }\n");
     write("d.rs", "pub fn last() -> u8 { use crate::a::first; first(); 1 }\n");
-    let circles = imports::circles(&imports::read(&root));
+    let circles = imports::cycles(&imports::read(&root));
     let names = ["a.rs", "b.rs", "c/inner.rs", "d.rs"];
-    assert_eq!(circles, [names.map(|name| folder.path().join(name)).into()]);
+    assert_eq!(circles, [names.map(|name| dir.path().join(name)).into()]);
     write("d.rs", "pub fn last() -> u8 { 1 }\n#[cfg(test)]\nmod tests { use crate::a::first; }\n");
-    assert!(imports::circles(&imports::read(&root)).is_empty(), "tests don't count");
+    assert!(imports::cycles(&imports::read(&root)).is_empty(), "tests don't count");
 }

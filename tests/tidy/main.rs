@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// For each crate of the workspace the other crates of the workspace that it may depend on.
-const MAY_KNOW: &[(&str, &[&str])] = &[
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rkube-api", &["rkube-cel", "rkube-primitives"]),
     ("rkube-cel", &["rkube-primitives"]),
     ("rkube-primitives", &[]),
@@ -149,15 +149,15 @@ fn dependencies_where(include: fn(&Value) -> bool) -> BTreeMap<String, Vec<Strin
 }
 
 #[test]
-fn crates_know_only_whom_they_may() {
+fn crates_have_only_allowed_dependencies() {
     let dependencies = dependencies();
-    for (name, may) in MAY_KNOW {
+    for (name, may) in ALLOWED_DEPENDENCIES {
         let has = dependencies.get(*name).unwrap_or_else(|| panic!("{name} is gone"));
         for other in has.iter().filter(|d| d.starts_with("rkube-")) {
             assert!(may.contains(&other.as_str()), "{name} may not depend on {other}");
         }
     }
-    let known = |name: &String| MAY_KNOW.iter().any(|(n, _)| n == name);
+    let known = |name: &String| ALLOWED_DEPENDENCIES.iter().any(|(n, _)| n == name);
     for name in dependencies.keys().filter(|n| n.starts_with("rkube-")) {
         assert!(known(name), "add {name} to ALLOWED_DEPENDENCIES");
     }
@@ -197,7 +197,7 @@ fn rkubectl_needs_no_crate_of_linux() {
 }
 
 #[test]
-fn the_objects_are_pure() {
+fn api_crates_have_no_io_dependencies() {
     let dependencies = dependencies();
     for name in ["rkube-api", "rkube-cel", "rkube-primitives"] {
         let banned = dependencies[name].iter().find(|d| NOT_IN_API.contains(&d.as_str()));
@@ -225,7 +225,7 @@ fn all_sources() -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_file_is_longer_than_a_room() {
+fn no_file_exceeds_800_lines() {
     for path in all_sources() {
         let lines = std::fs::read_to_string(&path).unwrap().lines().count();
         assert!(lines <= 800, "{} has {lines} lines: split it; the limit is 800", path.display());
@@ -233,7 +233,7 @@ fn no_file_is_longer_than_a_room() {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_a_module_header() {
     for path in all_sources() {
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("//!"), "{} does not begin with //!", path.display());
@@ -244,15 +244,15 @@ fn every_file_says_what_it_is_for() {
 #[test]
 fn installing_removes_nothing() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = tempfile::tempdir().expect("a directory");
-    let (apt, log) = (folder.path().join("apt-get"), folder.path().join("log"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let (apt, log) = (dir.path().join("apt-get"), dir.path().join("log"));
     let script = "#!/bin/sh\necho \"$@\" >> \"$LOG\"\ncase \"$*\" in\n\
         *--simulate*containerd) echo 'Remv containerd.io [1.7]' ;;\n\
         install*containerd*) exit 100 ;;\nesac\n";
     std::fs::write(&apt, script).expect("a script");
     std::fs::set_permissions(&apt, std::fs::Permissions::from_mode(0o755)).expect("its mode");
     let install = |needs: &[&str]| {
-        let path = format!("{}:/usr/bin:/bin", folder.path().display());
+        let path = format!("{}:/usr/bin:/bin", dir.path().display());
         let mut script = Command::new(root().join("manifests/packages.sh"));
         let output = script.args(needs).env("PATH", path).env("LOG", &log).output();
         output.expect("the script runs")
@@ -260,10 +260,10 @@ fn installing_removes_nothing() {
     assert!(install(&["sh:dash", "/bin/sh:dash"]).status.success());
     assert!(!log.exists(), "nothing was missing");
     assert!(install(&["rkube-lacks-this:bridge-tools"]).status.success());
-    let refused = install(&["rkube-lacks-this:containerd", "/rkube-lacks/that:containerd"]);
-    assert!(!refused.status.success());
-    let told = String::from_utf8_lossy(&refused.stderr);
-    assert!(told.contains("containerd would replace containerd.io"), "{told}");
+    let rejected = install(&["rkube-lacks-this:containerd", "/rkube-lacks/that:containerd"]);
+    assert!(!rejected.status.success());
+    let stderr = String::from_utf8_lossy(&rejected.stderr);
+    assert!(stderr.contains("containerd would replace containerd.io"), "{stderr}");
     let log = std::fs::read_to_string(log).expect("the log of apt-get calls");
     let installs: Vec<&str> = log.lines().filter(|line| line.starts_with("install")).collect();
     assert_eq!(installs.len(), 3, "{log}");
@@ -274,8 +274,8 @@ fn installing_removes_nothing() {
 
 #[test]
 fn every_mutant_names_its_bug_and_applies() {
-    let folder = std::fs::read_dir(root().join("tests/mutants")).expect("the mutants").flatten();
-    let patches = folder.map(|entry| entry.path());
+    let entries = std::fs::read_dir(root().join("tests/mutants")).expect("the mutants").flatten();
+    let patches = entries.map(|entry| entry.path());
     let patches: Vec<_> = patches.filter(|p| p.extension().is_some_and(|e| e == "patch")).collect();
     assert!(patches.len() >= 20, "the mutants are not where they should be");
     for path in patches {

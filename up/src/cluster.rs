@@ -6,7 +6,7 @@ use crate::host::Host;
 use crate::localhost;
 use crate::names::Names;
 use crate::node::{AgentSettings, Node};
-use crate::process::{Asked, OnOurDeath, Process, own_program};
+use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use crate::progress::Progress;
 use crate::registry::Registry;
 use crate::welcome::Welcome;
@@ -37,7 +37,7 @@ pub struct Cluster {
     host: Option<Host>,
     registry: Option<Registry>,
     server: Option<Process>,
-    server_asked: Asked,
+    server_start_request: StartRequest,
     nodes: Vec<Node>,
     settings: Option<AgentSettings>,
     client: Option<Client>,
@@ -53,7 +53,7 @@ impl Cluster {
             host: None,
             registry: None,
             server: None,
-            server_asked: Asked::default(),
+            server_start_request: StartRequest::default(),
             nodes,
             settings: None,
             client: None,
@@ -121,17 +121,14 @@ impl Cluster {
             command.push(format!("--scheduler-config={}", file.display()));
         }
         let log = self.names.log(CONTROL_PLANE);
-        let tie = OnOurDeath::Terminate;
+        let tie = ParentDeathSignal::Terminate;
         let server = Process::start("the control plane", tie, &command, &[], &log, false)?;
         let server = self.server.insert(server);
         let kubeconfig = self.args.data.data_dir.join("admin.kubeconfig");
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(status) = server.ended() {
-                bail!(
-                    "the control plane exited during startup ({status}):\n{}",
-                    server.last_words()
-                );
+                bail!("the control plane exited during startup ({status}):\n{}", server.log_tail());
             }
             match client::ready(&kubeconfig).await {
                 Ok(client) => {
@@ -184,8 +181,8 @@ impl Cluster {
                     }
                 },
                 () = tokio::time::sleep(Duration::from_millis(200)) => {
-                    if let Some(news) = self.nodes.iter_mut().find_map(Node::news) {
-                        bail!("{news}");
+                    if let Some(message) = self.nodes.iter_mut().find_map(Node::exit_message) {
+                        bail!("{message}");
                     }
                     if Instant::now() > deadline {
                         let late: Vec<&String> =
@@ -218,13 +215,13 @@ impl Cluster {
     pub fn print_welcome(&self) {
         let found = crate::in_path("rkubectl") && crate::in_path("rkube");
         let demo = std::path::absolute("manifests").ok();
-        let demo = demo.filter(|folder| folder.join("ingress.yaml").exists());
+        let demo = demo.filter(|dir| dir.join("ingress.yaml").exists());
         let count = self.nodes.len();
         let welcome = Welcome {
             programs: own_program().parent().filter(|_| !found).map(Path::to_owned),
             kubeconfig: Some(self.kubeconfig()).filter(|own| !is_found(own)),
             demo: demo.filter(|_| self.registry.is_some()),
-            port: localhost::place(80),
+            port: localhost::local_port(80),
             kill: self.names.command(&format!("node kill node-{count}")),
         };
         println!(
@@ -245,37 +242,37 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     pub async fn supervise(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
         let mut control = Control::listen(&self.names.control_socket())?;
         let mut admin =
-            client::Lasting::new(self.args.data.data_dir.join("admin.kubeconfig")).await?;
+            client::ReloadingClient::new(self.args.data.data_dir.join("admin.kubeconfig")).await?;
         let client = admin.client();
         let at_localhost = localhost::serve(client.clone());
         let _localhost =
             AbortOnDropHandle::new(tokio::spawn(async move { match at_localhost.await {} }));
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
-        let mut look = tokio::time::interval(Duration::from_millis(500));
+        let mut ticker = tokio::time::interval(Duration::from_millis(500));
         tokio::pin!(stop);
         loop {
             tokio::select! {
                 () = &mut stop => return Ok(()),
-                call = control.next() => self.answer(call?).await,
+                call = control.next() => self.handle_call(call?).await,
                 event = nodes.next() => for node in event.applied().unwrap_or_default() {
                     if let Err(error) = self.route_to(&node).await {
                         tracing::warn!(%error, "failed to add a route to a node's pod CIDR");
                     }
                 },
-                _ = look.tick() => {
+                _ = ticker.tick() => {
                     admin.refresh().await;
-                    self.see_deaths().await;
+                    self.handle_exits().await;
                 }
             }
         }
     }
 
-    async fn answer(&mut self, call: Call) {
-        let outcome = self.carry_out(&call.request).await;
-        call.answer(outcome).await;
+    async fn handle_call(&mut self, call: Call) {
+        let outcome = self.execute(&call.request).await;
+        call.respond(outcome).await;
     }
 
-    async fn carry_out(&mut self, Request { verb, name }: &Request) -> Result<String> {
+    async fn execute(&mut self, Request { verb, name }: &Request) -> Result<String> {
         if name == CONTROL_PLANE {
             return self.control_plane(*verb).await;
         }
@@ -303,7 +300,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     async fn control_plane(&mut self, verb: Verb) -> Result<String> {
         match verb {
             Verb::Start if self.server.as_mut().is_some_and(|s| s.ended().is_none()) => {
-                self.server_asked.note();
+                self.server_start_request.record();
                 return Ok(format!("{CONTROL_PLANE} is already running"));
             }
             Verb::Start => self.start_server().await?,
@@ -323,13 +320,13 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     }
 
     /// Reports processes that have exited, and restarts those for which a start was requested while they were exiting.
-    async fn see_deaths(&mut self) {
-        let mut missed = Vec::new();
+    async fn handle_exits(&mut self) {
+        let mut to_restart = Vec::new();
         for node in &mut self.nodes {
-            let Some(news) = node.news() else { continue };
-            println!("{news}");
-            if node.is_missed() {
-                missed.push(node.name.clone());
+            let Some(message) = node.exit_message() else { continue };
+            println!("{message}");
+            if node.take_start_request() {
+                to_restart.push(node.name.clone());
             }
         }
         if let Some(server) = &mut self.server
@@ -338,15 +335,15 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
             println!(
                 "the control plane exited ({status}); the nodes keep running; `{}` starts it again\n{}",
                 self.names.command(&format!("node start {CONTROL_PLANE}")),
-                server.last_words()
+                server.log_tail()
             );
             self.server = None;
-            if self.server_asked.take() {
-                missed.push(CONTROL_PLANE.into());
+            if self.server_start_request.take() {
+                to_restart.push(CONTROL_PLANE.into());
             }
         }
-        for name in missed {
-            match self.carry_out(&Request { verb: Verb::Start, name }).await {
+        for name in to_restart {
+            match self.execute(&Request { verb: Verb::Start, name }).await {
                 Ok(done) => println!("{done}, as requested a moment ago"),
                 Err(error) => println!("{error:#}"),
             }

@@ -29,7 +29,7 @@ pub struct Request {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Answer {
+struct Response {
     ok: bool,
     message: String,
 }
@@ -55,23 +55,23 @@ pub async fn command(command: UpNodeCommand) -> Result<()> {
     stream.write_all(line.as_bytes()).await?;
     let mut reply = String::new();
     stream.read_line(&mut reply).await?;
-    let answer: Answer =
+    let response: Response =
         serde_json::from_str(&reply).context("`rkube up` exited before it responded")?;
-    if !answer.ok {
-        bail!("{}", answer.message);
+    if !response.ok {
+        bail!("{}", response.message);
     }
-    println!("{}", answer.message);
+    println!("{}", response.message);
     Ok(())
 }
 
 /// The maximum number of queued requests.
-const WAITING: usize = 8;
+const MAX_QUEUED: usize = 8;
 /// The maximum number of connections that are sending a request or waiting for room in the queue.
-const CALLERS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// How long a client may take to send its request.
-const PATIENCE: Duration = Duration::from_secs(5);
-const LINE: u64 = 4096;
-const PAUSE: Duration = Duration::from_millis(50);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REQUEST_BYTES: u64 = 4096;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The server side of the control socket.
 pub struct Control {
@@ -91,8 +91,8 @@ impl Control {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)
             .with_context(|| format!("failed to listen on {}", socket.display()))?;
-        let (sender, calls) = mpsc::channel(WAITING);
-        let listening = AbortOnDropHandle::new(tokio::spawn(take_calls(listener, sender)));
+        let (sender, calls) = mpsc::channel(MAX_QUEUED);
+        let listening = AbortOnDropHandle::new(tokio::spawn(accept_calls(listener, sender)));
         Ok(Control { calls, _listening: listening })
     }
 
@@ -103,34 +103,34 @@ impl Control {
     }
 }
 
-async fn take_calls(listener: UnixListener, calls: mpsc::Sender<Call>) {
+async fn accept_calls(listener: UnixListener, calls: mpsc::Sender<Call>) {
     let mut callers = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let call = take_call(stream, calls.clone());
+                let call = read_call(stream, calls.clone());
                 callers.push_back(AbortOnDropHandle::new(tokio::spawn(call)));
             }
             Err(error) => {
                 // The usual cause is a lack of file descriptors, so wait for other connections to close.
                 tracing::warn!(%error, "failed to accept a connection on the control socket");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
         callers.retain(|caller| !caller.is_finished());
-        if callers.len() > CALLERS {
+        if callers.len() > MAX_CONNECTIONS {
             // Drop the oldest connection, which has had the most time to send its request.
             callers.pop_front();
         }
     }
 }
 
-async fn take_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
+async fn read_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
-    let mut limited = (&mut stream).take(LINE);
+    let mut limited = (&mut stream).take(MAX_REQUEST_BYTES);
     let read = limited.read_line(&mut line);
-    if !matches!(tokio::time::timeout(PATIENCE, read).await, Ok(Ok(1..))) {
+    if !matches!(tokio::time::timeout(READ_TIMEOUT, read).await, Ok(Ok(1..))) {
         return;
     }
     match serde_json::from_str(&line) {
@@ -144,12 +144,12 @@ async fn take_call(stream: UnixStream, calls: mpsc::Sender<Call>) {
 
 impl Call {
     /// Sends the response. A disconnected client is ignored.
-    pub async fn answer(mut self, outcome: Result<String>) {
-        let answer = match outcome {
-            Ok(message) => Answer { ok: true, message },
-            Err(error) => Answer { ok: false, message: format!("{error:#}") },
+    pub async fn respond(mut self, outcome: Result<String>) {
+        let response = match outcome {
+            Ok(message) => Response { ok: true, message },
+            Err(error) => Response { ok: false, message: format!("{error:#}") },
         };
-        if let Ok(mut line) = serde_json::to_string(&answer) {
+        if let Ok(mut line) = serde_json::to_string(&response) {
             line.push('\n');
             let _ = self.stream.write_all(line.as_bytes()).await;
         }

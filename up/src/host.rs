@@ -24,11 +24,11 @@ pub struct Host {
 impl Host {
     /// Creates the bridge and the nftables rules.
     pub async fn set_up(names: &Names, cluster_cidr: Dual<IpNet>) -> Result<Self> {
-        refuse_taken_subnet(names).await?;
+        ensure_subnet_is_free(names).await?;
         let bridge = names.bridge();
         let (mark, families) = (names.table(), names.subnet.families());
         let pass = Vec::from_iter(families.iter().map(|family| Pass::By(bridge.clone(), family)));
-        firewall::let_pass(&mark, &pass).await.context("failed to configure the host firewall")?;
+        firewall::allow(&mark, &pass).await.context("failed to configure the host firewall")?;
         let rules: String =
             names.subnet.iter().map(|subnet| rules(names, subnet, cluster_cidr)).collect();
         let guard = Guard::of_families(families, &mark);
@@ -36,7 +36,7 @@ impl Host {
         let keeper = async move {
             tokio::select! {
                 never = firewall::keep(&mark, &pass) => match never {},
-                never = keep(&kept, guard) => match never {},
+                never = maintain_rules(&kept, guard) => match never {},
             }
         };
         let keeper = AbortOnDropHandle::new(tokio::spawn(keeper));
@@ -56,7 +56,7 @@ impl Host {
     }
 
     /// Creates a veth pair between the bridge and the network namespace of process `pid`.
-    pub async fn plug(&self, index: u8, pid: i32) -> Result<()> {
+    pub async fn attach_node(&self, index: u8, pid: i32) -> Result<()> {
         let veth = self.names.veth(index);
         // The veth of a recently killed node may still exist.
         crate::leftovers::remove_link(&veth).await;
@@ -94,11 +94,8 @@ impl Host {
 fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
     let mut script = String::new();
     for (ip, subnet) in ips.zip(subnets) {
-        script += &format!(
-            "addr add {ip}/{} dev {device}{}\n",
-            subnet.prefix_len(),
-            ip.family().at_once()
-        );
+        script +=
+            &format!("addr add {ip}/{} dev {device}{}\n", subnet.prefix_len(), ip.family().nodad());
         if let IpAddr::V6(ip) = ip {
             script += &format!("addr add fe80::{:x}/64 dev {device} nodad\n", ip.segments()[7]);
         }
@@ -107,7 +104,7 @@ fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
 }
 
 /// Rewrites the rules whenever another program removes them.
-async fn keep(rules: &str, mut guard: Guard) -> Infallible {
+async fn maintain_rules(rules: &str, mut guard: Guard) -> Infallible {
     loop {
         guard.lost().await;
         if let Err(error) = nft(rules).await {
@@ -139,7 +136,7 @@ table {table} {{
     )
 }
 
-async fn refuse_taken_subnet(names: &Names) -> Result<()> {
+async fn ensure_subnet_is_free(names: &Names) -> Result<()> {
     for route in ip_routes(&[]).await? {
         let taken: Option<IpNet> = route["dst"].as_str().and_then(|d| d.parse().ok());
         if let Some(taken) = taken

@@ -61,7 +61,7 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
     let again = names.command("up");
     leftovers::remove(&names).await?;
     if args.fresh {
-        forget(&args.data.data_dir)?;
+        remove_previous_data(&args.data.data_dir)?;
     }
     let mut progress = Progress::new();
     let mut cluster = Cluster::new(args, names);
@@ -151,7 +151,7 @@ fn lock(data_dir: &Path) -> Result<Flock<File>> {
 }
 
 /// Removes the files of an earlier run, and leaves other files in the directory.
-fn forget(data_dir: &Path) -> Result<()> {
+fn remove_previous_data(data_dir: &Path) -> Result<()> {
     for name in ["server", "nodes", "registry", "logs", "admin.kubeconfig"] {
         let path = data_dir.join(name);
         let removed = match std::fs::metadata(&path) {

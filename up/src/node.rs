@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::names::Names;
-use crate::process::{Asked, OnOurDeath, Process, own_program};
+use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use anyhow::{Context, Result, bail};
 use rkube_api::family::Dual;
 use rkube_transport::proxy::no_proxy_with;
@@ -27,7 +27,7 @@ pub struct Node {
     /// The init process's PID in the host's namespace.
     init_pid: i32,
     agent: Option<Process>,
-    asked: Asked,
+    start_request: StartRequest,
 }
 
 impl Node {
@@ -40,7 +40,7 @@ impl Node {
             init: None,
             init_pid: 0,
             agent: None,
-            asked: Asked::default(),
+            start_request: StartRequest::default(),
         }
     }
 
@@ -49,7 +49,7 @@ impl Node {
         let running =
             |process: &mut Option<Process>| process.as_mut().is_some_and(|p| p.ended().is_none());
         if running(&mut self.init) && running(&mut self.agent) {
-            self.asked.note();
+            self.start_request.record();
             return Ok("is already running");
         }
         if !running(&mut self.init) {
@@ -76,19 +76,20 @@ impl Node {
         command.extend([own, "node-init".into(), "--hostname".into(), self.name.clone()]);
         command.extend(["--kubelet-dir".into(), drivers]);
         let log = self.names.log(&self.name);
-        let mut init = Process::start(&self.name, OnOurDeath::Kill, &command, &[], &log, true)?;
+        let mut init =
+            Process::start(&self.name, ParentDeathSignal::Kill, &command, &[], &log, true)?;
         let stdout = init.stdout().context("the node's init process has no stdout")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).await?;
         if line.trim() != "ready" {
-            bail!("the node's init process failed to start:\n{}", init.last_words());
+            bail!("the node's init process failed to start:\n{}", init.log_tail());
         }
         self.init_pid = init
             .id()
             .and_then(|pid| only_child(pid.as_raw()))
             .context("the node's init process exited")?;
         self.init = Some(init);
-        host.plug(self.index, self.init_pid).await
+        host.attach_node(self.index, self.init_pid).await
     }
 
     fn start_agent(&mut self, settings: &AgentSettings) -> Result<()> {
@@ -116,7 +117,8 @@ impl Node {
         // The registry listens on the gateway's address.
         let no_proxy = no_proxy_with(&self.names.gateway().to_string());
         let variables = [("RKUBE_TOKEN", settings.token.as_str()), ("NO_PROXY", &no_proxy)];
-        let agent = Process::start(&what, OnOurDeath::Nothing, &command, &variables, &log, false)?;
+        let agent =
+            Process::start(&what, ParentDeathSignal::Nothing, &command, &variables, &log, false)?;
         self.agent = Some(agent);
         Ok(())
     }
@@ -137,7 +139,7 @@ impl Node {
 
     /// Kills the node immediately, like a power failure.
     pub async fn kill(&mut self) {
-        self.asked = Asked::default();
+        self.start_request = StartRequest::default();
         // Killing `unshare` kills the init process, which kills all other processes of the node.
         if let Some(mut init) = self.init.take() {
             init.kill().await;
@@ -150,12 +152,12 @@ impl Node {
     }
 
     /// Whether a start was requested shortly before the exit. Clears the request.
-    pub fn is_missed(&mut self) -> bool {
-        self.asked.take()
+    pub fn take_start_request(&mut self) -> bool {
+        self.start_request.take()
     }
 
     /// Returns a message if a process has exited since the last call.
-    pub fn news(&mut self) -> Option<String> {
+    pub fn exit_message(&mut self) -> Option<String> {
         let name = &self.name;
         if let Some(status) = self.init.as_mut().and_then(Process::ended) {
             (self.init, self.agent, self.init_pid) = (None, None, 0);
@@ -164,11 +166,11 @@ impl Node {
         }
         let agent = self.agent.as_mut()?;
         let status = agent.ended()?;
-        let words = if status.success() { String::new() } else { agent.last_words() };
+        let log_tail = if status.success() { String::new() } else { agent.log_tail() };
         self.agent = None;
         let start = self.names.command(&format!("node start {name}"));
         let advice = format!("its containers keep running; `{start}` starts it again");
-        Some(format!("the agent of {name} exited ({status}); {advice}\n{words}"))
+        Some(format!("the agent of {name} exited ({status}); {advice}\n{log_tail}"))
     }
 }
 

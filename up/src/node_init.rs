@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the node's processes may take to exit after SIGTERM.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs until SIGTERM.
 pub fn run(args: &NodeInitArgs) -> Result<()> {
@@ -43,7 +43,7 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
             Signal::SIGCHLD => {
                 reap();
             }
-            _ => return end(),
+            _ => return shut_down(),
         }
     }
 }
@@ -79,10 +79,10 @@ fn reap() -> bool {
 
 /// Sends SIGTERM to every process of the node and waits until they exit or the timeout expires. The kernel kills the
 /// rest when this process exits.
-fn end() -> Result<()> {
+fn shut_down() -> Result<()> {
     let _ = kill(Pid::from_raw(-1), Signal::SIGTERM);
     let began = Instant::now();
-    while reap() && began.elapsed() < PATIENCE {
+    while reap() && began.elapsed() < SHUTDOWN_TIMEOUT {
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
 /// The longest time that a process may take to exit after it was signalled.
-const LONGEST_END: Duration = Duration::from_secs(15);
+const MAX_EXIT_TIME: Duration = Duration::from_secs(15);
 
 /// A child process with its description and log file.
 pub struct Process {
@@ -21,21 +21,21 @@ pub struct Process {
 /// Records a start request for a process that was still running. The process may have been exiting, in which case the
 /// supervisor restarts it.
 #[derive(Default)]
-pub struct Asked(Option<Instant>);
+pub struct StartRequest(Option<Instant>);
 
-impl Asked {
-    pub fn note(&mut self) {
+impl StartRequest {
+    pub fn record(&mut self) {
         self.0 = Some(Instant::now());
     }
 
     /// Returns whether a start was requested recently, and clears the request.
     pub fn take(&mut self) -> bool {
-        self.0.take().is_some_and(|asked| asked.elapsed() < LONGEST_END)
+        self.0.take().is_some_and(|requested| requested.elapsed() < MAX_EXIT_TIME)
     }
 }
 
 /// The signal that a child receives when this process dies.
-pub enum OnOurDeath {
+pub enum ParentDeathSignal {
     /// SIGTERM, for a graceful shutdown.
     Terminate,
     /// SIGKILL.
@@ -58,7 +58,7 @@ impl Process {
     /// terminal reaches only this process. `variables` are added to its environment, which keeps secrets out of `ps`.
     pub fn start(
         what: &str,
-        on_our_death: OnOurDeath,
+        death_signal: ParentDeathSignal,
         command: &[String],
         variables: &[(&str, &str)],
         log: &Path,
@@ -72,12 +72,12 @@ impl Process {
             .append(true)
             .open(log)
             .with_context(|| format!("failed to open the log {}", log.display()))?;
-        let tie: &[&str] = match on_our_death {
-            OnOurDeath::Terminate => &["setpriv", "--pdeathsig", "TERM"],
-            OnOurDeath::Kill => &["setpriv", "--pdeathsig", "KILL"],
-            OnOurDeath::Nothing => &[],
+        let wrapper: &[&str] = match death_signal {
+            ParentDeathSignal::Terminate => &["setpriv", "--pdeathsig", "TERM"],
+            ParentDeathSignal::Kill => &["setpriv", "--pdeathsig", "KILL"],
+            ParentDeathSignal::Nothing => &[],
         };
-        let mut words = tie.iter().map(ToString::to_string).chain(command.iter().cloned());
+        let mut words = wrapper.iter().map(ToString::to_string).chain(command.iter().cloned());
         let program = words.next().context("the command is empty")?;
         let mut start = Command::new(&program);
         start.args(words).envs(variables.iter().copied()).stdin(Stdio::null()).process_group(0);
@@ -108,11 +108,11 @@ impl Process {
     }
 
     /// Sends SIGTERM, then SIGKILL if the process has not exited after `timeout`.
-    pub async fn stop(&mut self, patience: Duration) {
+    pub async fn stop(&mut self, timeout: Duration) {
         if let Some(pid) = self.id() {
             let _ = kill(pid, Signal::SIGTERM);
         }
-        if tokio::time::timeout(patience, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(timeout, self.child.wait()).await.is_err() {
             self.kill().await;
         }
     }
@@ -123,7 +123,7 @@ impl Process {
     }
 
     /// Returns the last lines of the log, for a message about the process's exit.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().rev().take(5).collect();

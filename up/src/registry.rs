@@ -1,7 +1,7 @@
 //! A registry on the node network for locally built images.
 
 use crate::names::Names;
-use crate::process::{OnOurDeath, Process};
+use crate::process::{ParentDeathSignal, Process};
 use anyhow::{Context, Result, bail};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -41,7 +41,8 @@ impl Registry {
         std::fs::write(&config, configuration(&dir, &address))?;
         let command = ["docker-registry", "serve", &config.display().to_string()].map(String::from);
         let log = names.log("registry");
-        let process = Process::start("the registry", OnOurDeath::Kill, &command, &[], &log, false)?;
+        let process =
+            Process::start("the registry", ParentDeathSignal::Kill, &command, &[], &log, false)?;
         let mut registry = Registry { process, address };
         registry.wait().await?;
         Ok(registry)
@@ -57,7 +58,7 @@ impl Registry {
             if let Some(status) = self.process.ended() {
                 bail!(
                     "the registry exited during startup ({status}):\n{}",
-                    self.process.last_words()
+                    self.process.log_tail()
                 );
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

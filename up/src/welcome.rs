@@ -20,16 +20,16 @@ impl Welcome {
     /// Formats the commands. Each `export` is preceded by an empty line.
     pub fn text(&self) -> String {
         let mut text = String::new();
-        if let Some(folder) = &self.programs {
-            text += &format!("\n  export PATH={}:$PATH\n", quoted(folder));
+        if let Some(dir) = &self.programs {
+            text += &format!("\n  export PATH={}:$PATH\n", quoted(dir));
         }
         if let Some(file) = &self.kubeconfig {
             text += &format!("\n  export KUBECONFIG={}\n", quoted(file));
         }
         let make = match &self.demo {
-            Some(folder) => {
+            Some(dir) => {
                 let [demo, way] =
-                    ["deploy.yaml", "ingress.yaml"].map(|file| quoted(&folder.join(file)));
+                    ["deploy.yaml", "ingress.yaml"].map(|file| quoted(&dir.join(file)));
                 format!("apply -f {demo} -f {way}")
             }
             None => "create deployment web --image=docker.io/library/nginx --port=80\n  \
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_names_all_that_a_shell_lacks() {
+    fn the_commands_include_all_non_default_paths() {
         let text = Welcome {
             programs: Some("/my programs".into()),
             kubeconfig: Some("/tmp/a/admin.kubeconfig".into()),

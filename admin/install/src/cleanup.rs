@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long `rkube` may take to exit after SIGTERM. `rkube up` stops its nodes in this time.
-const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(50);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the cleanup and prints what it did.
 pub async fn run(args: CleanupArgs) -> Result<()> {
@@ -26,7 +26,7 @@ pub async fn run(args: CleanupArgs) -> Result<()> {
         "rkube cleanup must be run as root, because it stops containers"
     );
     let dir = absolute(&args.data.data_dir)?;
-    let mut done = end_rkube(&dir).await?;
+    let mut done = stop_rkube(&dir).await?;
     done.extend(rkube_up::remove_leftovers(&dir).await?);
     done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
     if args.delete_data && dir.exists() {
@@ -46,19 +46,19 @@ pub async fn run(args: CleanupArgs) -> Result<()> {
 
 /// Stops every `rkube up`, `server` and `agent` that uses this data directory, and kills those that do not exit in
 /// time.
-async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
+async fn stop_rkube(dir: &Path) -> Result<Vec<String>> {
     let running: Vec<Process> =
-        processes::all().into_iter().filter(|process| works_with(process, dir)).collect();
+        processes::all().into_iter().filter(|process| uses_data_dir(process, dir)).collect();
     let pids: Vec<i32> = running.iter().map(|process| process.pid).collect();
     for pid in &pids {
         let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
     }
     let began = Instant::now();
-    let is_there = || processes::all().iter().any(|process| pids.contains(&process.pid));
-    while !pids.is_empty() && is_there() && began.elapsed() < PATIENCE {
-        tokio::time::sleep(POLL).await;
+    let any_running = || processes::all().iter().any(|process| pids.contains(&process.pid));
+    while !pids.is_empty() && any_running() && began.elapsed() < SHUTDOWN_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let left = processes::end(&pids);
+    let left = processes::kill_and_wait(&pids);
     if !left.is_empty() {
         bail!("failed to stop rkube: processes {left:?} are still running");
     }
@@ -71,7 +71,7 @@ async fn end_rkube(dir: &Path) -> Result<Vec<String>> {
 
 /// Whether a process is an rkube whose data directory is `dir`. Processes in other PID namespaces (containers, nodes of
 /// `rkube up`) are excluded, because their paths may refer to other directories.
-fn works_with(process: &Process, dir: &Path) -> bool {
+fn uses_data_dir(process: &Process, dir: &Path) -> bool {
     let own = std::env::current_exe().ok();
     let own = own.as_deref().and_then(Path::file_name).and_then(|name| name.to_str());
     let is_rkube = process.program() == "rkube" || own == Some(process.program());
@@ -81,9 +81,9 @@ fn works_with(process: &Process, dir: &Path) -> bool {
     let pid_namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let proc = PathBuf::from(format!("/proc/{}", process.pid));
     let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
-    let place = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
+    let cwd = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
     let named =
-        place.join(data_dir(&process.arguments, &place, &String::from_utf8_lossy(&environment)));
+        cwd.join(data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment)));
     pid_namespace("self") == pid_namespace(&process.pid.to_string())
         && absolute(&named).is_ok_and(|named| named == dir)
 }
@@ -94,12 +94,12 @@ fn subcommand(arguments: &[String]) -> Option<&str> {
 }
 
 /// Determines an rkube's data directory from its command line, working directory and environment.
-fn data_dir(arguments: &[String], folder: &Path, environment: &str) -> PathBuf {
+fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> PathBuf {
     let variable = |name: &str| {
         environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
     };
     let arguments = arguments.iter().map(Into::into).collect();
-    let expanded = config_file::expand_for(arguments, folder, |name| variable(name).is_some());
+    let expanded = config_file::expand_for(arguments, cwd, |name| variable(name).is_some());
     let expanded = expanded.unwrap_or_default();
     let mut all = expanded.iter().map(|argument| argument.to_string_lossy());
     let mut named = None;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_works_has_a_subcommand() {
+    fn only_long_running_subcommands_are_recognized() {
         let of = |line: &str| {
             let arguments: Vec<String> = line.split(' ').map(String::from).collect();
             subcommand(&arguments).map(String::from)

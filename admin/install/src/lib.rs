@@ -13,7 +13,7 @@ use rkube_admin::args::DataDir;
 use rkube_admin::{client, member, token};
 use rkube_apiserver::pki::write_file;
 use rkube_node::NodeArgs;
-use rkube_process::folder;
+use rkube_process::dir;
 use serde_json::json;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 use systemd::{UNIT_FILE, systemctl};
 use tokio::net::TcpStream;
 
-const FOLDER: &str = "/etc/rkube";
+const CONFIG_DIR: &str = "/etc/rkube";
 const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
 /// The configuration of a new installation. Making this the flag's default would break pods on existing nodes.
-const FIRST_CONFIG: &str = "seccomp-default: true";
-const PATIENCE: Duration = Duration::from_secs(180);
-const ANSWER: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(250);
+const INITIAL_CONFIG: &str = "seccomp-default: true";
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The service, as its configuration describes it.
 pub struct Service {
@@ -65,11 +65,11 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     }
     let service = Service::new(args.role, &args.flags, parse)?;
     if service.has_node() {
-        programs::check_others(&service.node)?;
+        programs::check_dependencies(&service.node)?;
     }
     let file = Path::new(CONFIG_FILE);
     if !args.flags.is_empty() || !file.exists() {
-        folder::make_private(Path::new(FOLDER))?;
+        dir::make_private(Path::new(CONFIG_DIR))?;
         if let Ok(before) = std::fs::read(file) {
             write_file(&file.with_extension("yaml.old"), &before, true)?;
         }
@@ -77,8 +77,8 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     }
     service.start(true).await?;
     match &service.server {
-        Some(server) if installed.is_none() && !server.joins && systemd::is_there() => {
-            invite(&service.kubeconfig(), server.secure_port).await
+        Some(server) if installed.is_none() && !server.joins && systemd::is_running() => {
+            print_join_commands(&service.kubeconfig(), server.secure_port).await
         }
         _ => Ok(()),
     }
@@ -98,7 +98,7 @@ pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
         return Service::installed(parse)?.clean(false).await;
     }
     ensure!(
-        systemd::is_there(),
+        systemd::is_running(),
         "this machine has no systemd: stop rkube with the init system or shell that started it"
     );
     println!(
@@ -112,7 +112,7 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
     let service = Service::installed(parse)?;
     systemctl(&["disable", "--now", "rkube"])?;
     service.clean(delete_data).await?;
-    remove_empty_folders(&service.node.kubelet.kubelet_root_dir);
+    remove_empty_dirs(&service.node.kubelet.kubelet_root_dir);
     for file in
         [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
     {
@@ -128,13 +128,13 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
                 println!("removed {file}");
             }
         }
-        let _ = std::fs::remove_dir(FOLDER);
+        let _ = std::fs::remove_dir(CONFIG_DIR);
     }
     Ok(())
 }
 
 /// Removes the directories that a node shares with plugins and other runtimes, if they are empty.
-fn remove_empty_folders(kubelet_root: &Path) {
+fn remove_empty_dirs(kubelet_root: &Path) {
     let socket = kubelet_root.join("device-plugins/kubelet.sock");
     if std::os::unix::net::UnixStream::connect(&socket).is_ok() {
         // Another kubelet is using the directory.
@@ -159,15 +159,15 @@ impl Service {
         Self::new(installed_role()?, &[], parse)
     }
 
-    fn new(role: Role, typed: &[String], parse: ParseService) -> Result<Self> {
+    fn new(role: Role, flags: &[String], parse: ParseService) -> Result<Self> {
         ensure!(
             nix::unistd::geteuid().is_root(),
             "managing the service requires privileges: run this as root"
         );
         let service = match std::fs::read(CONFIG_FILE) {
-            Err(error) if error.kind() == ErrorKind::NotFound => parse(role, FIRST_CONFIG, typed),
+            Err(error) if error.kind() == ErrorKind::NotFound => parse(role, INITIAL_CONFIG, flags),
             file => {
-                let read = || parse(role, &rkube_api::text::decode(file?)?, typed);
+                let read = || parse(role, &rkube_api::text::decode(file?)?, flags);
                 read().with_context(|| format!("failed to load the settings in {CONFIG_FILE}"))
             }
         };
@@ -191,12 +191,11 @@ impl Service {
     /// Installs this executable as the service, restarts the service, and waits until it is ready.
     async fn start(&self, at_boot: bool) -> Result<()> {
         let role = self.role.name();
-        let command =
-            format!("{} {role} --config {CONFIG_FILE}", programs::put_in_place()?.display());
+        let command = format!("{} {role} --config {CONFIG_FILE}", programs::install()?.display());
         let unit = Path::new(UNIT_FILE);
         unit.parent().map(std::fs::create_dir_all).transpose()?;
         write_file(unit, systemd::unit(&command).as_bytes(), false)?;
-        if !systemd::is_there() {
+        if !systemd::is_running() {
             println!(
                 "This machine has no systemd. Configure its init system to keep this command running, and \
                  to stop it by sending SIGTERM to the main process only:\n\n  {command}"
@@ -209,14 +208,14 @@ impl Service {
         systemctl(&["start", "rkube"])?;
         let began = Instant::now();
         loop {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let ready = self.check_ready().await;
             systemd::check_alive()?;
             let Err(why) = ready else { break };
             ensure!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < READY_TIMEOUT,
                 "the service is not ready: {why:#}\n{}",
-                systemd::last_words()?
+                systemd::log_tail()?
             );
         }
         println!(
@@ -228,7 +227,7 @@ impl Service {
 
     async fn check_ready(&self) -> Result<()> {
         if self.server.is_some() {
-            tokio::time::timeout(ANSWER, client::ready(&self.kubeconfig())).await??;
+            tokio::time::timeout(REQUEST_TIMEOUT, client::ready(&self.kubeconfig())).await??;
         }
         if self.has_node() {
             // The kubelet listens once the node has joined and has a container runtime.
@@ -251,7 +250,7 @@ impl Service {
 }
 
 /// Prints the commands that join further machines.
-async fn invite(kubeconfig: &Path, port: u16) -> Result<()> {
+async fn print_join_commands(kubeconfig: &Path, port: u16) -> Result<()> {
     let client = client::from_kubeconfig(kubeconfig).await?;
     let (_, peer) =
         member::peer_addresses(&client).await?.pop_first().context("the cluster has no members")?;

@@ -7,21 +7,21 @@ use rkube_process::file::Replacement;
 use std::path::{Path, PathBuf};
 
 /// The installation directory, unless rkube was installed from a package.
-const FOLDER: &str = "/usr/local/bin";
-const OF_PACKAGE: &str = "/usr/bin/rkube";
+const INSTALL_DIR: &str = "/usr/local/bin";
+const PACKAGE_PATH: &str = "/usr/bin/rkube";
 /// The default `PATH` of a systemd service.
-const PATH: [&str; 6] = ["/usr/local/sbin", FOLDER, "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+const PATH: [&str; 6] = ["/usr/local/sbin", INSTALL_DIR, "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The files that [`install`] creates.
 pub fn copies() -> [PathBuf; 2] {
-    ["rkube", "rkubectl"].map(|name| Path::new(FOLDER).join(name))
+    ["rkube", "rkubectl"].map(|name| Path::new(INSTALL_DIR).join(name))
 }
 
 /// Installs this executable, and rkubectl if it is in the same directory. Returns the path for the unit.
-pub fn put_in_place() -> Result<PathBuf> {
+pub fn install() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let [rkube, rkubectl] = copies();
-    if own == Path::new(OF_PACKAGE) || own == rkube {
+    if own == Path::new(PACKAGE_PATH) || own == rkube {
         return Ok(own);
     }
     for (from, to) in [(own.with_file_name("rkubectl"), &rkubectl), (own, &rkube)] {
@@ -34,14 +34,14 @@ pub fn put_in_place() -> Result<PathBuf> {
 
 /// Replaces a file by renaming, because a running executable cannot be overwritten.
 fn replace(from: &Path, to: &Path) -> Result<()> {
-    std::fs::create_dir_all(FOLDER)?;
+    std::fs::create_dir_all(INSTALL_DIR)?;
     let replacement = Replacement::new(to, 0o755)?;
     std::fs::copy(from, replacement.path())?;
     Ok(replacement.commit()?)
 }
 
 /// Fails with a list of all packages that the node is missing.
-pub fn check_others(node: &NodeArgs) -> Result<()> {
+pub fn check_dependencies(node: &NodeArgs) -> Result<()> {
     let has = |program: &str| PATH.iter().any(|dir| Path::new(dir).join(program).exists());
     let has_runtime = node.container_runtime_endpoint.is_some();
     let needed = [

@@ -9,7 +9,7 @@ use std::process::Command;
 pub const UNIT_FILE: &str = "/etc/systemd/system/rkube.service";
 
 /// Whether systemd is this machine's init system.
-pub fn is_there() -> bool {
+pub fn is_running() -> bool {
     Path::new("/run/systemd/system").exists()
 }
 
@@ -55,7 +55,7 @@ pub fn role() -> Option<Role> {
 
 /// Runs `systemctl` and returns its output. Does nothing on a machine without systemd.
 pub fn systemctl(args: &[&str]) -> Result<String> {
-    if is_there() { output("systemctl", args) } else { Ok(String::new()) }
+    if is_running() { output("systemctl", args) } else { Ok(String::new()) }
 }
 
 /// Fails with the tail of the service's log if the service has exited since it was started.
@@ -64,13 +64,13 @@ pub fn check_alive() -> Result<()> {
     ensure!(
         state.lines().all(|line| ["SubState=running", "NRestarts=0"].contains(&line)),
         "the service has exited; systemd keeps restarting it until you run `rkube stop`:\n{}",
-        last_words()?
+        log_tail()?
     );
     Ok(())
 }
 
 /// Returns the last lines of the service's log.
-pub fn last_words() -> Result<String> {
+pub fn log_tail() -> Result<String> {
     output("journalctl", &["--sync"])?;
     output("journalctl", &["--identifier=rkube", "--lines=5", "--output=cat"])
 }

@@ -23,7 +23,7 @@ const MAGIC: &[u8] = b"rkube-backup ";
 const FORMAT: &[u8] = b"1\n";
 const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 const SHORTEST_PASSPHRASE: usize = 12;
-const HEAD: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
+const HEADER_LEN: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
 
 type Salt = [u8; 16];
 
@@ -79,7 +79,7 @@ pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> 
     GzEncoder::new(snapshot, Compression::default())
         .read_to_end(&mut file)
         .context("failed to receive the snapshot")?;
-    let (head, content) = file.split_at_mut(HEAD);
+    let (head, content) = file.split_at_mut(HEADER_LEN);
     let tag = passphrase
         .key(passphrase.salt)?
         .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(head), content)
@@ -101,7 +101,8 @@ impl Opened {
             "the file is a snapshot, not a backup; use `rkube snapshot restore`"
         );
         ensure!(file.starts_with(MAGIC), "the file is not a backup");
-        let (head, content) = file.split_at_mut_checked(HEAD).context("the file is truncated")?;
+        let (head, content) =
+            file.split_at_mut_checked(HEADER_LEN).context("the file is truncated")?;
         let rest = head[MAGIC.len()..]
             .strip_prefix(FORMAT)
             .context("the backup was written by a newer version of rkube")?;
@@ -119,8 +120,8 @@ impl Opened {
             .position(|byte| *byte == b'\n')
             .context("the backup contains no keys")?;
         let (keys, length) = (serde_json::from_slice(&content[..line])?, content.len());
-        file.truncate(HEAD + length);
-        file.drain(..=HEAD + line);
+        file.truncate(HEADER_LEN + length);
+        file.drain(..=HEADER_LEN + line);
         Ok(Opened { keys, gzipped_snapshot: file })
     }
 
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_shows_and_no_damage_passes() {
+    fn backups_are_encrypted_and_corruption_is_detected() {
         let key = || "a private key".to_owned();
         let keys = SharedKeys {
             ca_certificate: key(),
@@ -150,7 +151,7 @@ mod tests {
         assert!(!String::from_utf8_lossy(&file).contains("private"));
         assert!(Opened::new(file.clone(), &passphrase).unwrap().keys == keys);
         // Skip the salt, because each different salt costs a key derivation.
-        let salt = MAGIC.len() + FORMAT.len()..HEAD - NONCE_LEN;
+        let salt = MAGIC.len() + FORMAT.len()..HEADER_LEN - NONCE_LEN;
         for at in 0..file.len() {
             assert!(Opened::new(file[..at].to_vec(), &passphrase).is_err(), "cut at {at}");
             let mut damaged = file.clone();

@@ -1,8 +1,8 @@
 //! Backups: a snapshot and the cluster's keys in one encrypted file, created by `rkube backup` or on a schedule.
 
 mod archive;
-mod make;
-mod place;
+mod create;
+mod location;
 mod s3;
 mod schedule;
 
@@ -13,7 +13,7 @@ use crate::{client, snapshot};
 use anyhow::{Context, Result, ensure};
 use archive::{Opened, Passphrase};
 use jiff::Timestamp;
-use place::Place;
+use location::Location;
 use rkube_apiserver::ApiServerConfig;
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use std::sync::Arc;
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create { admin, passphrase_file, place } => {
-            let (place, passphrase) = (Place::parse(&place)?, Passphrase::read(&passphrase_file)?);
+            let (place, passphrase) =
+                (Location::parse(&place)?, Passphrase::read(&passphrase_file)?);
             let keys = SharedKeys::load(&ApiServerConfig::new(&admin.data.data_dir).pki_dir())
                 .context(
                     "failed to load the cluster keys; run this command on a control plane member",
@@ -34,21 +35,21 @@ pub async fn run(command: BackupCommand) -> Result<()> {
                 ca == keys.ca_certificate,
                 "the kubeconfig and the data directory belong to different clusters"
             );
-            let name = make::name(Timestamp::now(), "manual");
-            make::backup(&client, keys, Arc::new(passphrase), &place, &name).await?;
+            let name = create::name(Timestamp::now(), "manual");
+            create::backup(&client, keys, Arc::new(passphrase), &place, &name).await?;
             println!("{place}/{name}");
         }
         BackupCommand::List { place } => {
-            let place = Place::parse(&place)?;
+            let place = Location::parse(&place)?;
             let mut names = place.list().await?;
-            names.retain(|name| make::parse_name(name).is_some());
+            names.retain(|name| create::parse_name(name).is_some());
             ensure!(!names.is_empty(), "there are no backups in {place}");
             names.iter().for_each(|name| println!("{place}/{name}"));
         }
         BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
             let passphrase = Passphrase::read(&passphrase_file)?;
             let (place, name) = backup.rsplit_once('/').unwrap_or((".", &backup));
-            let sealed = Place::parse(&format!("{place}/"))?.get(name).await?;
+            let sealed = Location::parse(&format!("{place}/"))?.get(name).await?;
             let opened = Opened::new(sealed, &passphrase).with_context(|| backup.clone())?;
             snapshot::restore_from(
                 &|out| opened.extract(out),

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use std::time::Duration;
 
 /// The timeout for one call, including both bodies.
-const DEADLINE: Duration = Duration::from_secs(1800);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A key prefix in a bucket, with path-style addressing.
 pub struct Bucket {
@@ -23,7 +23,7 @@ pub struct Bucket {
     host: String,
     name: String,
     /// Empty, or ends with a slash.
-    folder: String,
+    prefix: String,
     region: String,
     key_id: String,
     secret: String,
@@ -39,16 +39,16 @@ impl Bucket {
         let (host, path) = rest.split_once('/').context(form)?;
         let is_plain = path.split('/').all(|part| !part.is_empty() && escape(part) == part);
         ensure!(matches!(scheme, "https" | "http") && is_plain, form);
-        let (name, folder) = path
+        let (name, prefix) = path
             .split_once('/')
-            .map_or((path, String::new()), |(name, folder)| (name, format!("{folder}/")));
+            .map_or((path, String::new()), |(name, prefix)| (name, format!("{prefix}/")));
         let needed = |name: &str| variable(name).with_context(|| format!("{name} is not set"));
         Ok(Bucket {
             url: url.into(),
             origin: format!("{scheme}://{host}").parse().context(form)?,
             host: host.into(),
             name: name.into(),
-            folder,
+            prefix: prefix,
             region: variable("AWS_REGION").unwrap_or_else(|| "us-east-1".into()),
             key_id: needed("AWS_ACCESS_KEY_ID")?,
             secret: needed("AWS_SECRET_ACCESS_KEY")?,
@@ -58,27 +58,27 @@ impl Bucket {
 
     /// Puts, gets or deletes an object under the prefix.
     pub async fn object(&self, method: Method, name: &str, body: Vec<u8>) -> Result<Vec<u8>> {
-        self.call(method, &format!("/{}/{}{}", self.name, self.folder, escape(name)), body).await
+        self.call(method, &format!("/{}/{}{}", self.name, self.prefix, escape(name)), body).await
     }
 
     /// Lists the object names under the prefix.
     pub async fn list(&self) -> Result<Vec<String>> {
-        let (mut names, mut go_on) = (Vec::new(), String::new());
+        let (mut names, mut continuation) = (Vec::new(), String::new());
         loop {
             let target = format!(
-                "/{}?{go_on}delimiter=%2F&list-type=2&prefix={}",
+                "/{}?{continuation}delimiter=%2F&list-type=2&prefix={}",
                 self.name,
-                escape(&self.folder)
+                escape(&self.prefix)
             );
             let page = String::from_utf8(self.call(Method::GET, &target, Vec::new()).await?)?;
             names.extend(
                 elements(&page, "Key")
-                    .filter_map(|key| key.strip_prefix(&self.folder))
+                    .filter_map(|key| key.strip_prefix(&self.prefix))
                     .map(String::from),
             );
             let token = elements(&page, "NextContinuationToken").find(|token| !token.is_empty());
             let Some(token) = token else { return Ok(names) };
-            go_on = format!("continuation-token={}&", escape(token));
+            continuation = format!("continuation-token={}&", escape(token));
         }
     }
 
@@ -87,10 +87,10 @@ impl Bucket {
         let config = kube::Config::new(self.origin.clone());
         let exchange = async {
             let client = rkube_client::connect(config, Route::External, Protocol::Http1)?;
-            let answer = client.send(request.map(Into::into)).await?;
-            anyhow::Ok((answer.status(), answer.into_body().collect_bytes().await?))
+            let response = client.send(request.map(Into::into)).await?;
+            anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
         };
-        let (status, body) = tokio::time::timeout(DEADLINE, exchange).await??;
+        let (status, body) = tokio::time::timeout(CALL_TIMEOUT, exchange).await??;
         ensure!(
             status.is_success(),
             "the object store responded with {status}: {}",
@@ -164,17 +164,17 @@ mod tests {
         let bucket = bucket("https://s3.example:9000/b/f/").unwrap();
         let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", b"body".into(), now).unwrap();
         assert_eq!(request.headers()["content-md5"], "hBotaJrYa9FhFEdFPCLG/A==");
-        let said = request.headers()["authorization"].to_str().unwrap();
+        let authorization = request.headers()["authorization"].to_str().unwrap();
         assert!(
-            said.ends_with(
+            authorization.ends_with(
                 "Signature=d4d6e796282f7f4c96cee841cbfbfe22a3b9927d16de9bc9ff909d0c970783c1"
             ),
-            "{said}"
+            "{authorization}"
         );
     }
 
     #[test]
-    fn other_urls_are_told_the_form() {
+    fn invalid_urls_are_rejected_with_the_expected_format() {
         for url in
             ["s3://b/f", "https://s3.example", "https://s3.example/b/a b", "https://s3.example//f"]
         {

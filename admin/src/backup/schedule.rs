@@ -2,8 +2,8 @@
 //! restarts.
 
 use super::archive::Passphrase;
-use super::make;
-use super::place::Place;
+use super::create;
+use super::location::Location;
 use crate::args::BackupSchedule;
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// The backup schedule and location.
 pub struct Scheduled {
-    place: Place,
+    location: Location,
     passphrase: Arc<Passphrase>,
     schedule: Schedule,
     keep: usize,
@@ -38,7 +38,7 @@ impl Scheduled {
             .map_err(|why| anyhow!("--backup-schedule: {why}"))?;
         schedule.next(Timestamp::now()).context("--backup-schedule: the schedule never fires")?;
         Ok(Some(Scheduled {
-            place: Place::parse(place).context("invalid --backup-to")?,
+            location: Location::parse(place).context("invalid --backup-to")?,
             passphrase: Arc::new(Passphrase::read(file)?),
             schedule,
             keep: args.backup_keep.get(),
@@ -47,7 +47,7 @@ impl Scheduled {
     }
 
     /// Creates backups on schedule until the future is dropped.
-    pub async fn keep(self, server: Arc<ApiServer>, client: kube::Client) {
+    pub async fn run(self, server: Arc<ApiServer>, client: kube::Client) {
         let mut registry = Registry::default();
         let help = "Time of this member's latest backup, in seconds since the Unix epoch";
         registry.register("rkube_backup_timestamp_seconds", help, self.newest.clone());
@@ -69,8 +69,10 @@ impl Scheduled {
     /// Waits until a backup is due, creates it, and deletes the oldest ones. Only this member's backups count, so that
     /// a recreated cluster does not delete the backups that could restore the lost one.
     async fn next(&self, server: &ApiServer, client: &kube::Client) -> Result<()> {
-        let maker = HexId(server.store().identity().member_id).to_string();
-        if let Some(&last) = made_by(&self.place.list().await?, &maker, Timestamp::now()).last() {
+        let creator = HexId(server.store().identity().member_id).to_string();
+        if let Some(&last) =
+            creation_times(&self.location.list().await?, &creator, Timestamp::now()).last()
+        {
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
             while let now = Timestamp::now()
@@ -80,17 +82,17 @@ impl Scheduled {
             }
         }
         let now = Timestamp::now();
-        let (name, keys) = (make::name(now, &maker), server.pki().shared_keys());
-        make::backup(client, keys, Arc::clone(&self.passphrase), &self.place, &name).await?;
-        tracing::info!("backed up to {}/{name}", self.place);
-        let all = made_by(&self.place.list().await?, &maker, now);
+        let (name, keys) = (create::name(now, &creator), server.pki().shared_keys());
+        create::backup(client, keys, Arc::clone(&self.passphrase), &self.location, &name).await?;
+        tracing::info!("backed up to {}/{name}", self.location);
+        let all = creation_times(&self.location.list().await?, &creator, now);
         ensure!(
             all.last().is_some_and(|last| last.as_second() == now.as_second()),
             "the listing of {} does not include the new backup {name}",
-            self.place
+            self.location
         );
         for made in all.iter().rev().skip(self.keep) {
-            self.place.delete(&make::name(*made, &maker)).await?;
+            self.location.delete(&create::name(*made, &creator)).await?;
         }
         Ok(())
     }
@@ -98,9 +100,9 @@ impl Scheduled {
 
 /// Returns the creation times of one creator's backups. Times in the future are ignored, so that a clock that was ahead
 /// does not delay further backups.
-fn made_by(names: &[String], maker: &str, now: Timestamp) -> Vec<Timestamp> {
-    let all = names.iter().filter_map(|name| make::parse_name(name));
-    all.filter(|(made, by)| *by == maker && *made <= now).map(|(made, _)| made).collect()
+fn creation_times(names: &[String], creator: &str, now: Timestamp) -> Vec<Timestamp> {
+    let all = names.iter().filter_map(|name| create::parse_name(name));
+    all.filter(|(made, by)| *by == creator && *made <= now).map(|(made, _)| made).collect()
 }
 
 #[cfg(test)]
@@ -111,11 +113,11 @@ mod tests {
     fn only_own_backups_of_the_past_count() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let names = [
-            make::name(at(1), "a"),
-            make::name(at(2), "b"),
+            create::name(at(1), "a"),
+            create::name(at(2), "b"),
             "notes.txt".into(),
-            make::name(at(9), "a"),
+            create::name(at(9), "a"),
         ];
-        assert_eq!(made_by(&names, "a", at(5)), [at(1)]);
+        assert_eq!(creation_times(&names, "a", at(5)), [at(1)]);
     }
 }

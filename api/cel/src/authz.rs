@@ -1,6 +1,6 @@
 //! The `authorizer` library, with which expressions run authorization checks.
 
-pub use crate::permission::{Answer, Decide, Question};
+pub use crate::permission::{AccessChecker, AccessDecision, AccessRequest};
 
 use crate::evaluated::Evaluated;
 use crate::evaluated::{Builtin, no_overload};
@@ -9,17 +9,17 @@ use crate::value::Value;
 use std::sync::Arc;
 
 /// `authorizer`
-pub fn authorizer(decide: Arc<dyn Decide>) -> Value {
+pub fn authorizer(checker: Arc<dyn AccessChecker>) -> Value {
     Value::Authz(Arc::new(AuthzValue {
         step: Step::Authorizer,
-        question: Question::default(),
-        decide,
+        request: AccessRequest::default(),
+        checker: checker,
     }))
 }
 
 /// `authorizer.requestResource`: a check that is preset to the resource of the request.
-pub fn request_resource(decide: Arc<dyn Decide>, question: Question) -> Value {
-    Value::Authz(Arc::new(AuthzValue { step: Step::Resource, question, decide }))
+pub fn request_resource(checker: Arc<dyn AccessChecker>, request: AccessRequest) -> Value {
+    Value::Authz(Arc::new(AuthzValue { step: Step::Resource, request: request, checker: checker }))
 }
 
 /// Looks up the implementation of an authorizer function.
@@ -35,10 +35,10 @@ pub fn builtin(name: &str) -> Option<Builtin> {
         "fieldSelector" => |args| step("fieldSelector", args),
         "labelSelector" => |args| step("labelSelector", args),
         "check" => |args| step("check", args),
-        "allowed" => |args| answer(args, |a| a.allowed.into()),
-        "reason" => |args| answer(args, |a| a.reason.as_str().into()),
-        "errored" => |args| answer(args, |a| a.error.is_some().into()),
-        "error" => |args| answer(args, |a| a.error.as_deref().unwrap_or_default().into()),
+        "allowed" => |args| decision_field(args, |a| a.allowed.into()),
+        "reason" => |args| decision_field(args, |a| a.reason.as_str().into()),
+        "errored" => |args| decision_field(args, |a| a.error.is_some().into()),
+        "error" => |args| decision_field(args, |a| a.error.as_deref().unwrap_or_default().into()),
         _ => return None,
     })
 }
@@ -65,15 +65,15 @@ fn step(function: &str, args: &[Value]) -> Evaluated {
             next(on, Step::Resource, |q| q.label_selector = Some(text))
         }
         (Step::Resource | Step::Path, "check", []) => {
-            let question = Question { verb: text, ..on.question.clone() };
-            let answer = on.decide.decide(&question);
-            next(on, Step::Decision(answer), |q| *q = question)
+            let request = AccessRequest { verb: text, ..on.request.clone() };
+            let decision = on.checker.decide(&request);
+            next(on, Step::Decision(decision), |q| *q = request)
         }
         _ => no_overload(),
     }
 }
 
-fn answer(args: &[Value], of: fn(&Answer) -> Value) -> Evaluated {
+fn decision_field(args: &[Value], of: fn(&AccessDecision) -> Value) -> Evaluated {
     match args {
         [Value::Authz(on)] => match &on.step {
             Step::Decision(answer) => Ok(of(answer)),
@@ -83,6 +83,6 @@ fn answer(args: &[Value], of: fn(&Answer) -> Value) -> Evaluated {
     }
 }
 
-fn next(on: &AuthzValue, step: Step, change: impl FnOnce(&mut Question)) -> Evaluated {
+fn next(on: &AuthzValue, step: Step, change: impl FnOnce(&mut AccessRequest)) -> Evaluated {
     Ok(Value::Authz(Arc::new(on.next(step, change))))
 }

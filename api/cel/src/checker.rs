@@ -52,14 +52,14 @@ pub fn check(env: &Env, expr: &mut Expr) -> Result<(Checked, Type), Vec<Issue>> 
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
-    let ty = checker.known(&ty);
+    let ty = checker.finalize(&ty);
     let types = std::mem::take(&mut checker.checked.types);
-    checker.checked.types = types.into_iter().map(|(id, ty)| (id, checker.known(&ty))).collect();
+    checker.checked.types = types.into_iter().map(|(id, ty)| (id, checker.finalize(&ty))).collect();
     Ok((checker.checked, ty))
 }
 
 impl Checker<'_> {
-    fn fault(&mut self, position: Position, message: impl Into<String>) -> Type {
+    fn report(&mut self, position: Position, message: impl Into<String>) -> Type {
         self.issues.push(Issue { position, message: message.into() });
         Type::Dyn
     }
@@ -82,14 +82,14 @@ impl Checker<'_> {
     }
 
     /// Substitutes all type parameters. Unbound ones become `dyn`.
-    fn known(&self, ty: &Type) -> Type {
+    fn finalize(&self, ty: &Type) -> Type {
         match self.head(ty) {
             Type::Param(_) => Type::Dyn,
-            Type::List(item) => Type::list(self.known(&item)),
-            Type::Map(key, value) => Type::map(self.known(&key), self.known(&value)),
-            Type::Type(inner) => Type::Type(Arc::new(self.known(&inner))),
+            Type::List(item) => Type::list(self.finalize(&item)),
+            Type::Map(key, value) => Type::map(self.finalize(&key), self.finalize(&value)),
+            Type::Type(inner) => Type::Type(Arc::new(self.finalize(&inner))),
             Type::Opaque(name, params) => {
-                Type::Opaque(name, params.iter().map(|p| self.known(p)).collect())
+                Type::Opaque(name, params.iter().map(|p| self.finalize(p)).collect())
             }
             other => other,
         }
@@ -173,7 +173,7 @@ impl Checker<'_> {
     }
 
     fn ident(&mut self, name: &str, position: Position) -> Type {
-        self.variable(name).unwrap_or_else(|| self.fault(position, undeclared(name)))
+        self.variable(name).unwrap_or_else(|| self.report(position, undeclared(name)))
     }
 
     /// Resolves what was parsed as field selection into type names and qualified function names.
@@ -227,7 +227,7 @@ impl Checker<'_> {
             Type::Map(_, value) => self.head(&value),
             Type::Object(name) => match self.env.field(&name, field) {
                 Some(ty) => ty,
-                None => self.fault(position, format!("undefined field '{field}'")),
+                None => self.report(position, format!("undefined field '{field}'")),
             },
             Type::Dyn => Type::Dyn,
             Type::Param(number) => {
@@ -235,8 +235,8 @@ impl Checker<'_> {
                 Type::Dyn
             }
             other => {
-                let other = self.known(&other);
-                self.fault(position, format!("type '{other}' does not support field selection"))
+                let other = self.finalize(&other);
+                self.report(position, format!("type '{other}' does not support field selection"))
             }
         }
     }
@@ -257,7 +257,7 @@ impl Checker<'_> {
             return self.optional_field(id, &types[0], &mut args[1], position);
         }
         let Some(candidates) = overloads(function) else {
-            return self.fault(position, undeclared(function));
+            return self.report(position, undeclared(function));
         };
         self.resolve(id, function, candidates, member, &types, position)
     }
@@ -302,7 +302,7 @@ impl Checker<'_> {
                 continue;
             }
             ids.push(&candidate.id);
-            let this = self.partly(&instance(&candidate.result, &params));
+            let this = self.substitute(&instance(&candidate.result, &params));
             result = Some(match result {
                 None => this,
                 Some(other) if other == this => other,
@@ -310,26 +310,26 @@ impl Checker<'_> {
             });
         }
         let Some(result) = result else {
-            let shown: Vec<String> = types.iter().map(|t| self.known(t).to_string()).collect();
+            let shown: Vec<String> = types.iter().map(|t| self.finalize(t).to_string()).collect();
             let shown = match (member, shown.split_first()) {
                 (true, Some((target, rest))) => format!("{target}.({})", rest.join(", ")),
                 _ => format!("({})", shown.join(", ")),
             };
             let what = format!("found no matching overload for '{function}' applied to '{shown}'");
-            return self.fault(position, what);
+            return self.report(position, what);
         };
         self.checked.overloads.insert(id, ids);
         result
     }
 
     /// Substitutes the bound type parameters and keeps the others, which may be bound later.
-    fn partly(&self, ty: &Type) -> Type {
+    fn substitute(&self, ty: &Type) -> Type {
         match self.head(ty) {
-            Type::List(item) => Type::list(self.partly(&item)),
-            Type::Map(key, value) => Type::map(self.partly(&key), self.partly(&value)),
-            Type::Type(inner) => Type::Type(Arc::new(self.partly(&inner))),
+            Type::List(item) => Type::list(self.substitute(&item)),
+            Type::Map(key, value) => Type::map(self.substitute(&key), self.substitute(&value)),
+            Type::Type(inner) => Type::Type(Arc::new(self.substitute(&inner))),
             Type::Opaque(name, params) => {
-                Type::Opaque(name, params.iter().map(|p| self.partly(p)).collect())
+                Type::Opaque(name, params.iter().map(|p| self.substitute(p)).collect())
             }
             other => other,
         }
@@ -345,10 +345,10 @@ impl Checker<'_> {
                 (Some(inner), _) => ty = inner.clone(),
                 (None, Type::Dyn | Type::Param(_)) => ty = Type::Dyn,
                 _ => {
-                    let found = self.known(&head);
+                    let found = self.finalize(&head);
                     let what =
                         format!("expected type 'optional_type({found})' but found '{found}'");
-                    return self.fault(position, what);
+                    return self.report(position, what);
                 }
             }
         }
@@ -359,8 +359,8 @@ impl Checker<'_> {
             if self.formats > 0 {
                 return Type::Dyn;
             }
-            let (wanted, found) = (self.known(&so_far), self.known(&ty));
-            return self.fault(position, format!("expected type '{wanted}' but found '{found}'"));
+            let (wanted, found) = (self.finalize(&so_far), self.finalize(&ty));
+            return self.report(position, format!("expected type '{wanted}' but found '{found}'"));
         }
         so_far
     }
@@ -387,7 +387,7 @@ impl Checker<'_> {
             fields.iter_mut().for_each(|field| {
                 self.expr(&mut field.value);
             });
-            return self.fault(position, undeclared(name));
+            return self.report(position, undeclared(name));
         }
         for field in fields {
             let mut given = self.expr(&mut field.value);
@@ -395,16 +395,16 @@ impl Checker<'_> {
                 given = self.head(&given).optional_inner().cloned().unwrap_or(Type::Dyn);
             }
             let Some(wanted) = self.env.field(name, &field.name) else {
-                self.fault(field.position, format!("undefined field '{}'", field.name));
+                self.report(field.position, format!("undefined field '{}'", field.name));
                 continue;
             };
             if !self.assign(&wanted, &given) {
-                let (wanted, given) = (self.known(&wanted), self.known(&given));
+                let (wanted, given) = (self.finalize(&wanted), self.finalize(&given));
                 let name = &field.name;
                 let what = format!(
                     "expected type of field '{name}' is '{wanted}' but provided type is '{given}'"
                 );
-                self.fault(field.position, what);
+                self.report(field.position, what);
             }
         }
         Type::object(name)
@@ -423,12 +423,12 @@ impl Checker<'_> {
                 (Type::Dyn, Type::Dyn)
             }
             other => {
-                let other = self.known(&other);
+                let other = self.finalize(&other);
                 let what = format!(
                     "expression of type '{other}' cannot be range of a comprehension \
                      (must be list, map, or dynamic)"
                 );
-                (self.fault(c.range.position, what), Type::Dyn)
+                (self.report(c.range.position, what), Type::Dyn)
             }
         };
         let outside = self.scope.len();
@@ -441,9 +441,9 @@ impl Checker<'_> {
         self.expr(&mut c.condition);
         let step = self.expr(&mut c.step);
         if !self.assign(&accu, &step) {
-            let (wanted, found) = (self.known(&accu), self.known(&step));
+            let (wanted, found) = (self.finalize(&accu), self.finalize(&step));
             let what = format!("expected type '{wanted}' but found '{found}'");
-            self.fault(c.step.position, what);
+            self.report(c.step.position, what);
         }
         self.scope.truncate(inside);
         let result = self.expr(&mut c.result);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_and_back() {
+    fn escaping_round_trips() {
         for (name, escaped) in [
             ("plain", "plain"),
             ("a_b", "a_b"),

@@ -167,7 +167,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
         match (first, self.expr(right)) {
             (_, Ok(Value::Bool(b))) if b == decides => Ok(Value::Bool(decides)),
             (_, Err(EvalError::CostLimit)) => Err(EvalError::CostLimit),
-            (Err(fault), _) | (Ok(Value::Bool(_)), Err(fault)) => Err(fault),
+            (Err(error), _) | (Ok(Value::Bool(_)), Err(error)) => Err(error),
             (Ok(Value::Bool(_)), Ok(Value::Bool(_))) => Ok(Value::Bool(!decides)),
             _ => Err("no such overload".into()),
         }

@@ -7,7 +7,7 @@ use crate::value::Value;
 pub enum EvalError {
     /// A runtime error with cel-go's message. `||` and `&&` may absorb it.
     #[error("{0}")]
-    Fault(String),
+    Runtime(String),
     /// The cost budget is exhausted.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
@@ -15,13 +15,13 @@ pub enum EvalError {
 
 impl From<String> for EvalError {
     fn from(message: String) -> Self {
-        EvalError::Fault(message)
+        EvalError::Runtime(message)
     }
 }
 
 impl From<&str> for EvalError {
     fn from(message: &str) -> Self {
-        EvalError::Fault(message.into())
+        EvalError::Runtime(message.into())
     }
 }
 

@@ -83,13 +83,13 @@ fn word(text: &str) -> bool {
     inside && text.starts_with(ends) && text.ends_with(ends)
 }
 
-fn faults(fits: bool, max: usize, text: &str, fault: &str) -> Vec<String> {
+fn format_errors(valid: bool, max: usize, text: &str, message: &str) -> Vec<String> {
     let mut all = Vec::new();
     if text.len() > max {
         all.push(format!("must be no more than {max} characters"));
     }
-    if !fits {
-        all.push(fault.to_string());
+    if !valid {
+        all.push(message.to_string());
     }
     all
 }
@@ -98,19 +98,22 @@ impl NamedFormat {
     /// Validates a string against this format and returns the error messages.
     pub fn validate(self, text: &str) -> Vec<String> {
         let cut = |prefix: bool| if prefix { text.strip_suffix('-').unwrap_or(text) } else { text };
-        let one = |fits: bool, fault: &str| if fits { vec![] } else { vec![fault.to_string()] };
+        let one =
+            |valid: bool, message: &str| if valid { vec![] } else { vec![message.to_string()] };
         match self {
-            Dns1123Label { prefix } => faults(label(cut(prefix)), 63, text, LABEL),
-            Dns1123Subdomain { prefix } => faults(subdomain(cut(prefix)), 253, text, SUBDOMAIN),
+            Dns1123Label { prefix } => format_errors(label(cut(prefix)), 63, text, LABEL),
+            Dns1123Subdomain { prefix } => {
+                format_errors(subdomain(cut(prefix)), 253, text, SUBDOMAIN)
+            }
             Dns1035Label { prefix } => {
                 let first = text.starts_with(|c: char| c.is_ascii_lowercase());
-                faults(first && label(cut(prefix)), 63, text, LABEL_1035)
+                format_errors(first && label(cut(prefix)), 63, text, LABEL_1035)
             }
-            LabelValue => faults(text.is_empty() || word(text), 63, text, VALUE),
+            LabelValue => format_errors(text.is_empty() || word(text), 63, text, VALUE),
             QualifiedName => match text.split_once('/') {
                 Some((prefix, _)) if !subdomain(prefix) => vec![format!("prefix part {SUBDOMAIN}")],
-                Some((_, name)) => faults(word(name), 63, name, NAME),
-                None => faults(word(text), 63, text, NAME),
+                Some((_, name)) => format_errors(word(name), 63, name, NAME),
+                None => format_errors(word(text), 63, text, NAME),
             },
             Uri => crate::url::Url::parse(text).err().into_iter().collect(),
             Uuid => one(uuid(text), "does not match the UUID format"),
@@ -142,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_what_is_wrong() {
+    fn formats_report_validation_errors() {
         assert!(Dns1123Label { prefix: false }.validate("a-b").is_empty());
         assert_eq!(Dns1123Label { prefix: false }.validate("a_b").len(), 1);
         assert!(Dns1123Label { prefix: true }.validate("a-").is_empty());

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_table() {
+    fn parses_the_function_table() {
         let index = overloads("_[_]").unwrap();
         assert_eq!(index[1].args, vec![Type::map(Type::Param(0), Type::Param(1)), Type::Param(0)]);
         assert_eq!(index[1].params, 2);

@@ -32,7 +32,7 @@ pub(super) fn global(p: &mut Parser, name: String, args: Vec<Expr>, at: Position
             Some(ExprKind::Select { operand, field, test_only: false }) => {
                 p.node(at, ExprKind::Select { operand, field, test_only: true })
             }
-            _ => Err(fault(at, "invalid argument to has() macro")),
+            _ => Err(issue(at, "invalid argument to has() macro")),
         };
     }
     p.node(at, ExprKind::Call { function: name, target: None, args })
@@ -65,7 +65,7 @@ pub(super) fn member(
     }
 }
 
-fn fault(position: Position, message: impl Into<String>) -> Issue {
+fn issue(position: Position, message: impl Into<String>) -> Issue {
     Issue { position, message: message.into() }
 }
 
@@ -77,25 +77,25 @@ fn too_deep() -> String {
 fn variable(arg: &Expr) -> Parsed<String> {
     match &arg.kind {
         ExprKind::Ident(name) if name != ACCU => Ok(name.clone()),
-        _ => Err(fault(arg.position, "argument must be a simple name")),
+        _ => Err(issue(arg.position, "argument must be a simple name")),
     }
 }
 
 fn ident(p: &mut Parser, at: Position, name: &str) -> Expr {
-    p.made(at, ExprKind::Ident(name.into()))
+    p.node_unchecked(at, ExprKind::Ident(name.into()))
 }
 
 fn literal(p: &mut Parser, at: Position, value: Value) -> Expr {
-    p.made(at, ExprKind::Literal(value))
+    p.node_unchecked(at, ExprKind::Literal(value))
 }
 
 fn call(p: &mut Parser, at: Position, function: &str, args: Vec<Expr>) -> Expr {
-    p.made(at, ExprKind::Call { function: function.into(), target: None, args })
+    p.node_unchecked(at, ExprKind::Call { function: function.into(), target: None, args })
 }
 
 fn list(p: &mut Parser, at: Position, items: Vec<Expr>) -> Expr {
     let optional = vec![false; items.len()];
-    p.made(at, ExprKind::List { items, optional })
+    p.node_unchecked(at, ExprKind::List { items, optional })
 }
 
 /// `accu && predicate`, `accu || predicate`, or the count of matching items.
@@ -160,7 +160,7 @@ fn fold(
     vars: (String, Option<String>),
     fold: Fold,
 ) -> Parsed<Expr> {
-    let accu_init = p.made(at, fold.init);
+    let accu_init = p.node_unchecked(at, fold.init);
     let accu = ident(p, at, ACCU);
     let condition = match fold.condition {
         Condition::Always => literal(p, at, Value::Bool(true)),
@@ -189,9 +189,9 @@ fn fold(
     };
     let kind = ExprKind::Comprehension(Box::new(comprehension));
     if kind.depth() > crate::parser::MAX_DEPTH {
-        return Err(fault(at, too_deep()));
+        return Err(issue(at, too_deep()));
     }
-    Ok(p.made(at, kind))
+    Ok(p.node_unchecked(at, kind))
 }
 
 fn one_variable(
@@ -204,7 +204,7 @@ fn one_variable(
     let var = variable(&args[0])?;
     let mut rest = args.into_iter().skip(1);
     let (first, second) = (rest.next(), rest.next());
-    let Some(first) = first else { return Err(fault(at, "too few arguments")) };
+    let Some(first) = first else { return Err(issue(at, "too few arguments")) };
     let made = match (name, second) {
         ("map", None) => collect(p, at, first, None),
         ("map", Some(transform)) => collect(p, at, transform, Some(first)),
@@ -226,10 +226,10 @@ fn two_variables(
 ) -> Parsed<Expr> {
     let (key, value) = (variable(&args[0])?, variable(&args[1])?);
     if key == value {
-        return Err(fault(args[1].position, format!("duplicate variable name: {key}")));
+        return Err(issue(args[1].position, format!("duplicate variable name: {key}")));
     }
     let mut rest: Vec<Expr> = args.into_iter().skip(2).collect();
-    let Some(last) = rest.pop() else { return Err(fault(at, "too few arguments")) };
+    let Some(last) = rest.pop() else { return Err(issue(at, "too few arguments")) };
     let filter = rest.pop();
     let made = match name {
         "transformList" => collect(p, at, last, filter),
@@ -262,7 +262,7 @@ fn bound(p: &mut Parser, at: Position, name: String, value: Expr, body: Expr) ->
         step,
         result: body,
     };
-    p.made(at, ExprKind::Comprehension(Box::new(comprehension)))
+    p.node_unchecked(at, ExprKind::Comprehension(Box::new(comprehension)))
 }
 
 fn bind_macro(p: &mut Parser, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
@@ -270,7 +270,7 @@ fn bind_macro(p: &mut Parser, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
         ExprKind::Ident(name) => name.clone(),
         _ => {
             let message = "cel.bind() variable names must be simple identifiers";
-            return Err(fault(args[0].position, message));
+            return Err(issue(args[0].position, message));
         }
     };
     let mut rest = args.into_iter().skip(1);
@@ -279,7 +279,7 @@ fn bind_macro(p: &mut Parser, args: Vec<Expr>, at: Position) -> Parsed<Expr> {
             let made = bound(p, at, name, value, body);
             check_depth(made, at)
         }
-        _ => Err(fault(at, "too few arguments")),
+        _ => Err(issue(at, "too few arguments")),
     }
 }
 
@@ -289,14 +289,14 @@ fn sort_by(p: &mut Parser, target: Expr, args: Vec<Expr>, at: Position) -> Parse
     let keys = one_variable(p, named, "map", args, at)?;
     let list = Some(Box::new(ident(p, at, SORTED)));
     let call = ExprKind::Call { function: SORT_BY.into(), target: list, args: vec![keys] };
-    let sorted = p.made(at, call);
+    let sorted = p.node_unchecked(at, call);
     let made = bound(p, at, SORTED.into(), target, sorted);
     check_depth(made, at)
 }
 
 fn check_depth(made: Expr, at: Position) -> Parsed<Expr> {
     if made.depth > crate::parser::MAX_DEPTH {
-        return Err(fault(at, too_deep()));
+        return Err(issue(at, too_deep()));
     }
     Ok(made)
 }
@@ -310,10 +310,10 @@ fn optional_map(
     at: Position,
 ) -> Parsed<Expr> {
     let var = variable(&args[0])?;
-    let Some(body) = args.into_iter().nth(1) else { return Err(fault(at, "too few arguments")) };
+    let Some(body) = args.into_iter().nth(1) else { return Err(issue(at, "too few arguments")) };
     let on = |p: &mut Parser, function: &str| {
         let target = Some(Box::new(ident(p, at, TARGET)));
-        p.made(at, ExprKind::Call { function: function.into(), target, args: Vec::new() })
+        p.node_unchecked(at, ExprKind::Call { function: function.into(), target, args: Vec::new() })
     };
     let value = on(p, "value");
     let has_value = on(p, "hasValue");

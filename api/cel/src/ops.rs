@@ -6,8 +6,8 @@ use crate::value::{Key, List, ListKind, Map, Value};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-fn checked<T>(result: Option<T>, make: fn(T) -> Value, fault: &str) -> Evaluated {
-    result.map(make).ok_or_else(|| fault.into())
+fn checked<T>(result: Option<T>, make: fn(T) -> Value, message: &str) -> Evaluated {
+    result.map(make).ok_or_else(|| message.into())
 }
 
 const INT: &str = "integer overflow";
@@ -252,11 +252,11 @@ fn compare_double(d: f64, whole: i128) -> Option<Ordering> {
     })
 }
 
-fn ordered(args: &[Value], holds: fn(Ordering) -> bool) -> Evaluated {
+fn ordered(args: &[Value], predicate: fn(Ordering) -> bool) -> Evaluated {
     match args {
         [Value::Double(a), _] | [_, Value::Double(a)] if a.is_nan() => Ok(Value::Bool(false)),
         [a, b] => compare(a, b)
-            .map(|o| Value::Bool(holds(o)))
+            .map(|o| Value::Bool(predicate(o)))
             .ok_or_else(|| EvalError::from("no such overload")),
         _ => no_overload(),
     }

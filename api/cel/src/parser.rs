@@ -17,7 +17,7 @@ const EXPECTED: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', 
 /// The parser state: the tokens and the current position in them.
 pub struct Parser<'a> {
     chars: &'a [char],
-    words: Vec<Lexeme>,
+    tokens: Vec<Lexeme>,
     at: usize,
     nesting: u16,
     last_id: u32,
@@ -45,7 +45,7 @@ fn parse_issue(source: &str) -> Parsed<Expr> {
         });
     }
     let words = lex(&chars)?;
-    let mut parser = Parser { chars: &chars, words, at: 0, nesting: 0, last_id: 0 };
+    let mut parser = Parser { chars: &chars, tokens: words, at: 0, nesting: 0, last_id: 0 };
     let expr = parser.expr()?;
     match parser.peek() {
         Token::End => Ok(expr),
@@ -76,16 +76,16 @@ fn operator(sign: &str) -> Option<(u8, &'static str)> {
 
 impl Parser<'_> {
     fn peek(&self) -> &Token {
-        &self.words[self.at].token
+        &self.tokens[self.at].token
     }
 
     fn position(&self) -> Position {
-        self.words[self.at].position
+        self.tokens[self.at].position
     }
 
     fn next(&mut self) -> Lexeme {
-        let word = self.words[self.at].clone();
-        if self.at + 1 < self.words.len() {
+        let word = self.tokens[self.at].clone();
+        if self.at + 1 < self.tokens.len() {
             self.at += 1;
         }
         word
@@ -112,12 +112,12 @@ impl Parser<'_> {
 
     /// The error for an unexpected token.
     fn unexpected(&self, expected: &str) -> Issue {
-        let word = &self.words[self.at];
+        let word = &self.tokens[self.at];
         let text: String = match word.token {
             Token::End => "<EOF>".into(),
             _ => self.chars[word.position.0 as usize..word.end.0 as usize].iter().collect(),
         };
-        let last = matches!(self.words.get(self.at + 1).map(|w| &w.token), Some(Token::End));
+        let last = matches!(self.tokens.get(self.at + 1).map(|w| &w.token), Some(Token::End));
         let what = if last { "extraneous" } else { "mismatched" };
         let message = format!("Syntax error: {what} input '{text}' expecting {expected}");
         Issue { position: word.position, message }
@@ -129,11 +129,11 @@ impl Parser<'_> {
         if depth > MAX_DEPTH {
             return Err(too_deep(position));
         }
-        Ok(self.made(position, kind))
+        Ok(self.node_unchecked(position, kind))
     }
 
     /// Creates a node without checking the depth limit, which macro expansions may slightly exceed.
-    pub(super) fn made(&mut self, position: Position, kind: ExprKind) -> Expr {
+    pub(super) fn node_unchecked(&mut self, position: Position, kind: ExprKind) -> Expr {
         self.last_id += 1;
         Expr { id: self.last_id, position, depth: kind.depth(), kind }
     }
@@ -214,7 +214,7 @@ impl Parser<'_> {
             let mut count = 0usize;
             while self.is(sign) {
                 let number = matches!(
-                    self.words.get(self.at + 1).map(|w| &w.token),
+                    self.tokens.get(self.at + 1).map(|w| &w.token),
                     Some(Token::Int(_) | Token::Double(_))
                 );
                 if sign == "-" && number {
@@ -324,7 +324,7 @@ impl Parser<'_> {
 
     fn literal(&mut self) -> Parsed<Value> {
         let position = self.position();
-        let fault = |message: &str| Issue { position, message: message.into() };
+        let error = |message: &str| Issue { position, message: message.into() };
         let negative = self.is("-");
         if negative {
             self.next();
@@ -333,7 +333,7 @@ impl Parser<'_> {
             Token::Int(magnitude) => {
                 let signed = i128::from(magnitude) * if negative { -1 } else { 1 };
                 let number = i64::try_from(signed);
-                Value::Int(number.map_err(|_| fault("invalid int literal"))?)
+                Value::Int(number.map_err(|_| error("invalid int literal"))?)
             }
             Token::Double(d) => Value::Double(if negative { -d } else { d }),
             Token::Uint(u) if !negative => Value::Uint(u),
@@ -343,12 +343,12 @@ impl Parser<'_> {
             Token::Sign("false") if !negative => Value::Bool(false),
             Token::Sign("null") if !negative => Value::Null,
             _ => {
-                let mut fault = self.unexpected(EXPECTED);
+                let mut issue = self.unexpected(EXPECTED);
                 if matches!(self.peek(), Token::End) {
-                    fault.message =
+                    issue.message =
                         format!("Syntax error: mismatched input '<EOF>' expecting {EXPECTED}");
                 }
-                return Err(fault);
+                return Err(issue);
             }
         };
         self.next();

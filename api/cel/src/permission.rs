@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// The attributes of one authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Question {
+pub struct AccessRequest {
     /// The namespace and name of the service account to check instead of the requester.
     pub service_account: Option<(String, String)>,
     /// `get`, `create`, …
@@ -28,7 +28,7 @@ pub struct Question {
 
 /// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct AccessDecision {
     pub allowed: bool,
     pub reason: String,
     /// The error that occurred during the check, if any.
@@ -36,17 +36,17 @@ pub struct Answer {
 }
 
 /// The authorizer behind the `authorizer` variable.
-pub trait Decide: Send + Sync {
+pub trait AccessChecker: Send + Sync {
     /// Runs an authorization check.
-    fn decide(&self, question: &Question) -> Answer;
+    fn decide(&self, request: &AccessRequest) -> AccessDecision;
 }
 
 /// The CEL value of a partly built check or of its decision.
 #[derive(Clone)]
 pub struct AuthzValue {
     pub step: Step,
-    pub question: Question,
-    pub decide: Arc<dyn Decide>,
+    pub request: AccessRequest,
+    pub checker: Arc<dyn AccessChecker>,
 }
 
 /// How far a check has been built.
@@ -56,12 +56,12 @@ pub enum Step {
     Path,
     Group,
     Resource,
-    Decision(Answer),
+    Decision(AccessDecision),
 }
 
 impl fmt::Debug for AuthzValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {:?}", self.step, self.question)
+        write!(f, "{:?} {:?}", self.step, self.request)
     }
 }
 
@@ -78,9 +78,9 @@ impl AuthzValue {
     }
 
     /// Returns a copy that is advanced to `step`, with `change` applied to the request.
-    pub fn next(&self, step: Step, change: impl FnOnce(&mut Question)) -> Self {
+    pub fn next(&self, step: Step, change: impl FnOnce(&mut AccessRequest)) -> Self {
         let mut next = AuthzValue { step, ..self.clone() };
-        change(&mut next.question);
+        change(&mut next.request);
         next
     }
 }

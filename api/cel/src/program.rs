@@ -144,7 +144,7 @@ impl Program {
             check(env, &mut expr).map_err(|issues| CompileError::new(source, issues))?;
         let mut functions = HashMap::new();
         let mut regexes = HashMap::new();
-        let mut fault = None;
+        let mut first_error = None;
         expr.walk(&mut |e| {
             if let ExprKind::Call { function, target, args } = &e.kind {
                 functions.extend(builtin(function).map(|f| (e.id, f)));
@@ -152,13 +152,13 @@ impl Program {
                     match crate::library::strings::compile_regex(&pattern) {
                         Ok(regex) => drop(regexes.insert(e.id, regex)),
                         Err(message) => {
-                            fault.get_or_insert(Issue { position: e.position, message });
+                            first_error.get_or_insert(Issue { position: e.position, message });
                         }
                     }
                 }
             }
         });
-        if let Some(issue) = fault {
+        if let Some(issue) = first_error {
             let text = format!("program instantiation failed: {}", issue.message);
             return Err(CompileError { text, issues: vec![issue] });
         }

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_into_the_line() {
+    fn errors_show_the_line_and_a_caret() {
         let issue = |at| Issue { position: Position(at), message: "no".into() };
         let one = CompileError::new("a +\n bc", vec![issue(5)]);
         assert_eq!(one.text, "ERROR: <input>:2:2: no\n |  bc\n | .^");

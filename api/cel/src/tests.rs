@@ -28,7 +28,7 @@ fn run(source: &str) -> Result<Value, String> {
 }
 
 #[test]
-fn holds() {
+fn table_expressions_evaluate_to_true() {
     let lines = include_str!("holds.txt").lines().filter(|l| !l.starts_with('#'));
     let wrong: Vec<_> =
         lines.map(|l| (l, run(l))).filter(|(_, r)| *r != Ok(Value::Bool(true))).collect();
@@ -36,7 +36,7 @@ fn holds() {
 }
 
 #[test]
-fn fails_with_upstreams_words() {
+fn runtime_errors_match_upstream() {
     for (source, words) in [
         ("object.spec.x == 1", "no such key: x"),
         ("l[7] == 1", "index out of bounds: 7"),
@@ -60,7 +60,7 @@ fn fails_with_upstreams_words() {
 }
 
 #[test]
-fn does_not_compile() {
+fn compile_errors_match_upstream() {
     for (source, words) in [
         (
             "x == 1",
@@ -97,7 +97,7 @@ fn does_not_compile() {
 }
 
 #[test]
-fn types_follow() {
+fn result_types_are_inferred() {
     for (source, ty) in [
         ("[]", "list(dyn)"),
         ("[1]", "list(int)"),
@@ -121,7 +121,7 @@ fn types_follow() {
 }
 
 #[test]
-fn the_budget_ends_evaluation() {
+fn exhausted_budget_aborts_evaluation() {
     let list = Value::from((0..1000).map(Value::Int).collect::<Vec<_>>());
     let source = "object.all(a, object.all(b, object.all(c, a + b + c >= 0)))";
     let program = Program::compile(&env(), source).unwrap();
@@ -140,7 +140,7 @@ fn the_budget_ends_evaluation() {
 }
 
 #[test]
-fn deep_and_long_texts_are_refused_or_taken() {
+fn depth_and_length_limits_are_enforced() {
     let deep = format!("{}1{}", "(".repeat(10_000), ")".repeat(10_000));
     assert!(Program::compile(&env(), &deep).unwrap_err().text.contains("recursion limit"));
     for (open, middle, close) in
@@ -170,12 +170,12 @@ fn deep_and_long_texts_are_refused_or_taken() {
 
 proptest! {
     #[test]
-    fn any_text_compiles_or_is_refused(source in "\\PC{0,60}") {
+    fn arbitrary_text_never_panics(source in "\\PC{0,60}") {
         let _ = Program::compile(&env(), &source);
     }
 
     #[test]
-    fn any_words_end(words in prop::collection::vec(prop::sample::select(vec![
+    fn arbitrary_tokens_never_panic(words in prop::collection::vec(prop::sample::select(vec![
         "object", "n", "s", "l", ".", "(", ")", "[", "]", "?", ":", "+", "-", "==", "<", "&&", "||",
         "!", "1", "2u", "1.5", "'a'", "true", "null", "in", "has", "all", "map", "filter", "x", ",",
         "{", "}", "size", "spec", "list", "optional", "of", "none", "cel", "bind", "split",

@@ -19,25 +19,25 @@ impl Url {
     /// # Errors
     /// Returns Go's error message.
     pub fn parse(text: &str) -> Result<Url, String> {
-        let fault = |why: &str| {
+        let error = |why: &str| {
             format!("URL parse error during conversion from string: parse {text:?}: {why}")
         };
         if text.is_empty() {
-            return Err(fault("empty url"));
+            return Err(error("empty url"));
         }
         if text.chars().any(|c| c.is_ascii_control()) {
-            return Err(fault("net/url: invalid control character in URL"));
+            return Err(error("net/url: invalid control character in URL"));
         }
         let (scheme, rest) = match text.find(':') {
             Some(colon) if is_scheme(&text[..colon]) => {
                 (text[..colon].to_ascii_lowercase(), &text[colon + 1..])
             }
-            Some(0) => return Err(fault("missing protocol scheme")),
+            Some(0) => return Err(error("missing protocol scheme")),
             _ => (String::new(), text),
         };
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         if !rest.starts_with('/') {
-            return Err(fault("invalid URI for request"));
+            return Err(error("invalid URI for request"));
         }
         let authority = if scheme.is_empty() { None } else { rest.strip_prefix("//") };
         let (host, path) = match authority {
@@ -46,11 +46,11 @@ impl Url {
         };
         let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
         if host.contains(' ') || !escapes_are_whole(path) {
-            return Err(fault("invalid character in URL"));
+            return Err(error("invalid character in URL"));
         }
         let port = port_of(host);
         if port.is_none_or(|p| !p.chars().all(|c| c.is_ascii_digit())) {
-            return Err(fault(&format!("invalid port in host {host:?}")));
+            return Err(error(&format!("invalid port in host {host:?}")));
         }
         Ok(Url {
             text: text.into(),

@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Option<i64> {
         let number = &rest[..end];
         rest = &rest[end..];
         let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        total += parts_of_unit(number, unit_nanos(&rest[..end])?)?;
+        total += to_nanos(number, unit_nanos(&rest[..end])?)?;
         if total > 1 << 63 {
             return None;
         }
@@ -39,7 +39,7 @@ pub fn parse(text: &str) -> Option<i64> {
 }
 
 /// Converts a decimal number of a unit to nanoseconds, truncating any fraction.
-fn parts_of_unit(number: &str, unit: i128) -> Option<i128> {
+fn to_nanos(number: &str, unit: i128) -> Option<i128> {
     /// Further fractional digits are below a nanosecond even for hours.
     const DIGITS: usize = 15;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_go_reads() {
+    fn parsing_matches_go() {
         for (given, nanos) in [
             ("0", Some(0)),
             ("-0", Some(0)),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_back() {
+    fn formatting_round_trips() {
         for nanos in [0, 1, -999, 1_001, 1_500_000, 59_999_999_999, -3_600_000_000_001, i64::MAX] {
             assert_eq!(parse(&text(nanos)), Some(nanos), "{}", text(nanos));
         }

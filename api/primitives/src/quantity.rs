@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn canonical_forms() {
+    fn formats_in_canonical_form() {
         for (text, expected) in [
             ("0", "0"),
             ("0Mi", "0"),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_quantities_are_rejected() {
         for (text, error) in [
             ("", QuantityError::Format),
             ("1x", QuantityError::Format),
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_amounts_are_capped() {
+    fn extreme_amounts_are_capped() {
         let long = "9".repeat(100_000);
         for text in ["1e30", "9999Ei", "1e999999999", "9223372036854775808", &long] {
             assert_eq!(q(text).value(), i64::MAX, "{:.20}", text);
@@ -470,7 +470,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in "[-+0-9.eEinumkKMGTPx]{0,12}") {
+        fn arbitrary_text_parses_or_is_rejected(text in "[-+0-9.eEinumkKMGTPx]{0,12}") {
             if let Ok(quantity) = Quantity::parse(&text) {
                 prop_assert!(Quantity::parse(&quantity.to_string()).is_ok());
             }

@@ -123,12 +123,12 @@ fn character(rest: &mut Rest<'_>) -> String {
             format!(r"\x{{{code:x}}}")
         }
         Some(c) if c.is_ascii_alphanumeric() => format!(r"\{c}"),
-        Some(c) => itself(c),
+        Some(c) => literal(c),
     }
 }
 
 /// Escapes a character so that it is literal both inside and outside a character class.
-fn itself(c: char) -> String {
+fn literal(c: char) -> String {
     if c.is_ascii_punctuation() { format!(r"\x{:02x}", u32::from(c)) } else { c.into() }
 }
 
@@ -159,7 +159,7 @@ fn class(rest: &mut Rest<'_>, out: &mut String) {
 
 /// Translates one character of a class. `c` is its first source character.
 fn member(c: char, rest: &mut Rest<'_>) -> String {
-    if c == '\\' { character(rest) } else { itself(c) }
+    if c == '\\' { character(rest) } else { literal(c) }
 }
 
 /// `[:alpha:]`
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn means_what_it_means_in_go() {
+    fn patterns_match_as_in_go() {
         for (pattern, fits, not) in [
             (r"^\d+$", "12", "१२"),
             (r"^[\w-.]+$", "a-b.c", "é"),

@@ -2,7 +2,7 @@
 //! looks up parameters and applies patches.
 
 use super::admission::{Declared, Names};
-use rkube_cel::authz::{Decide, Question, authorizer, request_resource};
+use rkube_cel::authz::{AccessChecker, AccessRequest, authorizer, request_resource};
 use rkube_cel::{
     Activation, Budget, EvalError, Evaluated, LazyFields, MATCH_CONDITIONS_BUDGET, PER_CALL_LIMIT,
     Program, RUNTIME_BUDGET, Type, Value,
@@ -31,9 +31,9 @@ pub struct Input {
     /// The namespace's object, or null.
     pub namespace: Value,
     /// Implements `authorizer`.
-    pub decide: Arc<dyn Decide>,
+    pub decide: Arc<dyn AccessChecker>,
     /// The attributes of `authorizer.requestResource`.
-    pub resource: Question,
+    pub resource: AccessRequest,
 }
 
 /// A policy's variables for one input. Each is evaluated once, on first use.
@@ -72,7 +72,7 @@ impl<'a> Variables<'a> {
             Err(EvalError::CostLimit) if given < PER_CALL_LIMIT => Err(Failure::out_of_budget()),
             Err(error) => Err(Failure {
                 message: format!("expression '{}' resulted in error: {error}", program.source),
-                over: matches!(error, EvalError::CostLimit),
+                exhausted: matches!(error, EvalError::CostLimit),
             }),
             Ok(_) if !fits => Err(Failure::out_of_budget()),
             Ok(value) => Ok(value),
@@ -93,7 +93,7 @@ impl LazyFields for Variables<'_> {
             }
             Some((_, Ok(program))) => {
                 program.evaluate(&self.activation(), budget).map_err(|error| match error {
-                    EvalError::Fault(why) => {
+                    EvalError::Runtime(why) => {
                         format!("composited variable \"{name}\" fails to evaluate: {why}").into()
                     }
                     limit => limit,
@@ -109,12 +109,12 @@ impl LazyFields for Variables<'_> {
 struct Failure {
     message: String,
     /// A cost limit was exceeded, so no further expression is evaluated.
-    over: bool,
+    exhausted: bool,
 }
 
 impl Failure {
     fn out_of_budget() -> Self {
-        Failure { message: OUT_OF_BUDGET.into(), over: true }
+        Failure { message: OUT_OF_BUDGET.into(), exhausted: true }
     }
 }
 
@@ -147,7 +147,7 @@ impl Conditions {
     ///
     /// # Errors
     /// If a condition fails to evaluate and none is false.
-    pub fn hold(&self, input: &Input) -> Result<bool, String> {
+    pub fn matches(&self, input: &Input) -> Result<bool, String> {
         let variables = Variables::new(input, &[]);
         let mut budget = Budget::new(MATCH_CONDITIONS_BUDGET);
         let mut errors = Vec::new();
@@ -158,7 +158,7 @@ impl Conditions {
                 Ok(Ok(_)) => return Ok(false),
                 Ok(Err(failure)) => {
                     errors.push(failure.message);
-                    if failure.over {
+                    if failure.exhausted {
                         break;
                     }
                 }
@@ -238,7 +238,7 @@ impl Validating {
             true => Vec::new(),
             false => vec![Denial { message, reason: String::new(), always: false }],
         };
-        match self.conditions.hold(input) {
+        match self.conditions.matches(input) {
             Ok(true) => {}
             Ok(false) => return Vec::new(),
             Err(why) => return failed(why),
@@ -249,14 +249,14 @@ impl Validating {
         for validation in &self.validations {
             let result = match &validation.program {
                 Ok(program) => variables.run(program, &mut budget),
-                Err(why) => Err(Failure { message: why.clone(), over: false }),
+                Err(why) => Err(Failure { message: why.clone(), exhausted: false }),
             };
             match result {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => denials.push(validation.denial(&variables, &mut budget)),
                 Err(failure) => {
                     denials.extend(failed(failure.message));
-                    if failure.over {
+                    if failure.exhausted {
                         return denials;
                     }
                 }
@@ -355,8 +355,8 @@ impl Mutating {
     ///
     /// # Errors
     /// If a condition fails to evaluate.
-    pub fn wants(&self, input: &Input) -> Result<bool, String> {
-        self.conditions.hold(input)
+    pub fn matches(&self, input: &Input) -> Result<bool, String> {
+        self.conditions.matches(input)
     }
 
     /// How many mutations there are.
@@ -373,9 +373,9 @@ impl Mutating {
     ///
     /// # Errors
     /// If it fails to compile or evaluate, or its result is not a patch.
-    pub fn patch(&self, place: usize, input: &Input) -> Result<Patch, String> {
+    pub fn patch(&self, index: usize, input: &Input) -> Result<Patch, String> {
         let variables = Variables::new(input, &self.variables);
-        let program = self.mutations[place].program.as_ref().map_err(Clone::clone)?;
+        let program = self.mutations[index].program.as_ref().map_err(Clone::clone)?;
         let mut budget = Budget::new(RUNTIME_BUDGET);
         let value = variables.run(program, &mut budget).map_err(|f| f.message)?;
         let json = value.to_json().ok_or("the result has no JSON form")?;

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
 /// The maximum number of kinds checked per resource rule.
-const MOST_KINDS: usize = 10;
+const MAX_KINDS: usize = 10;
 
 /// Group, version and kind.
 type Gvk = (String, String, String);
@@ -127,7 +127,7 @@ fn matched_kinds(spec: &Json, customs: &[Custom]) -> BTreeSet<Gvk> {
         let found = named.flat_map(|(group, version)| {
             resources.iter().filter_map(move |r| named_kind((group, version, r), customs))
         });
-        kinds.extend(found.take(MOST_KINDS));
+        kinds.extend(found.take(MAX_KINDS));
     }
     kinds
 }
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kind_lacks_is_told() {
+    fn undefined_fields_produce_warnings() {
         assert_eq!(
             warnings(&spec("object.replicas > 1"), &[]),
             [json!({"fieldRef": "spec.validations[0].expression",
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_are_not_looked_at() {
+    fn wildcard_rules_are_not_checked() {
         let mut spec = spec("object.nothing");
         spec["matchConstraints"]["resourceRules"][0]["apiGroups"] = json!(["*"]);
         assert!(warnings(&spec, &[]).is_empty());

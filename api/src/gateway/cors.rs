@@ -1,7 +1,7 @@
 //! The CORS filter of HTTPRoutes.
 
 use super::hostname::covers;
-use super::read::{Fault, list, only, parse, text};
+use super::read::{ConditionError, list, only, parse, text};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
@@ -22,7 +22,7 @@ pub struct Cors {
 }
 
 impl Cors {
-    pub(super) fn read(spec: &Value) -> Result<Self, Fault> {
+    pub(super) fn read(spec: &Value) -> Result<Self, ConditionError> {
         let known = [
             "allowOrigins",
             "allowCredentials",
@@ -52,7 +52,7 @@ impl Cors {
         let origin = head.headers.get(ORIGIN).filter(|o| o.to_str().is_ok_and(|o| self.allows(o)));
         let Some(origin) = origin else { return HeaderMap::new() };
         // Browsers reject `*` together with credentials, so the requested value is echoed.
-        let or_asked = |line: &Option<HeaderValue>, asked| match line {
+        let or_requested = |line: &Option<HeaderValue>, asked| match line {
             Some(line) if line == "*" => head.headers.get(asked).cloned(),
             line => line.clone(),
         };
@@ -63,8 +63,8 @@ impl Cors {
             (ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed.clone()),
         ];
         if is_preflight(head) {
-            let methods = or_asked(&self.methods, ACCESS_CONTROL_REQUEST_METHOD);
-            let headers = or_asked(&self.headers, ACCESS_CONTROL_REQUEST_HEADERS);
+            let methods = or_requested(&self.methods, ACCESS_CONTROL_REQUEST_METHOD);
+            let headers = or_requested(&self.headers, ACCESS_CONTROL_REQUEST_HEADERS);
             lines.push((ACCESS_CONTROL_ALLOW_METHODS, methods));
             lines.push((ACCESS_CONTROL_ALLOW_HEADERS, headers));
             lines.push((ACCESS_CONTROL_MAX_AGE, Some(self.max_age.into())));
@@ -90,11 +90,11 @@ pub fn is_preflight(head: &request::Parts) -> bool {
 }
 
 /// Replaces the backend's CORS headers with the route's.
-pub fn apply(grant: HeaderMap, answer: &mut HeaderMap) {
-    answer.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
-    answer.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
-    answer.append(VARY, ORIGIN.into());
-    answer.extend(grant);
+pub fn apply(grant: HeaderMap, response: &mut HeaderMap) {
+    response.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
+    response.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
+    response.append(VARY, ORIGIN.into());
+    response.extend(grant);
 }
 
 /// Scheme, host and port.

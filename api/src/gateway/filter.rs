@@ -1,7 +1,7 @@
 //! Route filters: header modifiers, redirects and URL rewrites.
 
 use super::cors::Cors;
-use super::read::{Fault, list, only, optional, parse, port, text};
+use super::read::{ConditionError, list, only, optional, parse, port, text};
 use super::reference::INVALID_KIND;
 use crate::ingress::{below, canonical, percent_decoded};
 use crate::uri::escape;
@@ -26,11 +26,11 @@ pub struct Filters {
 }
 
 impl Filters {
-    pub(super) fn of_rule(specs: &[&Value]) -> Result<Self, Fault> {
+    pub(super) fn of_rule(specs: &[&Value]) -> Result<Self, ConditionError> {
         let has = |kind: &str| specs.iter().any(|spec| spec["type"] == kind);
         if has("RequestRedirect") && has("URLRewrite") {
-            let fault = Fault::unsupported("RequestRedirect together with URLRewrite");
-            return Err(fault.with_reason("IncompatibleFilters"));
+            let error = ConditionError::unsupported("RequestRedirect together with URLRewrite");
+            return Err(error.with_reason("IncompatibleFilters"));
         }
         let mut filters = Filters::default();
         for spec in specs {
@@ -46,26 +46,27 @@ impl Filters {
         Ok(filters)
     }
 
-    pub(super) fn of_backend(specs: &[Value]) -> Result<Self, Fault> {
+    pub(super) fn of_backend(specs: &[Value]) -> Result<Self, ConditionError> {
         let mut filters = Filters::default();
         specs.iter().try_for_each(|spec| filters.add_modifier(spec, "backend"))?;
         Ok(filters)
     }
 
-    fn add_modifier(&mut self, spec: &Value, place: &str) -> Result<(), Fault> {
-        let refusal = |kind| Fault::unsupported(format!("the filter {kind} on a {place}"));
+    fn add_modifier(&mut self, spec: &Value, place: &str) -> Result<(), ConditionError> {
+        let unsupported =
+            |kind| ConditionError::unsupported(format!("the filter {kind} on a {place}"));
         match text(&spec["type"]) {
             "RequestHeaderModifier" => self.request.extend(edits(&spec["requestHeaderModifier"])?),
             "ResponseHeaderModifier" => {
                 self.response.extend(edits(&spec["responseHeaderModifier"])?)
             }
-            kind @ "ExtensionRef" => return Err(refusal(kind).with_reason(INVALID_KIND)),
-            kind => return Err(refusal(kind)),
+            kind @ "ExtensionRef" => return Err(unsupported(kind).with_reason(INVALID_KIND)),
+            kind => return Err(unsupported(kind)),
         }
         Ok(())
     }
 
-    fn add_rewrite(&mut self, spec: &Value) -> Result<(), Fault> {
+    fn add_rewrite(&mut self, spec: &Value) -> Result<(), ConditionError> {
         only(spec, &["hostname", "path"])?;
         let host = optional(&spec["hostname"], |host| parse(host, "hostname"))?;
         self.request.extend(host.map(|host| HeaderEdit::Set(HOST, host)));
@@ -104,12 +105,12 @@ enum HeaderEdit {
     Add(HeaderName, HeaderValue),
 }
 
-fn edits(spec: &Value) -> Result<Vec<HeaderEdit>, Fault> {
+fn edits(spec: &Value) -> Result<Vec<HeaderEdit>, ConditionError> {
     only(spec, &["remove", "set", "add"])?;
     // A request has exactly one host.
     let name = |name: &Value, is_set: bool| match parse::<HeaderName>(name, "header")? {
         name if FRAMING.contains(&name) || name == HOST && !is_set => {
-            Err(Fault::unsupported(format!("this change of the header {name}")))
+            Err(ConditionError::unsupported(format!("this change of the header {name}")))
         }
         name => Ok(name),
     };
@@ -139,12 +140,12 @@ enum PathEdit {
 }
 
 impl PathEdit {
-    fn read(spec: &Value) -> Result<Self, Fault> {
+    fn read(spec: &Value) -> Result<Self, ConditionError> {
         let path = |field: &str| {
             let path = format!("/{}", text(&spec[field]).trim_start_matches('/'));
             match path.parse::<PathAndQuery>() {
                 Ok(read) if read.path() == path => Ok(path),
-                _ => Err(Fault::unsupported(format!("the path {path:?}"))),
+                _ => Err(ConditionError::unsupported(format!("the path {path:?}"))),
             }
         };
         match text(&spec["type"]) {
@@ -152,7 +153,7 @@ impl PathEdit {
             "ReplacePrefixMatch" => {
                 Ok(PathEdit::Prefix(path("replacePrefixMatch")?.trim_end_matches('/').into()))
             }
-            other => Err(Fault::unsupported(format!("a path of type {other}"))),
+            other => Err(ConditionError::unsupported(format!("a path of type {other}"))),
         }
     }
 }
@@ -204,7 +205,7 @@ pub struct Origin<'a> {
 }
 
 impl Redirect {
-    fn read(spec: &Value) -> Result<Self, Fault> {
+    fn read(spec: &Value) -> Result<Self, ConditionError> {
         only(spec, &["statusCode", "scheme", "hostname", "port", "path"])?;
         let status = match spec["statusCode"].as_u64().unwrap_or(302) {
             301 => StatusCode::MOVED_PERMANENTLY,
@@ -212,12 +213,14 @@ impl Redirect {
             303 => StatusCode::SEE_OTHER,
             307 => StatusCode::TEMPORARY_REDIRECT,
             308 => StatusCode::PERMANENT_REDIRECT,
-            other => return Err(Fault::unsupported(format!("a redirect with status {other}"))),
+            other => {
+                return Err(ConditionError::unsupported(format!("a redirect with status {other}")));
+            }
         };
         let scheme = optional(&spec["scheme"], |scheme| match text(scheme) {
             "http" => Ok(Scheme::HTTP),
             "https" => Ok(Scheme::HTTPS),
-            other => Err(Fault::unsupported(format!("the scheme {other}"))),
+            other => Err(ConditionError::unsupported(format!("the scheme {other}"))),
         })?;
         let hostname = optional(&spec["hostname"], |host| parse(host, "hostname"))?;
         let path = optional(&spec["path"], PathEdit::read)?;

@@ -2,7 +2,7 @@
 //! must also be distinct across Gateways.
 
 use super::objects::{CONTROLLER, GROUP, Kind, Name, Object, Objects};
-use super::read::{Fault, list, only, port, text};
+use super::read::{ConditionError, list, only, port, text};
 use super::reference::{INVALID_KIND, resolve};
 use crate::selector::LabelSelector;
 use serde_json::Value;
@@ -14,7 +14,7 @@ pub struct Gateway {
     /// The API object.
     pub object: Arc<Object>,
     /// Why the whole Gateway is not accepted.
-    pub refusal: Option<Fault>,
+    pub rejection: Option<ConditionError>,
     /// In the order of its spec.
     pub listeners: Vec<Listener>,
 }
@@ -54,22 +54,22 @@ pub struct Listener {
     /// Empty for all hosts.
     pub hostname: String,
     /// The protocol, or the unsupported setting.
-    pub protocol: Result<Protocol, Fault>,
+    pub protocol: Result<Protocol, ConditionError>,
     /// A port or hostname conflict with another listener.
-    pub conflict: Option<Fault>,
+    pub conflict: Option<ConditionError>,
     /// The referenced Secrets, if all references are permitted.
-    pub certificates: Result<Vec<Name>, Fault>,
+    pub certificates: Result<Vec<Name>, ConditionError>,
     /// The kinds of routes that may attach.
     pub kinds: Vec<Kind>,
     /// Set if `allowedRoutes` lists a kind that cannot attach.
-    pub invalid_kind: Option<Fault>,
+    pub invalid_kind: Option<ConditionError>,
     /// The namespaces whose routes may attach; None for the Gateway's own.
     pub(super) namespaces: Option<LabelSelector>,
 }
 
 impl Listener {
     /// Why the listener is not accepted.
-    pub fn refusal(&self) -> Option<&Fault> {
+    pub fn rejection(&self) -> Option<&ConditionError> {
         self.protocol.as_ref().err().or(self.conflict.as_ref())
     }
 }
@@ -77,8 +77,9 @@ impl Listener {
 impl Gateway {
     /// The protocol that nodes serve at a listener; None if they do not serve it.
     pub fn serves(&self, listener: &Listener) -> Option<Protocol> {
-        let is_valid =
-            self.refusal.is_none() && listener.conflict.is_none() && listener.certificates.is_ok();
+        let is_valid = self.rejection.is_none()
+            && listener.conflict.is_none()
+            && listener.certificates.is_ok();
         listener.protocol.as_ref().ok().copied().filter(|_| is_valid)
     }
 
@@ -90,11 +91,11 @@ impl Gateway {
 }
 
 /// rkube's GatewayClasses, each with the reason if it is not accepted.
-pub fn classes(objects: &Objects) -> impl Iterator<Item = (&Arc<Object>, Option<Fault>)> {
+pub fn classes(objects: &Objects) -> impl Iterator<Item = (&Arc<Object>, Option<ConditionError>)> {
     let ours = objects.of(Kind::GatewayClass).filter(|c| c.spec["controllerName"] == CONTROLLER);
     ours.map(|class| {
-        let refusal = only(&class.spec, &["controllerName", "description"]).err();
-        (class, refusal.map(|fault| fault.with_reason("InvalidParameters")))
+        let rejection = only(&class.spec, &["controllerName", "description"]).err();
+        (class, rejection.map(|error| error.with_reason("InvalidParameters")))
     })
 }
 
@@ -105,35 +106,35 @@ pub fn gateways(objects: &Objects) -> Vec<Gateway> {
         let name = object.spec["gatewayClassName"].as_str();
         let class = classes(objects).find(|(class, _)| class.metadata.name.as_deref() == name);
         let Some((_, of_class)) = class else { continue };
-        let of_class =
-            of_class.map(|f| Fault::new(f.reason, format!("invalid GatewayClass: {}", f.message)));
-        let refusal = of_class.or(check(&object.spec).err());
+        let of_class = of_class
+            .map(|f| ConditionError::new(f.reason, format!("invalid GatewayClass: {}", f.message)));
+        let rejection = of_class.or(check(&object.spec).err());
         let specs = list(&object.spec["listeners"]).iter();
         let mut listeners: Vec<_> = specs.map(|spec| listener(objects, object, spec)).collect();
         for at in 0..listeners.len() {
             listeners[at].conflict = conflict(&listeners[at], &listeners, &all);
         }
-        all.push(Gateway { object: object.clone(), refusal, listeners });
+        all.push(Gateway { object: object.clone(), rejection: rejection, listeners });
     }
     all
 }
 
-fn check(spec: &Value) -> Result<(), Fault> {
+fn check(spec: &Value) -> Result<(), ConditionError> {
     let known =
         ["gatewayClassName", "listeners", "addresses", "infrastructure", "allowedListeners"];
-    only(spec, &known).map_err(|fault| fault.with_reason("Invalid"))?;
+    only(spec, &known).map_err(|error| error.with_reason("Invalid"))?;
     // These two fields apply to objects created for a Gateway, and rkube creates none.
     only(&spec["infrastructure"], &["labels", "annotations"])
-        .map_err(|fault| fault.with_reason("InvalidParameters"))?;
+        .map_err(|err| err.with_reason("InvalidParameters"))?;
     if !matches!(text(&spec["allowedListeners"]["namespaces"]["from"]), "" | "None") {
-        return Err(Fault::unsupported("ListenerSet").with_reason("Invalid"));
+        return Err(ConditionError::unsupported("ListenerSet").with_reason("Invalid"));
     }
     let is_any = |address: &Value| {
         matches!(text(&address["type"]), "" | "IPAddress") && text(&address["value"]).is_empty()
     };
     match list(&spec["addresses"]).iter().all(is_any) {
         true => Ok(()),
-        false => Err(Fault::new(
+        false => Err(ConditionError::new(
             "UnsupportedAddress",
             "requesting specific addresses in spec.addresses is not supported",
         )),
@@ -163,7 +164,7 @@ fn listener(objects: &Objects, gateway: &Object, spec: &Value) -> Listener {
     }
 }
 
-fn protocol(spec: &Value) -> Result<Protocol, Fault> {
+fn protocol(spec: &Value) -> Result<Protocol, ConditionError> {
     only(spec, &["name", "port", "hostname", "protocol", "tls", "allowedRoutes"])?;
     only(&spec["tls"], &["mode", "certificateRefs", "options"])?;
     only(&spec["tls"]["options"], &[])?;
@@ -172,31 +173,31 @@ fn protocol(spec: &Value) -> Result<Protocol, Fault> {
         ("HTTPS", "Terminate") => Ok(Protocol::Https),
         ("TLS", "Passthrough") => Ok(Protocol::Passthrough),
         (known @ ("HTTPS" | "TLS"), mode) => {
-            Err(Fault::unsupported(format!("{known} in mode {mode}")))
+            Err(ConditionError::unsupported(format!("{known} in mode {mode}")))
         }
-        (other, _) => Err(Fault::unsupported(other).with_reason("UnsupportedProtocol")),
+        (other, _) => Err(ConditionError::unsupported(other).with_reason("UnsupportedProtocol")),
     }
 }
 
-fn namespaces(spec: &Value) -> Result<Option<LabelSelector>, Fault> {
+fn namespaces(spec: &Value) -> Result<Option<LabelSelector>, ConditionError> {
     match text(&spec["from"]) {
         "" | "Same" => Ok(None),
         "All" => Ok(Some(LabelSelector::everything())),
         "Selector" if spec["selector"].is_object() => LabelSelector::from_value(&spec["selector"])
             .map(Some)
-            .map_err(|error| Fault::new("UnsupportedValue", error.to_string())),
-        _ => Err(Fault::unsupported(format!("allowedRoutes.namespaces {spec}"))),
+            .map_err(|error| ConditionError::new("UnsupportedValue", error.to_string())),
+        _ => Err(ConditionError::unsupported(format!("allowedRoutes.namespaces {spec}"))),
     }
 }
 
-fn kinds(allowed: &[Value], possible: &[Kind]) -> (Vec<Kind>, Option<Fault>) {
+fn kinds(allowed: &[Value], possible: &[Kind]) -> (Vec<Kind>, Option<ConditionError>) {
     let is = |entry: &Value, kind: &Kind| {
         entry["kind"] == kind.name() && entry["group"].as_str().is_none_or(|group| group == GROUP)
     };
     let is_allowed = |kind: &Kind| allowed.is_empty() || allowed.iter().any(|e| is(e, kind));
     let invalid = allowed.iter().find(|entry| !possible.iter().any(|kind| is(entry, kind)));
     let invalid = invalid.map(|entry| {
-        Fault::new(
+        ConditionError::new(
             "InvalidRouteKinds",
             format!("the listener does not support the route kind {}", entry["kind"]),
         )
@@ -204,35 +205,46 @@ fn kinds(allowed: &[Value], possible: &[Kind]) -> (Vec<Kind>, Option<Fault>) {
     (possible.iter().copied().filter(is_allowed).collect(), invalid)
 }
 
-fn certificates(objects: &Objects, gateway: &Object, tls: &Value) -> Result<Vec<Name>, Fault> {
+fn certificates(
+    objects: &Objects,
+    gateway: &Object,
+    tls: &Value,
+) -> Result<Vec<Name>, ConditionError> {
     const INVALID: &str = "InvalidCertificateRef";
     let secret = |reference| match resolve(objects, gateway, reference, "Secret") {
-        Err(fault) if fault.reason == INVALID_KIND => Err(fault.with_reason(INVALID)),
+        Err(error) if error.reason == INVALID_KIND => Err(error.with_reason(INVALID)),
         other => other,
     };
     match list(&tls["certificateRefs"]) {
-        [] => Err(Fault::new(INVALID, "tls.certificateRefs is empty")),
+        [] => Err(ConditionError::new(INVALID, "tls.certificateRefs is empty")),
         references => references.iter().map(secret).collect(),
     }
 }
 
 /// Within a Gateway, both conflicting listeners lose; between Gateways, the older one wins. The message does not name
 /// that Gateway, because it may belong to another tenant.
-fn conflict(listener: &Listener, siblings: &[Listener], older: &[Gateway]) -> Option<Fault> {
+fn conflict(
+    listener: &Listener,
+    siblings: &[Listener],
+    older: &[Gateway],
+) -> Option<ConditionError> {
     let mut siblings = siblings.iter().filter(|other| other.name != listener.name);
-    let older = older.iter().filter(|gateway| gateway.refusal.is_none());
+    let older = older.iter().filter(|gateway| gateway.rejection.is_none());
     let mut older = older.flat_map(|gateway| &gateway.listeners).filter(|l| l.conflict.is_none());
     siblings
         .find_map(|other| clash(listener, other, "another of the Gateway's listeners"))
         .or_else(|| older.find_map(|other| clash(listener, other, "an older Gateway")))
 }
 
-fn clash(listener: &Listener, other: &Listener, who: &str) -> Option<Fault> {
+fn clash(listener: &Listener, other: &Listener, who: &str) -> Option<ConditionError> {
     let (ours, theirs) = (listener.protocol.as_ref().ok()?, other.protocol.as_ref().ok()?);
     let (reason, what) = match listener.port == other.port {
         true if ours.is_secure() != theirs.is_secure() => ("ProtocolConflict", "another protocol"),
         true if listener.hostname == other.hostname => ("HostnameConflict", "the same hostname"),
         _ => return None,
     };
-    Some(Fault::new(reason, format!("{who} already uses port {} with {what}", listener.port)))
+    Some(ConditionError::new(
+        reason,
+        format!("{who} already uses port {} with {what}", listener.port),
+    ))
 }

@@ -1,7 +1,7 @@
 //! Matches requests against route rules and orders matches by precedence.
 
 use super::objects::Kind;
-use super::read::{Fault, list, only, optional, parse, text};
+use super::read::{ConditionError, list, only, optional, parse, text};
 use crate::ingress::{below, canonical, percent_decoded};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderName, Method, request};
@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::str::FromStr;
 
 /// The memory limit of one compiled regular expression on each node, in bytes.
-const LARGEST_REGEX: usize = 256 << 10;
+const MAX_REGEX_SIZE: usize = 256 << 10;
 
 /// A route match. All of its conditions must be met.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,16 +51,17 @@ impl PartialEq for Text {
 impl Eq for Text {}
 
 impl Text {
-    fn read(kind: &Value, written: &str) -> Result<Self, Fault> {
-        let compile = |text: &str| crate::regexp::compile(text, LARGEST_REGEX);
+    fn read(kind: &Value, written: &str) -> Result<Self, ConditionError> {
+        let compile = |text: &str| crate::regexp::compile(text, MAX_REGEX_SIZE);
         let regex = match text(kind) {
             "" | "Exact" => None,
             // Compile it unanchored first, or `a)|(b` would be accepted and escape the anchors.
             "RegularExpression" => Some(compile(written).and(compile(&format!("^(?:{written})$")))),
-            other => return Err(Fault::unsupported(format!("a match of type {other}"))),
+            other => return Err(ConditionError::unsupported(format!("a match of type {other}"))),
         };
-        let refuse = |_| Fault::unsupported(format!("the regular expression {written:?}"));
-        Ok(Text { written: written.to_owned(), regex: regex.transpose().map_err(refuse)? })
+        let unsupported =
+            |_| ConditionError::unsupported(format!("the regular expression {written:?}"));
+        Ok(Text { written: written.to_owned(), regex: regex.transpose().map_err(unsupported)? })
     }
 
     fn matches(&self, text: &str) -> bool {
@@ -69,7 +70,7 @@ impl Text {
 }
 
 impl Match {
-    pub(super) fn read(kind: Kind, spec: &Value) -> Result<Self, Fault> {
+    pub(super) fn read(kind: Kind, spec: &Value) -> Result<Self, ConditionError> {
         only(spec, &["path", "method", "headers", "queryParams"])?;
         let is_grpc = kind == Kind::GRPCRoute;
         let (path, method) = match &spec["method"] {
@@ -111,7 +112,7 @@ impl Match {
 }
 
 impl PathMatch {
-    fn read(spec: &Value) -> Result<Self, Fault> {
+    fn read(spec: &Value) -> Result<Self, ConditionError> {
         let (kind, path) = (&spec["type"], spec["value"].as_str().unwrap_or("/"));
         Ok(match text(kind) {
             "" | "PathPrefix" => PathMatch::Prefix(canonical(path).trim_end_matches('/').into()),
@@ -120,7 +121,7 @@ impl PathMatch {
         })
     }
 
-    fn of_call(spec: &Value) -> Result<Self, Fault> {
+    fn of_call(spec: &Value) -> Result<Self, ConditionError> {
         let part = |name: &str| {
             let written = spec[name].as_str().filter(|written| !written.is_empty());
             written.map(|written| Text::read(&spec["type"], written)).transpose()
@@ -154,7 +155,7 @@ impl PathMatch {
 }
 
 /// Parses header or query matches. For duplicate names, the first entry applies.
-fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, Fault> {
+fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, ConditionError> {
     let mut all: Vec<(N, Text)> = Vec::new();
     for entry in list(entries) {
         let name = parse(&entry["name"], "name")?;

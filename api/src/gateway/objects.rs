@@ -149,7 +149,7 @@ impl Objects {
     }
 
     /// Whether both have the same specs and namespace labels, ignoring statuses.
-    pub fn ask_the_same(&self, other: &Objects) -> bool {
+    pub fn has_same_specs(&self, other: &Objects) -> bool {
         self.namespaces == other.namespaces && self.specs().eq(other.specs())
     }
 

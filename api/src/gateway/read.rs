@@ -5,24 +5,24 @@ use std::str::FromStr;
 
 /// Why something is not served: the reason and message of a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ConditionError {
     /// The reason, as defined by the Gateway API.
     pub reason: &'static str,
     /// The human-readable message.
     pub message: String,
 }
 
-impl Fault {
+impl ConditionError {
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Fault { reason, message: message.into() }
+        ConditionError { reason, message: message.into() }
     }
 
     pub(super) fn unsupported(what: impl std::fmt::Display) -> Self {
-        Fault::new("UnsupportedValue", format!("{what} is not supported"))
+        ConditionError::new("UnsupportedValue", format!("{what} is not supported"))
     }
 
     pub(super) fn with_reason(self, reason: &'static str) -> Self {
-        Fault { reason, ..self }
+        ConditionError { reason, ..self }
     }
 }
 
@@ -43,28 +43,28 @@ pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-pub(super) fn parse<T: FromStr>(value: &Value, what: &str) -> Result<T, Fault> {
-    text(value).parse().map_err(|_| Fault::unsupported(format!("the {what} {value}")))
+pub(super) fn parse<T: FromStr>(value: &Value, what: &str) -> Result<T, ConditionError> {
+    text(value).parse().map_err(|_| ConditionError::unsupported(format!("the {what} {value}")))
 }
 
-pub(super) fn port(value: &Value) -> Result<u16, Fault> {
+pub(super) fn port(value: &Value) -> Result<u16, ConditionError> {
     let port = value.as_u64().and_then(|port| port.try_into().ok()).filter(|port| *port != 0);
-    port.ok_or_else(|| Fault::unsupported(format!("the port {value}")))
+    port.ok_or_else(|| ConditionError::unsupported(format!("the port {value}")))
 }
 
 /// Reads a field if it is set.
 pub(super) fn optional<T>(
     value: &Value,
-    read: impl FnOnce(&Value) -> Result<T, Fault>,
-) -> Result<Option<T>, Fault> {
+    read: impl FnOnce(&Value) -> Result<T, ConditionError>,
+) -> Result<Option<T>, ConditionError> {
     (!value.is_null()).then(|| read(value)).transpose()
 }
 
 /// Rejects any field that is not in `known`.
-pub(super) fn only(object: &Value, known: &[&str]) -> Result<(), Fault> {
+pub(super) fn only(object: &Value, known: &[&str]) -> Result<(), ConditionError> {
     let mut fields = object.as_object().into_iter().flat_map(|fields| fields.keys());
     match fields.find(|field| !known.contains(&field.as_str())) {
-        Some(field) => Err(Fault::unsupported(format!("the field {field}"))),
+        Some(field) => Err(ConditionError::unsupported(format!("the field {field}"))),
         None => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! References to Secrets and Services, and the ReferenceGrants that let them cross namespaces.
 
 use super::objects::{GROUP, Kind, Name, Object, Objects};
-use super::read::{Fault, list, text};
+use super::read::{ConditionError, list, text};
 use serde_json::Value;
 
 /// The reason for a reference to a kind that is not served.
@@ -13,16 +13,16 @@ pub(super) fn resolve(
     from: &Object,
     reference: &Value,
     kind: &str,
-) -> Result<Name, Fault> {
+) -> Result<Name, ConditionError> {
     let namespace = reference["namespace"].as_str().unwrap_or(from.namespace());
     let name = text(&reference["name"]);
     if !is_core(reference, kind) {
-        return Err(Fault::new(INVALID_KIND, format!("{name} is not a {kind}")));
+        return Err(ConditionError::new(INVALID_KIND, format!("{name} is not a {kind}")));
     }
     let mut grants = objects.of(Kind::ReferenceGrant).filter(|g| g.namespace() == namespace);
     if namespace != from.namespace() && !grants.any(|grant| allows(grant, from, kind, name)) {
         let message = format!("no ReferenceGrant in {namespace} allows the use of {kind} {name}");
-        return Err(Fault::new("RefNotPermitted", message));
+        return Err(ConditionError::new("RefNotPermitted", message));
     }
     Ok((namespace.to_owned(), name.to_owned()))
 }

@@ -3,7 +3,7 @@
 use super::hostname::{covers, intersect};
 use super::listener::{Gateway, Listener};
 use super::objects::{GROUP, Kind, Name, Object, Objects};
-use super::read::{Fault, list, list_or_default, only, text};
+use super::read::{ConditionError, list, list_or_default, only, text};
 use super::rule::Rule;
 use serde_json::Value;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Parent {
     /// The index of the Gateway.
     pub gateway: usize,
     /// Where the route attaches, or why it is not accepted.
-    pub attachments: Result<Vec<Attachment>, Fault>,
+    pub attachments: Result<Vec<Attachment>, ConditionError>,
 }
 
 /// A route at a listener.
@@ -66,11 +66,11 @@ pub fn parent_gateway(reference: &Value, namespace: &str) -> Option<Name> {
 fn with_rules(objects: &Objects, object: &Arc<Object>, mut parents: Vec<Parent>) -> Route {
     let specs = if parents.is_empty() { &[] } else { list_or_default(&object.spec["rules"]) };
     let rules: Vec<Rule> = specs.iter().map(|spec| Rule::read(objects, object, spec)).collect();
-    let of_all: Option<Vec<&Fault>> = rules.iter().map(Rule::refusal).collect();
+    let of_all: Option<Vec<&ConditionError>> = rules.iter().map(Rule::rejection).collect();
     let of_spec = only(&object.spec, &["parentRefs", "hostnames", "rules"]).err();
-    if let Some(refusal) = of_spec.as_ref().or_else(|| of_all?.first().copied()) {
+    if let Some(rejection) = of_spec.as_ref().or_else(|| of_all?.first().copied()) {
         for parent in parents.iter_mut().filter(|parent| parent.attachments.is_ok()) {
-            parent.attachments = Err(refusal.clone());
+            parent.attachments = Err(rejection.clone());
         }
     }
     Route { object: object.clone(), parents, rules }
@@ -81,20 +81,20 @@ fn attach(
     route: &Object,
     reference: &Value,
     gateway: &Gateway,
-) -> Result<Vec<Attachment>, Fault> {
+) -> Result<Vec<Attachment>, ConditionError> {
     let named = gateway.listeners.iter().enumerate().filter(|(_, listener)| {
         reference["sectionName"].as_str().is_none_or(|name| name == listener.name)
             && (reference["port"].is_null() || reference["port"] == listener.port)
     });
-    let named = some(named, "NoMatchingParent", "the Gateway has no such listener")?;
+    let named = non_empty(named, "NoMatchingParent", "the Gateway has no such listener")?;
     let open = named.into_iter().filter(|(_, listener)| allows(objects, gateway, listener, route));
     let why = "no listener allows routes of this kind from this namespace";
-    let open = some(open, "NotAllowedByListeners", why)?;
+    let open = non_empty(open, "NotAllowedByListeners", why)?;
     let attachments = open.into_iter().filter_map(|(at, listener)| {
         let hostnames = hostnames(&listener.hostname, route);
         (!hostnames.is_empty()).then_some(Attachment { listener: at, hostnames })
     });
-    some(
+    non_empty(
         attachments,
         "NoMatchingListenerHostname",
         "no listener matches any of the route's hostnames",
@@ -102,22 +102,22 @@ fn attach(
 }
 
 /// Collects the items, or returns an error if there are none.
-fn some<T>(
+fn non_empty<T>(
     items: impl Iterator<Item = T>,
     reason: &'static str,
     message: &str,
-) -> Result<Vec<T>, Fault> {
+) -> Result<Vec<T>, ConditionError> {
     let items: Vec<T> = items.collect();
-    if items.is_empty() { Err(Fault::new(reason, message)) } else { Ok(items) }
+    if items.is_empty() { Err(ConditionError::new(reason, message)) } else { Ok(items) }
 }
 
 fn allows(objects: &Objects, gateway: &Gateway, listener: &Listener, route: &Object) -> bool {
     let labels = objects.namespaces.get(route.namespace());
-    let is_welcome = match &listener.namespaces {
+    let is_allowed = match &listener.namespaces {
         None => route.namespace() == gateway.object.namespace(),
         Some(selector) => labels.map_or(selector.selects_everything(), |l| selector.matches(l)),
     };
-    is_welcome && listener.kinds.contains(&route.kind)
+    is_allowed && listener.kinds.contains(&route.kind)
 }
 
 fn hostnames(of_listener: &str, route: &Object) -> Vec<String> {

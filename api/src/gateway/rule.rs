@@ -3,7 +3,7 @@
 use super::filter::Filters;
 use super::matching::{Match, PathMatch};
 use super::objects::{Kind, Name, Object, Objects};
-use super::read::{Fault, list, list_or_default, only, optional, port, text};
+use super::read::{ConditionError, list, list_or_default, only, optional, port, text};
 use super::reference::{INVALID_KIND, has_tls_policy, resolve};
 use serde_json::Value;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Rule {
     pub matches: Vec<Match>,
     /// How matching requests are handled. If this is an error they fail instead of falling through to another rule,
     /// because the unsupported filter may be the one that enforces authentication.
-    pub action: Result<Action, Fault>,
+    pub action: Result<Action, ConditionError>,
 }
 
 /// How a rule handles a request.
@@ -37,7 +37,7 @@ pub struct BackendRef {
     /// Its share of the requests. They fail if the backend is invalid.
     pub weight: u32,
     /// A Service with its port.
-    pub service: Result<(Name, u16), Fault>,
+    pub service: Result<(Name, u16), ConditionError>,
     /// The header filters of this backend.
     pub filters: Filters,
 }
@@ -46,13 +46,13 @@ pub struct BackendRef {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
     /// A Service with its port; requests don't fail if it is not valid.
-    pub service: Result<(Name, u16), Fault>,
+    pub service: Result<(Name, u16), ConditionError>,
     numerator: u64,
     denominator: u64,
 }
 
 impl Mirror {
-    fn read(objects: &Objects, route: &Object, spec: &Value) -> Result<Self, Fault> {
+    fn read(objects: &Objects, route: &Object, spec: &Value) -> Result<Self, ConditionError> {
         only(spec, &["backendRef", "percent", "fraction"])?;
         let fraction = &spec["fraction"];
         Ok(Mirror {
@@ -73,18 +73,18 @@ impl Rule {
         let matches = list_or_default(&spec["matches"]).iter().map(|m| Match::read(route.kind, m));
         match matches.collect::<Result<Vec<_>, _>>() {
             Ok(matches) => Rule { action: action(objects, route, spec, &matches), matches },
-            Err(fault) => Rule { matches: Vec::new(), action: Err(fault) },
+            Err(error) => Rule { matches: Vec::new(), action: Err(error) },
         }
     }
 
     /// Why the rule is not supported.
-    pub fn refusal(&self) -> Option<&Fault> {
-        self.action.as_ref().err().filter(|fault| fault.reason != INVALID_KIND)
+    pub fn rejection(&self) -> Option<&ConditionError> {
+        self.action.as_ref().err().filter(|error| error.reason != INVALID_KIND)
     }
 
     /// The Service ports that the rule refers to, and its invalid references.
-    pub fn references(&self) -> impl Iterator<Item = Result<&(Name, u16), &Fault>> {
-        let extension = self.action.as_ref().err().filter(|fault| fault.reason == INVALID_KIND);
+    pub fn references(&self) -> impl Iterator<Item = Result<&(Name, u16), &ConditionError>> {
+        let extension = self.action.as_ref().err().filter(|error| error.reason == INVALID_KIND);
         let backends = self.action.iter().flat_map(|action| &action.backends);
         let mirrors = self.action.iter().flat_map(|action| &action.mirrors);
         let services = backends.map(|b| &b.service).chain(mirrors.map(|m| &m.service));
@@ -110,14 +110,16 @@ fn action(
     route: &Object,
     spec: &Value,
     matches: &[Match],
-) -> Result<Action, Fault> {
+) -> Result<Action, ConditionError> {
     only(spec, &["name", "matches", "filters", "backendRefs", "timeouts"])?;
     let (mirrors, filters): (Vec<_>, Vec<_>) =
         list(&spec["filters"]).iter().partition(|filter| filter["type"] == "RequestMirror");
     let filters = Filters::of_rule(&filters)?;
     let are_prefixes = matches.iter().all(|m| matches!(m.path, PathMatch::Prefix(_)));
     if filters.replaces_prefix() && !are_prefixes {
-        return Err(Fault::unsupported("ReplacePrefixMatch without a match by PathPrefix"));
+        return Err(ConditionError::unsupported(
+            "ReplacePrefixMatch without a match by PathPrefix",
+        ));
     }
     let backends = list(&spec["backendRefs"]).iter().map(|spec| backend(objects, route, spec));
     let backends = backends.collect::<Result<_, _>>()?;
@@ -126,12 +128,12 @@ fn action(
     Ok(Action { filters, backends, mirrors, timeout: timeout(&spec["timeouts"])? })
 }
 
-fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef, Fault> {
+fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef, ConditionError> {
     only(spec, &["group", "kind", "namespace", "name", "port", "weight", "filters"])?;
     let service = resolve(objects, route, spec, "Service").and_then(|name| {
         if route.kind != Kind::TLSRoute && has_tls_policy(objects, &name) {
             let what = format!("the BackendTLSPolicy of Service {}", name.1);
-            return Err(Fault::unsupported(what).with_reason("UnsupportedProtocol"));
+            return Err(ConditionError::unsupported(what).with_reason("UnsupportedProtocol"));
         }
         Ok((name, port(&spec["port"])?))
     });
@@ -140,11 +142,11 @@ fn backend(objects: &Objects, route: &Object, spec: &Value) -> Result<BackendRef
 }
 
 /// The shorter of `request` and `backendRequest`, because a timed-out request is not retried. Zero disables a timeout.
-fn timeout(spec: &Value) -> Result<Option<Duration>, Fault> {
+fn timeout(spec: &Value) -> Result<Option<Duration>, ConditionError> {
     only(spec, &["request", "backendRequest"])?;
     let read = |value: &Value| {
         let nanos = crate::duration::parse(text(value)).and_then(|nanos| nanos.try_into().ok());
-        nanos.ok_or_else(|| Fault::unsupported(format!("the timeout {value}")))
+        nanos.ok_or_else(|| ConditionError::unsupported(format!("the timeout {value}")))
     };
     let both = [optional(&spec["request"], read)?, optional(&spec["backendRequest"], read)?];
     Ok(both.into_iter().flatten().map(Duration::from_nanos).filter(|time| !time.is_zero()).min())

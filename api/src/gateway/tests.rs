@@ -48,7 +48,7 @@ fn assert_order(kind: &str, header: &str, table: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn paths_count_before_methods_before_headers_before_parameters() {
+fn http_precedence_is_path_method_headers_query() {
     let table = [
         ("path: {type: Exact, value: /a}", "GET /a?b", "GET /a/"),
         ("path: {type: RegularExpression, value: '/a|/\\d+'}", "GET /12", "GET /a/12"),
@@ -63,7 +63,7 @@ fn paths_count_before_methods_before_headers_before_parameters() {
 }
 
 #[test]
-fn services_count_before_methods_before_headers() {
+fn grpc_precedence_is_service_method_headers() {
     let table = [
         ("method: {service: p.S, method: Get}", "POST /p.S/Get", "POST /p.S/GetAll"),
         ("method: {service: p.S}", "POST /p.S/Put", "POST /p.So/Put"),
@@ -74,8 +74,8 @@ fn services_count_before_methods_before_headers() {
 }
 
 #[test]
-fn a_prefix_is_replaced_by_elements_and_nothing_climbs_out_of_it() {
-    for (prefix, new, asked, sent) in [
+fn prefix_rewrite_replaces_segments_without_path_traversal() {
+    for (prefix, new, requested, sent) in [
         ("/a", "/v1", "/a/b?c=d", "/v1/b?c=d"),
         ("/a", "/v1/", "/a", "/v1"),
         ("/a", "/v1", "/a/", "/v1/"),
@@ -89,9 +89,9 @@ fn a_prefix_is_replaced_by_elements_and_nothing_climbs_out_of_it() {
         let path = format!("{{type: ReplacePrefixMatch, replacePrefixMatch: '{new}'}}");
         let action =
             action(&format!("filters: [{{type: URLRewrite, urlRewrite: {{path: {path}}}}}]"));
-        let mut head = head(&format!("GET {asked}"));
+        let mut head = head(&format!("GET {requested}"));
         action.filters.edit_request(&mut head, prefix).unwrap();
-        assert_eq!(head.uri.to_string(), sent, "{asked}");
+        assert_eq!(head.uri.to_string(), sent, "{requested}");
     }
 }
 
@@ -120,21 +120,21 @@ fn only_allowed_origins_are_granted_anything() {
         "filters: [{type: CORS, cors: {allowOrigins: ['https://*.a:443'], allowCredentials: true,
         allowMethods: [GET, PUT], allowHeaders: ['*']}}]";
     let filter = action(rule).filters.cors.unwrap();
-    let answer = |request: &str| {
+    let respond = |request: &str| {
         let mut headers = head("GET / access-control-allow-origin=*").headers;
         cors::apply(filter.grant(&head(request)), &mut headers);
         lines(&headers)
     };
     for origin in ["http://b.a", "https://b.a:8443", "https://a", "https://ba", "null"] {
-        assert_eq!(answer(&format!("GET / origin={origin}")), "vary=origin");
+        assert_eq!(respond(&format!("GET / origin={origin}")), "vary=origin");
     }
     let granted = "allow-credentials=true allow-origin=https://c.b.a vary=origin";
-    assert_eq!(answer("GET / origin=https://c.b.a"), granted);
+    assert_eq!(respond("GET / origin=https://c.b.a"), granted);
     let preflight = "OPTIONS / origin=https://b.a access-control-request-method=PUT \
         access-control-request-headers=x";
     let granted = "allow-credentials=true allow-headers=x allow-methods=GET, PUT \
         allow-origin=https://b.a max-age=5 vary=origin";
-    assert_eq!(answer(preflight), granted);
+    assert_eq!(respond(preflight), granted);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_mirror_gets_its_share() {
 }
 
 #[test]
-fn the_shorter_timeout_counts_and_zero_is_none() {
+fn shorter_timeout_applies_and_zero_disables_it() {
     let timeout = |spec| action(&format!("timeouts: {{{spec}}}")).timeout;
     assert_eq!(timeout("request: 1m, backendRequest: 2s"), Some(Duration::from_secs(2)));
     assert_eq!(timeout("request: 0s, backendRequest: 2s"), Some(Duration::from_secs(2)));
@@ -164,7 +164,7 @@ fn the_shorter_timeout_counts_and_zero_is_none() {
 }
 
 #[test]
-fn what_is_not_supported_is_refused_by_its_name() {
+fn unsupported_settings_are_rejected_by_name() {
     for (spec, what) in [
         ("retry: {attempts: 2}", "the field retry"),
         ("filters: [{type: ExternalAuth}]", "ExternalAuth on a rule"),
@@ -183,6 +183,6 @@ fn what_is_not_supported_is_refused_by_its_name() {
         ),
     ] {
         let rule = rule_of("HTTPRoute", spec);
-        assert!(rule.refusal().is_some_and(|fault| fault.message.contains(what)), "{rule:?}");
+        assert!(rule.rejection().is_some_and(|error| error.message.contains(what)), "{rule:?}");
     }
 }

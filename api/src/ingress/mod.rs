@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ingress_asks_for_its_paths_and_for_the_rest() {
+    fn rules_include_paths_and_default_backend() {
         let spec = json!({
             "defaultBackend": {"service": {"name": "rest", "port": {"number": 80}}},
             "rules": [
@@ -230,7 +230,7 @@ mod tests {
             ],
         });
         let ingress = ingress("i", "2026-01-01T00:00:00Z", &spec);
-        let asked: Vec<(&str, Path)> =
+        let found: Vec<(&str, Path)> =
             rules(&ingress).into_iter().map(|rule| (rule.host, rule.path)).collect();
         let below = |path: &str| Path::Below(path.into());
         let wanted = [
@@ -241,11 +241,11 @@ mod tests {
             ("", Path::Rest),
             ("a.example", Path::Rest),
         ];
-        assert_eq!(asked, wanted);
+        assert_eq!(found, wanted);
     }
 
     #[test]
-    fn the_older_one_keeps_what_both_ask_for() {
+    fn older_ingress_wins_a_path_conflict() {
         let spec = |paths: &[Value]| json!({"rules": [{"host": "a", "http": {"paths": paths}}]});
         let both = spec(&[path("Prefix", "/x"), path("Prefix", "/x/"), path("Exact", "/x")]);
         let old = ingress("z", "2026-01-01T00:00:00Z", &spec(&[path("Prefix", "/x/")]));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_place_of_the_class_counts_first() {
+    fn class_annotation_takes_precedence_over_field() {
         let mut ingress = ingress("i", "2026-01-01T00:00:00Z", &json!({"ingressClassName": "new"}));
         assert_eq!(class_of(&ingress), Some("new"));
         let old = BTreeMap::from([(OLD_CLASS.to_owned(), "old".to_owned())]);

@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn paths_are_compared_as_applications_understand_them() {
-        for (raw, meant) in [
+        for (raw, expected) in [
             ("/", "/"),
             ("/a/b", "/a/b"),
             ("/open/../closed", "/closed"),
@@ -90,7 +90,7 @@ mod tests {
             ("/a%20b", "/a b"),
             ("/.well-known/x", "/.well-known/x"),
         ] {
-            assert_eq!(canonical(raw), meant, "{raw}");
+            assert_eq!(canonical(raw), expected, "{raw}");
         }
     }
 

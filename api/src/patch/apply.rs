@@ -92,7 +92,7 @@ pub fn track_update(
     if diff == Comparison::default() {
         return set_managed_fields(new, entries);
     }
-    let mut entries = Held::all(entries);
+    let mut entries = LazyEntry::all(entries);
     let own = entries.iter().position(|e| e.is_update_of(writer));
     for (i, entry) in entries.iter_mut().enumerate() {
         if Some(i) != own {
@@ -102,7 +102,7 @@ pub fn track_update(
     }
     if !diff.changed.is_empty() {
         let own = own.unwrap_or_else(|| {
-            entries.push(Held::Read(Entry::of(writer, false)));
+            entries.push(LazyEntry::Parsed(Entry::of(writer, false)));
             entries.len() - 1
         });
         let entry = entries[own].read();
@@ -193,7 +193,7 @@ pub fn apply(
     };
     sync_last_applied(&mut merged, &config, writer);
     entries.push(Entry { set, time, ..Entry::of(writer, true) });
-    set_managed_fields(&mut merged, encode(entries.into_iter().map(Held::Read).collect()));
+    set_managed_fields(&mut merged, encode(entries.into_iter().map(LazyEntry::Parsed).collect()));
     Ok(merged)
 }
 
@@ -278,34 +278,34 @@ impl Entry {
 
 /// An entry of `managedFields`, parsed on demand. Most writes touch few entries, and parsing one costs more than the
 /// rest of the tracking, so untouched entries pass through unparsed.
-enum Held {
+enum LazyEntry {
     /// The entry as stored in the object.
-    Whole(Value),
+    Raw(Value),
     /// Parsed for modification.
-    Read(Entry),
+    Parsed(Entry),
 }
 
 /// The identity and sort key of an entry: applies first, then by time and name.
-type HeldKey<'a> = (bool, Option<&'a str>, &'a str, &'a str, &'a str);
+type EntryKey<'a> = (bool, Option<&'a str>, &'a str, &'a str, &'a str);
 
-impl Held {
+impl LazyEntry {
     /// All entries of a list, skipping invalid ones.
-    fn all(entries: Value) -> Vec<Held> {
+    fn all(entries: Value) -> Vec<LazyEntry> {
         let Value::Array(list) = entries else { return Vec::new() };
         let known = |e: &Value| matches!(text_of(e, "operation"), "Apply" | "Update");
-        list.into_iter().filter(known).map(Held::Whole).collect()
+        list.into_iter().filter(known).map(LazyEntry::Raw).collect()
     }
 
-    fn key(&self) -> HeldKey<'_> {
+    fn key(&self) -> EntryKey<'_> {
         match self {
-            Held::Whole(value) => (
+            LazyEntry::Raw(value) => (
                 text_of(value, "operation") != "Apply",
                 value.get("time").and_then(Value::as_str),
                 text_of(value, "manager"),
                 text_of(value, "apiVersion"),
                 text_of(value, "subresource"),
             ),
-            Held::Read(e) => {
+            LazyEntry::Parsed(e) => {
                 (!e.applies, e.time.as_deref(), &e.manager, &e.api_version, &e.subresource)
             }
         }
@@ -320,16 +320,16 @@ impl Held {
 
     fn is_empty(&self) -> bool {
         match self {
-            Held::Whole(value) => {
+            LazyEntry::Raw(value) => {
                 value.get("fieldsV1").and_then(Value::as_str).is_none_or(|text| text == "{}")
             }
-            Held::Read(entry) => entry.set.is_empty(),
+            LazyEntry::Parsed(entry) => entry.set.is_empty(),
         }
     }
 
     fn subtract(&mut self, paths: &FieldSet) {
         match self {
-            Held::Whole(value) if !meets(paths, text_of(value, "fieldsV1")) => {}
+            LazyEntry::Raw(value) if !intersects(paths, text_of(value, "fieldsV1")) => {}
             _ => self.read().set.subtract(paths),
         }
     }
@@ -337,9 +337,9 @@ impl Held {
     fn read(&mut self) -> &mut Entry {
         loop {
             match self {
-                Held::Read(entry) => return entry,
-                Held::Whole(value) => {
-                    *self = Held::Read(Entry::decode(value).unwrap_or_default());
+                LazyEntry::Parsed(entry) => return entry,
+                LazyEntry::Raw(value) => {
+                    *self = LazyEntry::Parsed(Entry::decode(value).unwrap_or_default());
                 }
             }
         }
@@ -347,16 +347,16 @@ impl Held {
 
     fn encode(self) -> Value {
         match self {
-            Held::Whole(value) => value,
-            Held::Read(entry) => entry.encode(),
+            LazyEntry::Raw(value) => value,
+            LazyEntry::Parsed(entry) => entry.encode(),
         }
     }
 }
 
 /// Whether an entry's packed fields contain any of the paths. False if they cannot be parsed.
-fn meets(paths: &FieldSet, fields: &str) -> bool {
+fn intersects(paths: &FieldSet, fields: &str) -> bool {
     !paths.is_empty()
-        && paths.meets(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
+        && paths.intersects(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
 }
 
 fn text_of<'v>(entry: &'v Value, key: &str) -> &'v str {
@@ -403,25 +403,25 @@ fn decode(entries: &Value) -> Vec<Entry> {
 }
 
 /// Drops empty entries, merges excess ones, and sorts as upstream does.
-fn encode(mut entries: Vec<Held>) -> Value {
+fn encode(mut entries: Vec<LazyEntry>) -> Value {
     entries.retain(|e| !e.is_empty());
     fold_ancient(&mut entries);
     entries.sort_by(|a, b| a.key().cmp(&b.key()));
     match entries.is_empty() {
         true => Value::Null,
-        false => entries.into_iter().map(Held::encode).collect::<Vec<_>>().into(),
+        false => entries.into_iter().map(LazyEntry::encode).collect::<Vec<_>>().into(),
     }
 }
 
 /// Merges the oldest update entries into one per API version, until at most [`MAX_UPDATE_ENTRIES`] remain.
-fn fold_ancient(entries: &mut Vec<Held>) {
-    let mut updates: Vec<Held> = Vec::new();
-    let mut others: Vec<Held> = Vec::new();
+fn fold_ancient(entries: &mut Vec<LazyEntry>) {
+    let mut updates: Vec<LazyEntry> = Vec::new();
+    let mut others: Vec<LazyEntry> = Vec::new();
     for entry in entries.drain(..) {
         if entry.key().0 { updates.push(entry) } else { others.push(entry) }
     }
     updates.sort_by(|a, b| (a.key().1, a.key().2).cmp(&(b.key().1, b.key().2)));
-    let mut folded: Vec<Held> = Vec::new();
+    let mut folded: Vec<LazyEntry> = Vec::new();
     let mut left = updates.len();
     for mut entry in updates {
         let version = entry.key().3.to_owned();

@@ -91,8 +91,8 @@ impl FieldSet {
     ///
     /// # Errors
     /// If `fields` is not a valid `FieldsV1`.
-    pub fn meets<'de, D: Deserializer<'de>>(&self, fields: D) -> Result<bool, D::Error> {
-        Meets(self).deserialize(fields)
+    pub fn intersects<'de, D: Deserializer<'de>>(&self, fields: D) -> Result<bool, D::Error> {
+        Intersects(self).deserialize(fields)
     }
 
     /// All paths as upstream prints them: `.spec.containers[name="c"].image`.
@@ -228,16 +228,16 @@ impl Serialize for FieldSet {
 }
 
 /// Walks a `FieldsV1` alongside a set to find whether they intersect.
-struct Meets<'s>(&'s FieldSet);
+struct Intersects<'s>(&'s FieldSet);
 
-impl<'de> DeserializeSeed<'de> for Meets<'_> {
+impl<'de> DeserializeSeed<'de> for Intersects<'_> {
     type Value = bool;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
         deserializer.deserialize_map(self)
     }
 }
 
-impl<'de> Visitor<'de> for Meets<'_> {
+impl<'de> Visitor<'de> for Intersects<'_> {
     type Value = bool;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -246,11 +246,11 @@ impl<'de> Visitor<'de> for Meets<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<bool, A::Error> {
         let (mut met, mut leaf) = (false, true);
-        while let Some((own, child)) = map.next_key_seed(Key(|key: &str| self.look(key)))? {
+        while let Some((own, child)) = map.next_key_seed(Key(|key: &str| self.lookup(key)))? {
             leaf = false;
             met |= own;
             match child {
-                Some(child) if !met => met = map.next_value_seed(Meets(child))?,
+                Some(child) if !met => met = map.next_value_seed(Intersects(child))?,
                 _ => drop(map.next_value::<IgnoredAny>()?),
             }
         }
@@ -258,9 +258,9 @@ impl<'de> Visitor<'de> for Meets<'_> {
     }
 }
 
-impl<'s> Meets<'s> {
+impl<'s> Intersects<'s> {
     /// Whether the key marks the current path as a member of both sets, and the set's subtree for the key.
-    fn look(&self, key: &str) -> (bool, Option<&'s FieldSet>) {
+    fn lookup(&self, key: &str) -> (bool, Option<&'s FieldSet>) {
         let children = &self.0.children;
         let found = children.get(key).or_else(|| {
             // A client may have written an item with other spaces or another order of keys.
@@ -322,8 +322,8 @@ mod tests {
         let a = read(&json!({"k:{\"b\":1, \"a\":2}": {}})).unwrap();
         let b = read(&json!({"k:{\"a\":2,\"b\":1}": {}})).unwrap();
         assert_eq!(a, b);
-        assert!(b.meets(&json!({"k:{\"b\": 1, \"a\":2}": {}})).unwrap());
-        assert!(!b.meets(&json!({"k:{\"b\": 1, \"a\":3}": {}})).unwrap());
+        assert!(b.intersects(&json!({"k:{\"b\": 1, \"a\":2}": {}})).unwrap());
+        assert!(!b.intersects(&json!({"k:{\"b\": 1, \"a\":3}": {}})).unwrap());
         for bad in [
             json!({"x": {}}),
             json!({"k:[]": {}}),
@@ -369,7 +369,7 @@ mod tests {
             prop_assert_eq!(rest.len(), a.len());
             prop_assert_eq!(rest.intersection(&a).len(), a.len());
             let fields = serde_json::to_value(&b).unwrap();
-            prop_assert_eq!(a.meets(&fields).unwrap(), !both.is_empty());
+            prop_assert_eq!(a.intersects(&fields).unwrap(), !both.is_empty());
             let mut none = a.clone();
             none.subtract(&a);
             prop_assert!(none.is_empty());

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_upstreams() {
+    fn errors_match_upstream() {
         for (patch, code) in [
             (r#"[{"op":"test","path":"/a","value":9}]"#, 422),
             (r#"[{"op":"test","path":"/none","value":9}]"#, 422),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_no_change_and_null_is_absence() {
+    fn empty_patch_is_a_no_op_and_null_matches_absent_keys() {
         for patch in ["[]", "null", r#"[{"op":"test","path":"/none","value":null}]"#] {
             assert_eq!(patched(json!({"a": 1}), patch).unwrap(), json!({"a": 1}), "{patch}");
         }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_in_an_operation_is_told() {
+    fn unknown_and_duplicate_fields_are_reported() {
         let patch = br#"[{"op":"add","path":"/a","value":1,"value":2,"zz":3}]"#;
         let read = read(schema::builtin(), patch).unwrap();
         let texts =
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn bombs_are_refused() {
+    fn oversized_patches_are_rejected() {
         let one = r#"{"op":"add","path":"/a","value":1}"#;
         let many = format!("[{}]", vec![one; MAX_OPERATIONS + 1].join(","));
         assert_eq!(patched(json!({}), &many).unwrap_err().reason.code(), 413);

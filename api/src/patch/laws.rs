@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn merging_strategically_twice_is_once(object in object(), patch in object()) {
+    fn strategic_merge_is_idempotent(object in object(), patch in object()) {
         let once = strategically(&object, &patch);
         prop_assert_eq!(strategically(&once, &patch), once);
     }
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn an_order_is_kept(object in object(), seed in any::<u64>()) {
+    fn set_element_order_is_applied(object in object(), seed in any::<u64>()) {
         let mut order: Vec<Value> = object["spec"]["containers"].as_array().unwrap().iter()
             .map(|c| json!({"name": c["name"]})).collect();
         let length = order.len();
@@ -99,7 +99,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_merged_can_be_decoded(object in object(), patch in object()) {
+    fn merged_objects_can_be_decoded(object in object(), patch in object()) {
         let (schema, pod) = pod();
         for merged in [strategically(&object, &patch), {
             let mut merged = object.clone();
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_added_and_removed_was_never_there(object in object(), value in object()) {
+    fn json_patch_add_then_remove_is_a_no_op(object in object(), value in object()) {
         let patch = json!([
             {"op": "add", "path": "/spec/x~1y", "value": value},
             {"op": "test", "path": "/spec/x~1y", "value": value},
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn a_test_holds_of_what_is_equal_alone(object in object(), other in object()) {
+    fn json_patch_test_passes_only_for_equal_values(object in object(), other in object()) {
         let patch = json!([{"op": "test", "path": "", "value": other}]);
         let operations = json::read(pod().0, patch.to_string().as_bytes()).unwrap();
         prop_assert_eq!(json::apply(object.clone(), &operations).is_ok(), object == other);

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_lead_to_each_other() {
+    fn pack_and_unpack_round_trip() {
         let whole = object();
         let packed = parse(whole.to_string().as_bytes()).unwrap();
         assert_eq!(
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_no_json_stays_a_text() {
+    fn invalid_json_stays_a_string() {
         let mut odd = json!({"metadata": {"managedFields": [{"fieldsV1": "{]"}]}});
         let entries = odd["metadata"]["managedFields"].clone();
         assert_eq!(serde_json::to_value(Entries(&entries)).unwrap(), entries);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_refused() {
+    fn malformed_objects_are_rejected() {
         for bad in
             ["[]", "1", r#"{"metadata":[]}"#, r#"{"metadata":{"managedFields":{}}}"#, "{} {}"]
         {

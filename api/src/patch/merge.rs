@@ -74,7 +74,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn twice_is_once(target in value(), patch in value()) {
+        fn merge_is_idempotent(target in value(), patch in value()) {
             let mut once = target.clone();
             apply(&mut once, &patch);
             let mut twice = once.clone();

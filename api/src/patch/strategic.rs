@@ -169,7 +169,7 @@ impl<'s> Merge<'s> {
         key: &str,
         item: Shape<'s>,
     ) -> Result<(Vec<Value>, Vec<Value>), ApiError> {
-        let mut places = Places::of(original, Some(key));
+        let mut places = Positions::of(original, Some(key));
         let mut merged: Vec<Option<Value>> = original.iter().cloned().map(Some).collect();
         let mut kept = Vec::with_capacity(patch.len());
         for value in patch {
@@ -203,7 +203,7 @@ impl<'s> Merge<'s> {
                 return Err(ApiError::bad_request("invalid patch format of primitive list"));
             };
             if let Some(Value::Array(list)) = merged.get_mut(name) {
-                let gone = Places::of(gone, None);
+                let gone = Positions::of(gone, None);
                 list.retain(|v| gone.get(v).is_none());
             }
         }
@@ -306,7 +306,7 @@ fn keyed<'v>(value: &'v Value, key: &str) -> Result<(&'v Object, &'v Value), Api
 
 /// Both lists without duplicates, the original's items first.
 fn union(original: &[Value], patch: &[Value]) -> Vec<Value> {
-    let mut places = Places::default();
+    let mut places = Positions::default();
     let mut merged = Vec::with_capacity(original.len() + patch.len());
     for value in original.iter().chain(patch) {
         if places.get(value).is_none() {
@@ -319,11 +319,11 @@ fn union(original: &[Value], patch: &[Value]) -> Vec<Value> {
 
 /// The index of each item by identity, because hostile lists can be long.
 #[derive(Default)]
-struct Places(HashMap<String, usize>);
+struct Positions(HashMap<String, usize>);
 
-impl Places {
+impl Positions {
     fn of(list: &[Value], key: Option<&str>) -> Self {
-        let mut places = Places::default();
+        let mut places = Positions::default();
         for (i, value) in list.iter().enumerate() {
             places.0.entry(identity(value, key).to_string()).or_insert(i);
         }
@@ -367,8 +367,8 @@ fn order_list(
         }
         None => patch,
     };
-    let (wanted, before) = (Places::of(order, key), Places::of(original, key));
-    let place = |places: &Places, value: Value| (places.get(identity(&value, key)), value);
+    let (wanted, before) = (Positions::of(order, key), Positions::of(original, key));
+    let place = |places: &Positions, value: Value| (places.get(identity(&value, key)), value);
     let (mut named, others): (Vec<_>, Vec<_>) = merged
         .into_iter()
         .map(|value| place(&wanted, value))
@@ -403,7 +403,7 @@ fn check_order(
     order: &[Value],
     key: Option<&str>,
 ) -> Result<(), ApiError> {
-    let named = Places::of(order, key);
+    let named = Positions::of(order, key);
     if patch.iter().all(|p| named.get(identity(p, key)).is_some()) {
         return Ok(());
     }
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_take_no_longer_than_they_are_long() {
+    fn long_lists_merge_in_linear_time() {
         let list = |from: usize| -> Vec<Value> {
             (from..from + 10_000).map(|i| json!({"name": i.to_string()})).collect()
         };
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
+    fn malformed_patches_report_the_cause() {
         for (patch, code, message) in [
             (
                 json!([]),

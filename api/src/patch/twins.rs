@@ -97,8 +97,8 @@ impl List<'_> {
         let own = items(wanted).map(|item| {
             let id = self.id(item);
             let mut new = held.get(&id).map_or_else(|| Map::new().into(), |item| (*item).clone());
-            let said = before.get(&id).and_then(|item| item.as_object()).into_iter().flatten();
-            for (key, _) in said.filter(|(key, _)| item.get(key).is_none()) {
+            let previous = before.get(&id).and_then(|item| item.as_object()).into_iter().flatten();
+            for (key, _) in previous.filter(|(key, _)| item.get(key).is_none()) {
                 new.as_object_mut().map(|new| new.remove(key));
             }
             merge::apply(&mut new, item);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_a_twin_reaches_it_alone() {
+    fn change_applies_only_to_the_matching_twin() {
         let port = |protocol: &str, name: &str| json!({"containerPort": 53, "protocol": protocol, "name": name});
         let from = json!([port("TCP", "a"), port("UDP", "b")]);
         let to = json!([port("TCP", "a"), {"containerPort": 53, "protocol": "UDP", "hostPort": 1}]);

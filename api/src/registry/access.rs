@@ -198,7 +198,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_go_leaves_out_is_no_difference() {
+    fn fields_that_go_omits_are_equivalent_to_absent() {
         for (a, b, same) in [
             (json!({"tty": false, "env": [], "value": "", "x": null}), json!({}), true),
             (json!({"a": [{"command": []}]}), json!({"a": [{}]}), true),

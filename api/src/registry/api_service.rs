@@ -3,7 +3,7 @@
 use super::access::{carry_over, default_to, flag, get, int, items, name_cell, remove, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
@@ -31,27 +31,27 @@ pub(super) fn entries() -> Vec<Kind> {
 
 struct ApiServiceRules;
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let spec = get(object, "spec").cloned().unwrap_or_default();
     let (group, version) = (text(&spec, "group"), text(&spec, "version"));
     let (required, name) = (format!("{version}.{group}"), metadata_str(object, "name"));
     if name != required {
         let root = Path::root("metadata");
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");
-        faults.invalid(&root.field("name"), name, detail);
+        errors.invalid(&root.field("name"), name, detail);
     }
     if !group.is_empty() {
-        faults.each(&SPEC.field("group"), group, names::dns_subdomain(group));
+        errors.each(&SPEC.field("group"), group, names::dns_subdomain(group));
     } else if version != "v1" {
         let detail = "only v1 may have an empty group and it better be legacy kube";
-        faults.required(&SPEC.field("group"), detail);
+        errors.required(&SPEC.field("group"), detail);
     }
-    faults.each(&SPEC.field("version"), version, names::dns_label(version));
+    errors.each(&SPEC.field("version"), version, names::dns_label(version));
     for (key, most) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1000)] {
         let number = int(&spec, key).unwrap_or(0);
         if !(1..=most).contains(&number) {
             let detail = format!("must be positive and less than {most}");
-            faults.invalid(&SPEC.field(key), number, detail);
+            errors.invalid(&SPEC.field(key), number, detail);
         }
     }
     let (ca, insecure) = (text(&spec, "caBundle"), flag(&spec, "insecureSkipTLSVerify"));
@@ -59,28 +59,28 @@ fn body(faults: &mut Faults, object: &Value) {
         if !ca.is_empty() {
             let shown = format!("{} bytes", ca.len() / 4 * 3);
             let detail = "local APIServices may not have a caBundle";
-            faults.invalid(&SPEC.field("caBundle"), shown, detail);
+            errors.invalid(&SPEC.field("caBundle"), shown, detail);
         }
         if insecure {
             let detail = "local APIServices may not have insecureSkipTLSVerify";
-            faults.invalid(&SPEC.field("insecureSkipTLSVerify"), true, detail);
+            errors.invalid(&SPEC.field("insecureSkipTLSVerify"), true, detail);
         }
         return;
     };
     let path = SPEC.field("service");
     for key in ["namespace", "name"] {
         if text(service, key).is_empty() {
-            faults.required(&path.field(key), "");
+            errors.required(&path.field(key), "");
         }
     }
     let port = int(service, "port").unwrap_or(443);
     if !(1..=65535).contains(&port) {
         let why = format!("port is not valid: {}", names::port_number(port).join(","));
-        faults.invalid(&path.field("port"), port, why);
+        errors.invalid(&path.field("port"), port, why);
     }
     if insecure && !ca.is_empty() {
         let detail = "may not be true if caBundle is present";
-        faults.invalid(&SPEC.field("insecureSkipTLSVerify"), true, detail);
+        errors.invalid(&SPEC.field("insecureSkipTLSVerify"), true, detail);
     }
 }
 
@@ -100,19 +100,19 @@ impl Strategy for ApiServiceRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
+        let mut errors = metadata::validate(object, names::dns_subdomain);
         // The name for the core group ends with a dot, and the valid name is determined by the spec alone.
-        faults.0.retain(|fault| fault.path() != "metadata.name");
-        body(&mut faults, object);
-        faults.0
+        errors.0.retain(|error| error.path() != "metadata.name");
+        body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target == Target::Main {
-            body(&mut faults, new);
+            body(&mut errors, new);
         }
-        faults.0
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -146,9 +146,9 @@ mod tests {
         };
         assert!(kind.strategy.validate(&service("v1.a.b", "a.b")).is_empty());
         assert!(kind.strategy.validate(&service("v1.", "")).is_empty());
-        let faults = kind.strategy.validate(&service("x", "a.b"));
+        let errors = kind.strategy.validate(&service("x", "a.b"));
         assert_eq!(
-            faults[0].to_string(),
+            errors[0].to_string(),
             "metadata.name: Invalid value: \"x\": must be `spec.version+\".\"+spec.group`: \"v1.a.b\""
         );
     }

@@ -213,7 +213,7 @@ pub(super) fn define_own(group: &str, version: &str, kind: &str, plural: &str) -
             computed: false,
             created_by_update: false,
             needs_revision: false,
-            comes_back_deleted: false,
+            returns_deleted_object: false,
             idle: None,
             describe: None,
             custom: None,
@@ -314,8 +314,8 @@ impl Builder {
     }
 
     /// A DELETE responds with the object instead of a `Status`.
-    pub fn comes_back_deleted(mut self) -> Self {
-        self.kind.comes_back_deleted = true;
+    pub fn returns_deleted_object(mut self) -> Self {
+        self.kind.returns_deleted_object = true;
         self
     }
 

@@ -4,7 +4,7 @@
 use super::access::{carry_over, int, items, len, name_cell, remove, text};
 use super::age::{age_cell, human_duration};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use jiff::Timestamp;
@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 /// The group.
 pub const CERTIFICATES: &str = "certificates.k8s.io";
 const LEGACY: &str = "kubernetes.io/legacy-unknown";
-const SHORTEST_SECONDS: i64 = 600;
+const MIN_EXPIRATION_SECONDS: i64 = 600;
 /// Conditions that cannot be removed once set.
-const LASTING: [&str; 3] = ["Approved", "Denied", "Failed"];
+const PERMANENT_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 const USAGES: [&str; 23] = [
     "any",
     "cert sign",
@@ -74,84 +74,84 @@ fn has(object: &Value, kind: &str) -> bool {
     conditions(object, kind).next().is_some()
 }
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let none = Value::Null;
     let spec = object.get("spec").unwrap_or(&none);
     let root = Path::root("spec");
     if text(spec, "request").is_empty() {
-        faults.required(&root.field("request"), "");
+        errors.required(&root.field("request"), "");
     }
     let usages = root.field("usages");
     if len(spec, "usages") == 0 {
-        faults.required(&usages, "");
+        errors.required(&usages, "");
     }
     let mut seen: Vec<&str> = Vec::new();
     for (index, usage) in items(spec, "usages") {
         let usage = usage.as_str().unwrap_or("");
         if !USAGES.contains(&usage) {
-            faults.not_supported(&usages.index(index), usage, &USAGES);
+            errors.not_supported(&usages.index(index), usage, &USAGES);
         }
         if seen.contains(&usage) {
-            faults.duplicate(&usages.index(index), usage);
+            errors.duplicate(&usages.index(index), usage);
         }
         seen.push(usage);
     }
-    signer(faults, &root.field("signerName"), text(spec, "signerName"));
-    if let Some(seconds) = int(spec, "expirationSeconds").filter(|s| *s < SHORTEST_SECONDS) {
+    signer(errors, &root.field("signerName"), text(spec, "signerName"));
+    if let Some(seconds) = int(spec, "expirationSeconds").filter(|s| *s < MIN_EXPIRATION_SECONDS) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
-        faults.invalid(&root.field("expirationSeconds"), seconds, detail);
+        errors.invalid(&root.field("expirationSeconds"), seconds, detail);
     }
 }
 
 /// Validates a signer name.
-pub(super) fn signer(faults: &mut Faults, path: &Path<'_>, name: &str) {
+pub(super) fn signer(errors: &mut ErrorList, path: &Path<'_>, name: &str) {
     if name.is_empty() {
-        return faults.required(path, "");
+        return errors.required(path, "");
     }
     let parts: Vec<&str> = name.split('/').collect();
     let [domain, rest] = parts[..] else {
         let detail =
             "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return faults.invalid(path, name, detail);
+        return errors.invalid(path, name, detail);
     };
     for message in names::dns_subdomain(domain) {
-        faults.invalid(path, domain, format!("validating label {domain:?}: {message}"));
+        errors.invalid(path, domain, format!("validating label {domain:?}: {message}"));
     }
     if !domain.contains('.') {
-        faults.invalid(
+        errors.invalid(
             path,
             domain,
             "should be a domain with at least two segments separated by dots",
         );
     }
     for message in names::dns_subdomain(rest) {
-        faults.invalid(path, rest, format!("validating label {rest:?}: {message}"));
+        errors.invalid(path, rest, format!("validating label {rest:?}: {message}"));
     }
 }
 
 /// Validates an update of the conditions and the certificate.
-fn condition_faults(faults: &mut Faults, new: &Value, old: &Value) {
+fn validate_status_update(errors: &mut ErrorList, new: &Value, old: &Value) {
     let root = Path::root("status");
     let path = root.field("conditions");
-    for kind in LASTING.into_iter().filter(|kind| has(old, kind) && !has(new, kind)) {
-        faults.forbidden(&path, format!("updates may not remove a condition of type {kind:?}"));
+    for kind in PERMANENT_CONDITIONS.into_iter().filter(|kind| has(old, kind) && !has(new, kind)) {
+        errors.forbidden(&path, format!("updates may not remove a condition of type {kind:?}"));
     }
     if has(new, "Approved") && has(new, "Denied") {
         let detail = "Approved and Denied conditions are mutually exclusive";
-        faults.invalid(&path, "Denied", detail);
+        errors.invalid(&path, "Denied", detail);
     }
     let status = |v: &Value| v.get("status").cloned().unwrap_or_default();
     for (index, condition) in items(&status(new), "conditions") {
         let path = path.index(index);
         match (text(condition, "type"), text(condition, "status")) {
-            ("", _) => faults.required(&path.field("type"), ""),
-            (_, "") => faults.required(&path.field("status"), ""),
-            (kind, "True") if LASTING.contains(&kind) => {}
-            (kind, other) if LASTING.contains(&kind) => {
-                faults.not_supported(&path.field("status"), other, &["True"]);
+            ("", _) => errors.required(&path.field("type"), ""),
+            (_, "") => errors.required(&path.field("status"), ""),
+            (kind, "True") if PERMANENT_CONDITIONS.contains(&kind) => {}
+            (kind, other) if PERMANENT_CONDITIONS.contains(&kind) => {
+                errors.not_supported(&path.field("status"), other, &["True"]);
             }
             (_, other) => {
-                faults.one_of(&path.field("status"), other, &["True", "False", "Unknown"]);
+                errors.one_of(&path.field("status"), other, &["True", "False", "Unknown"]);
             }
         }
     }
@@ -160,7 +160,7 @@ fn condition_faults(faults: &mut Faults, new: &Value, old: &Value) {
         && text(&had, "certificate") != text(&has, "certificate")
     {
         let detail = "updates may not change certificate content once it is set";
-        faults.forbidden(&root.field("certificate"), detail);
+        errors.forbidden(&root.field("certificate"), detail);
     }
 }
 
@@ -208,22 +208,22 @@ impl Strategy for Rules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::path_segment);
-        body(&mut faults, object);
+        let mut errors = metadata::validate(object, names::path_segment);
+        body(&mut errors, object);
         let spec = object.get("spec").cloned().unwrap_or_default();
         if text(&spec, "signerName") == LEGACY {
             let root = Path::root("spec");
             let detail = "the legacy signerName is not allowed via this API version";
-            faults.invalid(&root.field("signerName"), LEGACY, detail);
+            errors.invalid(&root.field("signerName"), LEGACY, detail);
         }
-        faults.0
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        body(&mut faults, new);
-        condition_faults(&mut faults, new, old);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        body(&mut errors, new);
+        validate_status_update(&mut errors, new, old);
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_is_checked() {
+    fn spec_is_validated() {
         let cases = [
             ("signerName", json!("kubernetes.io/kube-apiserver-client"), ""),
             ("signerName", json!("plain"), "must be a fully qualified domain"),
@@ -284,18 +284,18 @@ mod tests {
             ("usages", json!(["any", "any"]), "spec.usages[1]: Duplicate value"),
             ("expirationSeconds", json!(599), "may not specify a duration less than 600"),
         ];
-        for (key, value, fault) in cases {
+        for (key, value, expected) in cases {
             let mut object = request();
             object["spec"][key] = value.clone();
             let found: Vec<String> =
                 Rules.validate(&object).iter().map(ToString::to_string).collect();
-            let fits = found.iter().any(|f| f.contains(fault));
-            assert!(if fault.is_empty() { found.is_empty() } else { fits }, "{value} {found:?}");
+            let fits = found.iter().any(|f| f.contains(expected));
+            assert!(if expected.is_empty() { found.is_empty() } else { fits }, "{value} {found:?}");
         }
     }
 
     #[test]
-    fn each_writer_has_a_part_of_its_own() {
+    fn each_subresource_writes_only_its_fields() {
         let mut new = request();
         Rules.prepare_create(&mut new);
         assert_eq!(new["spec"]["username"], Value::Null);
@@ -317,8 +317,8 @@ mod tests {
         assert_eq!(condition_cell(&by_approver), "Approved");
         assert_eq!(condition_cell(&by_signer), "Pending,Failed,Issued");
         let both = json!({"status": {"conditions": [condition("Approved"), condition("Denied")]}});
-        let mut faults = Faults::default();
-        condition_faults(&mut faults, &both, &by_signer);
-        assert_eq!(faults.0.len(), 3, "{:?}", faults.0);
+        let mut errors = ErrorList::default();
+        validate_status_update(&mut errors, &both, &by_signer);
+        assert_eq!(errors.0.len(), 3, "{:?}", errors.0);
     }
 }

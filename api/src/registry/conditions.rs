@@ -1,7 +1,7 @@
 //! The conditions that all newer kinds share (`meta.v1.Condition`).
 
 use super::access::{get, int, items, text};
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::names;
 use serde_json::Value;
 
@@ -10,36 +10,36 @@ const MAX_REASON: usize = 1024;
 const MAX_MESSAGE: usize = 32 * 1024;
 
 /// Validates the conditions of a status.
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, status: &Value) {
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, status: &Value) {
     let mut seen = Vec::new();
     for (index, condition) in items(status, "conditions") {
         let path = path.index(index);
         let (kind, reason) = (text(condition, "type"), text(condition, "reason"));
         if seen.contains(&kind) {
-            faults.duplicate(&path.field("type"), kind);
+            errors.duplicate(&path.field("type"), kind);
         }
         seen.push(kind);
-        faults.each(&path.field("type"), kind, names::label_key(kind));
+        errors.each(&path.field("type"), kind, names::label_key(kind));
         let state = text(condition, "status");
         if !STATUSES.contains(&state) {
-            faults.not_supported(&path.field("status"), state, STATUSES);
+            errors.not_supported(&path.field("status"), state, STATUSES);
         }
         if int(condition, "observedGeneration").is_some_and(|generation| generation < 0) {
             let value = condition["observedGeneration"].clone();
             let path = path.field("observedGeneration");
-            faults.invalid(&path, value, "must be greater than or equal to zero");
+            errors.invalid(&path, value, "must be greater than or equal to zero");
         }
         if get(condition, "lastTransitionTime").is_none() {
-            faults.required(&path.field("lastTransitionTime"), "must be set");
+            errors.required(&path.field("lastTransitionTime"), "must be set");
         }
         if reason.is_empty() {
-            faults.required(&path.field("reason"), "must be set");
+            errors.required(&path.field("reason"), "must be set");
         } else {
-            faults.each(&path.field("reason"), reason, names::condition_reason(reason));
+            errors.each(&path.field("reason"), reason, names::condition_reason(reason));
         }
         for (field, max) in [("reason", MAX_REASON), ("message", MAX_MESSAGE)] {
             if text(condition, field).len() > max {
-                faults.too_long(&path.field(field), max);
+                errors.too_long(&path.field(field), max);
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::access::{fields, flag, get, name_cell, remove, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::entries as count;
 use super::{Kind, Strategy, Target, access, metadata, names};
 use crate::error::FieldError;
@@ -43,7 +43,7 @@ fn secret() -> Kind {
 
 fn service_account() -> Kind {
     define::<ServiceAccount>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["sa"])
         .columns(&[("Name", "string", 0), ("Age", "string", 0)])
         .subresource_of("token", &["create"], ("authentication.k8s.io", "v1", "TokenRequest"))
@@ -51,16 +51,16 @@ fn service_account() -> Kind {
 }
 
 /// Rejects changes to these fields of an object with `immutable: true`.
-fn frozen(faults: &mut Faults, new: &Value, old: &Value, keys: &[&'static str]) {
+fn frozen(errors: &mut ErrorList, new: &Value, old: &Value, keys: &[&'static str]) {
     if !flag(old, "immutable") {
         return;
     }
     if !flag(new, "immutable") {
-        faults.forbidden(&Path::root("immutable"), IMMUTABLE);
+        errors.forbidden(&Path::root("immutable"), IMMUTABLE);
     }
     for key in keys {
         if !access::same_field(new, old, key) {
-            faults.forbidden(&Path::root(key), IMMUTABLE);
+            errors.forbidden(&Path::root(key), IMMUTABLE);
         }
     }
 }
@@ -73,41 +73,41 @@ fn decoded_len(text: &str) -> usize {
 struct ConfigMapRules;
 
 impl ConfigMapRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let mut bytes = 0;
         let binary = object.get("binaryData");
         let (data_path, binary_path) = (Path::root("data"), Path::root("binaryData"));
         for (key, value) in object.get("data").into_iter().flat_map(fields) {
-            faults.each(&data_path.key(key), key, names::config_key(key));
+            errors.each(&data_path.key(key), key, names::config_key(key));
             if binary.is_some_and(|b| b.get(key).is_some()) {
                 let detail = "duplicate of key present in binaryData";
-                faults.invalid(&data_path.key(key), key.as_str(), detail);
+                errors.invalid(&data_path.key(key), key.as_str(), detail);
             }
             bytes += value.as_str().map_or(0, str::len);
         }
         for (key, value) in binary.into_iter().flat_map(fields) {
-            faults.each(&binary_path.key(key), key, names::config_key(key));
+            errors.each(&binary_path.key(key), key, names::config_key(key));
             bytes += value.as_str().map_or(0, decoded_len);
         }
         if bytes > MAX_BYTES {
             // Upstream uses this path for the whole object.
-            faults.too_long(&Path::root("[]"), MAX_BYTES);
+            errors.too_long(&Path::root("[]"), MAX_BYTES);
         }
     }
 }
 
 impl Strategy for ConfigMapRules {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        frozen(&mut faults, new, old, &["data", "binaryData"]);
-        Self::body(&mut faults, new);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        frozen(&mut errors, new, old, &["data", "binaryData"]);
+        Self::body(&mut errors, new);
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -123,43 +123,43 @@ impl Strategy for ConfigMapRules {
 struct SecretRules;
 
 impl SecretRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let path = Path::root("data");
         let mut bytes = 0;
         for (key, value) in object.get("data").into_iter().flat_map(fields) {
-            faults.each(&path.key(key), key, names::config_key(key));
+            errors.each(&path.key(key), key, names::config_key(key));
             bytes += value.as_str().map_or(0, decoded_len);
         }
         if bytes > MAX_BYTES {
-            faults.too_long(&path, MAX_BYTES);
+            errors.too_long(&path, MAX_BYTES);
         }
-        Self::of_type(faults, object);
+        Self::of_type(errors, object);
     }
 
     /// Checks the keys that the Secret's type requires.
-    fn of_type(faults: &mut Faults, object: &Value) {
+    fn of_type(errors: &mut ErrorList, object: &Value) {
         let none = Value::Null;
         let data = object.get("data").unwrap_or(&none);
         let path = Path::root("data");
         // Upstream's paths for these two types contain a literal `%s`.
         let odd = Path::root("data[%s]");
         match text(object, "type") {
-            "kubernetes.io/service-account-token" => service_account_name(faults, object),
-            "kubernetes.io/dockercfg" => docker_config(faults, data, ".dockercfg"),
-            "kubernetes.io/dockerconfigjson" => docker_config(faults, data, ".dockerconfigjson"),
+            "kubernetes.io/service-account-token" => service_account_name(errors, object),
+            "kubernetes.io/dockercfg" => docker_config(errors, data, ".dockercfg"),
+            "kubernetes.io/dockerconfigjson" => docker_config(errors, data, ".dockerconfigjson"),
             "kubernetes.io/basic-auth"
                 if data.get("username").is_none() && data.get("password").is_none() =>
             {
-                faults.required(&odd.key("username"), "");
-                faults.required(&odd.key("password"), "");
+                errors.required(&odd.key("username"), "");
+                errors.required(&odd.key("password"), "");
             }
             "kubernetes.io/ssh-auth" if text(data, "ssh-privatekey").is_empty() => {
-                faults.required(&odd.key("ssh-privatekey"), "");
+                errors.required(&odd.key("ssh-privatekey"), "");
             }
             "kubernetes.io/tls" => {
                 for key in ["tls.crt", "tls.key"] {
                     if data.get(key).is_none() {
-                        faults.required(&path.key(key), "");
+                        errors.required(&path.key(key), "");
                     }
                 }
             }
@@ -168,25 +168,25 @@ impl SecretRules {
     }
 }
 
-fn service_account_name(faults: &mut Faults, object: &Value) {
+fn service_account_name(errors: &mut ErrorList, object: &Value) {
     const NAME: &str = "kubernetes.io/service-account.name";
     let annotations = object.get("metadata").and_then(|m| get(m, "annotations"));
     if annotations.is_none_or(|a| text(a, NAME).is_empty()) {
         let root = Path::root("metadata");
         let path = root.field("annotations");
-        faults.required(&path.key(NAME), "");
+        errors.required(&path.key(NAME), "");
     }
 }
 
-fn docker_config(faults: &mut Faults, data: &Value, key: &str) {
+fn docker_config(errors: &mut ErrorList, data: &Value, key: &str) {
     let root = Path::root("data");
     let path = root.key(key);
     let Some(encoded) = data.get(key).and_then(Value::as_str) else {
-        return faults.required(&path, "");
+        return errors.required(&path, "");
     };
     let bytes = STANDARD.decode(encoded).unwrap_or_default();
     if let Err(error) = serde_json::from_slice::<serde_json::Map<String, Value>>(&bytes) {
-        faults.invalid(&path, REDACTED, error.to_string());
+        errors.invalid(&path, REDACTED, error.to_string());
     }
 }
 
@@ -203,17 +203,17 @@ impl Strategy for SecretRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        faults.immutable(&Path::root("type"), get(new, "type"), get(old, "type"));
-        frozen(&mut faults, new, old, &["data"]);
-        Self::body(&mut faults, new);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        errors.immutable(&Path::root("type"), get(new, "type"), get(old, "type"));
+        frozen(&mut errors, new, old, &["data"]);
+        Self::body(&mut errors, new);
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {

@@ -3,12 +3,12 @@
 use super::Kind;
 use super::access::{child, default_to, get, int, same_field, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::labels;
 use super::rules::{Rules, annotation, spec, status};
 use super::stateful_set::selected_template;
 use super::workload::{
-    count_or_percent, default_template, immutable_selector, status_faults, template_cells,
+    check_status_counts, count_or_percent, default_template, immutable_selector, template_cells,
     template_warnings,
 };
 use crate::percent;
@@ -58,7 +58,7 @@ pub(super) fn entries() -> Vec<Kind> {
                 },
                 check,
                 check_change: immutable_selector,
-                check_status: |faults, new, _| {
+                check_status: |errors, new, _| {
                     let counts = [
                         "currentNumberScheduled",
                         "numberMisscheduled",
@@ -70,7 +70,7 @@ pub(super) fn entries() -> Vec<Kind> {
                         "numberUnavailable",
                         "collisionCount",
                     ];
-                    status_faults(faults, new, &counts, &[]);
+                    check_status_counts(errors, new, &counts, &[]);
                 },
                 cells,
                 warnings: template_warnings,
@@ -104,27 +104,27 @@ fn default(object: &mut Value) {
     default_template(spec);
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
-    selected_template(faults, spec, "daemonset", "DaemonSet");
-    faults.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
-    strategy(faults, get(spec, "updateStrategy").unwrap_or(&Value::Null));
-    faults.non_negative(&SPEC.field("revisionHistoryLimit"), int(spec, "revisionHistoryLimit"));
+    selected_template(errors, spec, "daemonset", "DaemonSet");
+    errors.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
+    strategy(errors, get(spec, "updateStrategy").unwrap_or(&Value::Null));
+    errors.non_negative(&SPEC.field("revisionHistoryLimit"), int(spec, "revisionHistoryLimit"));
 }
 
-fn strategy(faults: &mut Faults, strategy: &Value) {
+fn strategy(errors: &mut ErrorList, strategy: &Value) {
     let path = SPEC.field("updateStrategy");
     match (text(strategy, "type"), get(strategy, "rollingUpdate")) {
         ("OnDelete", _) => {}
         ("RollingUpdate", Some(rolling)) => {
-            rolling_update(faults, &path.field("rollingUpdate"), rolling)
+            rolling_update(errors, &path.field("rollingUpdate"), rolling)
         }
-        ("RollingUpdate", None) => faults.required(&path.field("rollingUpdate"), ""),
-        (other, _) => faults.not_supported(&path, other, &["OnDelete", "RollingUpdate"]),
+        ("RollingUpdate", None) => errors.required(&path.field("rollingUpdate"), ""),
+        (other, _) => errors.not_supported(&path, other, &["OnDelete", "RollingUpdate"]),
     }
 }
 
-fn rolling_update(faults: &mut Faults, path: &Path<'_>, rolling: &Value) {
+fn rolling_update(errors: &mut ErrorList, path: &Path<'_>, rolling: &Value) {
     let number = |key: &str| match rolling.get(key) {
         Some(Value::String(text)) => percent::parse(text),
         other => other.and_then(Value::as_i64),
@@ -132,18 +132,18 @@ fn rolling_update(faults: &mut Faults, path: &Path<'_>, rolling: &Value) {
     let none = Value::Null;
     for key in ["maxUnavailable", "maxSurge"] {
         let value = rolling.get(key).unwrap_or(&none);
-        count_or_percent(faults, &path.field(key), value);
+        count_or_percent(errors, &path.field(key), value);
         if value.is_string() && number(key).is_some_and(|n| n > 100) {
-            faults.invalid(&path.field(key), value.clone(), "must not be greater than 100%");
+            errors.invalid(&path.field(key), value.clone(), "must not be greater than 100%");
         }
     }
     match (number("maxUnavailable").unwrap_or(0), number("maxSurge").unwrap_or(0)) {
         (0, 0) => {
-            faults.required(&path.field("maxUnavailable"), "cannot be 0 when maxSurge is 0");
+            errors.required(&path.field("maxUnavailable"), "cannot be 0 when maxSurge is 0");
         }
         (unavailable, surge) if unavailable != 0 && surge != 0 => {
             let detail = "may not be set when maxUnavailable is non-zero";
-            faults.invalid(&path.field("maxSurge"), rolling["maxSurge"].clone(), detail);
+            errors.invalid(&path.field("maxSurge"), rolling["maxSurge"].clone(), detail);
         }
         _ => {}
     }

@@ -4,7 +4,7 @@ use super::access::{
     child, default_to, equivalent, existing, fields, get, int, items, items_mut, len, text,
 };
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::or_unset;
 use super::rules::{Rules, is_terminating, spec, status};
 use super::{Kind, metadata, names, pod};
@@ -31,10 +31,10 @@ fn class() -> Kind {
         .columns(&[("Name", "string", 0), ("Age", "string", 0)])
         .generation()
         .rules(Rules {
-            check: |faults, object| {
+            check: |errors, object| {
                 let list = SPEC.field("selectors");
-                selectors(faults, &list, spec(object));
-                configurations(faults, &SPEC, spec(object));
+                selectors(errors, &list, spec(object));
+                configurations(errors, &SPEC, spec(object));
             },
             // Only a warning: drivers' Helm charts set it, and their classes still work for claims.
             warnings: |object| {
@@ -46,39 +46,39 @@ fn class() -> Kind {
 }
 
 /// Each selector has an expression that compiles.
-fn selectors(faults: &mut Faults, list: &Path<'_>, of: &Value) {
+fn selectors(errors: &mut ErrorList, list: &Path<'_>, of: &Value) {
     if len(of, "selectors") > MAX_REQUESTS {
-        faults.too_many(list, len(of, "selectors"), MAX_REQUESTS);
+        errors.too_many(list, len(of, "selectors"), MAX_REQUESTS);
     }
     for (index, selector) in items(of, "selectors") {
         let path = list.index(index);
         let cel = path.field("cel");
         let path = cel.field("expression");
         match get(selector, "cel").map(|cel| text(cel, "expression")) {
-            None => faults.required(&cel, ""),
-            Some("") => faults.required(&path, ""),
-            Some(long) if long.len() > MAX_EXPRESSION => faults.too_long(&path, MAX_EXPRESSION),
+            None => errors.required(&cel, ""),
+            Some("") => errors.required(&path, ""),
+            Some(long) if long.len() > MAX_EXPRESSION => errors.too_long(&path, MAX_EXPRESSION),
             Some(expression) => {
                 if let Err(why) = Selector::compile(expression) {
-                    faults.invalid(&path, expression, why);
+                    errors.invalid(&path, expression, why);
                 }
             }
         }
     }
 }
 
-fn configurations(faults: &mut Faults, path: &Path<'_>, of: &Value) {
+fn configurations(errors: &mut ErrorList, path: &Path<'_>, of: &Value) {
     let list = path.field("config");
     for (index, config) in items(of, "config") {
         let item = list.index(index);
         let path = item.field("opaque");
         let Some(opaque) = get(config, "opaque") else {
-            faults.required(&path, "");
+            errors.required(&path, "");
             continue;
         };
-        faults.required_fields(&path, opaque, &["driver"]);
+        errors.required_fields(&path, opaque, &["driver"]);
         if !opaque["parameters"].is_object() {
-            faults.required(&path.field("parameters"), "must be a JSON object");
+            errors.required(&path.field("parameters"), "must be a JSON object");
         }
     }
 }
@@ -93,7 +93,7 @@ fn claim() -> Kind {
                     default_claim(spec);
                 }
             },
-            check: |faults, object| check_claim(faults, &SPEC, spec(object)),
+            check: |errors, object| check_claim(errors, &SPEC, spec(object)),
             check_change: fixed_spec,
             check_status,
             cells: |object, _| vec![state(object).into()],
@@ -101,40 +101,40 @@ fn claim() -> Kind {
         })
 }
 
-fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
+fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
     let root = Path::root("status");
     let (path, count) = (root.field("reservedFor"), len(status(new), "reservedFor"));
     let (now, before) = (get(status(new), "allocation"), get(status(old), "allocation"));
     if count > MAX_CONSUMERS {
-        faults.too_many(&path, count, MAX_CONSUMERS);
+        errors.too_many(&path, count, MAX_CONSUMERS);
     }
     for (index, consumer) in items(status(new), "reservedFor") {
-        faults.required_fields(&path.index(index), consumer, &["resource", "name", "uid"]);
+        errors.required_fields(&path.index(index), consumer, &["resource", "name", "uid"]);
     }
-    faults.unique_items(&path, status(new), "reservedFor");
+    errors.unique_items(&path, status(new), "reservedFor");
     let allocation = root.field("allocation");
     let devices = allocation.field("devices");
     for (index, result) in items(&status(new)["allocation"]["devices"], "results") {
         let keys = ["request", "driver", "pool", "device"];
         let path = devices.field("results");
-        faults.required_fields(&path.index(index), result, &keys);
+        errors.required_fields(&path.index(index), result, &keys);
         let request = text(result, "request").split('/').next();
         if !items(&new["spec"]["devices"], "requests")
             .any(|(_, r)| Some(text(r, "name")) == request)
         {
             let detail = "must be the name of a request in the claim";
-            faults.invalid(&path.index(index).field("request"), result["request"].clone(), detail);
+            errors.invalid(&path.index(index).field("request"), result["request"].clone(), detail);
         }
     }
     if count > 0 && now.is_none() {
-        faults.forbidden(&path, "may not be specified when `allocated` is not set");
+        errors.forbidden(&path, "may not be specified when `allocated` is not set");
     }
     let is_old = |one: &Value| items(status(old), "reservedFor").any(|(_, other)| other == one);
     if is_terminating(old) && !items(status(new), "reservedFor").all(|(_, one)| is_old(one)) {
-        faults.forbidden(&path, "new entries may not be added while `deletionTimestamp` is set");
+        errors.forbidden(&path, "new entries may not be added while `deletionTimestamp` is set");
     }
     if now.is_some() && before.is_some() {
-        faults.immutable(&root.field("allocation"), now, before);
+        errors.immutable(&root.field("allocation"), now, before);
     }
 }
 
@@ -162,52 +162,52 @@ fn default_request(request: &mut Value) {
 
 /// Validates that `name` is a DNS label and unique in its list.
 pub(super) fn unique_name<'a>(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     object: &'a Value,
     seen: &mut Vec<&'a str>,
 ) {
     let (path, name) = (path.field("name"), text(object, "name"));
     if name.is_empty() {
-        faults.required(&path, "");
+        errors.required(&path, "");
     } else {
-        faults.each(&path, name, names::dns_label(name));
+        errors.each(&path, name, names::dns_label(name));
     }
     if seen.contains(&name) {
-        faults.duplicate(&path, name);
+        errors.duplicate(&path, name);
     }
     seen.push(name);
 }
 
-fn check_claim(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn check_claim(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let path = path.field("devices");
     let list = path.field("requests");
     let devices = get(spec, "devices").unwrap_or(&Value::Null);
     if len(devices, "requests") > MAX_REQUESTS {
-        faults.too_many(&list, len(devices, "requests"), MAX_REQUESTS);
+        errors.too_many(&list, len(devices, "requests"), MAX_REQUESTS);
     }
     let mut seen = Vec::new();
     for (index, request) in items(devices, "requests") {
         let path = list.index(index);
-        unique_name(faults, &path, request, &mut seen);
+        unique_name(errors, &path, request, &mut seen);
         match (get(request, "exactly"), len(request, "firstAvailable")) {
             (None, 0) => {
                 let detail = "exactly one of `exactly` or `firstAvailable` is required";
-                faults.required(&path, detail);
+                errors.required(&path, detail);
             }
             (Some(_), 1..) => {
                 let detail = "exactly one of `exactly` or `firstAvailable` is required";
-                faults.invalid(&path, request.clone(), detail);
+                errors.invalid(&path, request.clone(), detail);
             }
-            (Some(exact), 0) => check_request(faults, &path.field("exactly"), exact),
+            (Some(exact), 0) => check_request(errors, &path.field("exactly"), exact),
             (None, count) => {
                 let (list, mut seen) = (path.field("firstAvailable"), Vec::new());
                 if count > MAX_SUBREQUESTS {
-                    faults.too_many(&list, count, MAX_SUBREQUESTS);
+                    errors.too_many(&list, count, MAX_SUBREQUESTS);
                 }
                 for (at, one) in items(request, "firstAvailable") {
-                    unique_name(faults, &list.index(at), one, &mut seen);
-                    check_request(faults, &list.index(at), one);
+                    unique_name(errors, &list.index(at), one, &mut seen);
+                    check_request(errors, &list.index(at), one);
                 }
             }
         }
@@ -215,24 +215,24 @@ fn check_claim(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     for key in ["constraints", "config"] {
         let list = path.field(key);
         if len(devices, key) > MAX_REQUESTS {
-            faults.too_many(&list, len(devices, key), MAX_REQUESTS);
+            errors.too_many(&list, len(devices, key), MAX_REQUESTS);
         }
         for (index, entry) in items(devices, key) {
-            check_references(faults, &list.index(index), entry, devices);
+            check_references(errors, &list.index(index), entry, devices);
         }
     }
-    configurations(faults, &path, devices);
+    configurations(errors, &path, devices);
     for (index, constraint) in items(devices, "constraints") {
-        check_constraint(faults, &path.field("constraints").index(index), constraint);
+        check_constraint(errors, &path.field("constraints").index(index), constraint);
     }
 }
 
 /// A constraint or configuration refers to `REQUEST` or `REQUEST/SUBREQUEST`.
-fn check_references(faults: &mut Faults, path: &Path<'_>, entry: &Value, devices: &Value) {
+fn check_references(errors: &mut ErrorList, path: &Path<'_>, entry: &Value, devices: &Value) {
     fn named<'a>(of: &'a Value, list: &str, name: &str) -> Option<&'a Value> {
         items(of, list).map(|(_, one)| one).find(|one| text(one, "name") == name)
     }
-    faults.unique_items(&path.field("requests"), entry, "requests");
+    errors.unique_items(&path.field("requests"), entry, "requests");
     for (index, reference) in items(entry, "requests") {
         let reference = reference.as_str().unwrap_or_default();
         let found = match reference.split_once('/') {
@@ -243,57 +243,57 @@ fn check_references(faults: &mut Faults, path: &Path<'_>, entry: &Value, devices
         };
         if found.is_none() {
             let detail = "must be the name of a request in the claim, or of a request and a subrequest separated by '/'";
-            faults.invalid(&path.field("requests").index(index), reference, detail);
+            errors.invalid(&path.field("requests").index(index), reference, detail);
         }
     }
 }
 
-fn check_constraint(faults: &mut Faults, path: &Path<'_>, constraint: &Value) {
+fn check_constraint(errors: &mut ErrorList, path: &Path<'_>, constraint: &Value) {
     let detail = "exactly one of `matchAttribute` or `distinctAttribute` is required";
     let key = match (get(constraint, "matchAttribute"), get(constraint, "distinctAttribute")) {
         (Some(_), None) => "matchAttribute",
         (None, Some(_)) => "distinctAttribute",
-        (None, None) => return faults.required(path, detail),
-        (Some(_), Some(_)) => return faults.invalid(path, constraint.clone(), detail),
+        (None, None) => return errors.required(path, detail),
+        (Some(_), Some(_)) => return errors.invalid(path, constraint.clone(), detail),
     };
     let name = text(constraint, key);
     if name.split_once('/').is_none_or(|(domain, id)| domain.is_empty() || id.is_empty()) {
-        faults.invalid(&path.field(key), name, "must be a domain and a name separated by '/'");
+        errors.invalid(&path.field(key), name, "must be a domain and a name separated by '/'");
     }
 }
 
-fn check_request(faults: &mut Faults, path: &Path<'_>, request: &Value) {
+fn check_request(errors: &mut ErrorList, path: &Path<'_>, request: &Value) {
     let class = text(request, "deviceClassName");
     if class.is_empty() {
-        faults.required(&path.field("deviceClassName"), "");
+        errors.required(&path.field("deviceClassName"), "");
     } else {
-        faults.each(&path.field("deviceClassName"), class, names::dns_subdomain(class));
+        errors.each(&path.field("deviceClassName"), class, names::dns_subdomain(class));
     }
-    selectors(faults, &path.field("selectors"), request);
+    selectors(errors, &path.field("selectors"), request);
     let list = path.field("tolerations");
     for (index, toleration) in items(request, "tolerations") {
         let path = list.index(index);
-        faults.optional_name(&path, toleration, "key", names::label_key);
-        faults.optional_enum(&path, toleration, "operator", &["Equal", "Exists"]);
-        faults.optional_enum(&path, toleration, "effect", &["NoExecute", "NoSchedule", "None"]);
+        errors.optional_name(&path, toleration, "key", names::label_key);
+        errors.optional_enum(&path, toleration, "operator", &["Equal", "Exists"]);
+        errors.optional_enum(&path, toleration, "effect", &["NoExecute", "NoSchedule", "None"]);
     }
     let count = int(request, "count").unwrap_or(0);
     match text(request, "allocationMode") {
         "All" if count != 0 => {
             let detail = "must not be specified when allocationMode is 'All'";
-            faults.invalid(&path.field("count"), count, detail);
+            errors.invalid(&path.field("count"), count, detail);
         }
         "ExactCount" if count <= 0 => {
-            faults.invalid(&path.field("count"), count, "must be greater than zero");
+            errors.invalid(&path.field("count"), count, "must be greater than zero");
         }
         "All" | "ExactCount" => {}
-        other => faults.not_supported(&path.field("allocationMode"), other, MODES),
+        other => errors.not_supported(&path.field("allocationMode"), other, MODES),
     }
 }
 
-fn fixed_spec(faults: &mut Faults, new: &Value, old: &Value) {
+fn fixed_spec(errors: &mut ErrorList, new: &Value, old: &Value) {
     if !equivalent(spec(new), spec(old)) {
-        faults.invalid(&SPEC, spec(new).clone(), "field is immutable");
+        errors.invalid(&SPEC, spec(new).clone(), "field is immutable");
     }
 }
 
@@ -327,10 +327,10 @@ fn claim_template() -> Kind {
                     }
                 }
             },
-            check: |faults, object| {
+            check: |errors, object| {
                 let claim = get(spec(object), "spec").unwrap_or(&Value::Null);
-                metadata::template(faults, &SPEC, spec(object));
-                check_claim(faults, &SPEC.field("spec"), claim);
+                metadata::template(errors, &SPEC, spec(object));
+                check_claim(errors, &SPEC.field("spec"), claim);
             },
             check_change: fixed_spec,
             ..Rules::default()
@@ -351,15 +351,15 @@ fn slice() -> Kind {
         .generation()
         .rules(Rules {
             check: check_slice,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let (now, before) = (spec(new), spec(old));
                 for key in ["driver", "nodeName"] {
-                    faults.immutable(&SPEC.field(key), get(now, key), get(before, key));
+                    errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
                 }
                 let pool = |of: &Value| get(of, "pool").and_then(|p| get(p, "name")).cloned();
                 let path = SPEC.field("pool");
                 let (now, before) = (pool(now), pool(before));
-                faults.immutable(&path.field("name"), now.as_ref(), before.as_ref());
+                errors.immutable(&path.field("name"), now.as_ref(), before.as_ref());
             },
             cells: |object, _| {
                 let spec = spec(object);
@@ -377,24 +377,24 @@ fn slice() -> Kind {
         })
 }
 
-fn check_slice(faults: &mut Faults, object: &Value) {
+fn check_slice(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let driver = text(spec, "driver");
     if driver.is_empty() {
-        faults.required(&SPEC.field("driver"), "");
+        errors.required(&SPEC.field("driver"), "");
     } else {
-        faults.each(&SPEC.field("driver"), driver, names::dns_subdomain(driver));
+        errors.each(&SPEC.field("driver"), driver, names::dns_subdomain(driver));
     }
     let pool_path = SPEC.field("pool");
     let pool = get(spec, "pool").unwrap_or(&Value::Null);
     let name = text(pool, "name");
     if name.is_empty() {
-        faults.required(&pool_path.field("name"), "");
+        errors.required(&pool_path.field("name"), "");
     }
     if int(pool, "resourceSliceCount").unwrap_or(0) <= 0 {
         let count = int(pool, "resourceSliceCount").unwrap_or(0);
         let path = pool_path.field("resourceSliceCount");
-        faults.invalid(&path, count, "must be greater than zero");
+        errors.invalid(&path, count, "must be greater than zero");
     }
     let places = [
         !text(spec, "nodeName").is_empty(),
@@ -405,43 +405,43 @@ fn check_slice(faults: &mut Faults, object: &Value) {
     let set = places.iter().filter(|p| **p).count();
     let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
     match set {
-        0 => faults.required(&SPEC, detail),
+        0 => errors.required(&SPEC, detail),
         1 => {}
-        _ => faults.invalid(&SPEC, spec.clone(), detail),
+        _ => errors.invalid(&SPEC, spec.clone(), detail),
     }
     if let Some(selector) = get(spec, "nodeSelector") {
-        pod::node_selector(faults, &SPEC.field("nodeSelector"), selector);
+        pod::node_selector(errors, &SPEC.field("nodeSelector"), selector);
     }
     let list = SPEC.field("devices");
     if len(spec, "devices") > MAX_DEVICES {
-        faults.too_many(&list, len(spec, "devices"), MAX_DEVICES);
+        errors.too_many(&list, len(spec, "devices"), MAX_DEVICES);
     }
     let mut seen = Vec::new();
     for (index, device) in items(spec, "devices") {
         let path = list.index(index);
-        unique_name(faults, &path, device, &mut seen);
+        unique_name(errors, &path, device, &mut seen);
         let places = ["nodeName", "nodeSelector", "allNodes"];
         if spec["perDeviceNodeSelection"] != true {
             let detail = "can only be set if `perDeviceNodeSelection` is set to true";
-            faults.forbidden_fields(&path, device, &places, detail);
+            errors.forbidden_fields(&path, device, &places, detail);
         } else if places.iter().filter(|key| get(device, key).is_some()).count() != 1 {
-            faults.required(
+            errors.required(
                 &path,
                 "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required",
             );
         }
         for (name, attribute) in fields(&device["attributes"]) {
-            check_attribute(faults, &path.field("attributes").key(name), attribute);
+            check_attribute(errors, &path.field("attributes").key(name), attribute);
         }
     }
 }
 
-fn check_attribute(faults: &mut Faults, path: &Path<'_>, attribute: &Value) {
+fn check_attribute(errors: &mut ErrorList, path: &Path<'_>, attribute: &Value) {
     if fields(attribute).filter(|(_, value)| !value.is_null()).count() != 1 {
-        faults.invalid(path, attribute.clone(), "exactly one value must be specified");
+        errors.invalid(path, attribute.clone(), "exactly one value must be specified");
     }
     if let Some(text) = attribute["version"].as_str().filter(|text| version(text).is_none()) {
-        faults.invalid(
+        errors.invalid(
             &path.field("version"),
             text,
             "must be a semantic version (semver.org 2.0.0)",

@@ -2,7 +2,7 @@
 
 use super::access::{default_to, existing, get, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, spec, status};
 use super::{Kind, conditions, names};
 use crate::meta::metadata_str;
@@ -28,11 +28,11 @@ pub(super) fn entries() -> Vec<Kind> {
                 },
                 update: |new, old| set_time(new, added(old)),
                 check,
-                check_status: |faults, new, _| {
+                check_status: |errors, new, _| {
                     let (path, count) = (Path::root("status"), len(status(new), "conditions"));
-                    conditions::check(faults, &path.field("conditions"), status(new));
+                    conditions::check(errors, &path.field("conditions"), status(new));
                     if count > MAX_CONDITIONS {
-                        faults.too_many(&path.field("conditions"), count, MAX_CONDITIONS);
+                        errors.too_many(&path.field("conditions"), count, MAX_CONDITIONS);
                     }
                 },
                 ..Rules::default()
@@ -53,41 +53,41 @@ fn set_time(rule: &mut Value, time: &str) {
     }
 }
 
-fn check(faults: &mut Faults, rule: &Value) {
+fn check(errors: &mut ErrorList, rule: &Value) {
     if let Some(selector) = get(spec(rule), "deviceSelector") {
-        check_selector(faults, &SPEC.field("deviceSelector"), selector);
+        check_selector(errors, &SPEC.field("deviceSelector"), selector);
     }
     let path = SPEC.field("taint");
     let taint = get(spec(rule), "taint").unwrap_or(&Value::Null);
     let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
-    faults.each(&path.field("key"), key, names::label_key(key));
-    faults.each(&path.field("value"), value, names::label_value(value));
+    errors.each(&path.field("key"), key, names::label_key(key));
+    errors.each(&path.field("value"), value, names::label_value(value));
     match effect {
-        "" => faults.required(&path.field("effect"), ""),
-        _ => faults.one_of(&path.field("effect"), effect, EFFECTS),
+        "" => errors.required(&path.field("effect"), ""),
+        _ => errors.one_of(&path.field("effect"), effect, EFFECTS),
     }
 }
 
-fn check_selector(faults: &mut Faults, path: &Path<'_>, selector: &Value) {
+fn check_selector(errors: &mut ErrorList, path: &Path<'_>, selector: &Value) {
     if get(selector, "driver").is_some() {
         let (path, driver) = (path.field("driver"), text(selector, "driver"));
         match driver {
-            "" => faults.required(&path, ""),
-            _ if driver.len() > MAX_DRIVER => faults.too_long(&path, MAX_DRIVER),
-            _ => faults.each(&path, driver, names::dns_subdomain(driver)),
+            "" => errors.required(&path, ""),
+            _ if driver.len() > MAX_DRIVER => errors.too_long(&path, MAX_DRIVER),
+            _ => errors.each(&path, driver, names::dns_subdomain(driver)),
         }
     }
     if get(selector, "pool").is_some() {
         let (path, pool) = (path.field("pool"), text(selector, "pool"));
         match pool {
-            "" => faults.required(&path, ""),
+            "" => errors.required(&path, ""),
             _ => pool
                 .split('/')
-                .for_each(|part| faults.each(&path, part, names::dns_subdomain(part))),
+                .for_each(|part| errors.each(&path, part, names::dns_subdomain(part))),
         }
     }
     if get(selector, "device").is_some() {
         let device = text(selector, "device");
-        faults.each(&path.field("device"), device, names::dns_label(device));
+        errors.each(&path.field("device"), device, names::dns_label(device));
     }
 }

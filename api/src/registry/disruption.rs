@@ -2,7 +2,7 @@
 
 use super::access::{get, int, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, spec, status};
 use super::workload::count_or_percent;
 use super::{Kind, conditions, metadata};
@@ -33,12 +33,12 @@ pub(super) fn entries() -> Vec<Kind> {
             .rules(Rules {
                 status: |_| COUNTS.iter().map(|key| ((*key).to_owned(), json!(0))).collect(),
                 check,
-                check_status: |faults, new, _| {
+                check_status: |errors, new, _| {
                     let root = Path::root("status");
                     for key in COUNTS {
-                        faults.non_negative(&root.field(key), int(status(new), key));
+                        errors.non_negative(&root.field(key), int(status(new), key));
                     }
-                    conditions::check(faults, &root.field("conditions"), status(new));
+                    conditions::check(errors, &root.field("conditions"), status(new));
                 },
                 cells,
                 ..Rules::default()
@@ -46,28 +46,28 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let (least, most) = (get(spec, "minAvailable"), get(spec, "maxUnavailable"));
     if least.is_some() && most.is_some() {
         let detail = "minAvailable and maxUnavailable cannot be both set";
-        faults.invalid(&SPEC, spec.clone(), detail);
+        errors.invalid(&SPEC, spec.clone(), detail);
     }
     for (key, value) in [("minAvailable", least), ("maxUnavailable", most)] {
         let Some(value) = value else { continue };
         let path = SPEC.field(key);
-        count_or_percent(faults, &path, value);
+        count_or_percent(errors, &path, value);
         let percent = value.as_str().and_then(percent::parse);
         if percent.is_some_and(|p| p > 100) {
-            faults.invalid(&path, value.clone(), "must not be greater than 100%");
+            errors.invalid(&path, value.clone(), "must not be greater than 100%");
         }
     }
     if let Some(selector) = get(spec, "selector") {
-        metadata::label_selector(faults, &SPEC.field("selector"), selector);
+        metadata::label_selector(errors, &SPEC.field("selector"), selector);
     }
     let policy = text(spec, "unhealthyPodEvictionPolicy");
     if !policy.is_empty() && !POLICIES.contains(&policy) {
-        faults.not_supported(&SPEC.field("unhealthyPodEvictionPolicy"), policy, POLICIES);
+        errors.not_supported(&SPEC.field("unhealthyPodEvictionPolicy"), policy, POLICIES);
     }
 }
 

@@ -4,7 +4,7 @@ use super::access::{default_to, get, int, items, items_mut, len, name_cell, text
 use super::age::age_cell;
 use super::builder::define;
 use super::endpoints::special;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::a_few;
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
@@ -35,77 +35,77 @@ pub(super) fn entries() -> Vec<Kind> {
 
 struct EndpointSliceRules;
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let kind = text(object, "addressType");
     if kind.is_empty() {
-        faults.required(&Path::root("addressType"), "");
+        errors.required(&Path::root("addressType"), "");
     } else if !ADDRESS_TYPES.contains(&kind) {
-        faults.not_supported(&Path::root("addressType"), kind, ADDRESS_TYPES);
+        errors.not_supported(&Path::root("addressType"), kind, ADDRESS_TYPES);
     }
     let list = Path::root("endpoints");
-    too_many(faults, &list, len(object, "endpoints"), MAX_ENDPOINTS);
+    too_many(errors, &list, len(object, "endpoints"), MAX_ENDPOINTS);
     for (index, endpoint) in items(object, "endpoints") {
-        self::endpoint(faults, &list.index(index), endpoint, kind);
+        self::endpoint(errors, &list.index(index), endpoint, kind);
     }
-    ports(faults, object);
+    ports(errors, object);
 }
 
-fn too_many(faults: &mut Faults, path: &Path<'_>, actual: usize, max: usize) {
+fn too_many(errors: &mut ErrorList, path: &Path<'_>, actual: usize, max: usize) {
     if actual > max {
-        faults.0.push(FieldError::TooMany { path: path.to_string(), actual, max });
+        errors.0.push(FieldError::TooMany { path: path.to_string(), actual, max });
     }
 }
 
-fn endpoint(faults: &mut Faults, path: &Path<'_>, endpoint: &Value, kind: &str) {
+fn endpoint(errors: &mut ErrorList, path: &Path<'_>, endpoint: &Value, kind: &str) {
     let list = path.field("addresses");
     let count = len(endpoint, "addresses");
     if count == 0 {
-        faults.required(&list, "must contain at least 1 address");
+        errors.required(&list, "must contain at least 1 address");
     }
-    too_many(faults, &list, count, MAX_ADDRESSES);
+    too_many(errors, &list, count, MAX_ADDRESSES);
     for (index, address) in items(endpoint, "addresses") {
-        self::address(faults, &list.index(index), address.as_str().unwrap_or(""), kind);
+        self::address(errors, &list.index(index), address.as_str().unwrap_or(""), kind);
     }
-    faults.optional_name(path, endpoint, "nodeName", names::dns_subdomain);
-    faults.optional_name(path, endpoint, "hostname", names::dns_label);
+    errors.optional_name(path, endpoint, "nodeName", names::dns_subdomain);
+    errors.optional_name(path, endpoint, "hostname", names::dns_label);
     for key in ["forZones", "forNodes"] {
-        faults.unique_items(&path.field("hints").field(key), &endpoint["hints"], key);
+        errors.unique_items(&path.field("hints").field(key), &endpoint["hints"], key);
     }
 }
 
-fn address(faults: &mut Faults, path: &Path<'_>, address: &str, kind: &str) {
+fn address(errors: &mut ErrorList, path: &Path<'_>, address: &str, kind: &str) {
     let parsed = address.parse::<IpAddr>();
     match (kind, &parsed) {
         ("IPv4", Ok(IpAddr::V4(_))) | ("IPv6", Ok(IpAddr::V6(_))) => {}
-        ("IPv4", Ok(_)) => faults.invalid(path, address, "must be an IPv4 address"),
-        ("IPv6", Ok(_)) => faults.invalid(path, address, "must be an IPv6 address"),
-        ("IPv4" | "IPv6", Err(_)) => faults.each(path, address, names::ip(address)),
-        ("FQDN", _) => faults.each(path, address, names::dns_subdomain(address)),
+        ("IPv4", Ok(_)) => errors.invalid(path, address, "must be an IPv4 address"),
+        ("IPv6", Ok(_)) => errors.invalid(path, address, "must be an IPv6 address"),
+        ("IPv4" | "IPv6", Err(_)) => errors.each(path, address, names::ip(address)),
+        ("FQDN", _) => errors.each(path, address, names::dns_subdomain(address)),
         _ => {}
     }
     if let ("IPv4" | "IPv6", Ok(ip)) = (kind, parsed) {
-        special(faults, path, address, ip);
+        special(errors, path, address, ip);
     }
 }
 
-fn ports(faults: &mut Faults, object: &Value) {
+fn ports(errors: &mut ErrorList, object: &Value) {
     let list = Path::root("ports");
-    too_many(faults, &list, len(object, "ports"), MAX_PORTS);
+    too_many(errors, &list, len(object, "ports"), MAX_PORTS);
     let mut seen = Vec::new();
     for (index, port) in items(object, "ports") {
         let path = list.index(index);
         let name = text(port, "name");
         if !name.is_empty() {
-            faults.each(&path.field("name"), name, names::dns_label(name));
+            errors.each(&path.field("name"), name, names::dns_label(name));
         }
         if seen.contains(&name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         seen.push(name);
-        faults.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
-        faults.optional_name(&path, port, "appProtocol", names::label_key);
+        errors.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
+        errors.optional_name(&path, port, "appProtocol", names::label_key);
         if let Some(number) = int(port, "port") {
-            faults.within(&path.field("port"), number, 0, 65535);
+            errors.within(&path.field("port"), number, 0, 65535);
         }
     }
 }
@@ -119,17 +119,17 @@ impl Strategy for EndpointSliceRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        body(&mut faults, new);
+        let mut errors = metadata::validate_update(new, old);
+        body(&mut errors, new);
         let path = Path::root("addressType");
-        faults.immutable(&path, get(new, "addressType"), get(old, "addressType"));
-        faults.0
+        errors.immutable(&path, get(new, "addressType"), get(old, "addressType"));
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

@@ -2,7 +2,7 @@
 
 use super::access::{default_to, get, int, items, items_mut, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::Rules;
 use super::{Kind, names};
 use k8s_openapi::api::core::v1::Endpoints;
@@ -37,47 +37,47 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let list = Path::root("subsets");
     for (index, subset) in items(object, "subsets") {
         let path = list.index(index);
         if len(subset, "addresses") + len(subset, "notReadyAddresses") == 0 {
-            faults.required(&path, "must specify `addresses` or `notReadyAddresses`");
+            errors.required(&path, "must specify `addresses` or `notReadyAddresses`");
         }
         for key in ["addresses", "notReadyAddresses"] {
             let list = path.field(key);
             for (at, address) in items(subset, key) {
-                self::address(faults, &list.index(at), address);
+                self::address(errors, &list.index(at), address);
             }
         }
         let ports = path.field("ports");
         let several = len(subset, "ports") > 1;
         for (at, port) in items(subset, "ports") {
-            self::port(faults, &ports.index(at), port, several);
+            self::port(errors, &ports.index(at), port, several);
         }
     }
 }
 
-fn address(faults: &mut Faults, path: &Path<'_>, address: &Value) {
+fn address(errors: &mut ErrorList, path: &Path<'_>, address: &Value) {
     let ip_path = path.field("ip");
     let ip = text(address, "ip");
     let host = text(address, "hostname");
     let wrong = names::ip(ip);
-    let sound = wrong.is_empty();
-    faults.each(&ip_path, ip, wrong);
+    let is_valid = wrong.is_empty();
+    errors.each(&ip_path, ip, wrong);
     if !host.is_empty() {
-        faults.each(&path.field("hostname"), host, names::dns_label(host));
+        errors.each(&path.field("hostname"), host, names::dns_label(host));
     }
     if let Some(node) = get(address, "nodeName").and_then(Value::as_str) {
-        faults.each(&path.field("nodeName"), node, names::dns_subdomain(node));
+        errors.each(&path.field("nodeName"), node, names::dns_subdomain(node));
     }
-    if let Some(parsed) = ip.parse::<IpAddr>().ok().filter(|_| sound) {
-        special(faults, &ip_path, ip, parsed);
+    if let Some(parsed) = ip.parse::<IpAddr>().ok().filter(|_| is_valid) {
+        special(errors, &ip_path, ip, parsed);
     }
 }
 
 /// Rejects unspecified, loopback and link-local endpoint addresses.
-pub fn special(faults: &mut Faults, path: &Path<'_>, shown: &str, ip: IpAddr) {
+pub fn special(errors: &mut ErrorList, path: &Path<'_>, shown: &str, ip: IpAddr) {
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
@@ -93,26 +93,26 @@ pub fn special(faults: &mut Faults, path: &Path<'_>, shown: &str, ip: IpAddr) {
     } else {
         return;
     };
-    faults.invalid(path, shown, detail);
+    errors.invalid(path, shown, detail);
 }
 
-fn port(faults: &mut Faults, path: &Path<'_>, port: &Value, several: bool) {
+fn port(errors: &mut ErrorList, path: &Path<'_>, port: &Value, several: bool) {
     let name = text(port, "name");
     if name.is_empty() {
         if several {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         }
     } else {
-        faults.each(&path.field("name"), name, names::dns_label(name));
+        errors.each(&path.field("name"), name, names::dns_label(name));
     }
     let number = int(port, "port").unwrap_or(0);
     for wrong in names::port_number(number) {
-        faults.invalid(&path.field("port"), number, wrong);
+        errors.invalid(&path.field("port"), number, wrong);
     }
-    faults.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
+    errors.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
     let application = text(port, "appProtocol");
     if !application.is_empty() {
-        faults.each(&path.field("appProtocol"), application, names::label_key(application));
+        errors.each(&path.field("appProtocol"), application, names::label_key(application));
     }
 }
 

@@ -3,7 +3,7 @@
 use super::access::{fields, get, int, name_cell, text};
 use super::age::{age_cell, since};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Conversion, Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::meta::{metadata_str, str_at};
@@ -143,20 +143,20 @@ impl EventRules {
         text(event, self.name(core))
     }
 
-    fn body(&self, faults: &mut Faults, event: &Value) {
-        self.namespaces_agree(faults, event);
+    fn body(&self, errors: &mut ErrorList, event: &Value) {
+        self.namespaces_agree(errors, event);
         if get(event, "eventTime").is_none() {
             if self.view {
-                faults.required(&Path::root("eventTime"), "");
+                errors.required(&Path::root("eventTime"), "");
             }
             return;
         }
         let controller = self.text(event, "reportingComponent");
         let path = Path::root(self.name("reportingComponent"));
         if controller.is_empty() {
-            faults.required(&path, "");
+            errors.required(&path, "");
         }
-        faults.each(&path, controller, names::label_key(controller));
+        errors.each(&path, controller, names::label_key(controller));
         let instance = text(event, "reportingInstance");
         for (key, value) in [
             ("reportingInstance", instance),
@@ -164,24 +164,24 @@ impl EventRules {
             ("reason", text(event, "reason")),
         ] {
             if value.is_empty() {
-                faults.required(&Path::root(key), "");
+                errors.required(&Path::root(key), "");
             } else if value.len() > MAX_INSTANCE {
                 let detail = format!("can have at most {MAX_INSTANCE} characters");
-                faults.invalid(&Path::root(key), value, detail);
+                errors.invalid(&Path::root(key), value, detail);
             }
         }
         if self.text(event, "message").len() > MAX_NOTE {
             let detail = format!("can have at most {MAX_NOTE} characters");
-            faults.invalid(&Path::root(self.name("message")), "", detail);
+            errors.invalid(&Path::root(self.name("message")), "", detail);
         }
         let kind = text(event, "type");
         if self.view && !matches!(kind, "Normal" | "Warning") {
-            faults.invalid(&Path::root("type"), kind, "has invalid value: ");
+            errors.invalid(&Path::root("type"), kind, "has invalid value: ");
         }
     }
 
     /// An event must be in its object's namespace, or in `default` or `kube-system` for a cluster-scoped object.
-    fn namespaces_agree(&self, faults: &mut Faults, event: &Value) {
+    fn namespaces_agree(&self, errors: &mut ErrorList, event: &Value) {
         let own = metadata_str(event, "namespace");
         let about = text(self.get(event, "involvedObject"), "namespace");
         let agree = match about {
@@ -190,7 +190,7 @@ impl EventRules {
         };
         if !agree {
             let root = Path::root(self.name("involvedObject"));
-            faults.invalid(&root.field("namespace"), about, "does not match event.namespace");
+            errors.invalid(&root.field("namespace"), about, "does not match event.namespace");
         }
     }
 }
@@ -214,33 +214,33 @@ impl Strategy for EventRules {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         // Upstream accepts any event name that is a valid path segment.
-        let mut faults = metadata::validate(object, |_| Vec::new());
-        self.body(&mut faults, object);
+        let mut errors = metadata::validate(object, |_| Vec::new());
+        self.body(&mut errors, object);
         if self.view {
-            series(&mut faults, object);
+            series(&mut errors, object);
             for key in ["count", "firstTimestamp", "lastTimestamp", "source"] {
                 let value = self.get(object, key);
                 if !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty()) {
-                    faults.invalid(&Path::root(key), "", "needs to be unset");
+                    errors.invalid(&Path::root(key), "", "needs to be unset");
                 }
             }
         }
-        faults.0
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        self.body(&mut faults, new);
+        let mut errors = metadata::validate_update(new, old);
+        self.body(&mut errors, new);
         // In events.k8s.io, only the series of an event changes.
         if self.view {
-            series(&mut faults, new);
+            series(&mut errors, new);
             let keys: BTreeSet<&String> =
                 fields(new).chain(fields(old)).map(|(key, _)| key).collect();
             for key in keys.into_iter().filter(|key| *key != "metadata" && *key != "series") {
-                faults.immutable(&Path::root(key), get(new, key), get(old, key));
+                errors.immutable(&Path::root(key), get(new, key), get(old, key));
             }
         }
-        faults.0
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {
@@ -307,44 +307,44 @@ impl EventRules {
     }
 }
 
-fn series(faults: &mut Faults, event: &Value) {
+fn series(errors: &mut ErrorList, event: &Value) {
     let Some(series) = get(event, "series") else { return };
     let path = Path::root("series");
     if int(series, "count").unwrap_or(0) < 2 {
-        faults.invalid(&path.field("count"), series["count"].clone(), "should be at least 2");
+        errors.invalid(&path.field("count"), series["count"].clone(), "should be at least 2");
     }
-    faults.required_fields(&path, series, &["lastObservedTime"]);
+    errors.required_fields(&path, series, &["lastObservedTime"]);
 }
 
 struct LeaseRules;
 
 impl LeaseRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let none = Value::Null;
         let spec = object.get("spec").unwrap_or(&none);
         let root = Path::root("spec");
         if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|s| *s <= 0) {
-            faults.invalid(&root.field("leaseDurationSeconds"), seconds, "must be greater than 0");
+            errors.invalid(&root.field("leaseDurationSeconds"), seconds, "must be greater than 0");
         }
-        faults.non_negative(&root.field("leaseTransitions"), int(spec, "leaseTransitions"));
+        errors.non_negative(&root.field("leaseTransitions"), int(spec, "leaseTransitions"));
         if !text(spec, "preferredHolder").is_empty() && text(spec, "strategy").is_empty() {
             let detail = "must be specified when `preferredHolder` is set";
-            faults.required(&root.field("strategy"), detail);
+            errors.required(&root.field("strategy"), detail);
         }
     }
 }
 
 impl Strategy for LeaseRules {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        Self::body(&mut faults, new);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        Self::body(&mut errors, new);
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {

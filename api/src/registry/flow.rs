@@ -2,7 +2,7 @@
 
 use super::access::{child, default_to, existing, get, int, items, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, condition, spec};
 use super::{Kind, names};
 use jiff::Timestamp;
@@ -61,20 +61,20 @@ fn schema() -> Kind {
         })
 }
 
-fn check_schema(faults: &mut Faults, object: &Value) {
+fn check_schema(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let precedence = int(spec, "matchingPrecedence").unwrap_or(0);
     let path = SPEC.field("matchingPrecedence");
     if precedence <= 0 {
-        faults.invalid(&path, precedence, "must be a positive value");
+        errors.invalid(&path, precedence, "must be a positive value");
     }
     if precedence > MAX_PRECEDENCE {
         let detail = format!("must not be greater than {MAX_PRECEDENCE}");
-        faults.invalid(&path, precedence, detail);
+        errors.invalid(&path, precedence, detail);
     }
     let name = crate::meta::metadata_str(object, "name");
     if precedence == 1 && name != "exempt" {
-        faults.invalid(
+        errors.invalid(
             &path,
             precedence,
             "only the schema named 'exempt' may have matchingPrecedence 1",
@@ -84,28 +84,28 @@ fn check_schema(faults: &mut Faults, object: &Value) {
         let path = SPEC.field("distinguisherMethod");
         let kind = text(distinguisher, "type");
         if kind.is_empty() {
-            faults.required(&path, "must specify distinguisher type");
+            errors.required(&path, "must specify distinguisher type");
         } else if !DISTINGUISHERS.contains(&kind) {
-            faults.not_supported(&path, kind, DISTINGUISHERS);
+            errors.not_supported(&path, kind, DISTINGUISHERS);
         }
     }
     let path = SPEC.field("priorityLevelConfiguration");
     let level = get(spec, "priorityLevelConfiguration").map_or("", |l| text(l, "name"));
     if level.is_empty() {
-        faults.required(&path.field("name"), "must reference a priority level");
+        errors.required(&path.field("name"), "must reference a priority level");
     } else {
-        faults.each(&path.field("name"), level, names::dns_subdomain(level));
+        errors.each(&path.field("name"), level, names::dns_subdomain(level));
     }
     let list = SPEC.field("rules");
     for (index, rule) in items(spec, "rules") {
-        self::rule(faults, &list.index(index), rule);
+        self::rule(errors, &list.index(index), rule);
     }
 }
 
-fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
+fn rule(errors: &mut ErrorList, path: &Path<'_>, rule: &Value) {
     let list = path.field("subjects");
     if len(rule, "subjects") == 0 {
-        faults.required(&list, "subjects must contain at least one value");
+        errors.required(&list, "subjects must contain at least one value");
     }
     for (index, subject) in items(rule, "subjects") {
         let path = list.index(index);
@@ -114,25 +114,25 @@ fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
             "User" => ("User", "user"),
             "Group" => ("Group", "group"),
             other => {
-                faults.not_supported(&path.field("kind"), other, SUBJECTS);
+                errors.not_supported(&path.field("kind"), other, SUBJECTS);
                 continue;
             }
         };
         match get(subject, key) {
             None => {
                 let detail = format!("{key} is required when subject kind is '{kind}'");
-                faults.required(&path.field(key), &detail);
+                errors.required(&path.field(key), &detail);
             }
             Some(one) if text(one, "name").is_empty() => {
                 let path = path.field(key);
-                faults.required(&path.field("name"), "");
+                errors.required(&path.field("name"), "");
             }
             Some(_) => {}
         }
     }
     if len(rule, "resourceRules") + len(rule, "nonResourceRules") == 0 {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        faults.required(path, detail);
+        errors.required(path, detail);
     }
     let list = path.field("resourceRules");
     for (index, one) in items(rule, "resourceRules") {
@@ -143,24 +143,24 @@ fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
             ("resources", "resource rules must supply at least one resource"),
         ] {
             if len(one, key) == 0 {
-                faults.required(&path.field(key), detail);
+                errors.required(&path.field(key), detail);
             }
         }
         if len(one, "namespaces") == 0 && one["clusterScope"] != true {
             let detail =
                 "resource rules that are not cluster scoped must supply at least one namespace";
-            faults.required(&path.field("namespaces"), detail);
+            errors.required(&path.field("namespaces"), detail);
         }
     }
     let list = path.field("nonResourceRules");
     for (index, one) in items(rule, "nonResourceRules") {
         let path = list.index(index);
         if len(one, "verbs") == 0 {
-            faults.required(&path.field("verbs"), "verbs must contain at least one value");
+            errors.required(&path.field("verbs"), "verbs must contain at least one value");
         }
         if len(one, "nonResourceURLs") == 0 {
             let detail = "nonResourceURLs must contain at least one value";
-            faults.required(&path.field("nonResourceURLs"), detail);
+            errors.required(&path.field("nonResourceURLs"), detail);
         }
     }
 }
@@ -211,7 +211,7 @@ fn default_level(object: &mut Value) {
     }
 }
 
-fn check_level(faults: &mut Faults, object: &Value) {
+fn check_level(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let name = crate::meta::metadata_str(object, "name");
     let (limited, exempt) = (get(spec, "limited"), get(spec, "exempt"));
@@ -219,43 +219,43 @@ fn check_level(faults: &mut Faults, object: &Value) {
         "Exempt" => {
             if name != "exempt" {
                 let detail = "type must be 'Limited' if the name is not 'exempt'";
-                faults.invalid(&SPEC.field("type"), "Exempt", detail);
+                errors.invalid(&SPEC.field("type"), "Exempt", detail);
             }
             if limited.is_some() {
                 let detail = "must be nil if the type is not Limited";
-                faults.forbidden(&SPEC.field("limited"), detail);
+                errors.forbidden(&SPEC.field("limited"), detail);
             }
         }
         "Limited" => {
             if name == "exempt" {
                 let detail = "type must be 'Exempt' if the name is 'exempt'";
-                faults.invalid(&SPEC.field("type"), "Limited", detail);
+                errors.invalid(&SPEC.field("type"), "Limited", detail);
             }
             if exempt.is_some() {
-                faults.forbidden(&SPEC.field("exempt"), "must be nil if the type is Limited");
+                errors.forbidden(&SPEC.field("exempt"), "must be nil if the type is Limited");
             }
             match limited {
                 None => {
                     let detail = "must not be empty when type is Limited";
-                    faults.required(&SPEC.field("limited"), detail);
+                    errors.required(&SPEC.field("limited"), detail);
                 }
-                Some(limited) => check_limited(faults, limited),
+                Some(limited) => check_limited(errors, limited),
             }
         }
-        other => faults.not_supported(&SPEC.field("type"), other, &["Exempt", "Limited"]),
+        other => errors.not_supported(&SPEC.field("type"), other, &["Exempt", "Limited"]),
     }
 }
 
-fn check_limited(faults: &mut Faults, limited: &Value) {
+fn check_limited(errors: &mut ErrorList, limited: &Value) {
     let path = SPEC.field("limited");
     let shares = int(limited, "nominalConcurrencyShares").unwrap_or(0);
     if shares < 0 {
         let detail = "must be a non-negative integer";
-        faults.invalid(&path.field("nominalConcurrencyShares"), shares, detail);
+        errors.invalid(&path.field("nominalConcurrencyShares"), shares, detail);
     }
     if let Some(percent) = int(limited, "lendablePercent").filter(|p| !(0..=100).contains(p)) {
         let detail = "must be between 0 and 100, inclusive";
-        faults.invalid(&path.field("lendablePercent"), percent, detail);
+        errors.invalid(&path.field("lendablePercent"), percent, detail);
     }
     let response = get(limited, "limitResponse").unwrap_or(&Value::Null);
     let path = path.field("limitResponse");
@@ -263,29 +263,29 @@ fn check_limited(faults: &mut Faults, limited: &Value) {
     match (text(response, "type"), queuing) {
         ("Reject", Some(_)) => {
             let detail = "must be nil if limited.limitResponse.type is not Limited";
-            faults.forbidden(&path.field("queuing"), detail);
+            errors.forbidden(&path.field("queuing"), detail);
         }
         ("Reject", None) => {}
         ("Queue", None) => {
             let detail = "must not be empty if limited.limitResponse.type is Limited";
-            faults.required(&path.field("queuing"), detail);
+            errors.required(&path.field("queuing"), detail);
         }
-        ("Queue", Some(queuing)) => check_queuing(faults, &path.field("queuing"), queuing),
-        (other, _) => faults.not_supported(&path.field("type"), other, &["Queue", "Reject"]),
+        ("Queue", Some(queuing)) => check_queuing(errors, &path.field("queuing"), queuing),
+        (other, _) => errors.not_supported(&path.field("type"), other, &["Queue", "Reject"]),
     }
 }
 
-fn check_queuing(faults: &mut Faults, path: &Path<'_>, queuing: &Value) {
+fn check_queuing(errors: &mut ErrorList, path: &Path<'_>, queuing: &Value) {
     for key in ["queueLengthLimit", "queues", "handSize"] {
         let value = int(queuing, key).unwrap_or(0);
         if value <= 0 {
-            faults.invalid(&path.field(key), value, "must be positive");
+            errors.invalid(&path.field(key), value, "must be positive");
         }
     }
     let (hand, queues) = (int(queuing, "handSize"), int(queuing, "queues"));
     if hand > queues {
         let detail = format!("should not be greater than queues ({})", queues.unwrap_or(0));
-        faults.invalid(&path.field("handSize"), hand.unwrap_or(0), detail);
+        errors.invalid(&path.field("handSize"), hand.unwrap_or(0), detail);
     }
 }
 

@@ -64,7 +64,7 @@ fn service_terms(terms: &mut Vec<String>, spec: &Value) {
 }
 
 /// Whether anything other than `apiVersion`, `kind`, `metadata` and `status` differs.
-pub(super) fn differ_beside_status(new: &Value, old: &Value) -> bool {
+pub(super) fn differ_except_status(new: &Value, old: &Value) -> bool {
     let desired =
         |key: &&String| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status");
     let keys = fields(new).chain(fields(old)).map(|(key, _)| key);

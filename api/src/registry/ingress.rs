@@ -2,7 +2,7 @@
 
 use super::access::{default_to, existing, get, int, items, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::or_none;
 use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, names};
@@ -42,7 +42,7 @@ fn ingress() -> Kind {
         .rules(Rules {
             status: |_| json!({"loadBalancer": {}}),
             check,
-            check_status: |faults, new, _| balancer(faults, status(new)),
+            check_status: |errors, new, _| balancer(errors, status(new)),
             cells,
             warnings: |object| match annotation(object, CLASS_ANNOTATION) {
                 "" => Vec::new(),
@@ -52,27 +52,27 @@ fn ingress() -> Kind {
         })
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let own = annotation(object, CLASS_ANNOTATION);
     if !own.is_empty() && get(spec, "ingressClassName").is_some() {
         let metadata = Path::root("metadata");
         let annotations = metadata.field("annotations");
         let detail = "can not be set when the class field is also set";
-        faults.invalid(&annotations.field(CLASS_ANNOTATION), own, detail);
+        errors.invalid(&annotations.field(CLASS_ANNOTATION), own, detail);
     }
     let default = get(spec, "defaultBackend");
     if len(spec, "rules") == 0 && default.is_none() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         let rules = spec.get("rules").cloned().unwrap_or_default();
-        faults.invalid(&SPEC, rules, detail);
+        errors.invalid(&SPEC, rules, detail);
     }
     if let Some(default) = default {
-        backend(faults, &SPEC.field("defaultBackend"), default);
+        backend(errors, &SPEC.field("defaultBackend"), default);
     }
     let list = SPEC.field("rules");
     for (index, rule) in items(spec, "rules") {
-        self::rule(faults, &list.index(index), rule);
+        self::rule(errors, &list.index(index), rule);
     }
     let list = SPEC.field("tls");
     for (index, tls) in items(spec, "tls") {
@@ -80,117 +80,117 @@ fn check(faults: &mut Faults, object: &Value) {
         let hosts = path.field("hosts");
         for (at, host) in items(tls, "hosts") {
             let host = host.as_str().unwrap_or("");
-            faults.each(&hosts.index(at), host, host_faults(host));
+            errors.each(&hosts.index(at), host, host_errors(host));
         }
         let secret = text(tls, "secretName");
         if !secret.is_empty() {
-            faults.each(&path.field("secretName"), secret, names::dns_subdomain(secret));
+            errors.each(&path.field("secretName"), secret, names::dns_subdomain(secret));
         }
     }
     if let Some(class) = get(spec, "ingressClassName").and_then(Value::as_str) {
-        faults.each(&SPEC.field("ingressClassName"), class, names::dns_subdomain(class));
+        errors.each(&SPEC.field("ingressClassName"), class, names::dns_subdomain(class));
     }
 }
 
-fn host_faults(host: &str) -> Vec<String> {
+fn host_errors(host: &str) -> Vec<String> {
     if host.contains('*') { names::wildcard_subdomain(host) } else { names::dns_subdomain(host) }
 }
 
-fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
+fn rule(errors: &mut ErrorList, path: &Path<'_>, rule: &Value) {
     let host = text(rule, "host");
     if !host.is_empty() {
         let path = path.field("host");
         if host.parse::<IpAddr>().is_ok() {
-            faults.invalid(&path, host, "must be a DNS name, not an IP address");
+            errors.invalid(&path, host, "must be a DNS name, not an IP address");
         } else {
-            faults.each(&path, host, host_faults(host));
+            errors.each(&path, host, host_errors(host));
         }
     }
     let Some(http) = get(rule, "http") else { return };
     let http_path = path.field("http");
     let list = http_path.field("paths");
     if len(http, "paths") == 0 {
-        faults.required(&list, "");
+        errors.required(&list, "");
     }
     for (index, one) in items(http, "paths") {
         let path = list.index(index);
-        http_path_faults(faults, &path, one);
-        backend(faults, &path.field("backend"), get(one, "backend").unwrap_or(&Value::Null));
+        check_http_path(errors, &path, one);
+        backend(errors, &path.field("backend"), get(one, "backend").unwrap_or(&Value::Null));
     }
 }
 
-fn http_path_faults(faults: &mut Faults, path: &Path<'_>, one: &Value) {
+fn check_http_path(errors: &mut ErrorList, path: &Path<'_>, one: &Value) {
     let type_path = path.field("pathType");
     let path = path.field("path");
     let value = text(one, "path");
     match text(one, "pathType") {
-        "" => faults.required(&type_path, "pathType must be specified"),
+        "" => errors.required(&type_path, "pathType must be specified"),
         "Exact" | "Prefix" => {
             if !value.starts_with('/') {
-                faults.invalid(&path, value, "must be an absolute path");
+                errors.invalid(&path, value, "must be an absolute path");
             }
             for inner in ["//", "/./", "/../", "%2f", "%2F"] {
                 if value.contains(inner) {
-                    faults.invalid(&path, value, format!("must not contain '{inner}'"));
+                    errors.invalid(&path, value, format!("must not contain '{inner}'"));
                 }
             }
             for end in ["/..", "/."] {
                 if value.ends_with(end) {
-                    faults.invalid(&path, value, format!("cannot end with '{end}'"));
+                    errors.invalid(&path, value, format!("cannot end with '{end}'"));
                 }
             }
         }
         "ImplementationSpecific" => {
             if !value.is_empty() && !value.starts_with('/') {
-                faults.invalid(&path, value, "must be an absolute path");
+                errors.invalid(&path, value, "must be an absolute path");
             }
         }
-        other => faults.not_supported(&type_path, other, PATH_TYPES),
+        other => errors.not_supported(&type_path, other, PATH_TYPES),
     }
 }
 
-fn backend(faults: &mut Faults, path: &Path<'_>, backend: &Value) {
+fn backend(errors: &mut ErrorList, path: &Path<'_>, backend: &Value) {
     match (get(backend, "resource"), get(backend, "service")) {
         (Some(_), Some(_)) => {
-            faults.invalid(path, "", "cannot set both resource and service backends");
+            errors.invalid(path, "", "cannot set both resource and service backends");
         }
         (Some(resource), None) => {
             let path = path.field("resource");
             for key in ["kind", "name"] {
                 if text(resource, key).is_empty() {
-                    faults.required(&path.field(key), "");
+                    errors.required(&path.field(key), "");
                 }
             }
         }
-        (None, Some(service)) => self::service(faults, path, service),
-        (None, None) => faults.invalid(path, "", "resource or service backend is required"),
+        (None, Some(service)) => self::service(errors, path, service),
+        (None, None) => errors.invalid(path, "", "resource or service backend is required"),
     }
 }
 
-fn service(faults: &mut Faults, path: &Path<'_>, service: &Value) {
+fn service(errors: &mut ErrorList, path: &Path<'_>, service: &Value) {
     let service_path = path.field("service");
     let name = text(service, "name");
     if name.is_empty() {
-        faults.required(&service_path.field("name"), "");
+        errors.required(&service_path.field("name"), "");
     } else {
-        faults.each(&service_path.field("name"), name, names::dns_label(name));
+        errors.each(&service_path.field("name"), name, names::dns_label(name));
     }
     let port_path = service_path.field("port");
     let port = get(service, "port").unwrap_or(&Value::Null);
     match (text(port, "name"), int(port, "number").unwrap_or(0)) {
-        ("", 0) => faults.required(path, "port name or number is required"),
+        ("", 0) => errors.required(path, "port name or number is required"),
         ("", number) => {
             for wrong in names::port_number(number) {
-                faults.invalid(&port_path.field("number"), number, wrong);
+                errors.invalid(&port_path.field("number"), number, wrong);
             }
         }
-        (name, 0) => faults.each(&port_path.field("name"), name, names::port_name(name)),
-        _ => faults.invalid(path, "", "cannot set both port name & port number"),
+        (name, 0) => errors.each(&port_path.field("name"), name, names::port_name(name)),
+        _ => errors.invalid(path, "", "cannot set both port name & port number"),
     }
 }
 
 /// Validates `status.loadBalancer`.
-fn balancer(faults: &mut Faults, status: &Value) {
+fn balancer(errors: &mut ErrorList, status: &Value) {
     let root = Path::root("status");
     let balancer = root.field("loadBalancer");
     let list = balancer.field("ingress");
@@ -199,14 +199,14 @@ fn balancer(faults: &mut Faults, status: &Value) {
         let path = list.index(index);
         let (ip, host) = (text(point, "ip"), text(point, "hostname"));
         if !ip.is_empty() {
-            faults.each(&path.field("ip"), ip, names::ip(ip));
+            errors.each(&path.field("ip"), ip, names::ip(ip));
         }
         if !host.is_empty() {
             if host.parse::<IpAddr>().is_ok() {
                 let detail = "must be a DNS name, not an IP address";
-                faults.invalid(&path.field("hostname"), host, detail);
+                errors.invalid(&path.field("hostname"), host, detail);
             } else {
-                faults.each(&path.field("hostname"), host, names::dns_subdomain(host));
+                errors.each(&path.field("hostname"), host, names::dns_subdomain(host));
             }
         }
     }
@@ -261,9 +261,9 @@ fn class() -> Kind {
                 }
             },
             check: check_class,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let controller = |class| get(spec(class), "controller");
-                faults.immutable(&SPEC.field("controller"), controller(new), controller(old));
+                errors.immutable(&SPEC.field("controller"), controller(new), controller(old));
             },
             cells: |object, _| {
                 let spec = spec(object);
@@ -278,47 +278,47 @@ fn class() -> Kind {
         })
 }
 
-fn check_class(faults: &mut Faults, object: &Value) {
+fn check_class(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let controller = text(spec, "controller");
     let path = SPEC.field("controller");
     if controller.len() > MAX_CONTROLLER {
-        faults.too_long(&path, MAX_CONTROLLER);
+        errors.too_long(&path, MAX_CONTROLLER);
     }
     match controller.split_once('/') {
-        _ if controller.is_empty() => faults.required(&path, ""),
+        _ if controller.is_empty() => errors.required(&path, ""),
         Some((host, rest)) if !host.is_empty() && !rest.is_empty() => {
-            faults.each(&path, controller, names::dns_subdomain(host));
+            errors.each(&path, controller, names::dns_subdomain(host));
         }
-        _ => faults.invalid(&path, controller, DOMAIN_PATH),
+        _ => errors.invalid(&path, controller, DOMAIN_PATH),
     }
     let Some(parameters) = get(spec, "parameters") else { return };
     let path = SPEC.field("parameters");
     let group = text(parameters, "apiGroup");
     if !group.is_empty() {
-        faults.each(&path.field("apiGroup"), group, names::dns_subdomain(group));
+        errors.each(&path.field("apiGroup"), group, names::dns_subdomain(group));
     }
     for key in ["kind", "name"] {
         if text(parameters, key).is_empty() {
-            faults.required(&path.field(key), key_is_required(key));
+            errors.required(&path.field(key), key_is_required(key));
         }
     }
     let namespace = get(parameters, "namespace").and_then(Value::as_str);
     match (text(parameters, "scope"), namespace) {
-        ("", _) => faults.required(&path.field("scope"), ""),
+        ("", _) => errors.required(&path.field("scope"), ""),
         ("Namespace", None | Some("")) => {
             let detail = "`parameters.scope` is set to 'Namespace'";
-            faults.required(&path.field("namespace"), detail);
+            errors.required(&path.field("namespace"), detail);
         }
         ("Namespace", Some(name)) => {
-            faults.each(&path.field("namespace"), name, names::dns_label(name));
+            errors.each(&path.field("namespace"), name, names::dns_label(name));
         }
         ("Cluster", Some(_)) => {
             let detail = "`parameters.scope` is set to 'Cluster'";
-            faults.forbidden(&path.field("namespace"), detail);
+            errors.forbidden(&path.field("namespace"), detail);
         }
         ("Cluster", None) => {}
-        (other, _) => faults.not_supported(&path.field("scope"), other, SCOPES),
+        (other, _) => errors.not_supported(&path.field("scope"), other, SCOPES),
     }
 }
 

@@ -5,10 +5,11 @@ use super::access::{
 };
 use super::age::human_duration;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, condition, is_terminating, spec, status};
 use super::workload::{
-    default_template, named_template_warnings, selects_template, status_faults, template_cells,
+    check_status_counts, default_template, named_template_warnings, selects_template,
+    template_cells,
 };
 use super::{Kind, metadata, names, pod};
 use crate::meta::metadata_str;
@@ -27,7 +28,7 @@ const REPLACEMENTS: &[&str] = &["Failed", "TerminatingOrFailed"];
 const ACTIONS: &[&str] = &["Count", "FailIndex", "FailJob", "Ignore"];
 const MAX_INDEXED: i64 = 100_000;
 /// The immutable fields of a Job's spec.
-const FIXED: &[&str] = &[
+const IMMUTABLE_FIELDS: &[&str] = &[
     "selector",
     "completionMode",
     "podFailurePolicy",
@@ -133,26 +134,26 @@ fn inherit_labels(job: &mut Value) {
     }
 }
 
-fn check(faults: &mut Faults, job: &Value) {
+fn check(errors: &mut ErrorList, job: &Value) {
     let spec = spec(job);
-    generated_selector(faults, job);
-    validate_spec(faults, &SPEC, spec);
+    generated_selector(errors, job);
+    validate_spec(errors, &SPEC, spec);
     let path = SPEC.field("selector");
     match get(spec, "selector") {
-        None => faults.required(&path, ""),
+        None => errors.required(&path, ""),
         Some(selector) => {
-            metadata::label_selector(faults, &path, selector);
+            metadata::label_selector(errors, &path, selector);
             if let (Ok(parsed), Some(template)) =
                 (LabelSelector::from_value(selector), get(spec, "template"))
             {
-                selects_template(faults, &SPEC.field("template"), &parsed, template);
+                selects_template(errors, &SPEC.field("template"), &parsed, template);
             }
         }
     }
 }
 
 /// Validates the generated labels and selector, unless `manualSelector` is set.
-fn generated_selector(faults: &mut Faults, job: &Value) {
+fn generated_selector(errors: &mut ErrorList, job: &Value) {
     let spec = spec(job);
     if spec["manualSelector"] == true {
         return;
@@ -161,7 +162,7 @@ fn generated_selector(faults: &mut Faults, job: &Value) {
     let (name, uid) = (metadata_str(job, "name"), metadata_str(job, "uid"));
     let metadata = Path::root("metadata");
     if uid.is_empty() {
-        return faults.required(&metadata.field("uid"), "");
+        return errors.required(&metadata.field("uid"), "");
     }
     let template = SPEC.field("template");
     let template_metadata = template.field("metadata");
@@ -171,9 +172,9 @@ fn generated_selector(faults: &mut Faults, job: &Value) {
         [(UID_LABEL, uid), (NAME_LABEL, name), (OLD_UID_LABEL, uid), (OLD_NAME_LABEL, name)]
     {
         match labels.get(key).and_then(Value::as_str) {
-            None => faults.required(&path.key(key), &format!("must be '{expected}'")),
+            None => errors.required(&path.key(key), &format!("must be '{expected}'")),
             Some(value) if value != expected => {
-                faults.invalid(&path.key(key), labels.clone(), format!("must be '{expected}'"));
+                errors.invalid(&path.key(key), labels.clone(), format!("must be '{expected}'"));
             }
             Some(_) => {}
         }
@@ -181,12 +182,12 @@ fn generated_selector(faults: &mut Faults, job: &Value) {
     let expected = json!({UID_LABEL: uid, NAME_LABEL: name, OLD_UID_LABEL: uid,
         OLD_NAME_LABEL: name});
     if LabelSelector::from_value(selector).is_ok_and(|s| !s.matches(&expected)) {
-        faults.invalid(&SPEC.field("selector"), selector.clone(), "`selector` not auto-generated");
+        errors.invalid(&SPEC.field("selector"), selector.clone(), "`selector` not auto-generated");
     }
 }
 
 /// Validates the spec of a Job or job template, except its selector.
-pub(super) fn validate_spec(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+pub(super) fn validate_spec(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     for key in [
         "parallelism",
         "completions",
@@ -196,85 +197,85 @@ pub(super) fn validate_spec(faults: &mut Faults, path: &Path<'_>, spec: &Value) 
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ] {
-        faults.non_negative(&path.field(key), int(spec, key));
+        errors.non_negative(&path.field(key), int(spec, key));
     }
-    indexed(faults, path, spec);
+    indexed(errors, path, spec);
     if get(spec, "podFailurePolicy").is_some() {
-        failure_policy(faults, path, spec);
+        failure_policy(errors, path, spec);
     }
-    success_policy(faults, path, spec);
+    success_policy(errors, path, spec);
     if let Some(policy) = get(spec, "podReplacementPolicy").and_then(Value::as_str) {
         let path = path.field("podReplacementPolicy");
         if get(spec, "podFailurePolicy").is_some() && policy != "Failed" {
-            faults.not_supported(&path, policy, &["Failed"]);
+            errors.not_supported(&path, policy, &["Failed"]);
         } else if !REPLACEMENTS.contains(&policy) {
-            faults.not_supported(&path, policy, REPLACEMENTS);
+            errors.not_supported(&path, policy, REPLACEMENTS);
         }
     }
     if let Some(manager) = get(spec, "managedBy").and_then(Value::as_str) {
         let path = path.field("managedBy");
         if !manager.contains('/') {
-            faults.invalid(
+            errors.invalid(
                 &path,
                 manager,
                 "must be a domain-prefixed path (such as \"acme.io/foo\")",
             );
         }
         if manager.len() > 63 {
-            faults.too_long(&path, 63);
+            errors.too_long(&path, 63);
         }
     }
-    template(faults, &path.field("template"), spec);
+    template(errors, &path.field("template"), spec);
 }
 
-fn template(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn template(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let template = get(spec, "template").unwrap_or(&Value::Null);
-    pod::validate_any_template(faults, path, template);
+    pod::validate_any_template(errors, path, template);
     let policy = template.get("spec").map_or("", |s| text(s, "restartPolicy"));
     let spec_path = path.field("spec");
     let path = spec_path.field("restartPolicy");
     match policy {
         "" | "Always" => {
-            faults.required(&path, "valid values: \"OnFailure\", \"Never\"");
+            errors.required(&path, "valid values: \"OnFailure\", \"Never\"");
         }
         "OnFailure" if get(spec, "podFailurePolicy").is_some() => {
             let detail = "only \"Never\" is supported when podFailurePolicy is specified";
-            faults.invalid(&path, policy, detail);
+            errors.invalid(&path, policy, detail);
         }
         "OnFailure" | "Never" => {}
-        other => faults.not_supported(&path, other, &["Never", "OnFailure"]),
+        other => errors.not_supported(&path, other, &["Never", "OnFailure"]),
     }
 }
 
-fn indexed(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn indexed(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let mode = text(spec, "completionMode");
     let completions = int(spec, "completions");
     let is_indexed = mode == "Indexed";
     if !mode.is_empty() && !MODES.contains(&mode) {
-        faults.not_supported(&path.field("completionMode"), mode, MODES);
+        errors.not_supported(&path.field("completionMode"), mode, MODES);
     }
     if is_indexed {
         if completions.is_none() {
             let detail = "when completion mode is Indexed";
-            faults.required(&path.field("completions"), detail);
+            errors.required(&path.field("completions"), detail);
         }
         let parallelism = int(spec, "parallelism").unwrap_or(0);
         if parallelism > MAX_INDEXED {
             let detail = format!(
                 "must be less than or equal to {MAX_INDEXED} when completion mode is Indexed"
             );
-            faults.invalid(&path.field("parallelism"), parallelism, detail);
+            errors.invalid(&path.field("parallelism"), parallelism, detail);
         }
     }
     let Some(limit) = int(spec, "backoffLimitPerIndex") else {
         if get(spec, "maxFailedIndexes").is_some() {
             let detail = "when maxFailedIndexes is specified";
-            faults.required(&path.field("backoffLimitPerIndex"), detail);
+            errors.required(&path.field("backoffLimitPerIndex"), detail);
         }
         return;
     };
     if !is_indexed {
-        faults.invalid(
+        errors.invalid(
             &path.field("backoffLimitPerIndex"),
             limit,
             "requires indexed completion mode",
@@ -284,11 +285,11 @@ fn indexed(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
         && most > completions
     {
         let detail = "must be less than or equal to completions";
-        faults.invalid(&path.field("maxFailedIndexes"), most, detail);
+        errors.invalid(&path.field("maxFailedIndexes"), most, detail);
     }
 }
 
-fn failure_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn failure_policy(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let path = path.field("podFailurePolicy");
     let list = path.field("rules");
     let policy = get(spec, "podFailurePolicy").unwrap_or(&Value::Null);
@@ -302,78 +303,78 @@ fn failure_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
         let action = text(rule, "action");
         let action_path = path.field("action");
         if action.is_empty() {
-            faults.required(&action_path, &format!("valid values: {ACTIONS:?}"));
+            errors.required(&action_path, &format!("valid values: {ACTIONS:?}"));
         } else if action == "FailIndex" && get(spec, "backoffLimitPerIndex").is_none() {
-            faults.invalid(&action_path, action, "requires the backoffLimitPerIndex to be set");
+            errors.invalid(&action_path, action, "requires the backoffLimitPerIndex to be set");
         } else if !ACTIONS.contains(&action) {
-            faults.not_supported(&action_path, action, ACTIONS);
+            errors.not_supported(&action_path, action, ACTIONS);
         }
         let by_code = get(rule, "onExitCodes");
         let by_condition = len(rule, "onPodConditions") > 0;
         if let Some(codes) = by_code {
-            exit_codes(faults, &path.field("onExitCodes"), codes, &containers);
+            exit_codes(errors, &path.field("onExitCodes"), codes, &containers);
         }
         for (index, pattern) in items(rule, "onPodConditions") {
             let list = path.field("onPodConditions");
             let (path, status) = (list.index(index), text(pattern, "status"));
-            faults.required_name(&path, pattern, "type", names::label_key);
-            faults.one_of(&path.field("status"), status, &["False", "True", "Unknown"]);
+            errors.required_name(&path, pattern, "type", names::label_key);
+            errors.one_of(&path.field("status"), status, &["False", "True", "Unknown"]);
         }
         match (by_code.is_some(), by_condition) {
             (true, true) => {
                 let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
-                faults.invalid(&path, rule.clone(), detail);
+                errors.invalid(&path, rule.clone(), detail);
             }
             (false, false) => {
                 let detail = "specifying one of OnExitCodes and OnPodConditions is required";
-                faults.invalid(&path, rule.clone(), detail);
+                errors.invalid(&path, rule.clone(), detail);
             }
             _ => {}
         }
     }
 }
 
-fn exit_codes(faults: &mut Faults, path: &Path<'_>, codes: &Value, containers: &[&str]) {
+fn exit_codes(errors: &mut ErrorList, path: &Path<'_>, codes: &Value, containers: &[&str]) {
     let operator = text(codes, "operator");
     let operators = &["In", "NotIn"];
     let operator_path = path.field("operator");
     if operator.is_empty() {
-        faults.required(&operator_path, &format!("valid values: {operators:?}"));
+        errors.required(&operator_path, &format!("valid values: {operators:?}"));
     } else if !operators.contains(&operator) {
-        faults.not_supported(&operator_path, operator, operators);
+        errors.not_supported(&operator_path, operator, operators);
     }
     if let Some(name) = get(codes, "containerName").and_then(Value::as_str)
         && !containers.contains(&name)
     {
         let detail = "must be one of the container or initContainer names in the pod template";
-        faults.invalid(&path.field("containerName"), name, detail);
+        errors.invalid(&path.field("containerName"), name, detail);
     }
     let list = path.field("values");
     if len(codes, "values") == 0 {
-        faults.invalid(&list, json!([]), "at least one value is required");
+        errors.invalid(&list, json!([]), "at least one value is required");
     }
     let mut seen = Vec::new();
     for (index, value) in items(codes, "values") {
         let path = list.index(index);
         if seen.contains(&value) {
-            faults.duplicate(&path, value.clone());
+            errors.duplicate(&path, value.clone());
         } else if operator == "In" && value == 0 {
-            faults.invalid(&path, 0, "must not be 0 for the In operator");
+            errors.invalid(&path, 0, "must not be 0 for the In operator");
         }
         seen.push(value);
     }
 }
 
-fn success_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn success_policy(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let Some(policy) = get(spec, "successPolicy") else { return };
     let path = path.field("successPolicy");
     if text(spec, "completionMode") != "Indexed" {
-        faults.invalid(&path, policy.clone(), "requires indexed completion mode");
+        errors.invalid(&path, policy.clone(), "requires indexed completion mode");
         return;
     }
     let list = path.field("rules");
     if len(policy, "rules") == 0 {
-        faults.required(
+        errors.required(
             &list,
             "at least one rules must be specified when the successPolicy is specified",
         );
@@ -383,24 +384,24 @@ fn success_policy(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
         let count = int(rule, "succeededCount");
         if count.is_none() && get(rule, "succeededIndexes").is_none() {
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
-            faults.required(&path, detail);
+            errors.required(&path, detail);
         }
-        faults.non_negative(&path.field("succeededCount"), count);
+        errors.non_negative(&path.field("succeededCount"), count);
         if let (Some(count), Some(all)) = (count, int(spec, "completions"))
             && count > all
         {
             let detail = format!(
                 "must be less than or equal to {all} (the number of specified completions)"
             );
-            faults.invalid(&path.field("succeededCount"), count, detail);
+            errors.invalid(&path.field("succeededCount"), count, detail);
         }
     }
 }
 
-fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
+fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
     let counts = ["active", "succeeded", "failed", "ready", "terminating"];
-    status_faults(
-        faults,
+    check_status_counts(
+        errors,
         new,
         &counts,
         &[("ready", "active", "cannot set more ready pods than active")],
@@ -412,26 +413,26 @@ fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
     for key in ["failed", "succeeded"].into_iter().filter(|key| *key == "failed" || !is_elastic) {
         let count = int(now, key).unwrap_or(0);
         if count < int(before, key).unwrap_or(0) {
-            faults.invalid(&root.field(key), count, format!("cannot decrease the {key} counter"));
+            errors.invalid(&root.field(key), count, format!("cannot decrease the {key} counter"));
         }
     }
     if !text(now, "completedIndexes").is_empty() && spec(new)["completionMode"] != "Indexed" {
         let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
-        faults.invalid(&root.field("completedIndexes"), now["completedIndexes"].clone(), detail);
+        errors.invalid(&root.field("completedIndexes"), now["completedIndexes"].clone(), detail);
     }
     for kind in ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"] {
         if condition(old, kind) == "True" && condition(new, kind) != "True" {
             let detail = format!("cannot disable the terminal {kind}=True condition");
-            faults.invalid(&root.field("conditions"), now["conditions"].clone(), detail);
+            errors.invalid(&root.field("conditions"), now["conditions"].clone(), detail);
         }
     }
 }
 
-fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
+fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
     let (now, before) = (spec(new), spec(old));
-    completions(faults, now, before);
-    for key in FIXED {
-        faults.immutable(&SPEC.field(key), get(now, key), get(before, key));
+    completions(errors, now, before);
+    for key in IMMUTABLE_FIELDS {
+        errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
     }
     let path = SPEC.field("template");
     let mut compared = before.get("template").cloned().unwrap_or_default();
@@ -458,12 +459,12 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
         }
     }
     if !equivalent(template, &compared) {
-        faults.invalid(&path, template.clone(), "field is immutable");
+        errors.invalid(&path, template.clone(), "field is immutable");
     }
 }
 
 /// An indexed Job may change `completions` together with `parallelism`.
-fn completions(faults: &mut Faults, now: &Value, before: &Value) {
+fn completions(errors: &mut ErrorList, now: &Value, before: &Value) {
     let path = SPEC.field("completions");
     let changed = get(now, "completions") != get(before, "completions");
     if !changed {
@@ -473,10 +474,10 @@ fn completions(faults: &mut Faults, now: &Value, before: &Value) {
         && get(before, "completions").is_some()
         && get(now, "completions").is_some();
     if !grows {
-        faults.immutable(&path, get(now, "completions"), get(before, "completions"));
+        errors.immutable(&path, get(now, "completions"), get(before, "completions"));
     } else if int(now, "completions") != int(now, "parallelism") {
         let detail = format!("can only be modified in tandem with {}", SPEC.field("parallelism"));
-        faults.invalid(&path, now["completions"].clone(), detail);
+        errors.invalid(&path, now["completions"].clone(), detail);
     }
 }
 

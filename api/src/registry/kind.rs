@@ -57,7 +57,7 @@ pub struct Kind {
     /// A PUT must specify `resourceVersion`.
     pub needs_revision: bool,
     /// A DELETE responds with the object instead of a `Status`.
-    pub comes_back_deleted: bool,
+    pub returns_deleted_object: bool,
     /// For a kind that has no controller yet, the action that does not happen.
     pub idle: Option<&'static str>,
     /// Adds the descriptions of the kind and its referenced types to a generator, if there are any.
@@ -262,7 +262,7 @@ pub trait Strategy: Send + Sync {
 
     /// Whether the desired state changed, which increments `metadata.generation`.
     fn desired_changed(&self, new: &Value, old: &Value) -> bool {
-        index::differ_beside_status(new, old)
+        index::differ_except_status(new, old)
     }
 
     /// The error message if a name is invalid for this kind. `validate` applies the same rule.

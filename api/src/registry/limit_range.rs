@@ -3,7 +3,7 @@
 use super::Kind;
 use super::access::{child, fields, get, items, items_mut, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::Rules;
 use crate::quantity::Quantity;
 use k8s_openapi::api::core::v1::LimitRange;
@@ -35,7 +35,7 @@ fn fill(item: &mut Value, to: &str, from: &str) {
     }
 }
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let list = SPEC.field("limits");
     let none = Value::Null;
     let mut seen: Vec<&str> = Vec::new();
@@ -44,17 +44,17 @@ fn body(faults: &mut Faults, object: &Value) {
         let kind = text(item, "type");
         if !matches!(kind, "Container" | "Pod" | "PersistentVolumeClaim") && !kind.contains('/') {
             let detail = "must be a standard limit type or fully qualified";
-            faults.invalid(&path.field("type"), kind, detail);
+            errors.invalid(&path.field("type"), kind, detail);
         }
         if seen.contains(&kind) {
-            faults.duplicate(&path.field("type"), kind);
+            errors.duplicate(&path.field("type"), kind);
         }
         seen.push(kind);
         if kind == "Pod" {
             for key in ["default", "defaultRequest"] {
                 if fields(&item[key]).next().is_some() {
                     let detail = "may not be specified when `type` is 'Pod'";
-                    faults.forbidden(&path.field(key), detail);
+                    errors.forbidden(&path.field(key), detail);
                 }
             }
         }
@@ -62,14 +62,14 @@ fn body(faults: &mut Faults, object: &Value) {
         if kind == "PersistentVolumeClaim" && !storage("min") && !storage("max") {
             let detail =
                 "either minimum or maximum storage value is required, but neither was provided";
-            faults.required(&path.field("limits"), detail);
+            errors.required(&path.field("limits"), detail);
         }
-        bounds(faults, &path, item);
+        bounds(errors, &path, item);
     }
 }
 
 /// Checks that each resource's minimum, default request, default limit and maximum are in order.
-fn bounds(faults: &mut Faults, path: &Path<'_>, item: &Value) {
+fn bounds(errors: &mut ErrorList, path: &Path<'_>, item: &Value) {
     let mut names: Vec<&String> =
         ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"]
             .iter()
@@ -80,7 +80,7 @@ fn bounds(faults: &mut Faults, path: &Path<'_>, item: &Value) {
     for name in names {
         let at = |map: &str| Quantity::from_value(item[map].get(name.as_str())?).ok();
         let shown = |map: &str| item[map][name.as_str()].as_str().unwrap_or("").to_owned();
-        let greater = |faults: &mut Faults, (low, low_word), (high, high_word), place: &str| {
+        let greater = |errors: &mut ErrorList, (low, low_word), (high, high_word), place: &str| {
             if let (Some(a), Some(b)) = (at(low), at(high))
                 && a > b
             {
@@ -90,21 +90,21 @@ fn bounds(faults: &mut Faults, path: &Path<'_>, item: &Value) {
                     shown(high)
                 );
                 let map = path.field(place);
-                faults.invalid(&map.key(name), shown(place), detail);
+                errors.invalid(&map.key(name), shown(place), detail);
             }
         };
         let (min, max) = (("min", "min"), ("max", "max"));
         let request = ("defaultRequest", "default request");
-        greater(faults, min, max, "min");
-        greater(faults, min, request, "defaultRequest");
-        greater(faults, request, max, "defaultRequest");
-        greater(faults, request, ("default", "default limit"), "defaultRequest");
-        greater(faults, min, ("default", "default"), "default");
-        greater(faults, ("default", "default"), max, "default");
+        greater(errors, min, max, "min");
+        greater(errors, min, request, "defaultRequest");
+        greater(errors, request, max, "defaultRequest");
+        greater(errors, request, ("default", "default limit"), "defaultRequest");
+        greater(errors, min, ("default", "default"), "default");
+        greater(errors, ("default", "default"), max, "default");
         let map = path.field("maxLimitRequestRatio");
         if at("maxLimitRequestRatio").is_some_and(|ratio| ratio < Quantity::from_i64(1)) {
             let ratio = shown("maxLimitRequestRatio");
-            faults.invalid(&map.key(name), ratio.as_str(), format!("ratio {ratio} is less than 1"));
+            errors.invalid(&map.key(name), ratio.as_str(), format!("ratio {ratio} is less than 1"));
         }
     }
 }
@@ -135,10 +135,10 @@ mod tests {
         assert_eq!(item["defaultRequest"], json!({"cpu": "2", "memory": "1Gi"}));
         assert!(kind.strategy.validate(&object).is_empty());
         object["spec"]["limits"][0]["min"]["cpu"] = "3".into();
-        let faults: Vec<String> =
+        let errors: Vec<String> =
             kind.strategy.validate(&object).iter().map(ToString::to_string).collect();
         assert_eq!(
-            faults[0],
+            errors[0],
             "spec.limits[0].min[cpu]: Invalid value: \"3\": min value 3 is greater than max value 2"
         );
     }

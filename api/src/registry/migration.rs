@@ -3,7 +3,7 @@
 use super::access::{equivalent, get, text};
 use super::builder::define;
 use super::conditions;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, condition, spec, status};
 use super::{Kind, names};
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
@@ -21,9 +21,9 @@ pub(super) fn entries() -> Vec<Kind> {
             .status_ignoring(&["metadata", "spec"])
             .rules(Rules {
                 check,
-                check_change: |faults, new, old| {
+                check_change: |errors, new, old| {
                     if !equivalent(spec(new), spec(old)) {
-                        faults.invalid(&SPEC, spec(new).clone(), "field is immutable");
+                        errors.invalid(&SPEC, spec(new).clone(), "field is immutable");
                     }
                 },
                 check_status,
@@ -33,16 +33,16 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let path = SPEC.field("resource");
     let (group, plural) = names_of(object);
     if plural.is_empty() {
-        faults.required(&path.field("resource"), "resource is required to be set");
+        errors.required(&path.field("resource"), "resource is required to be set");
     } else {
-        faults.each(&path.field("resource"), plural, names::dns_label(plural));
+        errors.each(&path.field("resource"), plural, names::dns_label(plural));
     }
     if !group.is_empty() {
-        faults.each(&path.field("group"), group, names::dns_subdomain(group));
+        errors.each(&path.field("group"), group, names::dns_subdomain(group));
     }
 }
 
@@ -59,21 +59,21 @@ fn resource(object: &Value) -> String {
     }
 }
 
-fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
-    conditions::check(faults, &STATUS.field("conditions"), status(new));
+fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
+    conditions::check(errors, &STATUS.field("conditions"), status(new));
     let path = STATUS.field("resourceVersion");
     let (now, before) =
         (text(status(new), "resourceVersion"), text(status(old), "resourceVersion"));
     if !now.bytes().all(|b| b.is_ascii_digit()) {
-        faults.invalid(&path, now, format!("resource version is not well formed: {now}"));
+        errors.invalid(&path, now, format!("resource version is not well formed: {now}"));
     }
     if !before.is_empty() && now != before {
-        faults.invalid(&path, now, "field is immutable");
+        errors.invalid(&path, now, "field is immutable");
     }
     let holds = |object: &Value, kind: &str| condition(object, kind) == "True";
     let (done, failed) = (holds(new, "Succeeded"), holds(new, "Failed"));
     let running = holds(new, "Running");
-    for (wrong, told) in [
+    for (wrong, detail) in [
         (done && failed, "Both success and failed conditions cannot be true at the same time"),
         (done && running, "Running condition cannot be true when success condition is true"),
         (failed && running, "Running condition cannot be true when failed condition is true"),
@@ -88,7 +88,7 @@ fn check_status(faults: &mut Faults, new: &Value, old: &Value) {
     ] {
         if wrong {
             let all = get(status(new), "conditions").cloned().unwrap_or_default();
-            faults.invalid(&STATUS.field("conditions"), all, told);
+            errors.invalid(&STATUS.field("conditions"), all, detail);
         }
     }
 }

@@ -23,14 +23,12 @@ mod disruption;
 mod endpoint_slice;
 mod endpoints;
 mod event;
-mod fault;
+mod field;
 mod flow;
 mod index;
 mod ingress;
 mod job;
 mod kind;
-#[cfg(test)]
-mod kinds_faults_tests;
 #[cfg(test)]
 mod kinds_tests;
 mod limit_range;
@@ -58,6 +56,8 @@ mod template;
 mod tests;
 mod trust_bundle;
 pub mod usage;
+#[cfg(test)]
+mod validation_tests;
 mod volume;
 mod webhook;
 mod workload;

@@ -131,14 +131,14 @@ pub(super) fn condition_reason(text: &str) -> Vec<String> {
     let begins = text.starts_with(|c: char| c.is_ascii_alphabetic());
     let ends = !text.ends_with([',', ':']);
     let inner = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b',' | b':');
-    let sound = begins && ends && text.bytes().all(inner);
-    if sound { Vec::new() } else { vec![CONDITION_REASON.into()] }
+    let is_valid = begins && ends && text.bytes().all(inner);
+    if is_valid { Vec::new() } else { vec![CONDITION_REASON.into()] }
 }
 
 /// An environment variable's name.
 pub(super) fn env_name(text: &str) -> Vec<String> {
-    let sound = text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
-    if sound { Vec::new() } else { vec![ENV_NAME.into()] }
+    let is_valid = text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
+    if is_valid { Vec::new() } else { vec![ENV_NAME.into()] }
 }
 
 /// A key of a ConfigMap or Secret.
@@ -193,8 +193,8 @@ pub(super) fn port_number(number: i64) -> Vec<String> {
 
 /// The name of an HTTP header.
 pub(super) fn http_header(text: &str) -> Vec<String> {
-    let sound = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    if sound { Vec::new() } else { vec![HTTP_HEADER.into()] }
+    let is_valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    if is_valid { Vec::new() } else { vec![HTTP_HEADER.into()] }
 }
 
 /// An IP address.
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_apart() {
+    fn checks_accept_valid_and_reject_invalid_names() {
         for (check, good, bad) in [
             (dns_label as fn(&str) -> Vec<String>, "a-1", "a."),
             (dns_label, "1a", "A"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn long_names_are_refused() {
+    fn long_names_are_rejected() {
         assert_eq!(dns_label(&"a".repeat(64)), ["must be no more than 63 bytes"]);
         assert_eq!(dns_subdomain(&"a".repeat(254)), ["must be no more than 253 bytes"]);
     }

@@ -3,7 +3,7 @@
 use super::access::{carry_over, child, default_to, existing, get, items, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::meta::{metadata_str, str_at};
@@ -26,11 +26,11 @@ pub(super) fn entries() -> Vec<Kind> {
     vec![namespace]
 }
 
-fn finalizer_names(faults: &mut Faults, object: &Value) {
+fn finalizer_names(errors: &mut ErrorList, object: &Value) {
     let root = Path::root("spec");
     let path = root.field("finalizers");
     for (_, name) in object.get("spec").into_iter().flat_map(|s| items(s, "finalizers")) {
-        metadata::finalizer_name(faults, &path, name.as_str().unwrap_or(""), &path);
+        metadata::finalizer_name(errors, &path, name.as_str().unwrap_or(""), &path);
     }
 }
 
@@ -72,15 +72,15 @@ impl Strategy for NamespaceRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_label);
-        finalizer_names(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_label);
+        finalizer_names(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target == Target::Finalize {
-            finalizer_names(&mut faults, new);
+            finalizer_names(&mut errors, new);
         }
         if target == Target::Status {
             let root = Path::root("status");
@@ -90,13 +90,13 @@ impl Strategy for NamespaceRules {
                 new.get("metadata").is_some_and(|m| get(m, "deletionTimestamp").is_some());
             if !deleted && phase != "Active" {
                 let detail = "may only be 'Active' if `deletionTimestamp` is empty";
-                faults.invalid(&path, phase, detail);
+                errors.invalid(&path, phase, detail);
             } else if deleted && phase != "Terminating" {
                 let detail = "may only be 'Terminating' if `deletionTimestamp` is not empty";
-                faults.invalid(&path, phase, detail);
+                errors.invalid(&path, phase, detail);
             }
         }
-        faults.0
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {

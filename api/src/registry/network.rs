@@ -2,7 +2,7 @@
 
 use super::access::{child, default_to, get, int, items, items_mut, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::selector;
 use super::rules::{Rules, spec};
 use super::{Kind, metadata, names};
@@ -51,10 +51,10 @@ fn default_policy(object: &mut Value) {
     }
 }
 
-fn check_policy(faults: &mut Faults, object: &Value) {
+fn check_policy(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     if let Some(selector) = get(spec, "podSelector") {
-        metadata::label_selector(faults, &SPEC.field("podSelector"), selector);
+        metadata::label_selector(errors, &SPEC.field("podSelector"), selector);
     }
     for (way, peers) in [("ingress", "from"), ("egress", "to")] {
         let list = SPEC.field(way);
@@ -62,95 +62,95 @@ fn check_policy(faults: &mut Faults, object: &Value) {
             let path = list.index(index);
             let ports = path.field("ports");
             for (at, port) in items(rule, "ports") {
-                policy_port(faults, &ports.index(at), port);
+                policy_port(errors, &ports.index(at), port);
             }
             let list = path.field(peers);
             for (at, peer) in items(rule, peers) {
-                self::peer(faults, &list.index(at), peer);
+                self::peer(errors, &list.index(at), peer);
             }
         }
     }
     let path = SPEC.field("policyTypes");
     if len(spec, "policyTypes") > 2 {
         let shown = spec["policyTypes"].clone();
-        return faults.invalid(&path, shown, "may not specify more than two policyTypes");
+        return errors.invalid(&path, shown, "may not specify more than two policyTypes");
     }
     for (index, kind) in items(spec, "policyTypes") {
         let kind = kind.as_str().unwrap_or("");
         if !POLICY_TYPES.contains(&kind) {
-            faults.not_supported(&path.index(index), kind, POLICY_TYPES);
+            errors.not_supported(&path.index(index), kind, POLICY_TYPES);
         }
     }
 }
 
-fn policy_port(faults: &mut Faults, path: &Path<'_>, port: &Value) {
+fn policy_port(errors: &mut ErrorList, path: &Path<'_>, port: &Value) {
     let protocol = text(port, "protocol");
     if !protocol.is_empty() && !PROTOCOLS.contains(&protocol) {
-        faults.not_supported(&path.field("protocol"), protocol, PROTOCOLS);
+        errors.not_supported(&path.field("protocol"), protocol, PROTOCOLS);
     }
     let end = int(port, "endPort");
     let (port_path, end_path) = (path.field("port"), path.field("endPort"));
     match get(port, "port") {
         Some(Value::String(name)) => {
             if let Some(end) = end {
-                faults.invalid(&end_path, end, "may not be specified when `port` is non-numeric");
+                errors.invalid(&end_path, end, "may not be specified when `port` is non-numeric");
             }
-            faults.each(&port_path, name, names::port_name(name));
+            errors.each(&port_path, name, names::port_name(name));
         }
         Some(number) => {
             let number = number.as_i64().unwrap_or(0);
             for wrong in names::port_number(number) {
-                faults.invalid(&port_path, number, wrong);
+                errors.invalid(&port_path, number, wrong);
             }
             let Some(end) = end else { return };
             if end < number {
-                faults.invalid(&end_path, end, "must be greater than or equal to `port`");
+                errors.invalid(&end_path, end, "must be greater than or equal to `port`");
             }
             for wrong in names::port_number(end) {
-                faults.invalid(&end_path, end, wrong);
+                errors.invalid(&end_path, end, wrong);
             }
         }
         None if end.is_some() => {
-            faults.required(&port_path, "must be specified when `endPort` is set");
+            errors.required(&port_path, "must be specified when `endPort` is set");
         }
         None => {}
     }
 }
 
-fn peer(faults: &mut Faults, path: &Path<'_>, peer: &Value) {
+fn peer(errors: &mut ErrorList, path: &Path<'_>, peer: &Value) {
     let mut found = 0;
     for key in ["podSelector", "namespaceSelector"] {
         if let Some(selector) = get(peer, key) {
             found += 1;
-            metadata::label_selector(faults, &path.field(key), selector);
+            metadata::label_selector(errors, &path.field(key), selector);
         }
     }
     if let Some(block) = get(peer, "ipBlock") {
         found += 1;
-        ip_block(faults, &path.field("ipBlock"), block);
+        ip_block(errors, &path.field("ipBlock"), block);
     }
     if found == 0 {
-        faults.required(path, "must specify a peer");
+        errors.required(path, "must specify a peer");
     } else if found > 1 && get(peer, "ipBlock").is_some() {
-        faults.forbidden(path, "may not specify both ipBlock and another peer");
+        errors.forbidden(path, "may not specify both ipBlock and another peer");
     }
 }
 
-fn ip_block(faults: &mut Faults, path: &Path<'_>, block: &Value) {
+fn ip_block(errors: &mut ErrorList, path: &Path<'_>, block: &Value) {
     let whole = text(block, "cidr");
     if whole.is_empty() {
-        return faults.required(&path.field("cidr"), "");
+        return errors.required(&path.field("cidr"), "");
     }
-    faults.each(&path.field("cidr"), whole, names::cidr(whole));
+    errors.each(&path.field("cidr"), whole, names::cidr(whole));
     let list = path.field("except");
     for (index, except) in items(block, "except") {
         let path = list.index(index);
         let except = except.as_str().unwrap_or("");
         let wrong = names::cidr(except);
         if wrong.is_empty() && names::cidr(whole).is_empty() && !is_strictly_within(except, whole) {
-            faults.invalid(&path, except, "must be a strict subset of `cidr`");
+            errors.invalid(&path, except, "must be a strict subset of `cidr`");
         }
-        faults.each(&path, except, wrong);
+        errors.each(&path, except, wrong);
     }
 }
 
@@ -171,20 +171,20 @@ fn address() -> Kind {
                 Ok(_) => vec!["must be a valid IP address in canonical form".into()],
                 Err(_) => names::ip(name),
             },
-            check: |faults, object| {
+            check: |errors, object| {
                 let path = SPEC.field("parentRef");
                 let Some(parent) = get(spec(object), "parentRef") else {
-                    return faults.required(&path, "");
+                    return errors.required(&path, "");
                 };
                 for key in ["resource", "name"] {
                     if text(parent, key).is_empty() {
-                        faults.required(&path.field(key), "");
+                        errors.required(&path.field(key), "");
                     }
                 }
             },
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let parent = |object| get(spec(object), "parentRef");
-                faults.immutable(&SPEC.field("parentRef"), parent(new), parent(old));
+                errors.immutable(&SPEC.field("parentRef"), parent(new), parent(old));
             },
             cells: |object, _| {
                 let parent = get(spec(object), "parentRef").unwrap_or(&Value::Null);
@@ -203,36 +203,36 @@ fn service_range() -> Kind {
         .columns(&[("Name", "string", 0), ("CIDRs", "string", 0), ("Age", "string", 0)])
         .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
-            check: |faults, object| {
+            check: |errors, object| {
                 let spec = spec(object);
                 let list = SPEC.field("cidrs");
                 match len(spec, "cidrs") {
-                    0 => faults.required(&list, "at least one CIDR required"),
+                    0 => errors.required(&list, "at least one CIDR required"),
                     1 | 2 => {}
                     _ => {
                         let shown = spec["cidrs"].clone();
-                        faults.invalid(&list, shown, "may only hold up to 2 values");
+                        errors.invalid(&list, shown, "may only hold up to 2 values");
                     }
                 }
                 let mut families = Vec::new();
                 for (index, cidr) in items(spec, "cidrs") {
                     let cidr = cidr.as_str().unwrap_or("");
-                    faults.each(&list.index(index), cidr, names::cidr(cidr));
+                    errors.each(&list.index(index), cidr, names::cidr(cidr));
                     families.extend(cidr.parse().map(|range| matches!(range, IpNet::V4(_))));
                 }
                 if families.len() == 2 && families[0] == families[1] {
                     let shown = spec["cidrs"].clone();
                     let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-                    faults.invalid(&list, shown, detail);
+                    errors.invalid(&list, shown, detail);
                 }
             },
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let list = SPEC.field("cidrs");
                 let (now, before) = (spec(new), spec(old));
                 // A CIDR of the second IP family may be added.
                 let kept = items(before, "cidrs").all(|(i, cidr)| now["cidrs"].get(i) == Some(cidr));
                 if !kept {
-                    faults.immutable(&list, get(now, "cidrs"), get(before, "cidrs"));
+                    errors.immutable(&list, get(now, "cidrs"), get(before, "cidrs"));
                 }
             },
             cells: |object, _| {

@@ -5,7 +5,7 @@ use super::access::{
 };
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::pod::{quantity, taints};
 use super::print::or_none;
 use super::{Kind, Strategy, Target, metadata, names};
@@ -70,28 +70,28 @@ impl Strategy for NodeRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        body(&mut faults, new);
-        unique_addresses(&mut faults, new);
+        let mut errors = metadata::validate_update(new, old);
+        body(&mut errors, new);
+        unique_addresses(&mut errors, new);
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
         let root = Path::root("spec");
         if len(before, "podCIDRs") > 0 && now.get("podCIDRs") != before.get("podCIDRs") {
             let detail = "node updates may not change podCIDR except from \"\" to valid";
-            faults.forbidden(&root.field("podCIDRs"), detail);
+            errors.forbidden(&root.field("podCIDRs"), detail);
         }
         let (provider, earlier) = (text(now, "providerID"), text(before, "providerID"));
         if !earlier.is_empty() && provider != earlier {
             let detail = "node updates may not change providerID except from \"\" to valid";
-            faults.forbidden(&root.field("providerID"), detail);
+            errors.forbidden(&root.field("providerID"), detail);
         }
-        faults.0
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {
@@ -126,17 +126,17 @@ impl Strategy for NodeRules {
     }
 }
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let none = Value::Null;
     let spec = object.get("spec").unwrap_or(&none);
     // Upstream reports taints under `metadata.taints`.
     let metadata = Path::root("metadata");
-    taints(faults, &metadata.field("taints"), spec);
+    taints(errors, &metadata.field("taints"), spec);
     let root = Path::root("spec");
     let list = root.field("podCIDRs");
     for (index, cidr) in items(spec, "podCIDRs") {
         let cidr = cidr.as_str().unwrap_or("");
-        faults.each(&list.index(index), cidr, names::cidr(cidr));
+        errors.each(&list.index(index), cidr, names::cidr(cidr));
     }
     let status = Path::root("status");
     for side in ["capacity", "allocatable"] {
@@ -146,19 +146,19 @@ fn body(faults: &mut Faults, object: &Value) {
             let amount = quantity(amount).filter(|q| q.is_negative());
             if let Some(amount) = amount {
                 let detail = "must be greater than or equal to 0";
-                faults.invalid(&path.field(name), amount.to_string(), detail);
+                errors.invalid(&path.field(name), amount.to_string(), detail);
             }
         }
     }
 }
 
-fn unique_addresses(faults: &mut Faults, object: &Value) {
+fn unique_addresses(errors: &mut ErrorList, object: &Value) {
     let root = Path::root("status");
     let list = root.field("addresses");
     let mut seen: Vec<&Value> = Vec::new();
     for (index, address) in object.get("status").into_iter().flat_map(|s| items(s, "addresses")) {
         if seen.contains(&address) {
-            faults.duplicate(&list.index(index), address.clone());
+            errors.duplicate(&list.index(index), address.clone());
         }
         seen.push(address);
     }

@@ -3,13 +3,13 @@
 use super::access::{child, default_to, get, items, items_mut, len, name_cell, text};
 use super::age::age_cell;
 use super::builder::{Builder, define};
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::webhook::{conditions, rule};
 use super::{Kind, Strategy, Target, access, metadata, names};
 use crate::cel::admission::Names;
 use crate::cel::policy::{compile_mutation, policy_names};
 use crate::error::FieldError;
-use crate::selector::qualified_name_fault;
+use crate::selector::qualified_name_error;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1;
 use rkube_cel::Type;
@@ -96,17 +96,17 @@ impl Strategy for PolicyRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        self.body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        self.body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target != Target::Status {
-            self.body(&mut faults, new);
+            self.body(&mut errors, new);
         }
-        faults.0
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -126,95 +126,95 @@ impl Strategy for PolicyRules {
 }
 
 impl PolicyRules {
-    fn body(&self, faults: &mut Faults, object: &Value) {
+    fn body(&self, errors: &mut ErrorList, object: &Value) {
         let root = Path::root("spec");
         let spec = &object["spec"];
         let policy = text(spec, "failurePolicy");
-        faults.one_of(&root.field("failurePolicy"), policy, &["Fail", "Ignore"]);
-        param_kind(faults, &root.field("paramKind"), spec);
+        errors.one_of(&root.field("failurePolicy"), policy, &["Fail", "Ignore"]);
+        param_kind(errors, &root.field("paramKind"), spec);
         let path = root.field("matchConstraints");
         match get(spec, "matchConstraints") {
-            None => faults.required(&path, ""),
+            None => errors.required(&path, ""),
             Some(resources) => {
-                match_resources(faults, &path, resources);
+                match_resources(errors, &path, resources);
                 if len(resources, "resourceRules") == 0 {
-                    faults.required(&path.field("resourceRules"), "");
+                    errors.required(&path.field("resourceRules"), "");
                 }
             }
         }
         let mut known = policy_names(spec);
-        conditions(faults, &root.field("matchConditions"), spec, &known);
-        variables(faults, &root.field("variables"), spec, &mut known);
+        conditions(errors, &root.field("matchConditions"), spec, &known);
+        variables(errors, &root.field("variables"), spec, &mut known);
         if self.mutating {
             let policies = ["IfNeeded", "Never"];
             let policy = text(spec, "reinvocationPolicy");
-            faults.one_of(&root.field("reinvocationPolicy"), policy, &policies);
-            mutations(faults, &root.field("mutations"), spec, known);
+            errors.one_of(&root.field("reinvocationPolicy"), policy, &policies);
+            mutations(errors, &root.field("mutations"), spec, known);
             return;
         }
         if len(spec, "validations") == 0 && len(spec, "auditAnnotations") == 0 {
             let detail = "validations or auditAnnotations must contain at least one item";
-            faults.required(&root.field("validations"), detail);
-            faults.required(&root.field("auditAnnotations"), detail);
+            errors.required(&root.field("validations"), detail);
+            errors.required(&root.field("auditAnnotations"), detail);
         }
         for (i, validation) in items(spec, "validations") {
-            check_validation(faults, &root.field("validations").index(i), validation, &known);
+            check_validation(errors, &root.field("validations").index(i), validation, &known);
         }
-        annotations(faults, &root.field("auditAnnotations"), object, &known);
+        annotations(errors, &root.field("auditAnnotations"), object, &known);
     }
 }
 
-fn param_kind(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn param_kind(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let Some(kind) = get(spec, "paramKind") else { return };
     let version = text(kind, "apiVersion");
     if version.is_empty() {
-        faults.required(&path.field("apiVersion"), "");
+        errors.required(&path.field("apiVersion"), "");
     } else if version.split('/').count() > 2 {
         let detail = format!("unexpected GroupVersion string: {version}");
-        faults.invalid(&path.field("apiVersion"), version, detail);
+        errors.invalid(&path.field("apiVersion"), version, detail);
     }
     let name = text(kind, "kind");
     if name.is_empty() {
-        faults.required(&path.field("kind"), "");
+        errors.required(&path.field("kind"), "");
     } else {
         let wrong = names::dns_label(&name.to_lowercase());
         let wrong: Vec<String> = wrong
             .into_iter()
             .map(|why| format!("may have mixed case, but should otherwise match: {why}"))
             .collect();
-        faults.each(&path.field("kind"), name, wrong);
+        errors.each(&path.field("kind"), name, wrong);
     }
 }
 
-fn match_resources(faults: &mut Faults, path: &Path<'_>, resources: &Value) {
-    faults.one_of(
+fn match_resources(errors: &mut ErrorList, path: &Path<'_>, resources: &Value) {
+    errors.one_of(
         &path.field("matchPolicy"),
         text(resources, "matchPolicy"),
         &["Equivalent", "Exact"],
     );
     for selector in ["namespaceSelector", "objectSelector"] {
         if let Some(value) = get(resources, selector) {
-            metadata::label_selector(faults, &path.field(selector), value);
+            metadata::label_selector(errors, &path.field(selector), value);
         }
     }
     for list in ["resourceRules", "excludeResourceRules"] {
         for (i, item) in items(resources, list) {
-            rule(faults, &path.field(list).index(i), item);
+            rule(errors, &path.field(list).index(i), item);
         }
     }
 }
 
 /// Checks that an expression is present and compiles.
 fn expression(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     (text, missing): (&str, &str),
     compiled: impl FnOnce(&str) -> Option<String>,
 ) {
     if text.trim().is_empty() {
-        faults.required(path, missing);
+        errors.required(path, missing);
     } else if let Some(why) = compiled(text) {
-        faults.invalid(path, text, why);
+        errors.invalid(path, text, why);
     }
 }
 
@@ -223,85 +223,85 @@ fn is_identifier(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-fn variables(faults: &mut Faults, path: &Path<'_>, spec: &Value, known: &mut Names) {
+fn variables(errors: &mut ErrorList, path: &Path<'_>, spec: &Value, known: &mut Names) {
     let mut seen: Vec<&str> = Vec::new();
     let mut pairs = Vec::new();
     for (i, variable) in items(spec, "variables") {
         let path = path.index(i);
         let name = text(variable, "name");
         if name.is_empty() {
-            faults.required(&path.field("name"), "name is not specified");
+            errors.required(&path.field("name"), "name is not specified");
         } else if !is_identifier(name) {
-            faults.invalid(&path.field("name"), name, "name is not a valid CEL identifier");
+            errors.invalid(&path.field("name"), name, "name is not a valid CEL identifier");
         }
         if seen.contains(&name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         seen.push(name);
         pairs.push((name.to_owned(), text(variable, "expression").to_owned()));
     }
     for (i, (_, program)) in known.declare(&pairs).into_iter().enumerate() {
         let given = (pairs[i].1.as_str(), "expression is not specified");
-        expression(faults, &path.index(i).field("expression"), given, |_| program.err());
+        expression(errors, &path.index(i).field("expression"), given, |_| program.err());
     }
 }
 
-fn check_validation(faults: &mut Faults, path: &Path<'_>, validation: &Value, known: &Names) {
+fn check_validation(errors: &mut ErrorList, path: &Path<'_>, validation: &Value, known: &Names) {
     let given = (text(validation, "expression"), "expression is not specified");
-    expression(faults, &path.field("expression"), given, |text| {
+    expression(errors, &path.field("expression"), given, |text| {
         known.compile(text, &[Type::Bool]).err()
     });
     let message = text(validation, "message");
     if !message.is_empty() && message.trim().is_empty() {
         let detail = "message must be non-empty if specified";
-        faults.invalid(&path.field("message"), message, detail);
+        errors.invalid(&path.field("message"), message, detail);
     } else if message.trim().contains('\n') {
         let detail = "message must not contain line breaks";
-        faults.invalid(&path.field("message"), message, detail);
+        errors.invalid(&path.field("message"), message, detail);
     } else if message.is_empty() && given.0.trim().contains('\n') {
         let detail = "message must be specified if expression contains line breaks";
-        faults.required(&path.field("message"), detail);
+        errors.required(&path.field("message"), detail);
     }
     let message = text(validation, "messageExpression");
     if !message.is_empty() {
         let missing = "messageExpression must be non-empty if specified";
-        expression(faults, &path.field("messageExpression"), (message, missing), |text| {
+        expression(errors, &path.field("messageExpression"), (message, missing), |text| {
             known.compile(text, &[Type::String]).err()
         });
     }
     let reason = text(validation, "reason");
     if !reason.is_empty() && !REASONS.contains(&reason) {
-        faults.not_supported(&path.field("reason"), reason, &REASONS);
+        errors.not_supported(&path.field("reason"), reason, &REASONS);
     }
 }
 
-fn annotations(faults: &mut Faults, path: &Path<'_>, object: &Value, known: &Names) {
+fn annotations(errors: &mut ErrorList, path: &Path<'_>, object: &Value, known: &Names) {
     let mut seen: Vec<&str> = Vec::new();
     for (i, annotation) in items(&object["spec"], "auditAnnotations") {
         let path = path.index(i);
         let key = text(annotation, "key");
         let whole = format!("{}/{key}", text(&object["metadata"], "name"));
         if key.is_empty() {
-            faults.required(&path.field("key"), "");
-        } else if let Some(why) = qualified_name_fault(&whole) {
+            errors.required(&path.field("key"), "");
+        } else if let Some(why) = qualified_name_error(&whole) {
             let detail = format!("Audit annotation key must be a qualified name: {why}");
-            faults.invalid(&path.field("key"), key, detail);
+            errors.invalid(&path.field("key"), key, detail);
         }
         if seen.contains(&key) {
-            faults.duplicate(&path.field("key"), key);
+            errors.duplicate(&path.field("key"), key);
         }
         seen.push(key);
         let given = (text(annotation, "valueExpression"), "valueExpression is not specified");
-        expression(faults, &path.field("valueExpression"), given, |text| {
+        expression(errors, &path.field("valueExpression"), given, |text| {
             known.compile(text, &[Type::String, Type::Null]).err()
         });
     }
 }
 
-fn mutations(faults: &mut Faults, path: &Path<'_>, spec: &Value, mut known: Names) {
+fn mutations(errors: &mut ErrorList, path: &Path<'_>, spec: &Value, mut known: Names) {
     known.constructors = true;
     if len(spec, "mutations") == 0 {
-        faults.required(path, "mutations must contain at least one item");
+        errors.required(path, "mutations must contain at least one item");
     }
     for (i, mutation) in items(spec, "mutations") {
         let path = path.index(i);
@@ -309,29 +309,29 @@ fn mutations(faults: &mut Faults, path: &Path<'_>, spec: &Value, mut known: Name
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
             "JSONPatch" => ("jsonPatch", "applyConfiguration"),
             "" => {
-                faults.required(&path.field("patchType"), "");
+                errors.required(&path.field("patchType"), "");
                 continue;
             }
             unknown => {
                 let supported = ["ApplyConfiguration", "JSONPatch"];
-                faults.not_supported(&path.field("patchType"), unknown, &supported);
+                errors.not_supported(&path.field("patchType"), unknown, &supported);
                 continue;
             }
         };
         if get(mutation, other).is_some() {
             let detail =
                 format!("must not be specified when patchType is {}", text(mutation, "patchType"));
-            faults.forbidden(&path.field(other), detail);
+            errors.forbidden(&path.field(other), detail);
         }
         match get(mutation, own) {
             None => {
                 let patch = text(mutation, "patchType");
                 let detail = format!("must be specified when patchType is {patch}");
-                faults.required(&path.field(own), &detail);
+                errors.required(&path.field(own), &detail);
             }
             Some(patch) => {
                 let given = (text(patch, "expression"), "expression is not specified");
-                expression(faults, &path.field(own).field("expression"), given, |_| {
+                expression(errors, &path.field(own).field("expression"), given, |_| {
                     compile_mutation(&known, mutation).err()
                 });
             }
@@ -348,15 +348,15 @@ impl Strategy for BindingRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        self.body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        self.body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        self.body(&mut faults, new);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        self.body(&mut errors, new);
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -379,65 +379,65 @@ impl Strategy for BindingRules {
 }
 
 impl BindingRules {
-    fn body(&self, faults: &mut Faults, object: &Value) {
+    fn body(&self, errors: &mut ErrorList, object: &Value) {
         let root = Path::root("spec");
         let spec = &object["spec"];
         let policy = text(spec, "policyName");
         let path = root.field("policyName");
         match policy {
-            "" => faults.required(&path, ""),
-            name => faults.each(&path, name, names::dns_subdomain(name)),
+            "" => errors.required(&path, ""),
+            name => errors.each(&path, name, names::dns_subdomain(name)),
         }
-        param_ref(faults, &root.field("paramRef"), spec);
+        param_ref(errors, &root.field("paramRef"), spec);
         if let Some(resources) = get(spec, "matchResources") {
-            match_resources(faults, &root.field("matchResources"), resources);
+            match_resources(errors, &root.field("matchResources"), resources);
         }
         if !self.mutating {
-            actions(faults, &root.field("validationActions"), spec);
+            actions(errors, &root.field("validationActions"), spec);
         }
     }
 }
 
-fn param_ref(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn param_ref(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let Some(param) = get(spec, "paramRef") else { return };
     let (name, selector) = (text(param, "name"), get(param, "selector"));
     let detail = "name and selector are mutually exclusive";
     match (name, selector) {
-        ("", None) => faults.required(path, "one of name or selector must be specified"),
+        ("", None) => errors.required(path, "one of name or selector must be specified"),
         ("", Some(selector)) => {
-            metadata::label_selector(faults, &path.field("selector"), selector);
+            metadata::label_selector(errors, &path.field("selector"), selector);
         }
         (_, Some(_)) => {
-            faults.forbidden(&path.field("name"), detail);
-            faults.forbidden(&path.field("selector"), detail);
+            errors.forbidden(&path.field("name"), detail);
+            errors.forbidden(&path.field("selector"), detail);
         }
         (_, None) => {}
     }
     let path = path.field("parameterNotFoundAction");
     match text(param, "parameterNotFoundAction") {
-        "" => faults.required(&path, ""),
-        action => faults.one_of(&path, action, &["Allow", "Deny"]),
+        "" => errors.required(&path, ""),
+        action => errors.one_of(&path, action, &["Allow", "Deny"]),
     }
 }
 
-fn actions(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn actions(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let given: Vec<&str> =
         items(spec, "validationActions").filter_map(|(_, a)| a.as_str()).collect();
     if given.is_empty() {
-        return faults.required(path, "at least one validation action is required");
+        return errors.required(path, "at least one validation action is required");
     }
     for (i, action) in given.iter().enumerate() {
         if !["Audit", "Deny", "Warn"].contains(action) {
-            faults.not_supported(&path.index(i), action, &["Audit", "Deny", "Warn"]);
+            errors.not_supported(&path.index(i), action, &["Audit", "Deny", "Warn"]);
         }
         if given[..i].contains(action) {
-            faults.duplicate(&path.index(i), *action);
+            errors.duplicate(&path.index(i), *action);
         }
     }
     if given.contains(&"Deny") && given.contains(&"Warn") {
         let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
         let shown: Vec<Value> = given.iter().map(|a| (*a).into()).collect();
-        faults.invalid(path, shown, detail);
+        errors.invalid(path, shown, detail);
     }
 }
 
@@ -446,7 +446,7 @@ mod tests {
     use crate::registry::builtin;
     use serde_json::{Value, json};
 
-    fn faults(plural: &str, spec: Value) -> Vec<String> {
+    fn validation_errors(plural: &str, spec: Value) -> Vec<String> {
         let kind = builtin().resource("admissionregistration.k8s.io", "v1", plural).unwrap();
         let mut object = json!({"metadata": {"name": "p"}, "spec": spec});
         kind.strategy.default(&mut object);
@@ -462,11 +462,11 @@ mod tests {
         for (key, value) in change.as_object().unwrap() {
             spec[key] = value.clone();
         }
-        faults("validatingadmissionpolicies", spec)
+        validation_errors("validatingadmissionpolicies", spec)
     }
 
     #[test]
-    fn policies() {
+    fn validating_policy_is_validated() {
         assert_eq!(policy(json!({})), Vec::<String>::new());
         let fine = json!({"variables": [{"name": "n", "expression": "object.x"},
             {"name": "m", "expression": "variables.n + 1"}],
@@ -507,9 +507,9 @@ mod tests {
     }
 
     #[test]
-    fn mutations_and_bindings() {
+    fn mutations_and_bindings_are_validated() {
         let mutation = |mutation: Value| {
-            faults(
+            validation_errors(
                 "mutatingadmissionpolicies",
                 json!({
                     "matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
@@ -531,7 +531,7 @@ mod tests {
         let good = "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b'), value: 'c'}]";
         assert_eq!(patch(good), Vec::<String>::new());
         assert!(patch("[JSONPatch{no: 1}]")[0].contains("undefined field 'no'"));
-        let binding = |spec: Value| faults("validatingadmissionpolicybindings", spec);
+        let binding = |spec: Value| validation_errors("validatingadmissionpolicybindings", spec);
         assert!(binding(json!({"policyName": "p", "validationActions": ["Deny"]})).is_empty());
         assert!(
             binding(json!({"policyName": "p", "validationActions": ["Deny", "Warn"]}))[0]

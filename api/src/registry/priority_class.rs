@@ -3,7 +3,7 @@
 use super::access::{default_to, flag, get, int, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
@@ -26,7 +26,7 @@ pub const SYSTEM_PRIORITY_CLASSES: [(&str, i64, &str); 2] = [
 ];
 
 /// The highest value of a user-defined class.
-const HIGHEST: i64 = 1_000_000_000;
+const MAX_USER_PRIORITY: i64 = 1_000_000_000;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![
@@ -46,28 +46,29 @@ pub(super) fn entries() -> Vec<Kind> {
 
 struct PriorityClassRules;
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let (name, value) = (metadata_str(object, "name"), int(object, "value").unwrap_or(0));
     if name.starts_with("system-") {
-        if let Some(why) = not_of_the_system(name, value, flag(object, "globalDefault")) {
+        if let Some(why) = system_class_error(name, value, flag(object, "globalDefault")) {
             let root = Path::root("metadata");
             let detail = format!(
                 "priority class names with 'system-' prefix are reserved for system use only. error: {why}"
             );
-            faults.forbidden(&root.field("name"), detail);
+            errors.forbidden(&root.field("name"), detail);
         }
-    } else if value > HIGHEST {
-        let detail = format!("maximum allowed value of a user defined priority is {HIGHEST}");
-        faults.forbidden(&Path::root("value"), detail);
+    } else if value > MAX_USER_PRIORITY {
+        let detail =
+            format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
+        errors.forbidden(&Path::root("value"), detail);
     }
     let policy = text(object, "preemptionPolicy");
     if !policy.is_empty() {
         let known = ["Never", "PreemptLowerPriority"];
-        faults.one_of(&Path::root("preemptionPolicy"), policy, &known);
+        errors.one_of(&Path::root("preemptionPolicy"), policy, &known);
     }
 }
 
-fn not_of_the_system(name: &str, value: i64, default: bool) -> Option<String> {
+fn system_class_error(name: &str, value: i64, default: bool) -> Option<String> {
     let known = SYSTEM_PRIORITY_CLASSES.iter().find(|(known, ..)| *known == name);
     match known {
         None => Some(format!("{name} is not a known system priority class")),
@@ -85,19 +86,19 @@ impl Strategy for PriorityClassRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if int(new, "value") != int(old, "value") {
-            faults.forbidden(&Path::root("value"), "may not be changed in an update.");
+            errors.forbidden(&Path::root("value"), "may not be changed in an update.");
         }
         let key = "preemptionPolicy";
-        faults.immutable(&Path::root(key), get(new, key), get(old, key));
-        faults.0
+        errors.immutable(&Path::root(key), get(new, key), get(old, key));
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -126,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_have_a_bound_and_stay() {
+    fn value_is_bounded_and_immutable() {
         let kind = builtin().by_short_name("pc").unwrap();
         let class = |name: &str, value: i64| {
             let mut class = json!({"metadata": {"name": name}, "value": value});
@@ -140,14 +141,14 @@ mod tests {
             ("system-node-critical", 5, false),
             ("system-mine", 5, false),
         ] {
-            let faults = kind.strategy.validate(&class(name, value));
-            assert_eq!(faults.is_empty(), fine, "{name} {value}: {faults:?}");
+            let errors = kind.strategy.validate(&class(name, value));
+            assert_eq!(errors.is_empty(), fine, "{name} {value}: {errors:?}");
         }
-        let faults = kind.strategy.validate_update(
+        let errors = kind.strategy.validate_update(
             super::Target::Main,
             &class("mine", 2),
             &class("mine", 1),
         );
-        assert_eq!(faults[0].to_string(), "value: Forbidden: may not be changed in an update.");
+        assert_eq!(errors[0].to_string(), "value: Forbidden: may not be changed in an update.");
     }
 }

@@ -3,13 +3,13 @@
 use super::access::{carry_over, fields, get, items, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::spec;
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::quantity::Quantity;
 use crate::quota::is_count;
-use crate::selector::qualified_name_fault;
+use crate::selector::qualified_name_error;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Map, Value};
@@ -41,7 +41,7 @@ const MEASURED: [&str; 10] = [
 pub(super) fn entries() -> Vec<Kind> {
     vec![
         define::<ResourceQuota>()
-            .comes_back_deleted()
+            .returns_deleted_object()
             .short_names(&["quota"])
             .columns(&[
                 ("Name", "string", 0),
@@ -57,34 +57,34 @@ pub(super) fn entries() -> Vec<Kind> {
 struct QuotaRules;
 
 impl QuotaRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let spec = get(object, "spec").cloned().unwrap_or_default();
-        amounts(faults, &SPEC.field("hard"), &spec["hard"]);
-        scopes(faults, &spec);
-        selector(faults, &spec);
+        amounts(errors, &SPEC.field("hard"), &spec["hard"]);
+        scopes(errors, &spec);
+        selector(errors, &spec);
     }
 }
 
-fn amounts(faults: &mut Faults, path: &Path<'_>, map: &Value) {
+fn amounts(errors: &mut ErrorList, path: &Path<'_>, map: &Value) {
     for (name, amount) in fields(map) {
         let place = path.key(name);
-        if let Some(why) = qualified_name_fault(name) {
-            faults.invalid(&place, name.as_str(), why);
+        if let Some(why) = qualified_name_error(name) {
+            errors.invalid(&place, name.as_str(), why);
         } else if !name.contains('/') && !is_standard(name) {
-            faults.invalid(
+            errors.invalid(
                 &place,
                 name.as_str(),
                 "must be a standard resource type or fully qualified",
             );
-            faults.invalid(&place, name.as_str(), "must be a standard resource for quota");
+            errors.invalid(&place, name.as_str(), "must be a standard resource for quota");
         }
         let Ok(quantity) = Quantity::from_value(amount) else { continue };
         if quantity.is_negative() {
             let detail = "must be greater than or equal to 0";
-            faults.invalid(&place, amount.clone(), detail);
+            errors.invalid(&place, amount.clone(), detail);
         }
         if (is_count(name) || name.starts_with("count/")) && !quantity.is_integer() {
-            faults.invalid(&place, amount.clone(), "must be an integer");
+            errors.invalid(&place, amount.clone(), "must be an integer");
         }
     }
 }
@@ -96,20 +96,20 @@ fn is_standard(name: &str) -> bool {
         || name.starts_with("hugepages-")
 }
 
-fn scopes(faults: &mut Faults, spec: &Value) {
+fn scopes(errors: &mut ErrorList, spec: &Value) {
     let list: Vec<&str> = items(spec, "scopes").filter_map(|(_, s)| s.as_str()).collect();
     let path = SPEC.field("scopes");
     let shown = || spec["scopes"].clone();
     for scope in &list {
         if !SCOPES.contains(scope) {
-            faults.invalid(&path, shown(), "unsupported scope");
+            errors.invalid(&path, shown(), "unsupported scope");
         } else if fields(&spec["hard"]).any(|(name, _)| !fits(scope, name)) {
-            faults.invalid(&path, shown(), "unsupported scope applied to resource");
+            errors.invalid(&path, shown(), "unsupported scope applied to resource");
         }
     }
     for pair in [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]] {
         if pair.iter().all(|scope| list.contains(scope)) {
-            faults.invalid(&path, shown(), "conflicting scopes");
+            errors.invalid(&path, shown(), "conflicting scopes");
         }
     }
 }
@@ -131,7 +131,7 @@ fn fits(scope: &str, resource: &str) -> bool {
     }
 }
 
-fn selector(faults: &mut Faults, spec: &Value) {
+fn selector(errors: &mut ErrorList, spec: &Value) {
     let Some(selector) = get(spec, "scopeSelector") else { return };
     let (root, list) = (SPEC.field("scopeSelector"), "matchExpressions");
     let list_path = root.field(list);
@@ -140,29 +140,29 @@ fn selector(faults: &mut Faults, spec: &Value) {
         let (scope, operator) = (text(requirement, "scopeName"), text(requirement, "operator"));
         let values = items(requirement, "values").count();
         if !SCOPES.contains(&scope) {
-            faults.invalid(&path.field("scopeName"), scope, "unsupported scope");
+            errors.invalid(&path.field("scopeName"), scope, "unsupported scope");
         } else if fields(&spec["hard"]).any(|(name, _)| !fits(scope, name)) {
             let detail = "unsupported scope applied to resource";
-            faults.invalid(&path.field("scopeName"), scope, detail);
+            errors.invalid(&path.field("scopeName"), scope, detail);
         }
         let by_value = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
         if !by_value && operator != "Exists" {
             let detail = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-            faults.invalid(&path.field("operator"), operator, detail);
+            errors.invalid(&path.field("operator"), operator, detail);
         }
         match operator {
-            "In" | "NotIn" if values == 0 => faults.required(
+            "In" | "NotIn" if values == 0 => errors.required(
                 &path.field("values"),
                 "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector",
             ),
-            "Exists" | "DoesNotExist" if values > 0 => faults.invalid(
+            "Exists" | "DoesNotExist" if values > 0 => errors.invalid(
                 &path.field("values"),
                 requirement["values"].clone(),
                 "must be no value when `operator` is 'Exists' or 'DoesNotExist' for scope selector",
             ),
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             other => {
-                faults.invalid(&path.field("operator"), other, "not a valid selector operator")
+                errors.invalid(&path.field("operator"), other, "not a valid selector operator")
             }
         }
     }
@@ -180,30 +180,30 @@ impl Strategy for QuotaRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target == Target::Status {
             let root = Path::root("status");
             for key in ["hard", "used"] {
-                amounts(&mut faults, &root.field(key), &new["status"][key]);
+                amounts(&mut errors, &root.field(key), &new["status"][key]);
             }
-            return faults.0;
+            return errors.0;
         }
-        Self::body(&mut faults, new);
+        Self::body(&mut errors, new);
         let scopes = |quota| items(spec(quota), "scopes").map(|(_, s)| s).collect::<HashSet<_>>();
         if scopes(new) != scopes(old) {
-            faults.invalid(
+            errors.invalid(
                 &SPEC.field("scopes"),
                 new["spec"]["scopes"].clone(),
                 "field is immutable",
             );
         }
-        faults.0
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -232,25 +232,25 @@ mod tests {
     use crate::registry::builtin;
     use serde_json::{Value, json};
 
-    fn faults(spec: Value) -> Vec<String> {
+    fn validation_errors(spec: Value) -> Vec<String> {
         let kind = builtin().resource("", "v1", "resourcequotas").unwrap();
         let object = json!({"metadata": {"name": "q"}, "spec": spec});
         kind.strategy.validate(&object).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn resources_and_scopes() {
+    fn resources_and_scopes_are_validated() {
         let fine = json!({"hard": {"pods": "5", "requests.cpu": "1", "count/deployments.apps": "2",
             "requests.nvidia.com/gpu": "1"}});
-        assert_eq!(faults(fine), Vec::<String>::new());
+        assert_eq!(validation_errors(fine), Vec::<String>::new());
         assert_eq!(
-            faults(json!({"hard": {"pods": "1.5"}})),
+            validation_errors(json!({"hard": {"pods": "1.5"}})),
             ["spec.hard[pods]: Invalid value: \"1.5\": must be an integer"]
         );
-        assert_eq!(faults(json!({"hard": {"nonsense": "1"}})).len(), 2);
+        assert_eq!(validation_errors(json!({"hard": {"nonsense": "1"}})).len(), 2);
         let scoped = json!({"hard": {"services": "1"}, "scopes": ["BestEffort"]});
-        assert_eq!(faults(scoped).len(), 1);
+        assert_eq!(validation_errors(scoped).len(), 1);
         let both = json!({"hard": {"pods": "1"}, "scopes": ["Terminating", "NotTerminating"]});
-        assert!(faults(both)[0].ends_with("conflicting scopes"));
+        assert!(validation_errors(both)[0].ends_with("conflicting scopes"));
     }
 }

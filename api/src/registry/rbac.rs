@@ -3,7 +3,7 @@
 use super::access::{self, get, items, len, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use crate::selector::LabelSelector;
@@ -49,68 +49,68 @@ struct RoleRules {
 }
 
 impl RoleRules {
-    fn body(&self, faults: &mut Faults, object: &Value) {
+    fn body(&self, errors: &mut ErrorList, object: &Value) {
         for (index, rule) in items(object, "rules") {
-            policy_rule(faults, &Path::root("rules").index(index), rule, self.namespaced);
+            policy_rule(errors, &Path::root("rules").index(index), rule, self.namespaced);
         }
         if let Some(aggregation) = get(object, "aggregationRule") {
-            aggregation_faults(faults, aggregation);
+            aggregation_rule(errors, aggregation);
         }
     }
 }
 
-fn policy_rule(faults: &mut Faults, path: &Path<'_>, rule: &Value, namespaced: bool) {
+fn policy_rule(errors: &mut ErrorList, path: &Path<'_>, rule: &Value, namespaced: bool) {
     if len(rule, "verbs") == 0 {
-        faults.required(&path.field("verbs"), "verbs must contain at least one value");
+        errors.required(&path.field("verbs"), "verbs must contain at least one value");
     }
     if len(rule, "nonResourceURLs") > 0 {
         let path = path.field("nonResourceURLs");
         let urls = rule["nonResourceURLs"].clone();
         if namespaced {
             let detail = "namespaced rules cannot apply to non-resource URLs";
-            faults.invalid(&path, urls.clone(), detail);
+            errors.invalid(&path, urls.clone(), detail);
         }
         if ["apiGroups", "resources", "resourceNames"].iter().any(|key| len(rule, key) > 0) {
             let detail = "rules cannot apply to both regular resources and non-resource URLs";
-            faults.invalid(&path, urls, detail);
+            errors.invalid(&path, urls, detail);
         }
         return;
     }
     if len(rule, "apiGroups") == 0 {
         let detail = "resource rules must supply at least one api group";
-        faults.required(&path.field("apiGroups"), detail);
+        errors.required(&path.field("apiGroups"), detail);
     }
     if len(rule, "resources") == 0 {
         let detail = "resource rules must supply at least one resource";
-        faults.required(&path.field("resources"), detail);
+        errors.required(&path.field("resources"), detail);
     }
 }
 
-fn aggregation_faults(faults: &mut Faults, aggregation: &Value) {
+fn aggregation_rule(errors: &mut ErrorList, aggregation: &Value) {
     let root = Path::root("aggregationRule");
     let path = root.field("clusterRoleSelectors");
     if len(aggregation, "clusterRoleSelectors") == 0 {
         let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
-        faults.required(&path, detail);
+        errors.required(&path, detail);
     }
     for (index, selector) in items(aggregation, "clusterRoleSelectors") {
         if let Err(error) = LabelSelector::from_value(selector) {
-            faults.invalid(&path.index(index), selector.clone(), error.to_string());
+            errors.invalid(&path.index(index), selector.clone(), error.to_string());
         }
     }
 }
 
 impl Strategy for RoleRules {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::path_segment);
-        self.body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::path_segment);
+        self.body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        self.body(&mut faults, new);
-        faults.0
+        let mut errors = metadata::validate_update(new, old);
+        self.body(&mut errors, new);
+        errors.0
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
@@ -127,52 +127,52 @@ struct BindingRules {
 }
 
 impl BindingRules {
-    fn body(&self, faults: &mut Faults, object: &Value) {
+    fn body(&self, errors: &mut ErrorList, object: &Value) {
         let none = Value::Null;
         let role = object.get("roleRef").unwrap_or(&none);
         let path = Path::root("roleRef");
         if text(role, "apiGroup") != RBAC {
-            faults.not_supported(&path.field("apiGroup"), text(role, "apiGroup"), &[RBAC]);
+            errors.not_supported(&path.field("apiGroup"), text(role, "apiGroup"), &[RBAC]);
         }
         let kinds: &[&str] =
             if self.namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
         if !kinds.contains(&text(role, "kind")) {
-            faults.not_supported(&path.field("kind"), text(role, "kind"), kinds);
+            errors.not_supported(&path.field("kind"), text(role, "kind"), kinds);
         }
         match text(role, "name") {
-            "" => faults.required(&path.field("name"), ""),
-            name => faults.each(&path.field("name"), name, names::path_segment(name)),
+            "" => errors.required(&path.field("name"), ""),
+            name => errors.each(&path.field("name"), name, names::path_segment(name)),
         }
         for (index, subject) in items(object, "subjects") {
-            self.subject(faults, &Path::root("subjects").index(index), subject);
+            self.subject(errors, &Path::root("subjects").index(index), subject);
         }
     }
 
-    fn subject(&self, faults: &mut Faults, path: &Path<'_>, subject: &Value) {
+    fn subject(&self, errors: &mut ErrorList, path: &Path<'_>, subject: &Value) {
         let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
         if name.is_empty() {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         }
         match text(subject, "kind") {
             "ServiceAccount" => {
                 if !name.is_empty() {
-                    faults.each(&path.field("name"), name, names::dns_subdomain(name));
+                    errors.each(&path.field("name"), name, names::dns_subdomain(name));
                 }
                 if !group.is_empty() {
-                    faults.not_supported(&path.field("apiGroup"), group, &[""]);
+                    errors.not_supported(&path.field("apiGroup"), group, &[""]);
                 }
                 if !self.namespaced && text(subject, "namespace").is_empty() {
-                    faults.required(&path.field("namespace"), "");
+                    errors.required(&path.field("namespace"), "");
                 }
             }
             "User" | "Group" => {
                 if group != RBAC {
-                    faults.not_supported(&path.field("apiGroup"), group, &[RBAC]);
+                    errors.not_supported(&path.field("apiGroup"), group, &[RBAC]);
                 }
             }
             kind => {
                 let known = ["Group", "ServiceAccount", "User"];
-                faults.not_supported(&path.field("kind"), kind, &known);
+                errors.not_supported(&path.field("kind"), kind, &known);
             }
         }
     }
@@ -191,18 +191,18 @@ impl Strategy for BindingRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::path_segment);
-        self.body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::path_segment);
+        self.body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
-        self.body(&mut faults, new);
+        let mut errors = metadata::validate_update(new, old);
+        self.body(&mut errors, new);
         if !access::same_field(new, old, "roleRef") {
-            faults.invalid(&Path::root("roleRef"), new["roleRef"].clone(), "cannot change roleRef");
+            errors.invalid(&Path::root("roleRef"), new["roleRef"].clone(), "cannot change roleRef");
         }
-        faults.0
+        errors.0
     }
 
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -257,12 +257,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn faults(rules: &dyn Strategy, object: &Value) -> Vec<String> {
+    fn validation_errors(rules: &dyn Strategy, object: &Value) -> Vec<String> {
         rules.validate(object).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn rules_are_whole() {
+    fn incomplete_rules_are_rejected() {
         let role = |rule: Value| json!({"metadata": {"name": "a:b"}, "rules": [rule]});
         let cases = [
             (json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}), true, 0),
@@ -273,12 +273,12 @@ mod tests {
             (json!({"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}), false, 1),
         ];
         for (rule, namespaced, wrong) in cases {
-            let found = faults(&RoleRules { namespaced }, &role(rule.clone()));
+            let found = validation_errors(&RoleRules { namespaced }, &role(rule.clone()));
             assert_eq!(found.len(), wrong, "{rule} {found:?}");
         }
         let empty = json!({"metadata": {"name": "x/y"}, "aggregationRule": {}});
         assert_eq!(
-            faults(&RoleRules { namespaced: false }, &empty),
+            validation_errors(&RoleRules { namespaced: false }, &empty),
             [
                 "metadata.name: Invalid value: \"x/y\": may not contain '/'",
                 "aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required if aggregationRule is non-nil",
@@ -287,12 +287,12 @@ mod tests {
     }
 
     #[test]
-    fn subjects_and_roles_of_bindings() {
+    fn binding_subjects_and_role_ref_are_validated() {
         let binding = |role: Value, subject: Value| {
             let mut object =
                 json!({"metadata": {"name": "b"}, "roleRef": role, "subjects": [subject]});
             BindingRules { namespaced: false }.default(&mut object);
-            faults(&BindingRules { namespaced: false }, &object)
+            validation_errors(&BindingRules { namespaced: false }, &object)
         };
         let role = json!({"kind": "ClusterRole", "name": "r"});
         assert!(binding(role.clone(), json!({"kind": "User", "name": "jane"})).is_empty());
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_put_together_by_labels() {
+    fn roles_are_aggregated_by_label() {
         let role = |name: &str, label: &str, rules: Value| json!({"metadata": {"name": name, "labels": {"to": label}}, "rules": rules});
         let mut whole = role("whole", "none", Value::Null);
         whole["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"to": "a"}}]});

@@ -2,7 +2,7 @@
 
 use super::access::{carry_over, get, text};
 use super::age::age_cell;
-use super::fault::{Faults, NameRule};
+use super::field::{ErrorList, NameRule};
 use super::{Column, Strategy, Target, access, index, metadata, names};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
@@ -29,11 +29,11 @@ pub(super) struct Rules {
     /// Prepares an update of the status.
     pub update_status: fn(&mut Value, &Value),
     /// Validates an object, except its metadata.
-    pub check: fn(&mut Faults, &Value),
+    pub check: fn(&mut ErrorList, &Value),
     /// Validates an update of the main resource (new, old), after `check`.
-    pub check_change: fn(&mut Faults, &Value, &Value),
+    pub check_change: fn(&mut ErrorList, &Value, &Value),
     /// Validates an update of the status (new, old).
-    pub check_status: fn(&mut Faults, &Value, &Value),
+    pub check_status: fn(&mut ErrorList, &Value, &Value),
     /// The cells of the other columns, in order.
     pub cells: fn(&Value, Timestamp) -> Vec<Value>,
     /// The suffix of the `Name` cell.
@@ -63,7 +63,7 @@ impl Default for Rules {
             name_suffix: |_| "",
             selectable: |_| Vec::new(),
             warnings: |_| Vec::new(),
-            desired_changed: index::differ_beside_status,
+            desired_changed: index::differ_except_status,
         }
     }
 }
@@ -123,20 +123,20 @@ impl Strategy for Applied {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, self.rules.name);
-        (self.rules.check)(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, self.rules.name);
+        (self.rules.check)(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target == Target::Status {
-            (self.rules.check_status)(&mut faults, new, old);
+            (self.rules.check_status)(&mut errors, new, old);
         } else {
-            (self.rules.check)(&mut faults, new);
-            (self.rules.check_change)(&mut faults, new, old);
+            (self.rules.check)(&mut errors, new);
+            (self.rules.check_change)(&mut errors, new, old);
         }
-        faults.0
+        errors.0
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -229,9 +229,9 @@ mod tests {
             .status()
             .rules(Rules {
                 cells: |object, _| vec![spec(object)["size"].clone()],
-                check: |faults, object| {
+                check: |errors, object| {
                     if spec(object)["size"].is_null() {
-                        faults.required(&crate::registry::fault::Path::root("spec"), "");
+                        errors.required(&crate::registry::field::Path::root("spec"), "");
                     }
                 },
                 ..Rules::default()
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn common_cells_are_filled_where_their_columns_stand() {
+    fn common_cells_are_filled_in_column_order() {
         let object = json!({"metadata": {"name": "x", "creationTimestamp": "1970-01-01T00:00:00Z"},
             "spec": {"size": 7}});
         let cells = kind().strategy.cells(&object, Timestamp::UNIX_EPOCH);
@@ -261,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn faults_come_with_those_of_the_metadata() {
-        let faults = kind().strategy.validate(&json!({"metadata": {"name": "X"}}));
-        let paths: Vec<&str> = faults.iter().map(FieldError::path).collect();
+    fn errors_include_metadata_errors() {
+        let errors = kind().strategy.validate(&json!({"metadata": {"name": "X"}}));
+        let paths: Vec<&str> = errors.iter().map(FieldError::path).collect();
         assert_eq!(paths, ["metadata.name", "spec"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::access::{get, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::Rules;
 use super::{Kind, metadata, names, pod};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -15,9 +15,9 @@ pub(super) fn entries() -> Vec<Kind> {
             .columns(&[("Name", "string", 0), ("Handler", "string", 0), ("Age", "string", 0)])
             .rules(Rules {
                 check,
-                check_change: |faults, new, old| {
+                check_change: |errors, new, old| {
                     let path = Path::root("handler");
-                    faults.immutable(&path, get(new, "handler"), get(old, "handler"));
+                    errors.immutable(&path, get(new, "handler"), get(old, "handler"));
                 },
                 cells: |object, _| vec![text(object, "handler").into()],
                 ..Rules::default()
@@ -25,9 +25,9 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let handler = text(object, "handler");
-    faults.each(&Path::root("handler"), handler, names::dns_label(handler));
+    errors.each(&Path::root("handler"), handler, names::dns_label(handler));
     if let Some(overhead) = get(object, "overhead") {
         let path = Path::root("overhead");
         let fixed = path.field("podFixed");
@@ -35,15 +35,15 @@ fn check(faults: &mut Faults, object: &Value) {
         for (name, amount) in super::access::fields(amounts) {
             if pod::quantity(amount).is_some_and(|q| q.is_negative()) {
                 let detail = "must be greater than or equal to 0";
-                faults.invalid(&fixed.key(name), amount.clone(), detail);
+                errors.invalid(&fixed.key(name), amount.clone(), detail);
             }
         }
     }
     if let Some(scheduling) = get(object, "scheduling") {
         let path = Path::root("scheduling");
         let labels = get(scheduling, "nodeSelector");
-        metadata::labels(faults, &path.field("nodeSelector"), labels);
-        pod::tolerations(faults, &path.field("tolerations"), scheduling);
-        faults.unique_items(&path.field("tolerations"), scheduling, "tolerations");
+        metadata::labels(errors, &path.field("nodeSelector"), labels);
+        pod::tolerations(errors, &path.field("tolerations"), scheduling);
+        errors.unique_items(&path.field("tolerations"), scheduling, "tolerations");
     }
 }

@@ -6,7 +6,7 @@ use super::access::{
 };
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::{labels as shown_labels, or_none};
 use super::{Kind, Strategy, Target, metadata, names, pod};
 use crate::error::FieldError;
@@ -27,7 +27,7 @@ const POLICIES: &[&str] = &["Cluster", "Local"];
 pub(super) fn entries() -> Vec<Kind> {
     let service = define::<Service>()
         .created_by_update()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["svc"])
         .categories(&["all"])
         .columns(&[
@@ -135,16 +135,16 @@ impl Strategy for ServiceRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_label);
-        body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_label);
+        body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         if target == Target::Status {
-            load_balancer_status(&mut faults, new, old);
-            return faults.0;
+            load_balancer_status(&mut errors, new, old);
+            return errors.0;
         }
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
@@ -156,11 +156,11 @@ impl Strategy for ServiceRules {
             if wanted != kept {
                 let detail = "may not change once set";
                 let list = get(now, "clusterIPs").cloned().unwrap_or_default();
-                faults.invalid(&path.index(0), list, detail);
+                errors.invalid(&path.index(0), list, detail);
             }
             let second = [now, before].map(|spec| spec.pointer("/clusterIPs/1"));
             if matches!(second, [Some(wanted), Some(kept)] if wanted != kept) {
-                faults.invalid(
+                errors.invalid(
                     &path.index(1),
                     now["clusterIPs"].clone(),
                     "may not change once set",
@@ -170,14 +170,14 @@ impl Strategy for ServiceRules {
         let both = |holds: fn(&Value) -> bool| holds(now) && holds(before);
         let class = &now["loadBalancerClass"];
         if both(|spec| spec["type"] == "LoadBalancer") && *class != before["loadBalancerClass"] {
-            faults.invalid(
+            errors.invalid(
                 &SPEC.field("loadBalancerClass"),
                 class.clone(),
                 "may not change once set",
             );
         }
-        body(&mut faults, new);
-        faults.0
+        body(&mut errors, new);
+        errors.0
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {
@@ -367,38 +367,38 @@ fn drop_unneeded(spec: &mut Value, old: &Value) {
     }
 }
 
-fn body(faults: &mut Faults, object: &Value) {
+fn body(errors: &mut ErrorList, object: &Value) {
     let none = Value::Null;
     let spec = object.get("spec").unwrap_or(&none);
     let headless = text(spec, "clusterIP") == "None";
     if len(spec, "ports") == 0 && !headless && has_cluster_ip(spec) {
-        faults.required(&SPEC.field("ports"), "");
+        errors.required(&SPEC.field("ports"), "");
     }
-    by_type(faults, spec, headless);
-    ports(faults, spec);
-    metadata::labels(faults, &SPEC.field("selector"), spec.get("selector"));
-    session(faults, spec);
-    cluster_ips(faults, spec);
-    outside(faults, spec);
-    faults.one_of(&SPEC.field("type"), text(spec, "type"), TYPES);
-    duplicates(faults, spec);
-    policies(faults, spec);
+    by_type(errors, spec, headless);
+    ports(errors, spec);
+    metadata::labels(errors, &SPEC.field("selector"), spec.get("selector"));
+    session(errors, spec);
+    cluster_ips(errors, spec);
+    outside(errors, spec);
+    errors.one_of(&SPEC.field("type"), text(spec, "type"), TYPES);
+    duplicates(errors, spec);
+    policies(errors, spec);
 }
 
-fn by_type(faults: &mut Faults, spec: &Value, headless: bool) {
+fn by_type(errors: &mut ErrorList, spec: &Value, headless: bool) {
     let path = SPEC.field("clusterIPs");
     match text(spec, "type") {
         kind @ ("LoadBalancer" | "NodePort") if headless => {
             let detail = format!("may not be set to 'None' for {kind} services");
-            faults.invalid(&path.index(0), "None", detail);
+            errors.invalid(&path.index(0), "None", detail);
         }
         "ExternalName" => {
             if len(spec, "clusterIPs") > 0 || !text(spec, "clusterIP").is_empty() {
-                faults.forbidden(&path, "may not be set for ExternalName services");
+                errors.forbidden(&path, "may not be set for ExternalName services");
             }
             for key in ["ipFamilies", "ipFamilyPolicy"] {
                 if len(spec, key) > 0 || !text(spec, key).is_empty() {
-                    faults.forbidden(&SPEC.field(key), "may not be set for ExternalName services");
+                    errors.forbidden(&SPEC.field(key), "may not be set for ExternalName services");
                 }
             }
             let name = text(spec, "externalName");
@@ -406,16 +406,16 @@ fn by_type(faults: &mut Faults, spec: &Value, headless: bool) {
             // A trailing dot is valid: the name is used in a CNAME record as is.
             let plain = name.strip_suffix('.').unwrap_or(name);
             if name.is_empty() {
-                faults.required(&path, "");
+                errors.required(&path, "");
             } else {
-                faults.each(&path, name, names::dns_subdomain(plain));
+                errors.each(&path, name, names::dns_subdomain(plain));
             }
         }
         _ => {}
     }
 }
 
-fn ports(faults: &mut Faults, spec: &Value) {
+fn ports(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("ports");
     let many = len(spec, "ports") > 1;
     let mut seen = Vec::new();
@@ -423,31 +423,31 @@ fn ports(faults: &mut Faults, spec: &Value) {
         let path = list.index(index);
         let name = text(port, "name");
         if name.is_empty() && many {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         } else if !name.is_empty() {
-            faults.each(&path.field("name"), name, names::dns_label(name));
+            errors.each(&path.field("name"), name, names::dns_label(name));
             if seen.contains(&name) {
-                faults.duplicate(&path.field("name"), name);
+                errors.duplicate(&path.field("name"), name);
             }
             seen.push(name);
         }
-        faults.within(&path.field("port"), int(port, "port").unwrap_or(0), 1, 65535);
-        faults.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
-        pod::port(faults, &path.field("targetPort"), get(port, "targetPort"));
+        errors.within(&path.field("port"), int(port, "port").unwrap_or(0), 1, 65535);
+        errors.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
+        pod::port(errors, &path.field("targetPort"), get(port, "targetPort"));
         let protocol = text(port, "appProtocol");
         if !protocol.is_empty() {
-            faults.each(&path.field("appProtocol"), protocol, names::label_key(protocol));
+            errors.each(&path.field("appProtocol"), protocol, names::label_key(protocol));
         }
         if text(spec, "type") == "ClusterIP" && node_port(port) != 0 {
             let detail = "may not be used when `type` is 'ClusterIP'";
-            faults.forbidden(&path.field("nodePort"), detail);
+            errors.forbidden(&path.field("nodePort"), detail);
         }
     }
 }
 
-fn session(faults: &mut Faults, spec: &Value) {
+fn session(errors: &mut ErrorList, spec: &Value) {
     let kind = text(spec, "sessionAffinity");
-    faults.one_of(&SPEC.field("sessionAffinity"), kind, &["ClientIP", "None"]);
+    errors.one_of(&SPEC.field("sessionAffinity"), kind, &["ClientIP", "None"]);
     if kind == "ClientIP" {
         let seconds = spec.pointer("/sessionAffinityConfig/clientIP/timeoutSeconds");
         let seconds = seconds.and_then(Value::as_i64).unwrap_or(AFFINITY_SECONDS);
@@ -455,26 +455,26 @@ fn session(faults: &mut Faults, spec: &Value) {
             let path = SPEC.field("sessionAffinityConfig");
             let path = path.field("clientIP");
             let detail = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
-            faults.invalid(&path.field("timeoutSeconds"), seconds, detail);
+            errors.invalid(&path.field("timeoutSeconds"), seconds, detail);
         }
     }
 }
 
-fn cluster_ips(faults: &mut Faults, spec: &Value) {
+fn cluster_ips(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("clusterIPs");
     let single = text(spec, "clusterIP");
     if len(spec, "clusterIPs") > 0 {
         let first = spec.pointer("/clusterIPs/0").and_then(Value::as_str).unwrap_or("");
         if first != single {
             let detail = "first value must match `clusterIP`";
-            faults.invalid(&list, spec["clusterIPs"].clone(), detail);
+            errors.invalid(&list, spec["clusterIPs"].clone(), detail);
         }
     }
     for (index, ip) in items(spec, "clusterIPs") {
         let ip = ip.as_str().unwrap_or("");
         if ip == "None" && index == 0 {
             if len(spec, "clusterIPs") > 1 {
-                faults.invalid(
+                errors.invalid(
                     &list,
                     spec["clusterIPs"].clone(),
                     "'None' must be the first and only value",
@@ -482,38 +482,38 @@ fn cluster_ips(faults: &mut Faults, spec: &Value) {
             }
             continue;
         }
-        faults.each(&list.index(index), ip, names::ip(ip));
+        errors.each(&list.index(index), ip, names::ip(ip));
         let named = spec["ipFamilies"][index].as_str().and_then(Family::named);
         if let Some(named) = named.filter(|named| ip.parse().map(Family::of) == Ok(named.other())) {
             let detail =
                 format!("expected an {named} address as indicated by `ipFamilies[{index}]`");
-            faults.invalid(&list.index(index), ip, detail);
+            errors.invalid(&list.index(index), ip, detail);
         }
     }
     let family = |index: usize| spec["clusterIPs"][index].as_str()?.parse().map(Family::of).ok();
     if family(1).is_some() && family(0) == family(1) {
         let detail = "may specify no more than one IP for each IP family";
-        faults.invalid(&list, spec["clusterIPs"].clone(), detail);
+        errors.invalid(&list, spec["clusterIPs"].clone(), detail);
     }
     if len(spec, "clusterIPs") > 2 {
-        faults.invalid(&list, spec["clusterIPs"].clone(), "may only hold up to 2 values");
+        errors.invalid(&list, spec["clusterIPs"].clone(), "may only hold up to 2 values");
     }
     let families = SPEC.field("ipFamilies");
     for (index, family) in items(spec, "ipFamilies") {
         let family = family.as_str().unwrap_or("");
-        faults.one_of(&families.index(index), family, &["IPv4", "IPv6"]);
+        errors.one_of(&families.index(index), family, &["IPv4", "IPv6"]);
         if items(spec, "ipFamilies").take(index).any(|(_, before)| before == family) {
-            faults.duplicate(&families.index(index), family);
+            errors.duplicate(&families.index(index), family);
         }
     }
     let policy = text(spec, "ipFamilyPolicy");
     let known = &["SingleStack", "PreferDualStack", "RequireDualStack"];
     if !policy.is_empty() && !known.contains(&policy) {
-        faults.not_supported(&SPEC.field("ipFamilyPolicy"), policy, known);
+        errors.not_supported(&SPEC.field("ipFamilyPolicy"), policy, known);
     }
 }
 
-fn outside(faults: &mut Faults, spec: &Value) {
+fn outside(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("externalIPs");
     for (index, ip) in items(spec, "externalIPs") {
         let ip = ip.as_str().unwrap_or("");
@@ -521,29 +521,29 @@ fn outside(faults: &mut Faults, spec: &Value) {
         let local = ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
         if wrong.is_empty() && local {
             let detail = "may not be in the loopback range (127.0.0.0/8, ::1/128)";
-            faults.invalid(&list.index(index), ip, detail);
+            errors.invalid(&list.index(index), ip, detail);
         }
-        faults.each(&list.index(index), ip, wrong);
+        errors.each(&list.index(index), ip, wrong);
     }
     if text(spec, "type") != "LoadBalancer" {
         let keys =
             ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"];
-        faults.forbidden_fields(
+        errors.forbidden_fields(
             &SPEC,
             spec,
             &keys,
             "may only be used when `type` is 'LoadBalancer'",
         );
     }
-    faults.optional_name(&SPEC, spec, "loadBalancerClass", names::label_key);
+    errors.optional_name(&SPEC, spec, "loadBalancerClass", names::label_key);
     let list = SPEC.field("loadBalancerSourceRanges");
     for (index, range) in items(spec, "loadBalancerSourceRanges") {
         let range = range.as_str().unwrap_or("");
-        faults.each(&list.index(index), range, names::cidr(range.trim()));
+        errors.each(&list.index(index), range, names::cidr(range.trim()));
     }
 }
 
-fn duplicates(faults: &mut Faults, spec: &Value) {
+fn duplicates(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("ports");
     let (mut node_ports, mut numbers) = (Vec::new(), Vec::new());
     for (index, port) in items(spec, "ports") {
@@ -551,47 +551,47 @@ fn duplicates(faults: &mut Faults, spec: &Value) {
         let protocol = text(port, "protocol");
         let (node, number) = (node_port(port), int(port, "port").unwrap_or(0));
         if node != 0 && node_ports.contains(&(protocol, node)) {
-            faults.duplicate(&path.field("nodePort"), node);
+            errors.duplicate(&path.field("nodePort"), node);
         }
         node_ports.push((protocol, node));
         if numbers.contains(&(protocol, number)) {
             let mut shown = Map::new();
             shown.insert("protocol".into(), protocol.into());
             shown.insert("port".into(), number.into());
-            faults.duplicate(&path, shown);
+            errors.duplicate(&path, shown);
         }
         numbers.push((protocol, number));
     }
 }
 
-fn policies(faults: &mut Faults, spec: &Value) {
+fn policies(errors: &mut ErrorList, spec: &Value) {
     let path = SPEC.field("externalTrafficPolicy");
     let policy = text(spec, "externalTrafficPolicy");
     if !reachable_from_outside(spec) {
         if !policy.is_empty() {
             let detail = "may only be set for externally-accessible services";
-            faults.invalid(&path, policy, detail);
+            errors.invalid(&path, policy, detail);
         }
     } else {
-        faults.one_of(&path, policy, POLICIES);
+        errors.one_of(&path, policy, POLICIES);
     }
     let health = int(spec, "healthCheckNodePort").unwrap_or(0);
     if health != 0 && !needs_health_check(spec) {
         let detail =
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        faults.invalid(&SPEC.field("healthCheckNodePort"), health, detail);
+        errors.invalid(&SPEC.field("healthCheckNodePort"), health, detail);
     }
     if has_cluster_ip(spec) {
         let policy = text(spec, "internalTrafficPolicy");
-        faults.one_of(&SPEC.field("internalTrafficPolicy"), policy, POLICIES);
+        errors.one_of(&SPEC.field("internalTrafficPolicy"), policy, POLICIES);
     }
     if let Some(preference) = get(spec, "trafficDistribution").and_then(Value::as_str) {
         let known = &["PreferClose", "PreferSameNode", "PreferSameZone"];
-        faults.one_of(&SPEC.field("trafficDistribution"), preference, known);
+        errors.one_of(&SPEC.field("trafficDistribution"), preference, known);
     }
 }
 
-fn load_balancer_status(faults: &mut Faults, object: &Value, old: &Value) {
+fn load_balancer_status(errors: &mut ErrorList, object: &Value, old: &Value) {
     let root = Path::root("status");
     let path = root.field("loadBalancer");
     let list = path.field("ingress");
@@ -599,28 +599,28 @@ fn load_balancer_status(faults: &mut Faults, object: &Value, old: &Value) {
     let is_balanced = object.pointer("/spec/type").is_some_and(|kind| kind == "LoadBalancer");
     let is_new = ingress != old.pointer("/status/loadBalancer");
     if !is_balanced && is_new && ingress.is_some_and(|l| items(l, "ingress").next().is_some()) {
-        faults.forbidden(&list, "may only be used when `spec.type` is \"LoadBalancer\"");
+        errors.forbidden(&list, "may only be used when `spec.type` is \"LoadBalancer\"");
     }
     for (index, entry) in ingress.into_iter().flat_map(|l| items(l, "ingress")) {
         let path = list.index(index);
         let (ip, host) = (text(entry, "ip"), text(entry, "hostname"));
         if !ip.is_empty() {
-            faults.each(&path.field("ip"), ip, names::ip(ip));
+            errors.each(&path.field("ip"), ip, names::ip(ip));
         }
         if ip.is_empty() {
-            faults.forbidden_fields(
+            errors.forbidden_fields(
                 &path,
                 entry,
                 &["ipMode"],
                 "may not be specified when `ip` is not set",
             );
         }
-        faults.optional_enum(&path, entry, "ipMode", &["Proxy", "VIP"]);
+        errors.optional_enum(&path, entry, "ipMode", &["Proxy", "VIP"]);
         if host.parse::<IpAddr>().is_ok() {
             let detail = "must be a DNS name, not an IP address";
-            faults.invalid(&path.field("hostname"), host, detail);
+            errors.invalid(&path.field("hostname"), host, detail);
         } else if !host.is_empty() {
-            faults.each(&path.field("hostname"), host, names::dns_subdomain(host));
+            errors.each(&path.field("hostname"), host, names::dns_subdomain(host));
         }
     }
 }

@@ -5,12 +5,12 @@ use super::access::{
     unset,
 };
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::containers;
 use super::rules::{Rules, spec, status};
 use super::workload::{
-    count_or_percent, default_template, named_template_warnings, replica_bounds, selects_template,
-    status_faults,
+    check_status_counts, count_or_percent, default_template, named_template_warnings,
+    replica_bounds, selects_template,
 };
 use super::{Kind, metadata, names, pod, volume};
 use crate::meta::metadata_str;
@@ -54,7 +54,7 @@ pub(super) fn entries() -> Vec<Kind> {
                 status: |_| json!({"availableReplicas": 0, "replicas": 0}),
                 check,
                 check_change,
-                check_status: |faults, new, _| {
+                check_status: |errors, new, _| {
                     let counts = [
                         "replicas",
                         "readyReplicas",
@@ -64,10 +64,10 @@ pub(super) fn entries() -> Vec<Kind> {
                         "observedGeneration",
                         "collisionCount",
                     ];
-                    status_faults(faults, new, &counts, &replica_bounds("currentReplicas"));
+                    check_status_counts(errors, new, &counts, &replica_bounds("currentReplicas"));
                     let updated =
                         [("updatedReplicas", "replicas", "cannot be greater than status.replicas")];
-                    status_faults(faults, new, &[], &updated);
+                    check_status_counts(errors, new, &[], &updated);
                 },
                 cells,
                 warnings: named_template_warnings,
@@ -110,42 +110,42 @@ fn default(object: &mut Value) {
     }
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     match text(spec, "podManagementPolicy") {
-        "" => faults.required(&SPEC.field("podManagementPolicy"), ""),
+        "" => errors.required(&SPEC.field("podManagementPolicy"), ""),
         "OrderedReady" | "Parallel" => {}
         other => {
             let detail = "must be 'OrderedReady' or 'Parallel'";
-            faults.invalid(&SPEC.field("podManagementPolicy"), other, detail);
+            errors.invalid(&SPEC.field("podManagementPolicy"), other, detail);
         }
     }
-    strategy(faults, get(spec, "updateStrategy").unwrap_or(&Value::Null));
+    strategy(errors, get(spec, "updateStrategy").unwrap_or(&Value::Null));
     let path = SPEC.field("persistentVolumeClaimRetentionPolicy");
     if let Some(policy) = get(spec, "persistentVolumeClaimRetentionPolicy") {
         for key in ["whenDeleted", "whenScaled"] {
             let word = text(policy, key);
             if !RETENTION.contains(&word) {
-                faults.not_supported(&path.field(key), word, RETENTION);
+                errors.not_supported(&path.field(key), word, RETENTION);
             }
         }
     }
     for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
-        faults.non_negative(&SPEC.field(key), int(spec, key));
+        errors.non_negative(&SPEC.field(key), int(spec, key));
     }
-    faults.optional_name(&SPEC, spec, "serviceName", names::dns_label);
+    errors.optional_name(&SPEC, spec, "serviceName", names::dns_label);
     let list = SPEC.field("volumeClaimTemplates");
     for (index, claim) in items(spec, "volumeClaimTemplates") {
         let path = list.index(index);
-        faults.required_fields(&path.field("metadata"), &claim["metadata"], &["name"]);
-        volume::validate_claim_spec(faults, &path.field("spec"), &claim["spec"]);
+        errors.required_fields(&path.field("metadata"), &claim["metadata"], &["name"]);
+        volume::validate_claim_spec(errors, &path.field("spec"), &claim["spec"]);
     }
     let ordinals = SPEC.field("ordinals");
     let start = get(spec, "ordinals").and_then(|o| int(o, "start"));
-    faults.non_negative(&ordinals.field("start"), start);
+    errors.non_negative(&ordinals.field("start"), start);
     match len(spec, "volumeClaimTemplates") {
-        0 => selected_template(faults, spec, "statefulset", "StatefulSet"),
-        _ => selected_template(faults, &with_claims(spec), "statefulset", "StatefulSet"),
+        0 => selected_template(errors, spec, "statefulset", "StatefulSet"),
+        _ => selected_template(errors, &with_claims(spec), "statefulset", "StatefulSet"),
     }
 }
 
@@ -174,76 +174,76 @@ fn with_claims(spec: &Value) -> Value {
 
 /// Validates a workload's selector and the template that it must match. `lower` and `kind` name the workload in
 /// upstream's messages.
-pub(super) fn selected_template(faults: &mut Faults, spec: &Value, lower: &str, kind: &str) {
+pub(super) fn selected_template(errors: &mut ErrorList, spec: &Value, lower: &str, kind: &str) {
     let none = Value::Null;
     let path = SPEC.field("selector");
     let selector = get(spec, "selector").unwrap_or(&none);
     if selector.is_null() {
-        faults.required(&path, "");
+        errors.required(&path, "");
     } else {
-        metadata::label_selector(faults, &path, selector);
+        metadata::label_selector(errors, &path, selector);
         if len(selector, "matchLabels") + len(selector, "matchExpressions") == 0 {
             let detail = format!("empty selector is invalid for {lower}");
-            faults.invalid(&path, selector.clone(), detail);
+            errors.invalid(&path, selector.clone(), detail);
         }
     }
     let path = SPEC.field("template");
     let template = get(spec, "template").unwrap_or(&none);
     match LabelSelector::from_value(selector) {
         Err(_) => {
-            faults.invalid(&SPEC.field("selector"), selector.clone(), "invalid label selector")
+            errors.invalid(&SPEC.field("selector"), selector.clone(), "invalid label selector")
         }
         Ok(parsed) if !parsed.selects_everything() && !selector.is_null() => {
-            selects_template(faults, &path, &parsed, template);
+            selects_template(errors, &path, &parsed, template);
         }
         Ok(_) => {}
     }
-    pod::validate_template(faults, &path, template);
+    pod::validate_template(errors, &path, template);
     if template.get("spec").is_some_and(|s| get(s, "activeDeadlineSeconds").is_some()) {
         let path = path.field("spec");
         let detail = format!("activeDeadlineSeconds in {kind} is not Supported");
-        faults.forbidden(&path.field("activeDeadlineSeconds"), detail);
+        errors.forbidden(&path.field("activeDeadlineSeconds"), detail);
     }
 }
 
-fn strategy(faults: &mut Faults, strategy: &Value) {
+fn strategy(errors: &mut ErrorList, strategy: &Value) {
     let path = SPEC.field("updateStrategy");
     let rolling = get(strategy, "rollingUpdate");
     match text(strategy, "type") {
-        "" => faults.required(&path, ""),
+        "" => errors.required(&path, ""),
         "OnDelete" => {
             if let Some(rolling) = rolling {
                 let detail = "only allowed for updateStrategy 'RollingUpdate'";
-                faults.invalid(&path.field("rollingUpdate"), rolling.clone(), detail);
+                errors.invalid(&path.field("rollingUpdate"), rolling.clone(), detail);
             }
         }
         "RollingUpdate" => {
             let path = path.field("rollingUpdate");
             let partition = rolling.and_then(|r| int(r, "partition"));
-            faults.non_negative(&path.field("partition"), partition);
+            errors.non_negative(&path.field("partition"), partition);
             if let Some(unavailable) = rolling.and_then(|r| get(r, "maxUnavailable")) {
-                max_unavailable(faults, &path.field("maxUnavailable"), unavailable);
+                max_unavailable(errors, &path.field("maxUnavailable"), unavailable);
             }
         }
         _ => {
             let detail = "must be 'RollingUpdate' or 'OnDelete'";
-            faults.invalid(&path, strategy.clone(), detail);
+            errors.invalid(&path, strategy.clone(), detail);
         }
     }
 }
 
-fn max_unavailable(faults: &mut Faults, path: &Path<'_>, value: &Value) {
-    count_or_percent(faults, path, value);
+fn max_unavailable(errors: &mut ErrorList, path: &Path<'_>, value: &Value) {
+    count_or_percent(errors, path, value);
     let number = value.as_str().map_or_else(|| value.as_i64(), percent::parse).unwrap_or(0);
     if number == 0 {
-        faults.invalid(path, value.clone(), "cannot be 0");
+        errors.invalid(path, value.clone(), "cannot be 0");
     }
     if value.is_string() && number > 100 {
-        faults.invalid(path, value.clone(), "must not be greater than 100%");
+        errors.invalid(path, value.clone(), "must not be greater than 100%");
     }
 }
 
-fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
+fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
     let mut new = spec(new).clone();
     let old = spec(old);
     for key in CHANGEABLE {
@@ -259,7 +259,7 @@ fn check_change(faults: &mut Faults, new: &Value, old: &Value) {
         }
     }
     if !equivalent(&new, &old) {
-        faults.forbidden(&SPEC, FIXED);
+        errors.forbidden(&SPEC, FIXED);
     }
 }
 

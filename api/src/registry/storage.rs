@@ -4,7 +4,7 @@ use super::access::{
     child, default_to, equivalent, fields, flag, get, int, items, len, same_field, text,
 };
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names};
 use crate::claims::DEFAULT_CLASS;
@@ -38,7 +38,7 @@ pub(super) fn entries() -> Vec<Kind> {
 
 fn storage_class() -> Kind {
     define::<StorageClass>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["sc"])
         .columns(&[
             ("Name", "string", 0),
@@ -54,21 +54,21 @@ fn storage_class() -> Kind {
                 default_to(class, "volumeBindingMode", "Immediate");
             },
             check: check_class,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let allowed = "updates to parameters are forbidden.";
                 if !same_field(new, old, "parameters") {
-                    faults.forbidden(&Path::root("parameters"), allowed);
+                    errors.forbidden(&Path::root("parameters"), allowed);
                 }
                 if text(new, "provisioner") != text(old, "provisioner") {
                     let detail = "updates to provisioner are forbidden.";
-                    faults.forbidden(&Path::root("provisioner"), detail);
+                    errors.forbidden(&Path::root("provisioner"), detail);
                 }
                 if text(new, "reclaimPolicy") != text(old, "reclaimPolicy") {
                     let detail = "updates to reclaimPolicy are forbidden.";
-                    faults.forbidden(&Path::root("reclaimPolicy"), detail);
+                    errors.forbidden(&Path::root("reclaimPolicy"), detail);
                 }
                 let key = "volumeBindingMode";
-                faults.immutable(&Path::root(key), get(new, key), get(old, key));
+                errors.immutable(&Path::root(key), get(new, key), get(old, key));
             },
             cells: |class, _| {
                 vec![
@@ -92,27 +92,27 @@ fn default_suffix(class: &Value) -> &'static str {
     }
 }
 
-fn check_class(faults: &mut Faults, class: &Value) {
-    provisioner(faults, &Path::root("provisioner"), text(class, "provisioner"));
-    parameters(faults, class, true);
-    faults.one_of(&Path::root("reclaimPolicy"), text(class, "reclaimPolicy"), RECLAIM);
-    faults.one_of(&Path::root("volumeBindingMode"), text(class, "volumeBindingMode"), BINDING);
-    topologies(faults, class);
+fn check_class(errors: &mut ErrorList, class: &Value) {
+    provisioner(errors, &Path::root("provisioner"), text(class, "provisioner"));
+    parameters(errors, class, true);
+    errors.one_of(&Path::root("reclaimPolicy"), text(class, "reclaimPolicy"), RECLAIM);
+    errors.one_of(&Path::root("volumeBindingMode"), text(class, "volumeBindingMode"), BINDING);
+    topologies(errors, class);
 }
 
 /// Validates a provisioner or driver name: a case-insensitive qualified name.
-fn provisioner(faults: &mut Faults, path: &Path<'_>, name: &str) {
+fn provisioner(errors: &mut ErrorList, path: &Path<'_>, name: &str) {
     if name.is_empty() {
-        faults.required(path, "");
+        errors.required(path, "");
     } else {
-        faults.each(path, name, names::label_key(&name.to_lowercase()));
+        errors.each(path, name, names::label_key(&name.to_lowercase()));
     }
 }
 
-fn parameters(faults: &mut Faults, class: &Value, may_be_empty: bool) {
+fn parameters(errors: &mut ErrorList, class: &Value, may_be_empty: bool) {
     let path = Path::root("parameters");
     if len(class, "parameters") > MAX_PARAMETERS {
-        faults.0.push(FieldError::TooLong {
+        errors.0.push(FieldError::TooLong {
             path: "Provisioner Parameters exceeded max allowed".into(),
             max: MAX_PARAMETERS,
         });
@@ -121,36 +121,36 @@ fn parameters(faults: &mut Faults, class: &Value, may_be_empty: bool) {
     let mut bytes = 0;
     for (key, value) in class.get("parameters").into_iter().flat_map(fields) {
         if key.is_empty() {
-            faults.invalid(&path, key.as_str(), "field can not be empty.");
+            errors.invalid(&path, key.as_str(), "field can not be empty.");
         }
         bytes += key.len() + value.as_str().map_or(0, str::len);
     }
     if bytes > MAX_PARAMETER_BYTES {
-        faults.too_long(&path, MAX_PARAMETER_BYTES);
+        errors.too_long(&path, MAX_PARAMETER_BYTES);
     }
     if len(class, "parameters") == 0 && !may_be_empty {
-        faults.required(&path, "must contain at least one key/value pair");
+        errors.required(&path, "must contain at least one key/value pair");
     }
 }
 
-fn topologies(faults: &mut Faults, class: &Value) {
+fn topologies(errors: &mut ErrorList, class: &Value) {
     let list = Path::root("allowedTopologies");
-    faults.unique_items(&list, class, "allowedTopologies");
+    errors.unique_items(&list, class, "allowedTopologies");
     for (index, term) in items(class, "allowedTopologies") {
         let path = list.index(index);
         let expressions = path.field("matchLabelExpressions");
-        faults.required_fields(&path, term, &["matchLabelExpressions"]);
+        errors.required_fields(&path, term, &["matchLabelExpressions"]);
         let mut seen = Vec::new();
         for (at, requirement) in items(term, "matchLabelExpressions") {
             let path = expressions.index(at);
             let key = text(requirement, "key");
             if len(requirement, "values") == 0 {
-                faults.required(&path.field("values"), "");
+                errors.required(&path.field("values"), "");
             }
-            faults.unique_items(&path.field("values"), requirement, "values");
-            faults.each(&path.field("key"), key, names::label_key(key));
+            errors.unique_items(&path.field("values"), requirement, "values");
+            errors.each(&path.field("key"), key, names::label_key(key));
             if seen.contains(&key) {
-                faults.duplicate(&path.field("key"), key);
+                errors.duplicate(&path.field("key"), key);
             }
             seen.push(key);
         }
@@ -162,16 +162,16 @@ fn attributes_class() -> Kind {
         .short_names(&["vac"])
         .columns(&[("Name", "string", 0), ("DriverName", "string", 0), ("Age", "string", 0)])
         .rules(Rules {
-            check: |faults, class| {
-                provisioner(faults, &Path::root("driverName"), text(class, "driverName"));
-                parameters(faults, class, false);
+            check: |errors, class| {
+                provisioner(errors, &Path::root("driverName"), text(class, "driverName"));
+                parameters(errors, class, false);
             },
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 for key in ["driverName", "parameters"]
                     .into_iter()
                     .filter(|key| !same_field(new, old, key))
                 {
-                    faults.invalid(&Path::root(key), new[key].clone(), "field is immutable");
+                    errors.invalid(&Path::root(key), new[key].clone(), "field is immutable");
                 }
             },
             cells: |class, _| vec![text(class, "driverName").into()],
@@ -182,7 +182,7 @@ fn attributes_class() -> Kind {
 fn csi_driver() -> Kind {
     define::<CSIDriver>()
         .needs_revision()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .columns(&[
             ("Name", "string", 0),
             ("AttachRequired", "boolean", 0),
@@ -196,10 +196,10 @@ fn csi_driver() -> Kind {
         .rules(Rules {
             default: default_driver,
             check: check_driver,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 for key in ["attachRequired", "volumeLifecycleModes"] {
                     let (new, old) = (get(spec(new), key), get(spec(old), key));
-                    faults.immutable(&SPEC.field(key), new, old);
+                    errors.immutable(&SPEC.field(key), new, old);
                 }
             },
             cells: driver_cells,
@@ -224,29 +224,29 @@ fn default_driver(object: &mut Value) {
 }
 
 /// Validates a CSI driver name: a case-insensitive subdomain of at most 63 bytes.
-fn driver_name(faults: &mut Faults, path: &Path<'_>, name: &str) {
+fn driver_name(errors: &mut ErrorList, path: &Path<'_>, name: &str) {
     if name.is_empty() {
-        faults.required(path, "");
+        errors.required(path, "");
     }
     if name.len() > 63 {
-        faults.too_long(path, 63);
+        errors.too_long(path, 63);
     }
-    faults.each(path, name, names::dns_subdomain(&name.to_lowercase()));
+    errors.each(path, name, names::dns_subdomain(&name.to_lowercase()));
 }
 
-fn check_driver(faults: &mut Faults, object: &Value) {
+fn check_driver(errors: &mut ErrorList, object: &Value) {
     let metadata = Path::root("metadata");
     let name = object.get("metadata").map_or("", |m| text(m, "name"));
-    driver_name(faults, &metadata.field("name"), name);
+    driver_name(errors, &metadata.field("name"), name);
     let spec = spec(object);
     for key in ["attachRequired", "podInfoOnMount", "storageCapacity", "seLinuxMount"] {
         if get(spec, key).is_none() {
-            faults.required(&SPEC.field(key), "");
+            errors.required(&SPEC.field(key), "");
         }
     }
     let policy = text(spec, "fsGroupPolicy");
     if !FS_GROUP_POLICIES.contains(&policy) {
-        faults.not_supported(&SPEC.field("fsGroupPolicy"), policy, FS_GROUP_POLICIES);
+        errors.not_supported(&SPEC.field("fsGroupPolicy"), policy, FS_GROUP_POLICIES);
     }
     let list = SPEC.field("tokenRequests");
     let mut audiences = Vec::new();
@@ -254,15 +254,15 @@ fn check_driver(faults: &mut Faults, object: &Value) {
         let path = list.index(index);
         let audience = text(request, "audience");
         if audiences.contains(&audience) {
-            faults.duplicate(&path.field("audience"), audience);
+            errors.duplicate(&path.field("audience"), audience);
         }
         audiences.push(audience);
         if let Some(seconds) = request.get("expirationSeconds").and_then(Value::as_i64) {
             let path = path.field("expirationSeconds");
             if seconds < 600 {
-                faults.invalid(&path, seconds, "may not specify a duration less than 10 minutes");
+                errors.invalid(&path, seconds, "may not specify a duration less than 10 minutes");
             } else if seconds > 1 << 32 {
-                faults.invalid(
+                errors.invalid(
                     &path,
                     seconds,
                     "may not specify a duration larger than 2^32 seconds",
@@ -272,13 +272,13 @@ fn check_driver(faults: &mut Faults, object: &Value) {
     }
     if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|s| *s < 10) {
         let path = SPEC.field("nodeAllocatableUpdatePeriodSeconds");
-        faults.invalid(&path, seconds, "must be greater than or equal to 10 seconds");
+        errors.invalid(&path, seconds, "must be greater than or equal to 10 seconds");
     }
     let list = SPEC.field("volumeLifecycleModes");
     for (_, mode) in items(spec, "volumeLifecycleModes") {
         let mode = mode.as_str().unwrap_or("");
         if !LIFECYCLES.contains(&mode) {
-            faults.not_supported(&list, mode, LIFECYCLES);
+            errors.not_supported(&list, mode, LIFECYCLES);
         }
     }
 }
@@ -307,7 +307,7 @@ fn driver_cells(object: &Value, _now: Timestamp) -> Vec<Value> {
 fn csi_node() -> Kind {
     define::<CSINode>()
         .needs_revision()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .columns(&[("Name", "string", 0), ("Drivers", "integer", 0), ("Age", "string", 0)])
         .rules(Rules {
             default: |object| {
@@ -318,7 +318,7 @@ fn csi_node() -> Kind {
                 }
             },
             check: check_node,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let list = SPEC.field("drivers");
                 for (_, before) in items(spec(old), "drivers") {
                     let name = text(before, "name");
@@ -329,7 +329,7 @@ fn csi_node() -> Kind {
                             .iter()
                             .all(|key| same_field(now, before, key))
                     {
-                        faults.immutable(&list.index(index), Some(now), Some(before));
+                        errors.immutable(&list.index(index), Some(now), Some(before));
                     }
                 }
             },
@@ -338,31 +338,31 @@ fn csi_node() -> Kind {
         })
 }
 
-fn check_node(faults: &mut Faults, object: &Value) {
+fn check_node(errors: &mut ErrorList, object: &Value) {
     let list = SPEC.field("drivers");
     let mut seen = Vec::new();
     for (index, driver) in items(spec(object), "drivers") {
         let path = list.index(index);
         let name = text(driver, "name");
-        driver_name(faults, &path.field("name"), name);
+        driver_name(errors, &path.field("name"), name);
         let id = text(driver, "nodeID");
         if id.is_empty() {
-            faults.required(&path.field("nodeID"), "");
+            errors.required(&path.field("nodeID"), "");
         } else if id.len() > 192 {
             let detail = "must be 192 characters or less";
-            faults.invalid(&path.field("nodeID"), id, detail);
+            errors.invalid(&path.field("nodeID"), id, detail);
         }
         let count = get(driver, "allocatable").and_then(|a| a.get("count")).and_then(Value::as_i64);
         let allocatable = path.field("allocatable");
-        faults.non_negative(&allocatable.field("count"), count);
+        errors.non_negative(&allocatable.field("count"), count);
         let keys = path.field("topologyKeys");
-        faults.unique_items(&keys, driver, "topologyKeys");
+        errors.unique_items(&keys, driver, "topologyKeys");
         for (_, key) in items(driver, "topologyKeys") {
             let key = key.as_str().unwrap_or("");
-            faults.each(&keys, key, names::label_key(key));
+            errors.each(&keys, key, names::label_key(key));
         }
         if seen.contains(&name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         seen.push(name);
     }
@@ -373,24 +373,24 @@ fn csi_capacity() -> Kind {
         .needs_revision()
         .columns(&[("Name", "string", 0), ("Created At", "date", 0)])
         .rules(Rules {
-            check: |faults, object| {
+            check: |errors, object| {
                 let class = text(object, "storageClassName");
                 let path = Path::root("storageClassName");
-                faults.each(&path, class, names::dns_subdomain(class));
+                errors.each(&path, class, names::dns_subdomain(class));
                 for key in ["capacity", "maximumVolumeSize"] {
                     let amount = object.get(key).and_then(super::pod::quantity);
                     if amount.is_some_and(|a| a.is_negative()) {
                         let detail = "must be greater than or equal to 0";
-                        faults.invalid(&Path::root(key), object[key].clone(), detail);
+                        errors.invalid(&Path::root(key), object[key].clone(), detail);
                     }
                 }
                 if let Some(selector) = get(object, "nodeTopology") {
-                    metadata::label_selector(faults, &Path::root("nodeTopology"), selector);
+                    metadata::label_selector(errors, &Path::root("nodeTopology"), selector);
                 }
             },
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 for key in ["nodeTopology", "storageClassName"] {
-                    faults.immutable(&Path::root(key), get(new, key), get(old, key));
+                    errors.immutable(&Path::root(key), get(new, key), get(old, key));
                 }
             },
             ..Rules::default()
@@ -400,7 +400,7 @@ fn csi_capacity() -> Kind {
 fn volume_attachment() -> Kind {
     define::<VolumeAttachment>()
         .needs_revision()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .columns(&[
             ("Name", "string", 0),
             ("Attacher", "string", 0),
@@ -412,21 +412,21 @@ fn volume_attachment() -> Kind {
         .status_ignoring(&["metadata", "spec"])
         .rules(Rules {
             status: |_| json!({"attached": false}),
-            check: |faults, object| {
+            check: |errors, object| {
                 let spec = spec(object);
-                driver_name(faults, &SPEC.field("attacher"), text(spec, "attacher"));
-                attached_source(faults, get(spec, "source").unwrap_or(&Value::Null));
+                driver_name(errors, &SPEC.field("attacher"), text(spec, "attacher"));
+                attached_source(errors, get(spec, "source").unwrap_or(&Value::Null));
                 if text(spec, "nodeName").is_empty() {
-                    faults.required(&SPEC.field("nodeName"), "");
+                    errors.required(&SPEC.field("nodeName"), "");
                 }
             },
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let (new, old) = (get(new, "spec"), get(old, "spec"));
                 if !equivalent(new.unwrap_or(&Value::Null), old.unwrap_or(&Value::Null)) {
-                    faults.invalid(&SPEC, new.cloned().unwrap_or_default(), "field is immutable");
+                    errors.invalid(&SPEC, new.cloned().unwrap_or_default(), "field is immutable");
                 }
             },
-            check_status: |faults, new, _| {
+            check_status: |errors, new, _| {
                 let root = Path::root("status");
                 let path = root.field("attachmentMetadata");
                 let bytes: usize = status(new)
@@ -436,7 +436,7 @@ fn volume_attachment() -> Kind {
                     .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
                     .sum();
                 if bytes > MAX_ATTACHMENT_BYTES {
-                    faults.too_long(&path, MAX_ATTACHMENT_BYTES);
+                    errors.too_long(&path, MAX_ATTACHMENT_BYTES);
                 }
             },
             cells: |object, _| {
@@ -453,25 +453,25 @@ fn volume_attachment() -> Kind {
         })
 }
 
-fn attached_source(faults: &mut Faults, source: &Value) {
+fn attached_source(errors: &mut ErrorList, source: &Value) {
     let path = SPEC.field("source");
     let inline = get(source, "inlineVolumeSpec").is_some();
     let named = get(source, "persistentVolumeName");
     match (inline, named) {
         (false, None) => {
-            faults.required(
+            errors.required(
                 &path,
                 "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
             );
         }
         (true, Some(_)) => {
-            faults.forbidden(
+            errors.forbidden(
                 &path,
                 "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
             );
         }
         (false, Some(name)) if name.as_str() == Some("") => {
-            faults.required(
+            errors.required(
                 &path.field("persistentVolumeName"),
                 "must specify non empty persistentVolumeName",
             );

@@ -2,12 +2,12 @@
 
 use super::access::{child, default_to, existing, get, int, items, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::{containers, labels as shown_labels};
 use super::rules::{Rules, spec, status};
 use super::workload::{
-    REPLICA_COLUMNS, default_template, named_template_warnings, replica_bounds, selects_template,
-    status_faults,
+    REPLICA_COLUMNS, check_status_counts, default_template, named_template_warnings,
+    replica_bounds, selects_template,
 };
 use super::{Kind, pod};
 use crate::meta::split_api_version;
@@ -37,10 +37,10 @@ fn replication_controller() -> Kind {
             default: default_controller,
             status: |_| json!({"replicas": 0}),
             check: check_controller,
-            check_status: |faults, new, _| {
+            check_status: |errors, new, _| {
                 let counts =
                     ["replicas", "fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-                status_faults(faults, new, &counts, &replica_bounds("fullyLabeledReplicas"));
+                check_status_counts(errors, new, &counts, &replica_bounds("fullyLabeledReplicas"));
             },
             cells: controller_cells,
             selectable: |object| vec![int(status(object), "replicas").unwrap_or(0).to_string()],
@@ -71,30 +71,30 @@ fn default_controller(object: &mut Value) {
     }
 }
 
-fn check_controller(faults: &mut Faults, object: &Value) {
+fn check_controller(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
-    faults.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
+    errors.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
     let selector = get(spec, "selector").unwrap_or(&Value::Null);
     if len(spec, "selector") == 0 {
-        faults.required(&SPEC.field("selector"), "");
+        errors.required(&SPEC.field("selector"), "");
     }
     match get(spec, "replicas") {
-        None => faults.required(&SPEC.field("replicas"), ""),
-        Some(replicas) => faults.non_negative(&SPEC.field("replicas"), replicas.as_i64()),
+        None => errors.required(&SPEC.field("replicas"), ""),
+        Some(replicas) => errors.non_negative(&SPEC.field("replicas"), replicas.as_i64()),
     }
     let path = SPEC.field("template");
-    let Some(template) = get(spec, "template") else { return faults.required(&path, "") };
+    let Some(template) = get(spec, "template") else { return errors.required(&path, "") };
     if let Ok(parsed) = LabelSelector::from_value(&json!({"matchLabels": selector}))
         && !parsed.selects_everything()
     {
-        selects_template(faults, &path, &parsed, template);
+        selects_template(errors, &path, &parsed, template);
     }
-    pod::validate_template(faults, &path, template);
+    pod::validate_template(errors, &path, template);
     let pod_spec = template.get("spec").unwrap_or(&Value::Null);
     if get(pod_spec, "activeDeadlineSeconds").is_some() {
         let path = path.field("spec");
         let detail = "activeDeadlineSeconds in ReplicationController is not Supported";
-        faults.forbidden(&path.field("activeDeadlineSeconds"), detail);
+        errors.forbidden(&path.field("activeDeadlineSeconds"), detail);
     }
 }
 
@@ -113,7 +113,7 @@ fn controller_cells(object: &Value, _now: Timestamp) -> Vec<Value> {
 
 fn pod_template() -> Kind {
     define::<PodTemplate>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .columns(&[
             ("Name", "string", 0),
             ("Containers", "string", 0),
@@ -123,9 +123,9 @@ fn pod_template() -> Kind {
         .generation()
         .rules(Rules {
             default: default_template,
-            check: |faults, object| {
+            check: |errors, object| {
                 let template = get(object, "template").unwrap_or(&Value::Null);
-                pod::validate_any_template(faults, &Path::root("template"), template);
+                pod::validate_any_template(errors, &Path::root("template"), template);
             },
             cells: |object, _| {
                 let none = Value::Null;
@@ -153,14 +153,14 @@ fn controller_revision() -> Kind {
             ("Age", "string", 0),
         ])
         .rules(Rules {
-            check: |faults, object| {
+            check: |errors, object| {
                 if get(object, "data").is_none() {
-                    faults.required(&Path::root("data"), "data is mandatory");
+                    errors.required(&Path::root("data"), "data is mandatory");
                 }
-                faults.non_negative(&Path::root("revision"), int(object, "revision"));
+                errors.non_negative(&Path::root("revision"), int(object, "revision"));
             },
-            check_change: |faults, new, old| {
-                faults.immutable(&Path::root("data"), get(new, "data"), get(old, "data"));
+            check_change: |errors, new, old| {
+                errors.immutable(&Path::root("data"), get(new, "data"), get(old, "data"));
             },
             cells: |object, _| {
                 vec![owner(object).into(), int(object, "revision").unwrap_or(0).into()]

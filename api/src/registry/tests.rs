@@ -34,8 +34,8 @@ fn defaults_are_those_of_a_real_server() {
         let stored = create(pair["sent"].clone());
         let name = metadata_str(&stored, "name").to_owned();
         assert_eq!(stored, pair["stored"], "{} {name}", stored["kind"]);
-        let faults = kind_of(&stored).strategy.validate(&with_namespace(stored));
-        assert_eq!(faults, [], "{} {name}", pair["sent"]["kind"]);
+        let errors = kind_of(&stored).strategy.validate(&with_namespace(stored));
+        assert_eq!(errors, [], "{} {name}", pair["sent"]["kind"]);
     }
 }
 
@@ -48,30 +48,30 @@ fn with_namespace(mut object: Value) -> Value {
 }
 
 #[test]
-fn faults_are_told_in_upstreams_words() {
+fn validation_errors_match_upstream() {
     let cases: Vec<Value> = serde_json::from_str(include_str!("testdata/errors.json")).unwrap();
     assert!(cases.len() > 25);
     for case in cases {
         let object = with_namespace(create(case["object"].clone()));
         let kind = kind_of(&object);
-        let faults = kind.strategy.validate(&object);
+        let errors = kind.strategy.validate(&object);
         if case.get("message").is_none() {
-            assert_eq!(faults, [], "{}", case["case"]);
+            assert_eq!(errors, [], "{}", case["case"]);
             continue;
         }
         let name = metadata_str(&object, "name");
-        let error = ApiError::invalid(&kind.group, &kind.kind, name, &faults);
+        let error = ApiError::invalid(&kind.group, &kind.kind, name, &errors);
         assert_eq!(error.message, case["message"].as_str().unwrap(), "{}", case["case"]);
         assert_eq!(error.to_status()["details"]["causes"], case["causes"], "{}", case["case"]);
     }
 }
 
 #[test]
-fn a_big_config_map_is_refused() {
+fn oversized_config_map_is_rejected() {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"},
         "data": {"a": "x".repeat(1_100_000)}});
-    let faults = kind_of(&object).strategy.validate(&object);
-    let shown = ApiError::invalid("", "ConfigMap", "big", &faults).message;
+    let errors = kind_of(&object).strategy.validate(&object);
+    let shown = ApiError::invalid("", "ConfigMap", "big", &errors).message;
     let text = "ConfigMap \"big\" is invalid: []: Too long: may not be more than 1048576 bytes";
     assert_eq!(shown, text);
 }
@@ -89,14 +89,14 @@ fn a_selector_is_immutable() {
     let old = deployment();
     let mut new = old.clone();
     new["spec"]["selector"]["matchLabels"]["z"] = "z".into();
-    let faults = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
-    let message = ApiError::invalid("apps", "Deployment", "d", &faults).message;
+    let errors = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
+    let message = ApiError::invalid("apps", "Deployment", "d", &errors).message;
     let expected = "Deployment.apps \"d\" is invalid: [spec.template.metadata.labels: Invalid value: {\"a\":\"b\"}: `selector` does not match template `labels`, spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"b\",\"z\":\"z\"}}: field is immutable]";
     assert_eq!(message, expected);
 }
 
 #[test]
-fn generations_count_changes_of_what_is_desired() {
+fn generation_counts_desired_state_changes() {
     let old = deployment();
     let kind = kind_of(&old);
     let mut cases: Vec<(&str, Value, i64)> = Vec::new();
@@ -139,7 +139,7 @@ fn pod() -> Value {
 }
 
 #[test]
-fn little_of_a_pod_may_change() {
+fn pod_update_allows_only_mutable_fields() {
     let old = pod();
     let change = |pointer: &str, value: Value| {
         let mut new = old.clone();
@@ -175,8 +175,8 @@ fn little_of_a_pod_may_change() {
             "spec: Forbidden: pod updates may not change fields",
         ),
     ] {
-        let faults = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
-        let shown: Vec<String> = faults.iter().map(ToString::to_string).collect();
+        let errors = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
+        let shown: Vec<String> = errors.iter().map(ToString::to_string).collect();
         match expected {
             "" => assert_eq!(shown, Vec::<String>::new()),
             start => assert!(shown[0].starts_with(start), "{shown:?}"),
@@ -186,28 +186,28 @@ fn little_of_a_pod_may_change() {
 
 #[test]
 fn only_a_load_balancer_has_its_addresses() {
-    let faults = |kind: &str, before: Value| {
+    let errors = |kind: &str, before: Value| {
         let service = |status: Value| {
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
                 "spec": {"type": kind}, "status": {"loadBalancer": status}})
         };
         let (new, old) = (service(json!({"ingress": [{"ip": "203.0.113.1"}]})), service(before));
-        let faults = kind_of(&new).strategy.validate_update(Target::Status, &new, &old);
-        faults.iter().map(ToString::to_string).collect::<Vec<_>>()
+        let errors = kind_of(&new).strategy.validate_update(Target::Status, &new, &old);
+        errors.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(faults("LoadBalancer", json!({})), [""; 0]);
+    assert_eq!(errors("LoadBalancer", json!({})), [""; 0]);
     assert_eq!(
-        faults("ClusterIP", json!({})),
+        errors("ClusterIP", json!({})),
         [
             "status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is \"LoadBalancer\""
         ]
     );
     // A leftover load balancer status does not block other updates.
-    assert_eq!(faults("ClusterIP", json!({"ingress": [{"ip": "203.0.113.1"}]})), [""; 0]);
+    assert_eq!(errors("ClusterIP", json!({"ingress": [{"ip": "203.0.113.1"}]})), [""; 0]);
 }
 
 #[test]
-fn a_services_allocations_stay_until_its_type_goes() {
+fn service_keeps_allocations_until_its_type_changes() {
     let service = |spec: Value| {
         create(
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": spec}),
@@ -221,33 +221,34 @@ fn a_services_allocations_stay_until_its_type_goes() {
         let mut new = service(spec);
         let rules = &kind_of(&old).strategy;
         rules.prepare_update(Target::Main, &mut new, &old);
-        let faults = rules.validate_update(Target::Main, &new, &old);
-        (new["spec"].clone(), faults.first().map(ToString::to_string).unwrap_or_default())
+        let errors = rules.validate_update(Target::Main, &new, &old);
+        (new["spec"].clone(), errors.first().map(ToString::to_string).unwrap_or_default())
     };
-    let (kept, fault) = update(json!({"type": "NodePort", "ports": [{"name": "a", "port": 81}]}));
+    let (kept, kept_error) =
+        update(json!({"type": "NodePort", "ports": [{"name": "a", "port": 81}]}));
     assert_eq!(
         (&kept["clusterIP"], &kept["ports"][0]["nodePort"]),
         (&json!("10.43.0.9"), &json!(30_001))
     );
-    assert_eq!(fault, "");
+    assert_eq!(kept_error, "");
     let mut plain = old["spec"].clone();
     plain["type"] = "ClusterIP".into();
-    let (dropped, fault) = update(plain);
+    let (dropped, dropped_error) = update(plain);
     assert_eq!(
         (dropped["ports"][0].get("nodePort"), dropped.get("externalTrafficPolicy")),
         (None, None)
     );
-    assert_eq!(fault, "");
+    assert_eq!(dropped_error, "");
     let mut outside = old["spec"].clone();
     outside["type"] = "ExternalName".into();
     outside["externalName"] = "a.b".into();
-    let (moved, fault) = update(outside);
-    assert_eq!((moved.get("clusterIP"), fault.as_str()), (None, ""));
-    let (_, fault) = update(
+    let (moved, moved_error) = update(outside);
+    assert_eq!((moved.get("clusterIP"), moved_error.as_str()), (None, ""));
+    let (_, error) = update(
         json!({"type": "NodePort", "clusterIP": "10.43.0.1", "ports": [{"name": "a", "port": 80}]}),
     );
     assert_eq!(
-        fault,
+        error,
         "spec.clusterIPs[0]: Invalid value: [\"10.43.0.1\"]: may not change once set"
     );
 }
@@ -259,13 +260,13 @@ fn frozen_configuration_does_not_change() {
     );
     let mut new = old.clone();
     new["data"]["a"] = "c".into();
-    let faults = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
+    let errors = kind_of(&old).strategy.validate_update(Target::Main, &new, &old);
     let text = "data: Forbidden: field is immutable when `immutable` is set";
-    assert_eq!(faults.iter().map(ToString::to_string).collect::<Vec<_>>(), [text]);
+    assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), [text]);
 }
 
 #[test]
-fn more_faults_and_their_words() {
+fn invalid_objects_report_the_expected_error() {
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
     let with = |container: Value| {
         let mut spec = json!({"containers": [{"name": "c", "image": "a:1"}]});
@@ -361,8 +362,8 @@ fn more_faults_and_their_words() {
         ),
     ] {
         let object = create(object);
-        let faults = kind_of(&object).strategy.validate(&object);
-        let shown: Vec<String> = faults.iter().map(ToString::to_string).collect();
+        let errors = kind_of(&object).strategy.validate(&object);
+        let shown: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert!(shown.first().is_some_and(|s| s.starts_with(expected)), "{expected}\n{shown:?}");
     }
 }
@@ -385,7 +386,7 @@ fn rows_fit_the_columns_and_selectable_values_the_fields() {
 }
 
 #[test]
-fn rows_of_other_kinds() {
+fn node_service_deployment_and_event_rows_have_expected_cells() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     let created = json!("2025-12-31T23:00:00Z");
     let row = |mut object: Value| {
@@ -515,8 +516,8 @@ fn ephemeral_containers_are_only_added() {
     assert_eq!(added["spec"]["ephemeralContainers"], json!([debugger("b:1")]));
     assert_eq!(rules.validate_update(Target::EphemeralContainers, &added, &old), []);
     for (new, word) in [(with("b:2"), "changed"), (old.clone(), "removed")] {
-        let faults = rules.validate_update(Target::EphemeralContainers, &new, &added);
-        assert!(faults[0].to_string().contains(word), "{faults:?}");
+        let errors = rules.validate_update(Target::EphemeralContainers, &new, &added);
+        assert!(errors[0].to_string().contains(word), "{errors:?}");
     }
     let mut by_main = old.clone();
     rules.prepare_update(Target::Main, &mut by_main, &added);
@@ -524,7 +525,7 @@ fn ephemeral_containers_are_only_added() {
 }
 
 #[test]
-fn a_namespace_lets_go_by_its_own_subresource() {
+fn namespace_finalizers_change_only_through_finalize() {
     let old = create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}}));
     let rules = &kind_of(&old).strategy;
     for (target, expected) in [
@@ -565,7 +566,7 @@ fn change(target: Target, old: Value, patch: Value) -> Vec<String> {
 }
 
 #[test]
-fn what_may_change_of_other_things() {
+fn updates_of_gated_pods_nodes_and_secrets_are_validated() {
     let gated = || {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "schedulingGates": [{"name": "a.b/c"}], "nodeSelector": {"a": "b"}, "activeDeadlineSeconds": 9,
@@ -646,7 +647,7 @@ fn what_may_change_of_other_things() {
 }
 
 #[test]
-fn what_may_change_of_a_status() {
+fn status_updates_are_validated() {
     let ended = json!([{"name": "c", "state": {"terminated": {"exitCode": 0}}}]);
     let running =
         json!({"status": {"containerStatuses": [{"name": "c", "state": {"running": {}}}]}});
@@ -660,8 +661,8 @@ fn what_may_change_of_a_status() {
         old["status"]["containerStatuses"] = ended.clone();
         let mut new = old.clone();
         json_patch::merge(&mut new, &running);
-        let faults = kind_of(&old).strategy.validate_update(Target::Status, &new, &old);
-        assert_eq!(faults.first().map(ToString::to_string).as_deref(), expected, "{policy}");
+        let errors = kind_of(&old).strategy.validate_update(Target::Status, &new, &old);
+        assert_eq!(errors.first().map(ToString::to_string).as_deref(), expected, "{policy}");
     }
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
     let shown = change(Target::Status, namespace, json!({"status": {"phase": "Terminating"}}));
@@ -712,15 +713,15 @@ fn no_shape_makes_the_rules_panic() {
         json!(["x"]),
         json!([{}]),
     ];
-    for sound in pairs.iter().map(|p| &p["stored"]) {
-        let kind = kind_of(sound);
+    for valid in pairs.iter().map(|p| &p["stored"]) {
+        let kind = kind_of(valid);
         let rules = &kind.strategy;
         let mut all = Vec::new();
-        places(sound, String::new(), &mut all);
+        places(valid, String::new(), &mut all);
         for (place, odd) in
             all.iter().filter(|p| !p.is_empty()).flat_map(|p| odd.iter().map(move |o| (p, o)))
         {
-            let mut object = sound.clone();
+            let mut object = valid.clone();
             *object.pointer_mut(place).unwrap() = odd.clone();
             let mut new = object.clone();
             rules.default(&mut new);
@@ -733,7 +734,7 @@ fn no_shape_makes_the_rules_panic() {
             for target in
                 [Target::Main, Target::Status, Target::Finalize, Target::EphemeralContainers]
             {
-                for (new, old) in [(&object, sound), (sound, &object)] {
+                for (new, old) in [(&object, valid), (valid, &object)] {
                     let mut new = new.clone();
                     rules.prepare_update(target, &mut new, old);
                     bump_generation(kind, Target::Main, &mut new, old);

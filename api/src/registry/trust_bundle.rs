@@ -2,7 +2,7 @@
 
 use super::access::{get, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::or_none;
 use super::rules::{Rules, spec};
 use super::{Kind, certificate, names};
@@ -23,10 +23,10 @@ pub(super) fn entries() -> Vec<Kind> {
             .rules(Rules {
                 name: names::path_segment,
                 check,
-                check_change: |faults, new, old| {
+                check_change: |errors, new, old| {
                     let (now, before) = (spec(new), spec(old));
                     let key = "signerName";
-                    faults.immutable(&SPEC.field(key), get(now, key), get(before, key));
+                    errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
                 },
                 cells: |object, _| vec![or_none(text(spec(object), "signerName"))],
                 selectable: |object| vec![text(spec(object), "signerName").into()],
@@ -35,23 +35,23 @@ pub(super) fn entries() -> Vec<Kind> {
     ]
 }
 
-fn check(faults: &mut Faults, object: &Value) {
+fn check(errors: &mut ErrorList, object: &Value) {
     let (name, signer) = (metadata_str(object, "name"), text(spec(object), "signerName"));
-    faults.each(&Path::root("metadata").field("name"), name, name_faults(name, signer));
+    errors.each(&Path::root("metadata").field("name"), name, name_errors(name, signer));
     if !signer.is_empty() {
-        certificate::signer(faults, &SPEC.field("signerName"), signer);
+        certificate::signer(errors, &SPEC.field("signerName"), signer);
     }
     if text(spec(object), "trustBundle").len() > MAX_BYTES {
-        faults.too_long(&SPEC.field("trustBundle"), MAX_BYTES);
+        errors.too_long(&SPEC.field("trustBundle"), MAX_BYTES);
     }
 }
 
 /// A signer's bundles must have the signer's name as a prefix.
-fn name_faults(name: &str, signer: &str) -> Vec<String> {
+fn name_errors(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         let marked = name.contains(':');
-        let told = "ClusterTrustBundle without signer name must not have \":\" in its name";
-        return if marked { vec![told.into()] } else { names::dns_subdomain(name) };
+        let message = "ClusterTrustBundle without signer name must not have \":\" in its name";
+        return if marked { vec![message.into()] } else { names::dns_subdomain(name) };
     }
     let prefix = format!("{}:", signer.replace('/', ":"));
     match name.strip_prefix(&prefix) {

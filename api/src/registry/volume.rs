@@ -5,7 +5,7 @@ use super::access::{
     unset,
 };
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::or_unset;
 use super::rules::{Rules, annotation, is_terminating, spec, status};
 use super::{Kind, metadata, names, pod};
@@ -29,7 +29,7 @@ pub(super) fn entries() -> Vec<Kind> {
 
 fn volume() -> Kind {
     define::<PersistentVolume>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["pv"])
         .columns(&[
             ("Name", "string", 0),
@@ -65,7 +65,7 @@ fn volume() -> Kind {
                 }
             },
             check: check_volume,
-            check_change: |faults, new, old| {
+            check_change: |errors, new, old| {
                 let source = |volume: &Value| -> Value {
                     let all =
                         fields(spec(volume)).filter(|(k, _)| !NO_SOURCES.contains(&k.as_str()));
@@ -73,13 +73,13 @@ fn volume() -> Kind {
                 };
                 if !equivalent(&source(new), &source(old)) {
                     let detail = "spec.persistentvolumesource is immutable after creation";
-                    faults.forbidden(&SPEC.field("persistentvolumesource"), detail);
+                    errors.forbidden(&SPEC.field("persistentvolumesource"), detail);
                 }
                 let mode = |volume| get(spec(volume), "volumeMode");
-                faults.immutable(&SPEC.field("volumeMode"), mode(new), mode(old));
+                errors.immutable(&SPEC.field("volumeMode"), mode(new), mode(old));
                 let nodes = |volume| get(spec(volume), "nodeAffinity");
                 if nodes(old).is_some() {
-                    faults.immutable(&Path::root("nodeAffinity"), nodes(new), nodes(old));
+                    errors.immutable(&Path::root("nodeAffinity"), nodes(new), nodes(old));
                 }
             },
             cells: volume_cells,
@@ -122,17 +122,17 @@ fn default_volume(volume: &mut Value) {
     }
 }
 
-fn check_volume(faults: &mut Faults, volume: &Value) {
+fn check_volume(errors: &mut ErrorList, volume: &Value) {
     let spec = spec(volume);
     let path = SPEC.field("accessModes");
     if len(spec, "accessModes") == 0 {
-        faults.required(&path, "");
+        errors.required(&path, "");
     }
-    access_modes(faults, &path, spec);
-    capacity(faults, spec);
+    access_modes(errors, &path, spec);
+    capacity(errors, spec);
     let policy = text(spec, "persistentVolumeReclaimPolicy");
     if !policy.is_empty() && !RECLAIM.contains(&policy) {
-        faults.not_supported(&SPEC.field("persistentVolumeReclaimPolicy"), policy, RECLAIM);
+        errors.not_supported(&SPEC.field("persistentVolumeReclaimPolicy"), policy, RECLAIM);
     }
     let mut sources = 0;
     for (kind, source) in fields(spec) {
@@ -142,85 +142,85 @@ fn check_volume(faults: &mut Faults, volume: &Value) {
         sources += 1;
         let path = SPEC.field(kind);
         if sources > 1 {
-            faults.forbidden(&path, "may not specify more than 1 volume type");
+            errors.forbidden(&path, "may not specify more than 1 volume type");
         } else {
-            pod::validate_volume_source(faults, &path, kind, source);
+            pod::validate_volume_source(errors, &path, kind, source);
         }
     }
     if sources == 0 {
-        faults.required(&SPEC, "must specify a volume type");
+        errors.required(&SPEC, "must specify a volume type");
     }
     if let Some(csi) = get(spec, "csi") {
         let path = SPEC.field("csi");
-        faults.required_fields(&path, csi, &["volumeHandle"]);
+        errors.required_fields(&path, csi, &["volumeHandle"]);
         for (key, secret) in fields(csi)
             .filter(|(key, _)| key.ends_with("SecretRef") && *key != "nodeStageSecretRef")
         {
-            faults.required_fields(&path.field(key), secret, &["name", "namespace"]);
+            errors.required_fields(&path.field(key), secret, &["name", "namespace"]);
         }
     }
     let path = SPEC.field("nodeAffinity");
     match get(spec, "nodeAffinity").map(|affinity| get(affinity, "required")) {
-        Some(Some(selector)) => pod::node_selector(faults, &path.field("required"), selector),
+        Some(Some(selector)) => pod::node_selector(errors, &path.field("required"), selector),
         Some(None) => {
-            faults.required(&path.field("required"), "must specify required node constraints");
+            errors.required(&path.field("required"), "must specify required node constraints");
         }
         None if get(spec, "local").is_some() => {
-            faults.required(&path, "Local volume requires node affinity");
+            errors.required(&path, "Local volume requires node affinity");
         }
         None => {}
     }
     if get(spec, "hostPath").is_some_and(|p| text(p, "path") == "/") && policy == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
-        faults.forbidden(&SPEC.field("persistentVolumeReclaimPolicy"), detail);
+        errors.forbidden(&SPEC.field("persistentVolumeReclaimPolicy"), detail);
     }
-    class_and_mode(faults, &SPEC, spec);
+    class_and_mode(errors, &SPEC, spec);
 }
 
-fn access_modes(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn access_modes(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let mut alone = false;
     for (_, mode) in items(spec, "accessModes") {
         let mode = mode.as_str().unwrap_or("");
         if !ACCESS_MODES.contains(&mode) {
-            faults.not_supported(path, mode, ACCESS_MODES);
+            errors.not_supported(path, mode, ACCESS_MODES);
         }
         alone |= mode == "ReadWriteOncePod";
     }
     if alone && len(spec, "accessModes") > 1 {
-        faults.forbidden(path, "may not use ReadWriteOncePod with other access modes");
+        errors.forbidden(path, "may not use ReadWriteOncePod with other access modes");
     }
 }
 
-fn capacity(faults: &mut Faults, spec: &Value) {
+fn capacity(errors: &mut ErrorList, spec: &Value) {
     let path = SPEC.field("capacity");
     let capacity = get(spec, "capacity").unwrap_or(&Value::Null);
     let entries = len(spec, "capacity");
     if entries == 0 {
-        faults.required(&path, "");
+        errors.required(&path, "");
     }
     if get(capacity, "storage").is_none() || entries > 1 {
-        faults.not_supported(&path, &capacity.to_string(), &["storage"]);
+        errors.not_supported(&path, &capacity.to_string(), &["storage"]);
     }
     for (name, amount) in fields(capacity) {
-        positive(faults, &path.key(name), amount);
+        positive(errors, &path.key(name), amount);
     }
 }
 
-fn positive(faults: &mut Faults, path: &Path<'_>, amount: &Value) {
+fn positive(errors: &mut ErrorList, path: &Path<'_>, amount: &Value) {
     if pod::quantity(amount).is_some_and(|q| q.is_negative() || q.is_zero()) {
-        faults.invalid(path, amount.clone(), "must be greater than zero");
+        errors.invalid(path, amount.clone(), "must be greater than zero");
     }
 }
 
-fn class_and_mode(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn class_and_mode(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let class = text(spec, "storageClassName");
     if !class.is_empty() {
-        faults.each(&path.field("storageClassName"), class, names::dns_subdomain(class));
+        errors.each(&path.field("storageClassName"), class, names::dns_subdomain(class));
     }
     if let Some(mode) = get(spec, "volumeMode").and_then(Value::as_str)
         && !VOLUME_MODES.contains(&mode)
     {
-        faults.not_supported(&path.field("volumeMode"), mode, VOLUME_MODES);
+        errors.not_supported(&path.field("volumeMode"), mode, VOLUME_MODES);
     }
 }
 
@@ -270,7 +270,7 @@ fn volume_cells(volume: &Value, _now: Timestamp) -> Vec<Value> {
 
 fn claim() -> Kind {
     define::<PersistentVolumeClaim>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["pvc"])
         .columns(&[
             ("Name", "string", 0),
@@ -304,7 +304,7 @@ fn claim() -> Kind {
                     same_sources(&mut new["spec"]);
                 }
             },
-            check: |faults, claim| validate_claim_spec(faults, &SPEC, spec(claim)),
+            check: |errors, claim| validate_claim_spec(errors, &SPEC, spec(claim)),
             check_change: changed_claim,
             cells: claim_cells,
             selectable: |claim| vec![crate::meta::metadata_str(claim, "name").into()],
@@ -334,42 +334,42 @@ fn same_sources(spec: &mut Value) {
 }
 
 /// Validates the spec of a claim or claim template.
-pub(super) fn validate_claim_spec(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+pub(super) fn validate_claim_spec(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let list = path.field("accessModes");
     if len(spec, "accessModes") == 0 {
-        faults.required(&list, "at least 1 access mode is required");
+        errors.required(&list, "at least 1 access mode is required");
     }
     if let Some(selector) = get(spec, "selector") {
-        metadata::label_selector(faults, &path.field("selector"), selector);
+        metadata::label_selector(errors, &path.field("selector"), selector);
     }
-    access_modes(faults, &list, spec);
+    access_modes(errors, &list, spec);
     let resources = path.field("resources");
     match get(spec, "resources").and_then(|r| get(r, "requests")).and_then(|r| get(r, "storage")) {
-        None => faults.required(&resources.key("storage"), ""),
-        Some(amount) => positive(faults, &resources.key("storage"), amount),
+        None => errors.required(&resources.key("storage"), ""),
+        Some(amount) => positive(errors, &resources.key("storage"), amount),
     }
-    class_and_mode(faults, path, spec);
-    data_sources(faults, path, spec);
+    class_and_mode(errors, path, spec);
+    data_sources(errors, path, spec);
 }
 
-fn data_sources(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn data_sources(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     for key in ["dataSource", "dataSourceRef"] {
         let Some(source) = get(spec, key) else { continue };
         let (path, kind) = (path.field(key), text(source, "kind"));
-        faults.required_fields(&path, source, &["name", "kind"]);
+        errors.required_fields(&path, source, &["name", "kind"]);
         if unset(source, "apiGroup") && kind != "PersistentVolumeClaim" {
             let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-            faults.invalid(&path, kind, detail);
+            errors.invalid(&path, kind, detail);
         }
     }
     if let (Some(old), Some(new)) = (get(spec, "dataSource"), get(spec, "dataSourceRef"))
         && !equivalent(old, new)
     {
-        faults.invalid(&path.field("dataSource"), old.clone(), "must match dataSourceRef");
+        errors.invalid(&path.field("dataSource"), old.clone(), "must match dataSourceRef");
     }
 }
 
-fn changed_claim(faults: &mut Faults, new: &Value, old: &Value) {
+fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
     let bound = text(status(old), "phase") == "Bound";
     let (mut now, mut before) = (spec(new).clone(), spec(old).clone());
     if text(&before, "volumeName").is_empty() {
@@ -391,7 +391,7 @@ fn changed_claim(faults: &mut Faults, new: &Value, old: &Value) {
         remove(spec, "volumeAttributesClassName");
     }
     if !equivalent(&now, &before) {
-        faults.forbidden(&SPEC, FIXED_CLAIM);
+        errors.forbidden(&SPEC, FIXED_CLAIM);
     }
     let storage = |claim: &Value| -> Option<Quantity> {
         let requests = get(get(spec(claim), "resources")?, "requests")?;
@@ -406,7 +406,7 @@ fn changed_claim(faults: &mut Faults, new: &Value, old: &Value) {
         let resources = SPEC.field("resources");
         let requests = resources.field("requests");
         let detail = "field can not be less than status.capacity";
-        faults.forbidden(&requests.field("storage"), detail);
+        errors.forbidden(&requests.field("storage"), detail);
     }
 }
 

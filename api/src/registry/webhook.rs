@@ -2,12 +2,12 @@
 
 use super::access::{default_to, get, int, items, items_mut, len, text};
 use super::builder::{Builder, define};
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::rules::Rules;
 use super::{Kind, metadata, names};
 use crate::cel::admission::Names;
 use crate::error::FieldError;
-use crate::selector::qualified_name_fault;
+use crate::selector::qualified_name_error;
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
 };
@@ -15,7 +15,7 @@ use rkube_cel::Type;
 use serde_json::{Map, Value};
 
 /// The maximum number of match conditions.
-const MOST_CONDITIONS: usize = 64;
+const MAX_CONDITIONS: usize = 64;
 const FORMAT: &str = "; desired format: https://host[/path]";
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
@@ -34,12 +34,12 @@ pub(super) fn entries() -> Vec<Kind> {
             items_mut(object, "webhooks")
                 .for_each(|hook| default_to(hook, "reinvocationPolicy", "Never"));
         },
-        check: |faults, object| check(faults, object, true),
+        check: |errors, object| check(errors, object, true),
         ..Rules::default()
     };
     let validating = Rules {
         default: default_hooks,
-        check: |faults, object| check(faults, object, false),
+        check: |errors, object| check(errors, object, false),
         ..Rules::default()
     };
     vec![
@@ -64,141 +64,141 @@ fn default_hooks(object: &mut Value) {
     }
 }
 
-fn check(faults: &mut Faults, object: &Value, mutating: bool) {
+fn check(errors: &mut ErrorList, object: &Value, mutating: bool) {
     let root = Path::root("webhooks");
     let mut seen: Vec<&str> = Vec::new();
     for (index, hook) in items(object, "webhooks") {
         let path = root.index(index);
-        webhook(faults, &path, hook, mutating);
-        review_versions(faults, &path.field("admissionReviewVersions"), hook);
+        webhook(errors, &path, hook, mutating);
+        review_versions(errors, &path.field("admissionReviewVersions"), hook);
         let name = text(hook, "name");
         if !name.is_empty() && seen.contains(&name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         seen.push(name);
     }
 }
 
-fn webhook(faults: &mut Faults, path: &Path<'_>, hook: &Value, mutating: bool) {
-    full_name(faults, &path.field("name"), text(hook, "name"));
+fn webhook(errors: &mut ErrorList, path: &Path<'_>, hook: &Value, mutating: bool) {
+    full_name(errors, &path.field("name"), text(hook, "name"));
     let rules = path.field("rules");
     for (index, item) in items(hook, "rules") {
-        rule(faults, &rules.index(index), item);
+        rule(errors, &rules.index(index), item);
     }
-    faults.one_of(&path.field("failurePolicy"), text(hook, "failurePolicy"), &["Fail", "Ignore"]);
+    errors.one_of(&path.field("failurePolicy"), text(hook, "failurePolicy"), &["Fail", "Ignore"]);
     let policies = ["Equivalent", "Exact"];
-    faults.one_of(&path.field("matchPolicy"), text(hook, "matchPolicy"), &policies);
-    side_effects(faults, &path.field("sideEffects"), text(hook, "sideEffects"));
+    errors.one_of(&path.field("matchPolicy"), text(hook, "matchPolicy"), &policies);
+    side_effects(errors, &path.field("sideEffects"), text(hook, "sideEffects"));
     let seconds = int(hook, "timeoutSeconds").unwrap_or(10);
     if !(1..=30).contains(&seconds) {
         let detail = "the timeout value must be between 1 and 30 seconds";
-        faults.invalid(&path.field("timeoutSeconds"), seconds, detail);
+        errors.invalid(&path.field("timeoutSeconds"), seconds, detail);
     }
     for selector in ["namespaceSelector", "objectSelector"] {
         if let Some(value) = get(hook, selector) {
-            metadata::label_selector(faults, &path.field(selector), value);
+            metadata::label_selector(errors, &path.field(selector), value);
         }
     }
     if mutating {
         let policies = ["IfNeeded", "Never"];
         let policy = text(hook, "reinvocationPolicy");
-        faults.one_of(&path.field("reinvocationPolicy"), policy, &policies);
+        errors.one_of(&path.field("reinvocationPolicy"), policy, &policies);
     }
-    client_config(faults, &path.field("clientConfig"), &hook["clientConfig"]);
+    client_config(errors, &path.field("clientConfig"), &hook["clientConfig"]);
     let known = crate::cel::policy::webhook_names();
-    conditions(faults, &path.field("matchConditions"), hook, &known);
+    conditions(errors, &path.field("matchConditions"), hook, &known);
 }
 
-fn full_name(faults: &mut Faults, path: &Path<'_>, name: &str) {
+fn full_name(errors: &mut ErrorList, path: &Path<'_>, name: &str) {
     if name.is_empty() {
-        return faults.required(path, "");
+        return errors.required(path, "");
     }
-    faults.each(path, name, names::dns_subdomain(name));
+    errors.each(path, name, names::dns_subdomain(name));
     if name.split('.').count() < 3 {
         let detail = "should be a domain with at least three segments separated by dots";
-        faults.invalid(path, name, detail);
+        errors.invalid(path, name, detail);
     }
 }
 
-fn side_effects(faults: &mut Faults, path: &Path<'_>, class: &str) {
+fn side_effects(errors: &mut ErrorList, path: &Path<'_>, class: &str) {
     match class {
-        "" => faults.required(path, "must specify one of None, NoneOnDryRun"),
+        "" => errors.required(path, "must specify one of None, NoneOnDryRun"),
         "None" | "NoneOnDryRun" => {}
-        other => faults.not_supported(path, other, &["None", "NoneOnDryRun"]),
+        other => errors.not_supported(path, other, &["None", "NoneOnDryRun"]),
     }
 }
 
-fn review_versions(faults: &mut Faults, path: &Path<'_>, hook: &Value) {
+fn review_versions(errors: &mut ErrorList, path: &Path<'_>, hook: &Value) {
     let versions: Vec<&str> =
         items(hook, "admissionReviewVersions").filter_map(|(_, v)| v.as_str()).collect();
     if versions.is_empty() {
-        return faults.required(path, "must specify one of v1, v1beta1");
+        return errors.required(path, "must specify one of v1, v1beta1");
     }
     for (index, version) in versions.iter().enumerate() {
         if versions[..index].contains(version) {
-            faults.duplicate(&path.index(index), *version);
+            errors.duplicate(&path.index(index), *version);
         }
-        faults.each(&path.index(index), version, names::dns_label(version));
+        errors.each(&path.index(index), version, names::dns_label(version));
     }
     if !versions.iter().any(|v| matches!(*v, "v1" | "v1beta1")) {
         let shown: Vec<Value> = versions.iter().map(|v| (*v).into()).collect();
-        faults.invalid(path, shown, "must include at least one of v1, v1beta1");
+        errors.invalid(path, shown, "must include at least one of v1, v1beta1");
     }
 }
 
 /// Validates a rule's operations, groups, versions, resources and scope. A wildcard must be the only entry.
-pub(super) fn rule(faults: &mut Faults, path: &Path<'_>, rule: &Value) {
+pub(super) fn rule(errors: &mut ErrorList, path: &Path<'_>, rule: &Value) {
     let words = |key: &str| -> Vec<&str> {
         items(rule, key).map(|(_, v)| v.as_str().unwrap_or("")).collect()
     };
     let operations = words("operations");
     let list = path.field("operations");
     if operations.is_empty() {
-        faults.required(&list, "");
+        errors.required(&list, "");
     }
-    alone(faults, &list, &operations, "operations");
+    alone(errors, &list, &operations, "operations");
     for (index, operation) in operations.iter().enumerate() {
         if !OPERATIONS.contains(operation) {
-            faults.not_supported(&list.index(index), operation, &OPERATIONS);
+            errors.not_supported(&list.index(index), operation, &OPERATIONS);
         }
     }
     let groups = words("apiGroups");
     if groups.is_empty() {
-        faults.required(&path.field("apiGroups"), "");
+        errors.required(&path.field("apiGroups"), "");
     }
-    alone(faults, &path.field("apiGroups"), &groups, "API groups");
+    alone(errors, &path.field("apiGroups"), &groups, "API groups");
     let versions = words("apiVersions");
     let list = path.field("apiVersions");
     if versions.is_empty() {
-        faults.required(&list, "");
+        errors.required(&list, "");
     }
-    alone(faults, &list, &versions, "API versions");
+    alone(errors, &list, &versions, "API versions");
     for (index, _) in versions.iter().enumerate().filter(|(_, v)| v.is_empty()) {
-        faults.required(&list.index(index), "");
+        errors.required(&list.index(index), "");
     }
-    resources(faults, &path.field("resources"), &words("resources"));
+    resources(errors, &path.field("resources"), &words("resources"));
     let scope = text(rule, "scope");
     if !matches!(scope, "" | "*" | "Cluster" | "Namespaced") {
-        faults.not_supported(&path.field("scope"), scope, &["*", "Cluster", "Namespaced"]);
+        errors.not_supported(&path.field("scope"), scope, &["*", "Cluster", "Namespaced"]);
     }
 }
 
 /// Rejects a wildcard that is combined with other entries.
-fn alone(faults: &mut Faults, path: &Path<'_>, list: &[&str], what: &str) {
+fn alone(errors: &mut ErrorList, path: &Path<'_>, list: &[&str], what: &str) {
     if list.len() > 1 && list.contains(&"*") {
         let shown: Vec<Value> = list.iter().map(|v| (*v).into()).collect();
         let detail = format!("if '*' is present, must not specify other {what}");
-        faults.invalid(path, shown, detail);
+        errors.invalid(path, shown, detail);
     }
 }
 
-fn resources(faults: &mut Faults, path: &Path<'_>, list: &[&str]) {
+fn resources(errors: &mut ErrorList, path: &Path<'_>, list: &[&str]) {
     if list.is_empty() {
-        faults.required(path, "");
+        errors.required(path, "");
     }
     for (index, resource) in list.iter().enumerate() {
         if resource.is_empty() {
-            faults.required(&path.index(index), "");
+            errors.required(&path.index(index), "");
             continue;
         }
         let Some((main, sub)) = resource.split_once('/') else { continue };
@@ -209,7 +209,7 @@ fn resources(faults: &mut Faults, path: &Path<'_>, list: &[&str]) {
                 for wide in [format!("{main}/*"), format!("*/{sub}")] {
                     if wide != **resource && list.contains(&wide.as_str()) {
                         let detail = format!("if '{wide}' is present, must not specify {resource}");
-                        faults.invalid(&path.index(index), *resource, detail);
+                        errors.invalid(&path.index(index), *resource, detail);
                     }
                 }
                 continue;
@@ -217,38 +217,38 @@ fn resources(faults: &mut Faults, path: &Path<'_>, list: &[&str]) {
         };
         if list.contains(&covering.as_str()) {
             let detail = format!("if '{covering}' is present, must not specify {resource}");
-            faults.invalid(&path.index(index), *resource, detail);
+            errors.invalid(&path.index(index), *resource, detail);
         }
     }
     let shown: Vec<Value> = list.iter().map(|v| (*v).into()).collect();
     if list.len() > 1 && list.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
-        faults.invalid(path, shown.clone(), detail);
+        errors.invalid(path, shown.clone(), detail);
     }
     if list.contains(&"*") && list.iter().any(|r| *r != "*" && !r.contains('/')) {
         let detail = "if '*' is present, must not specify other resources without subresources";
-        faults.invalid(path, shown, detail);
+        errors.invalid(path, shown, detail);
     }
 }
 
 /// Validates a `clientConfig`: a URL or a Service.
-pub(super) fn client_config(faults: &mut Faults, path: &Path<'_>, config: &Value) {
+pub(super) fn client_config(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
     match (get(config, "url"), get(config, "service")) {
         (None, None) | (Some(_), Some(_)) => {
-            faults.required(path, "exactly one of url or service is required");
+            errors.required(path, "exactly one of url or service is required");
         }
-        (Some(url), None) => webhook_url(faults, &path.field("url"), url.as_str().unwrap_or("")),
-        (None, Some(service)) => webhook_service(faults, &path.field("service"), service),
+        (Some(url), None) => webhook_url(errors, &path.field("url"), url.as_str().unwrap_or("")),
+        (None, Some(service)) => webhook_service(errors, &path.field("service"), service),
     }
 }
 
-fn webhook_url(faults: &mut Faults, path: &Path<'_>, url: &str) {
+fn webhook_url(errors: &mut ErrorList, path: &Path<'_>, url: &str) {
     let Some((scheme, rest)) = url.split_once("://") else {
         let detail = format!("'https' is the only allowed URL scheme{FORMAT}");
-        return faults.invalid(path, "", detail);
+        return errors.invalid(path, "", detail);
     };
     if scheme != "https" {
-        faults.invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORMAT}"));
+        errors.invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORMAT}"));
     }
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, behind) = rest.split_at(end);
@@ -257,32 +257,32 @@ fn webhook_url(faults: &mut Faults, path: &Path<'_>, url: &str) {
         None => (None, authority),
     };
     if host.is_empty() {
-        faults.invalid(path, host, format!("host must be specified{FORMAT}"));
+        errors.invalid(path, host, format!("host must be specified{FORMAT}"));
     }
     if let Some(user) = user {
         let detail = "user information is not permitted in the URL";
-        faults.invalid(path, user, detail);
+        errors.invalid(path, user, detail);
     }
     let (before, fragment) = behind.split_once('#').unwrap_or((behind, ""));
     if !fragment.is_empty() {
-        faults.invalid(path, fragment, "fragments are not permitted in the URL");
+        errors.invalid(path, fragment, "fragments are not permitted in the URL");
     }
     if let Some((_, query)) = before.split_once('?').filter(|(_, query)| !query.is_empty()) {
-        faults.invalid(path, query, "query parameters are not permitted in the URL");
+        errors.invalid(path, query, "query parameters are not permitted in the URL");
     }
 }
 
-fn webhook_service(faults: &mut Faults, path: &Path<'_>, service: &Value) {
+fn webhook_service(errors: &mut ErrorList, path: &Path<'_>, service: &Value) {
     if text(service, "name").is_empty() {
-        faults.required(&path.field("name"), "service name is required");
+        errors.required(&path.field("name"), "service name is required");
     }
     if text(service, "namespace").is_empty() {
-        faults.required(&path.field("namespace"), "service namespace is required");
+        errors.required(&path.field("namespace"), "service namespace is required");
     }
     let port = int(service, "port").unwrap_or(443);
     if !(1..=65535).contains(&port) {
         let why = names::port_number(port).join(",");
-        faults.invalid(&path.field("port"), port, format!("port is not valid: {why}"));
+        errors.invalid(&path.field("port"), port, format!("port is not valid: {why}"));
     }
     let url = text(service, "path");
     if matches!(url, "" | "/") {
@@ -290,28 +290,28 @@ fn webhook_service(faults: &mut Faults, path: &Path<'_>, service: &Value) {
     }
     let place = path.field("path");
     let Some(steps) = url.strip_prefix('/') else {
-        return faults.invalid(&place, url, "must start with a '/'");
+        return errors.invalid(&place, url, "must start with a '/'");
     };
     let steps: Vec<&str> = steps.strip_suffix('/').unwrap_or(steps).split('/').collect();
     for (index, step) in steps.iter().enumerate() {
         if step.is_empty() {
-            faults.invalid(&place, url, format!("segment[{index}] may not be empty"));
+            errors.invalid(&place, url, format!("segment[{index}] may not be empty"));
             continue;
         }
         for why in names::dns_subdomain(step) {
-            faults.invalid(&place, url, format!("segment[{index}]: {why}"));
+            errors.invalid(&place, url, format!("segment[{index}]: {why}"));
         }
     }
 }
 
 /// Validates match conditions: their names, and that they compile with the available variables.
-pub(super) fn conditions(faults: &mut Faults, path: &Path<'_>, owner: &Value, known: &Names) {
+pub(super) fn conditions(errors: &mut ErrorList, path: &Path<'_>, owner: &Value, known: &Names) {
     let count = len(owner, "matchConditions");
-    if count > MOST_CONDITIONS {
-        faults.0.push(FieldError::TooMany {
+    if count > MAX_CONDITIONS {
+        errors.0.push(FieldError::TooMany {
             path: path.to_string(),
             actual: count,
-            max: MOST_CONDITIONS,
+            max: MAX_CONDITIONS,
         });
     }
     let mut seen: Vec<&str> = Vec::new();
@@ -320,17 +320,17 @@ pub(super) fn conditions(faults: &mut Faults, path: &Path<'_>, owner: &Value, kn
         let name = text(condition, "name");
         let expression = text(condition, "expression");
         if expression.trim().is_empty() {
-            faults.required(&path.field("expression"), "");
+            errors.required(&path.field("expression"), "");
         } else if let Err(why) = known.compile(expression, &[Type::Bool]) {
-            faults.invalid(&path.field("expression"), expression, why);
+            errors.invalid(&path.field("expression"), expression, why);
         }
         if name.is_empty() {
-            faults.required(&path.field("name"), "");
-        } else if let Some(why) = qualified_name_fault(name) {
-            faults.invalid(&path.field("name"), name, why);
+            errors.required(&path.field("name"), "");
+        } else if let Some(why) = qualified_name_error(name) {
+            errors.invalid(&path.field("name"), name, why);
         }
         if !name.is_empty() && seen.contains(&name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         seen.push(name);
     }
@@ -341,7 +341,7 @@ mod tests {
     use crate::registry::builtin;
     use serde_json::{Value, json};
 
-    fn faults(webhook: Value) -> Vec<String> {
+    fn validation_errors(webhook: Value) -> Vec<String> {
         let group = "admissionregistration.k8s.io";
         let kind = builtin().resource(group, "v1", "mutatingwebhookconfigurations").unwrap();
         let mut object = json!({"metadata": {"name": "x"}, "webhooks": [webhook]});
@@ -363,8 +363,8 @@ mod tests {
     }
 
     #[test]
-    fn sound_webhooks_pass_and_others_are_told_why() {
-        assert_eq!(faults(webhook(json!({}))), Vec::<String>::new());
+    fn valid_webhooks_pass_and_invalid_ones_report_the_cause() {
+        assert_eq!(validation_errors(webhook(json!({}))), Vec::<String>::new());
         let rule = |key: &str, words: Value| {
             let mut hook = webhook(json!({}));
             hook["rules"][0][key] = words;
@@ -408,7 +408,7 @@ mod tests {
                 "webhooks[0].matchConditions[0].name: Required value",
             ),
         ] {
-            assert_eq!(faults(hook), [wanted]);
+            assert_eq!(validation_errors(hook), [wanted]);
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::access::{carry_over, child, default_to, get, int, len, name_cell, same_field, text};
 use super::age::age_cell;
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::print::{containers, selector as shown_selector};
 use super::rules::name_warning;
 use super::{Kind, Strategy, Target, index, metadata, names, pod};
@@ -79,40 +79,40 @@ fn keep_other_half(target: Target, new: &mut Value, old: &Value) {
 }
 
 /// Validates the spec fields that both kinds share, including the pod template.
-fn common(faults: &mut Faults, spec: &Value) {
-    faults.non_negative(&SPEC.field("replicas"), int(spec, "replicas"));
+fn common(errors: &mut ErrorList, spec: &Value) {
+    errors.non_negative(&SPEC.field("replicas"), int(spec, "replicas"));
     let none = Value::Null;
     let selector = get(spec, "selector").unwrap_or(&none);
     let path = SPEC.field("selector");
     if selector.is_null() {
-        faults.required(&path, "");
+        errors.required(&path, "");
     } else {
-        metadata::label_selector(faults, &path, selector);
+        metadata::label_selector(errors, &path, selector);
         if len(selector, "matchLabels") + len(selector, "matchExpressions") == 0 {
-            faults.invalid(&path, selector.clone(), "empty selector is invalid for deployment");
+            errors.invalid(&path, selector.clone(), "empty selector is invalid for deployment");
         }
     }
     match LabelSelector::from_value(selector) {
-        Err(_) => faults.invalid(&path, selector.clone(), "invalid label selector"),
+        Err(_) => errors.invalid(&path, selector.clone(), "invalid label selector"),
         Ok(parsed) => {
             let template_path = SPEC.field("template");
             let template = get(spec, "template").unwrap_or(&none);
             if !parsed.selects_everything() {
-                selects_template(faults, &template_path, &parsed, template);
+                selects_template(errors, &template_path, &parsed, template);
             }
-            pod::validate_template(faults, &template_path, template);
+            pod::validate_template(errors, &template_path, template);
             let pod_spec = template.get("spec").unwrap_or(&none);
             if get(pod_spec, "activeDeadlineSeconds").is_some() {
                 let path = template_path.field("spec");
                 let detail = "activeDeadlineSeconds in ReplicaSet is not Supported";
-                faults.forbidden(&path.field("activeDeadlineSeconds"), detail);
+                errors.forbidden(&path.field("activeDeadlineSeconds"), detail);
             }
         }
     }
 }
 
 pub(super) fn selects_template(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     selector: &LabelSelector,
     template: &Value,
@@ -123,13 +123,13 @@ pub(super) fn selects_template(
         let path = path.field("metadata");
         let shown = labels.cloned().unwrap_or_default();
         let detail = "`selector` does not match template `labels`";
-        faults.invalid(&path.field("labels"), shown, detail);
+        errors.invalid(&path.field("labels"), shown, detail);
     }
 }
 
 /// Checks that status counters are not negative and do not exceed their bounds.
-pub(super) fn status_faults(
-    faults: &mut Faults,
+pub(super) fn check_status_counts(
+    errors: &mut ErrorList,
     object: &Value,
     counts: &[&str],
     bounds: &[(&str, &str, &str)],
@@ -138,12 +138,12 @@ pub(super) fn status_faults(
     let status = object.get("status").unwrap_or(&none);
     let root = Path::root("status");
     for key in counts {
-        faults.non_negative(&root.field(key), int(status, key));
+        errors.non_negative(&root.field(key), int(status, key));
     }
     for (key, bound, detail) in bounds {
         let value = int(status, key).unwrap_or(0);
         if value > int(status, bound).unwrap_or(0) {
-            faults.invalid(&root.field(key), value, *detail);
+            errors.invalid(&root.field(key), value, *detail);
         }
     }
 }
@@ -166,45 +166,45 @@ const OVER_READY: &str = "cannot be greater than readyReplicas";
 struct DeploymentRules;
 
 impl DeploymentRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let none = Value::Null;
         let spec = object.get("spec").unwrap_or(&none);
-        common(faults, spec);
-        strategy(faults, &SPEC.field("strategy"), spec.get("strategy").unwrap_or(&none));
+        common(errors, spec);
+        strategy(errors, &SPEC.field("strategy"), spec.get("strategy").unwrap_or(&none));
         for key in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
-            faults.non_negative(&SPEC.field(key), int(spec, key));
+            errors.non_negative(&SPEC.field(key), int(spec, key));
         }
         let ready = int(spec, "minReadySeconds").unwrap_or(0);
         if let Some(deadline) = int(spec, "progressDeadlineSeconds").filter(|d| *d <= ready) {
             let detail = "must be greater than minReadySeconds";
-            faults.invalid(&SPEC.field("progressDeadlineSeconds"), deadline, detail);
+            errors.invalid(&SPEC.field("progressDeadlineSeconds"), deadline, detail);
         }
     }
 }
 
-fn strategy(faults: &mut Faults, path: &Path<'_>, strategy: &Value) {
+fn strategy(errors: &mut ErrorList, path: &Path<'_>, strategy: &Value) {
     let rolling = get(strategy, "rollingUpdate");
     let rolling_path = path.field("rollingUpdate");
     match (text(strategy, "type"), rolling) {
         ("Recreate", Some(_)) => {
             let detail = "may not be specified when strategy `type` is 'Recreate'";
-            faults.forbidden(&rolling_path, detail);
+            errors.forbidden(&rolling_path, detail);
         }
         ("Recreate", None) => {}
         ("RollingUpdate", None) => {
-            faults.required(&rolling_path, "this should be defaulted and never be nil");
+            errors.required(&rolling_path, "this should be defaulted and never be nil");
         }
-        ("RollingUpdate", Some(rolling)) => rolling_update(faults, &rolling_path, rolling),
+        ("RollingUpdate", Some(rolling)) => rolling_update(errors, &rolling_path, rolling),
         (other, _) => {
-            faults.not_supported(&path.field("type"), other, &["Recreate", "RollingUpdate"])
+            errors.not_supported(&path.field("type"), other, &["Recreate", "RollingUpdate"])
         }
     }
 }
 
-fn rolling_update(faults: &mut Faults, path: &Path<'_>, rolling: &Value) {
+fn rolling_update(errors: &mut ErrorList, path: &Path<'_>, rolling: &Value) {
     let none = Value::Null;
     for key in ["maxUnavailable", "maxSurge"] {
-        count_or_percent(faults, &path.field(key), rolling.get(key).unwrap_or(&none));
+        count_or_percent(errors, &path.field(key), rolling.get(key).unwrap_or(&none));
     }
     let unavailable = rolling.get("maxUnavailable").unwrap_or(&none);
     let number = |value: &Value| match value {
@@ -213,18 +213,18 @@ fn rolling_update(faults: &mut Faults, path: &Path<'_>, rolling: &Value) {
     };
     let path = path.field("maxUnavailable");
     if number(unavailable) == Some(0) && rolling.get("maxSurge").and_then(number) == Some(0) {
-        faults.invalid(&path, unavailable.clone(), "may not be 0 when `maxSurge` is 0");
+        errors.invalid(&path, unavailable.clone(), "may not be 0 when `maxSurge` is 0");
     }
     if unavailable.is_string() && number(unavailable).is_some_and(|n| n > 100) {
-        faults.invalid(&path, unavailable.clone(), "must not be greater than 100%");
+        errors.invalid(&path, unavailable.clone(), "must not be greater than 100%");
     }
 }
 
-pub(super) fn count_or_percent(faults: &mut Faults, path: &Path<'_>, value: &Value) {
+pub(super) fn count_or_percent(errors: &mut ErrorList, path: &Path<'_>, value: &Value) {
     match value {
         Value::String(text) if percent::parse(text).is_some() => {}
-        Value::String(text) => faults.invalid(path, text.as_str(), PERCENT),
-        number => faults.non_negative(path, number.as_i64()),
+        Value::String(text) => errors.invalid(path, text.as_str(), PERCENT),
+        number => errors.non_negative(path, number.as_i64()),
     }
 }
 
@@ -254,16 +254,16 @@ impl Strategy for DeploymentRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         match target {
-            Target::Status => status_faults(
-                &mut faults,
+            Target::Status => check_status_counts(
+                &mut errors,
                 new,
                 &[
                     "replicas",
@@ -275,11 +275,11 @@ impl Strategy for DeploymentRules {
                 &replica_bounds("updatedReplicas"),
             ),
             _ => {
-                Self::body(&mut faults, new);
-                immutable_selector(&mut faults, new, old);
+                Self::body(&mut errors, new);
+                immutable_selector(&mut errors, new, old);
             }
         }
-        faults.0
+        errors.0
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -308,7 +308,7 @@ impl Strategy for DeploymentRules {
         let none = &Value::Null;
         let (now, before) =
             (new.get("metadata").unwrap_or(none), old.get("metadata").unwrap_or(none));
-        index::differ_beside_status(new, old) || !same_field(now, before, "annotations")
+        index::differ_except_status(new, old) || !same_field(now, before, "annotations")
     }
 
     fn validate_name(&self, name: &str) -> Option<String> {
@@ -316,9 +316,9 @@ impl Strategy for DeploymentRules {
     }
 }
 
-pub(super) fn immutable_selector(faults: &mut Faults, new: &Value, old: &Value) {
+pub(super) fn immutable_selector(errors: &mut ErrorList, new: &Value, old: &Value) {
     let selector = |object: &Value| object.pointer("/spec/selector").cloned();
-    faults.immutable(&SPEC.field("selector"), selector(new).as_ref(), selector(old).as_ref());
+    errors.immutable(&SPEC.field("selector"), selector(new).as_ref(), selector(old).as_ref());
 }
 
 pub(super) fn template_warnings(object: &Value) -> Vec<String> {
@@ -347,11 +347,11 @@ pub(super) fn template_cells(spec: &Value) -> [Value; 3] {
 struct ReplicaSetRules;
 
 impl ReplicaSetRules {
-    fn body(faults: &mut Faults, object: &Value) {
+    fn body(errors: &mut ErrorList, object: &Value) {
         let none = Value::Null;
         let spec = object.get("spec").unwrap_or(&none);
-        faults.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
-        common(faults, spec);
+        errors.non_negative(&SPEC.field("minReadySeconds"), int(spec, "minReadySeconds"));
+        common(errors, spec);
     }
 }
 
@@ -371,16 +371,16 @@ impl Strategy for ReplicaSetRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
-        Self::body(&mut faults, object);
-        faults.0
+        let mut errors = metadata::validate(object, names::dns_subdomain);
+        Self::body(&mut errors, object);
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         match target {
-            Target::Status => status_faults(
-                &mut faults,
+            Target::Status => check_status_counts(
+                &mut errors,
                 new,
                 &[
                     "replicas",
@@ -392,11 +392,11 @@ impl Strategy for ReplicaSetRules {
                 &replica_bounds("fullyLabeledReplicas"),
             ),
             _ => {
-                Self::body(&mut faults, new);
-                immutable_selector(&mut faults, new, old);
+                Self::body(&mut errors, new);
+                immutable_selector(&mut errors, new, old);
             }
         }
-        faults.0
+        errors.0
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

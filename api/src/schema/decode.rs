@@ -4,7 +4,7 @@
 //! The same pass runs over JSON bytes ([`decode`]), YAML ([`decode_yaml`]) and an existing value, such as the result of
 //! a patch ([`check`]).
 
-use super::{Field, FieldType, Scalar, Schema, TypeDef, TypeId, scalar, stays};
+use super::{Field, FieldType, Scalar, Schema, TypeDef, TypeId, is_kept, scalar};
 use crate::error::ApiError;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -68,9 +68,9 @@ pub fn decode(
         source.end()?;
         Ok(value)
     })
-    .map_err(|fault| match fault {
-        Fault::Syntax(error) => unrecognized(schema.get(id), body, &error),
-        Fault::Content(text) => unhandled(schema.get(id), &peek(body), &text),
+    .map_err(|failure| match failure {
+        DecodeError::Syntax(error) => unrecognized(schema.get(id), body, &error),
+        DecodeError::Content(text) => unhandled(schema.get(id), &peek(body), &text),
     })
 }
 
@@ -96,15 +96,15 @@ fn check_from(
     found: Vec<String>,
 ) -> Result<Decoded, ApiError> {
     let head = Head::of(&value);
-    run(schema, id, mode, found, |node| node.deserialize(value)).map_err(|fault| match fault {
-        Fault::Syntax(error) => ApiError::bad_request(error.to_string()),
-        Fault::Content(text) => unhandled(schema.get(id), &head, &text),
+    run(schema, id, mode, found, |node| node.deserialize(value)).map_err(|failure| match failure {
+        DecodeError::Syntax(error) => ApiError::bad_request(error.to_string()),
+        DecodeError::Content(text) => unhandled(schema.get(id), &head, &text),
     })
 }
 
 /// Why a value does not match its type.
 #[derive(Debug, PartialEq)]
-pub enum Misfit {
+pub enum CheckError {
     /// One message per unknown or duplicate field; only with `Strict` validation.
     Strict(Vec<String>),
     /// A value of the wrong type or format, with the message of Go's decoder.
@@ -115,21 +115,21 @@ pub enum Misfit {
 ///
 /// # Errors
 /// If the value does not match the type.
-pub fn fit(
+pub fn check_value(
     schema: &Schema,
     id: TypeId,
     value: Value,
     mode: FieldValidation,
     found: Vec<String>,
-) -> Result<Decoded, Misfit> {
+) -> Result<Decoded, CheckError> {
     match run(schema, id, FieldValidation::Warn, found, |node| node.deserialize(value)) {
-        Err(Fault::Syntax(error)) => Err(Misfit::Content(error.to_string())),
-        Err(Fault::Content(text)) => Err(Misfit::Content(text)),
+        Err(DecodeError::Syntax(error)) => Err(CheckError::Content(error.to_string())),
+        Err(DecodeError::Content(text)) => Err(CheckError::Content(text)),
         Ok(decoded) if decoded.warnings.is_empty() => Ok(decoded),
         Ok(decoded) => match mode {
             FieldValidation::Warn => Ok(decoded),
             FieldValidation::Ignore => Ok(Decoded { warnings: Vec::new(), ..decoded }),
-            FieldValidation::Strict => Err(Misfit::Strict(decoded.warnings)),
+            FieldValidation::Strict => Err(CheckError::Strict(decoded.warnings)),
         },
     }
 }
@@ -144,7 +144,7 @@ pub fn read_any(schema: &Schema, body: &[u8]) -> Result<(Value, Vec<String>), St
     let mut cx = Context::new(schema, FieldValidation::Warn, Vec::new());
     let node = Node { cx: &mut cx, ty: &FieldType::Any, field: None, lenient: false };
     let read = node.deserialize(&mut source).and_then(|value| source.end().map(|()| value));
-    if let Some(text) = cx.fault {
+    if let Some(text) = cx.error {
         return Err(text);
     }
     let value = read.map_err(|error| syntax_error(body, &error))?;
@@ -202,7 +202,7 @@ pub fn expect_kind(value: &mut Value, expected: &crate::GroupVersionKind) -> Res
     )))
 }
 
-enum Fault {
+enum DecodeError {
     Syntax(serde_json::Error),
     Content(String),
 }
@@ -213,18 +213,18 @@ fn run(
     mode: FieldValidation,
     found: Vec<String>,
     go: impl FnOnce(Node<'_, '_>) -> Result<Option<Value>, serde_json::Error>,
-) -> Result<Decoded, Fault> {
+) -> Result<Decoded, DecodeError> {
     let ty = FieldType::Struct(id);
     let found = if mode == FieldValidation::Ignore { Vec::new() } else { found };
     let mut cx = Context::new(schema, mode, found);
     let outcome = go(Node { cx: &mut cx, ty: &ty, field: None, lenient: false });
-    if let Some(text) = cx.fault {
-        return Err(Fault::Content(text));
+    if let Some(text) = cx.error {
+        return Err(DecodeError::Content(text));
     }
-    let value = outcome.map_err(Fault::Syntax)?.unwrap_or_else(|| Value::Object(Map::new()));
+    let value = outcome.map_err(DecodeError::Syntax)?.unwrap_or_else(|| Value::Object(Map::new()));
     match mode {
         FieldValidation::Strict if !cx.strict.is_empty() => {
-            Err(Fault::Content(format!("strict decoding error: {}", cx.strict.join(", "))))
+            Err(DecodeError::Content(format!("strict decoding error: {}", cx.strict.join(", "))))
         }
         _ => Ok(Decoded { value, warnings: cx.strict }),
     }
@@ -258,10 +258,10 @@ fn peek(body: &[u8]) -> Head {
 fn unhandled(def: &TypeDef, head: &Head, why: &str) -> ApiError {
     let expected = def.short_name();
     let own = def.name.rsplit('.').nth(1).unwrap_or_default();
-    let (_, said) = crate::meta::split_api_version(&head.api_version);
+    let (_, sent) = crate::meta::split_api_version(&head.api_version);
     let (kind, version) = (
         if head.kind.is_empty() { expected } else { &head.kind },
-        if said.is_empty() { own } else { said },
+        if sent.is_empty() { own } else { sent },
     );
     ApiError::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {expected}: {why}"
@@ -333,7 +333,7 @@ struct Context<'s> {
     strict: Vec<String>,
     /// Unknown and duplicate fields are dropped silently.
     quiet: bool,
-    fault: Option<String>,
+    error: Option<String>,
     objects: usize,
 }
 
@@ -345,12 +345,12 @@ enum Segment<'s> {
 
 impl<'s> Context<'s> {
     fn new(schema: &'s Schema, mode: FieldValidation, strict: Vec<String>) -> Self {
-        Context { schema, mode, path: Vec::new(), strict, quiet: false, fault: None, objects: 0 }
+        Context { schema, mode, path: Vec::new(), strict, quiet: false, error: None, objects: 0 }
     }
 
     /// Aborts the pass with a message for the client.
     fn fail<E: Error>(&mut self, text: String) -> E {
-        self.fault.get_or_insert(text);
+        self.error.get_or_insert(text);
         E::custom("content")
     }
 
@@ -629,7 +629,7 @@ impl<'s> Node<'_, 's> {
                 continue;
             }
             let value = value.unwrap_or(Value::Null);
-            match stays(field, &value) {
+            match is_kept(field, &value) {
                 true => out.insert(field.name.to_string(), value),
                 false => out.remove(&*field.name),
             };

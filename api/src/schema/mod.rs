@@ -16,7 +16,9 @@ mod transcode;
 pub mod validate;
 mod wire;
 
-pub use decode::{Decoded, FieldValidation, Misfit, check, decode, decode_yaml, fit, read_any};
+pub use decode::{
+    CheckError, Decoded, FieldValidation, check, check_value, decode, decode_yaml, read_any,
+};
 pub use default::{apply_defaults, make_explicit};
 pub use transcode::transcode;
 pub use validate::validate;
@@ -348,7 +350,7 @@ pub(crate) fn is_zero(value: &Value) -> bool {
 
 /// Whether a decoded field value is kept. As in a Go round trip, zero values are dropped unless the field distinguishes
 /// zero from unset. Structs are kept even if empty.
-pub(crate) fn stays(field: &Field, value: &Value) -> bool {
+pub(crate) fn is_kept(field: &Field, value: &Value) -> bool {
     match field.ty {
         _ if value.is_null() => field.keeps_null(),
         FieldType::Struct(_) | FieldType::Any | FieldType::Either(_) => true,

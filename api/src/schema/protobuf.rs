@@ -5,7 +5,7 @@
 
 use super::decode::{Decoded, FieldValidation};
 use super::wire::{Raw, Reader, WireError, Writer};
-use super::{Field, FieldType, Scalar, Schema, Slot, TypeDef, TypeId, scalar, stays};
+use super::{Field, FieldType, Scalar, Schema, Slot, TypeDef, TypeId, is_kept, scalar};
 use crate::GroupVersionKind;
 use crate::duration;
 use crate::error::{ApiError, Reason};
@@ -77,7 +77,7 @@ fn envelope_head(gvk: &GroupVersionKind, length: usize) -> Writer {
         w.string(1, &gvk.api_version());
         w.string(2, &gvk.kind);
     });
-    writer.announce(2, length);
+    writer.length_prefix(2, length);
     writer
 }
 
@@ -88,7 +88,7 @@ pub fn encode_list(
     metadata: &Value,
     items: Vec<Bytes>,
 ) -> Result<impl Iterator<Item = Bytes> + use<>, ApiError> {
-    const IN_A_PIECE: usize = 64;
+    const ITEMS_PER_CHUNK: usize = 64;
     let id = schema
         .id("meta.v1.ListMeta")
         .ok_or_else(|| ApiError::internal("the schema has no ListMeta"))?;
@@ -98,8 +98,8 @@ pub fn encode_list(
     let sizes = move |items: &[Bytes]| items.iter().map(|item| size(item)).sum::<usize>();
     let mut head = envelope_head(gvk, size(&metadata) + sizes(&items));
     head.bytes(1, &metadata);
-    let pieces = (0..items.len()).step_by(IN_A_PIECE).map(move |first| {
-        let some = &items[first..items.len().min(first + IN_A_PIECE)];
+    let pieces = (0..items.len()).step_by(ITEMS_PER_CHUNK).map(move |first| {
+        let some = &items[first..items.len().min(first + ITEMS_PER_CHUNK)];
         let mut writer = Writer::after(Vec::with_capacity(sizes(some)));
         some.iter().for_each(|item| writer.bytes(2, item));
         writer.finish().into()
@@ -241,12 +241,12 @@ pub(super) fn write_item(
 }
 
 /// The field numbers of the struct and of its alternative.
-fn places((_, other): &(FieldType, FieldType)) -> (u32, u32) {
+fn either_numbers((_, other): &(FieldType, FieldType)) -> (u32, u32) {
     if *other == FieldType::Scalar(Scalar::Bool) { (2, 1) } else { (1, 2) }
 }
 
 fn write_either(schema: &Schema, both: &(FieldType, FieldType), value: &Value, w: &mut Writer) {
-    let (structure, other) = places(both);
+    let (structure, other) = either_numbers(both);
     if !value.is_object() {
         return write_field(schema, other, &both.1, value, w);
     }
@@ -361,7 +361,7 @@ impl Decoder<'_> {
     ) -> Result<Map<String, Value>, WireError> {
         self.objects += 1;
         if self.objects > MAX_OBJECTS {
-            return Err(WireError::Mass);
+            return Err(WireError::TooManyObjects);
         }
         let schema = self.schema;
         let mut map = Map::new();
@@ -419,7 +419,7 @@ impl Decoder<'_> {
             }
             ty => {
                 let value = self.item(ty, number, raw, depth)?;
-                if stays(field, &value) {
+                if is_kept(field, &value) {
                     map.insert(field.name.to_string(), value);
                 }
             }
@@ -503,7 +503,7 @@ impl Decoder<'_> {
         message: &[u8],
         depth: usize,
     ) -> Result<Value, WireError> {
-        let (structure, other) = places(both);
+        let (structure, other) = either_numbers(both);
         let (mut found, mut list, mut single) = (None, Vec::new(), Value::from(false));
         let mut reader = Reader::new(message);
         while let Some((number, raw)) = reader.next()? {

@@ -68,14 +68,14 @@ fn base64_text(text: &str) -> Result<String, String> {
         true => text.replace(['\r', '\n'], ""),
         false => text.to_string(),
     };
-    let fault = match STANDARD.decode(&clean) {
+    let offset = match STANDARD.decode(&clean) {
         Ok(_) => return Ok(clean),
         Err(
             base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _),
         ) => at,
         Err(_) => clean.len() / 4 * 4,
     };
-    Err(format!("illegal base64 data at input byte {fault}"))
+    Err(format!("illegal base64 data at input byte {offset}"))
 }
 
 const QUANTITY_FORM: &str = "^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$";
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_go_refuses() {
+    fn rejects_what_go_rejects() {
         for (scalar, text, want) in [
             (Scalar::Quantity, "1x", "quantities must match the regular expression"),
             (Scalar::Quantity, "1.2.3", "quantities must match"),

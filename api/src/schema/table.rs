@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn names_the_line_of_a_fault() {
+    fn errors_report_the_line() {
         for (text, line) in [
             (" a string 1\n", 1),
             ("# x\nt.v1.A\n a strin 1\n", 3),

@@ -57,7 +57,7 @@ impl<'de> Visitor<'de> for Structure<'_> {
             let (field, from) = (def.fields.at(position), w.len() - start);
             let (number, ty) = (field.number, &field.ty);
             if *field.name != *managed::FIELDS {
-                map.next_value_seed(Place { schema, number, ty, is_field: true, w })?;
+                map.next_value_seed(ValueWriter { schema, number, ty, is_field: true, w })?;
             } else if let Some(fields) = map.next_value::<Option<&RawValue>>()? {
                 w.message(number, |w| w.string(1, fields.get()));
             }
@@ -78,7 +78,7 @@ impl<'de> Visitor<'de> for Structure<'_> {
 
 /// Writes a struct field, or an item of a list or map. Values other than strings, structs and a field's list or map are
 /// small or rare, and go through a `Value`.
-struct Place<'a> {
+struct ValueWriter<'a> {
     schema: &'a Schema,
     number: u32,
     ty: &'a FieldType,
@@ -86,7 +86,7 @@ struct Place<'a> {
     w: &'a mut Writer,
 }
 
-impl Place<'_> {
+impl ValueWriter<'_> {
     fn write(self, value: impl Into<Value>) {
         match (value.into(), self.is_field) {
             (Value::Null, true) => {}
@@ -96,7 +96,7 @@ impl Place<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Place<'_> {
+impl<'de> DeserializeSeed<'de> for ValueWriter<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
@@ -113,7 +113,7 @@ macro_rules! as_values {
     )*};
 }
 
-impl<'de> Visitor<'de> for Place<'_> {
+impl<'de> Visitor<'de> for ValueWriter<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,14 +139,16 @@ impl<'de> Visitor<'de> for Place<'_> {
         let (FieldType::List { item: ty, .. }, true) = (self.ty, self.is_field) else {
             return Value::deserialize(SeqAccessDeserializer::new(items)).map(|v| self.write(v));
         };
-        let Place { schema, number, w, .. } = self;
-        while items.next_element_seed(Place { schema, number, ty, is_field: false, w })?.is_some() {
-        }
+        let ValueWriter { schema, number, w, .. } = self;
+        while items
+            .next_element_seed(ValueWriter { schema, number, ty, is_field: false, w })?
+            .is_some()
+        {}
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let Place { schema, number, .. } = self;
+        let ValueWriter { schema, number, .. } = self;
         match self.ty {
             FieldType::Struct(id) => {
                 let def = schema.get(*id);
@@ -156,7 +158,13 @@ impl<'de> Visitor<'de> for Place<'_> {
                 while let Some(key) = map.next_key::<String>()? {
                     self.w.message(number, |w| {
                         w.string(1, &key);
-                        map.next_value_seed(Place { schema, number: 2, ty, is_field: false, w })
+                        map.next_value_seed(ValueWriter {
+                            schema,
+                            number: 2,
+                            ty,
+                            is_field: false,
+                            w,
+                        })
                     })?;
                 }
                 Ok(())

@@ -7,14 +7,14 @@ use serde_json::Value;
 
 /// Validates a value against a type. `path` is the value's field path; empty for a whole object.
 pub fn validate(schema: &Schema, id: TypeId, value: &Value, path: &str) -> Vec<FieldError> {
-    let mut faults = Vec::new();
-    Validator { schema, faults: &mut faults }.structure(id, value, path);
-    faults
+    let mut errors = Vec::new();
+    Validator { schema, errors: &mut errors }.structure(id, value, path);
+    errors
 }
 
 struct Validator<'a> {
     schema: &'a Schema,
-    faults: &'a mut Vec<FieldError>,
+    errors: &'a mut Vec<FieldError>,
 }
 
 impl Validator<'_> {
@@ -26,7 +26,7 @@ impl Validator<'_> {
             match map.get(name).filter(|v| !v.is_null()) {
                 Some(value) => self.value(&field.ty, value, &path),
                 None if field.required => {
-                    self.faults.push(FieldError::Required { path, detail: String::new() });
+                    self.errors.push(FieldError::Required { path, detail: String::new() });
                 }
                 None => {}
             }
@@ -50,7 +50,7 @@ impl Validator<'_> {
             (FieldType::List { .. }, _) => self.wrong(value, path, "array"),
             (FieldType::Map { .. }, _) => self.wrong(value, path, "object"),
             (FieldType::Scalar(scalar), _) => {
-                if let Some(wanted) = unfit(*scalar, value) {
+                if let Some(wanted) = type_mismatch(*scalar, value) {
                     self.wrong(value, path, wanted);
                 }
             }
@@ -59,7 +59,7 @@ impl Validator<'_> {
 
     fn wrong(&mut self, value: &Value, path: &str, wanted: &str) {
         let found = type_name(value);
-        self.faults.push(FieldError::TypeInvalid {
+        self.errors.push(FieldError::TypeInvalid {
             path: path.to_string(),
             value: found.into(),
             detail: format!("{path} in body must be of type {wanted}: {found:?}"),
@@ -72,7 +72,7 @@ fn join(path: &str, name: &str) -> String {
 }
 
 /// The expected type, if the value has another one.
-fn unfit(scalar: Scalar, value: &Value) -> Option<&'static str> {
+fn type_mismatch(scalar: Scalar, value: &Value) -> Option<&'static str> {
     let (fits, wanted) = match scalar {
         Scalar::Bool => (value.is_boolean(), "boolean"),
         Scalar::Int32 => {
@@ -108,7 +108,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_faults_with_their_paths() {
+    fn errors_have_field_paths() {
         let schema = table::parse(
             "x.v1.Thing\n spec x.v1.Spec 0 !\nx.v1.Spec\n name string 0 !\n ports [int32] 0\n sizes {quantity} 0\n",
         )

@@ -60,12 +60,12 @@ impl Writer {
     }
 
     pub fn bytes(&mut self, number: u32, value: &[u8]) {
-        self.announce(number, value.len());
+        self.length_prefix(number, value.len());
         self.out.extend_from_slice(value);
     }
 
     /// Writes the tag and length of a length-delimited field.
-    pub fn announce(&mut self, number: u32, length: usize) {
+    pub fn length_prefix(&mut self, number: u32, length: usize) {
         self.tag(number, 2);
         self.varint(length as u64);
     }
@@ -116,7 +116,7 @@ pub(super) enum WireError {
     #[error("exceeded max depth")]
     Depth,
     #[error("too many objects")]
-    Mass,
+    TooManyObjects,
     #[error("{0}")]
     Content(String),
 }
@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_moves_for_its_length() {
+    fn long_message_gets_a_multi_byte_length() {
         let mut w = Writer::default();
         w.message(1, |w| w.message(2, |w| w.string(3, &"x".repeat(300))));
         let out = w.finish();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_broken_input() {
+    fn rejects_broken_input() {
         for (bytes, want) in [
             (&[0x0a, 0x05, 1][..], WireError::Truncated),
             (&[0x08], WireError::Truncated),

@@ -49,7 +49,7 @@ fn label_selectors_print_canonically() {
 }
 
 #[test]
-fn bad_label_selectors_say_why() {
+fn invalid_label_selectors_report_the_cause() {
     for (text, message) in [
         ("a in b", "unable to parse requirement: found 'b' expected: '('"),
         ("a,", "found '', expected: identifier after ','"),
@@ -112,7 +112,7 @@ fn field_selectors() {
 
 proptest! {
     #[test]
-    fn any_text_is_parsed_or_refused(text in "[a-c=!(),<> in\\\\é]{0,24}") {
+    fn any_text_round_trips_or_is_rejected(text in "[a-c=!(),<> in\\\\é]{0,24}") {
         if let Ok(selector) = LabelSelector::parse(&text) {
             prop_assert_eq!(LabelSelector::parse(&selector.to_string()).unwrap(), selector);
         }

@@ -37,7 +37,7 @@ pub struct Document {
     /// The position of each key or list item, by path (`spec.containers[0].image`).
     pub positions: HashMap<String, Position>,
     /// The duplicate keys. The last value wins.
-    pub twice: Vec<YamlError>,
+    pub duplicate_keys: Vec<YamlError>,
 }
 
 /// A one-based position in a text.
@@ -81,12 +81,13 @@ impl Document {
 pub fn parse_documents(text: &str) -> Result<Vec<Document>, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{') {
-        return parse_json(text).or_else(|json| parse_yaml(text, Places::Kept).map_err(|_| json));
+        return parse_json(text)
+            .or_else(|json| parse_yaml(text, Positions::Recorded).map_err(|_| json));
     }
     // kubectl reads line by line and terminates each, so a final block scalar ends with a line break.
     match text.ends_with('\n') {
-        true => parse_yaml(text, Places::Kept),
-        false => parse_yaml(&format!("{text}\n"), Places::Kept),
+        true => parse_yaml(text, Positions::Recorded),
+        false => parse_yaml(&format!("{text}\n"), Positions::Recorded),
     }
 }
 
@@ -100,14 +101,14 @@ pub fn parse_value(text: &str) -> Result<Value, YamlError> {
         make_integers(&mut value);
         return Ok(value);
     }
-    Ok(parse_yaml(text, Places::Forgotten)?.into_iter().next().map_or(Value::Null, |d| d.value))
+    Ok(parse_yaml(text, Positions::Skipped)?.into_iter().next().map_or(Value::Null, |d| d.value))
 }
 
 /// Like [`parse_value`], but also returns the duplicate keys.
 pub fn parse_last(text: &str) -> Result<(Value, Vec<YamlError>), YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let first = parse_yaml(text, Places::Forgotten)?.into_iter().next();
-    Ok(first.map_or((Value::Null, Vec::new()), |d| (d.value, d.twice)))
+    let first = parse_yaml(text, Positions::Skipped)?.into_iter().next();
+    Ok(first.map_or((Value::Null, Vec::new()), |d| (d.value, d.duplicate_keys)))
 }
 
 /// Formats duplicate keys like upstream's strict decoder; None if there are none.
@@ -157,7 +158,7 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
             Some(Ok(mut value)) => {
                 make_integers(&mut value);
                 let (positions, twice) = (HashMap::new(), Vec::new());
-                documents.push(Document { value, line, positions, twice });
+                documents.push(Document { value, line, positions, duplicate_keys: twice });
             }
             Some(Err(e)) => {
                 return Err(YamlError {
@@ -169,7 +170,8 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
         }
     }
     // JSON is also YAML, so a second parse finds the positions of the fields.
-    if let ([one], Ok(mut again)) = (documents.as_mut_slice(), parse_yaml(text, Places::Kept))
+    if let ([one], Ok(mut again)) =
+        (documents.as_mut_slice(), parse_yaml(text, Positions::Recorded))
         && again.len() == 1
     {
         one.positions = again.remove(0).positions;
@@ -179,17 +181,17 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
 
 /// Whether to record field positions. Each holds a path, which can be long.
 #[derive(Clone, Copy, PartialEq)]
-enum Places {
-    Kept,
-    Forgotten,
+enum Positions {
+    Recorded,
+    Skipped,
 }
 
-fn parse_yaml(text: &str, places: Places) -> Result<Vec<Document>, YamlError> {
-    read_yaml(text, places).map_err(|error| name_odd_space(text, error))
+fn parse_yaml(text: &str, places: Positions) -> Result<Vec<Document>, YamlError> {
+    read_yaml(text, places).map_err(|error| add_nbsp_hint(text, error))
 }
 
-fn read_yaml(text: &str, places: Places) -> Result<Vec<Document>, YamlError> {
-    refuse_controls(text)?;
+fn read_yaml(text: &str, places: Positions) -> Result<Vec<Document>, YamlError> {
+    reject_controls(text)?;
     let mut parser = Parser::new(text);
     let mut documents = Vec::new();
     while let Some(at) = parser.next_document()? {
@@ -203,7 +205,7 @@ fn read_yaml(text: &str, places: Places) -> Result<Vec<Document>, YamlError> {
 }
 
 /// YAML does not allow most control characters.
-fn refuse_controls(text: &str) -> Result<(), YamlError> {
+fn reject_controls(text: &str) -> Result<(), YamlError> {
     let is_bad = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r' | '\u{85}');
     let Some(at) = text.find(is_bad) else { return Ok(()) };
     let line = text[..at].rsplit('\n').next().unwrap_or_default();
@@ -213,7 +215,7 @@ fn refuse_controls(text: &str) -> Result<(), YamlError> {
 
 /// Adds a hint about no-break spaces, which text copied from a web page may contain. The error occurs on their line or
 /// the next.
-fn name_odd_space(text: &str, mut error: YamlError) -> YamlError {
+fn add_nbsp_hint(text: &str, mut error: YamlError) -> YamlError {
     let lines = text.lines().enumerate().skip(error.line.saturating_sub(2)).take(2);
     let holds = |(_, line): &(usize, &str)| line.contains('\u{a0}');
     if let Some((index, _)) = lines.filter(holds).last() {
@@ -255,14 +257,14 @@ enum Key {
 struct Builder {
     document: Document,
     frames: Vec<Frame>,
-    places: Places,
+    places: Positions,
     anchors: HashMap<String, Value>,
     anchored: usize,
     aliased: usize,
 }
 
 impl Builder {
-    fn new(at: Position, places: Places) -> Self {
+    fn new(at: Position, places: Positions) -> Self {
         Builder {
             document: Document { line: at.line, ..Document::default() },
             places,
@@ -312,7 +314,7 @@ impl Builder {
     /// The path of the value that comes next.
     fn next_path(&self) -> String {
         match self.frames.last() {
-            _ if self.places == Places::Forgotten => String::new(),
+            _ if self.places == Positions::Skipped => String::new(),
             None => String::new(),
             Some(frame) => match &frame.parts {
                 Parts::List(items) => format!("{}[{}]", frame.path, items.len()),
@@ -358,7 +360,7 @@ impl Builder {
     }
 
     fn note(&mut self, path: String, at: Position) {
-        if self.places == Places::Kept {
+        if self.places == Positions::Recorded {
             self.document.positions.entry(path).or_insert(at);
         }
     }
@@ -371,9 +373,9 @@ impl Builder {
         if let Key::Field(name) = &new {
             if map.contains_key(name) {
                 let again = format!("key {name:?} already set in map");
-                self.document.twice.push(error(at, again));
+                self.document.duplicate_keys.push(error(at, again));
             }
-            if self.places == Places::Kept {
+            if self.places == Positions::Recorded {
                 let path = join(path, name);
                 self.document.positions.insert(path, at);
             }

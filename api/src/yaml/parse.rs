@@ -77,8 +77,8 @@ impl<'t> Parser<'t> {
                     self.handles.insert(handle.to_owned(), prefix.to_owned());
                 }
                 _ => {
-                    let fault = "while scanning a directive, found unknown directive name";
-                    return Err(error(at, fault));
+                    let problem = "while scanning a directive, found unknown directive name";
+                    return Err(error(at, problem));
                 }
             }
         }
@@ -177,8 +177,8 @@ impl<'t> Parser<'t> {
             }
             _ => {
                 let kind = if block { "block" } else { "flow" };
-                let fault = "did not find expected node content";
-                Err(self.unexpected(&format!("while parsing a {kind} node, {fault}")))
+                let problem = "did not find expected node content";
+                Err(self.unexpected(&format!("while parsing a {kind} node, {problem}")))
             }
         }
     }
@@ -200,8 +200,8 @@ impl<'t> Parser<'t> {
             self.node_unless(sink, &[Token::Item, Token::BlockEnd], true, false)?;
         }
         if !self.is_next(&[Token::BlockEnd])? {
-            let fault = "while parsing a block collection, did not find expected '-' indicator";
-            return Err(self.unexpected(fault));
+            let problem = "while parsing a block collection, did not find expected '-' indicator";
+            return Err(self.unexpected(problem));
         }
         let end = self.scanner.take()?.1;
         sink.event(Event::End, end)
@@ -231,8 +231,8 @@ impl<'t> Parser<'t> {
             }
         }
         if !self.is_next(&[BlockEnd])? {
-            let fault = "while parsing a block mapping, did not find expected key";
-            return Err(self.unexpected(fault));
+            let problem = "while parsing a block mapping, did not find expected key";
+            return Err(self.unexpected(problem));
         }
         let end = self.scanner.take()?.1;
         sink.event(Event::End, end)
@@ -287,10 +287,10 @@ impl<'t> Parser<'t> {
 
     /// Expects a comma or the closing bracket after a flow item. The error points at the opening bracket, which best
     /// locates a missing one.
-    fn comma(&mut self, end: &Token, began: Position, fault: &str) -> Parsed {
+    fn comma(&mut self, end: &Token, began: Position, problem: &str) -> Parsed {
         if self.skip_if(&Token::Comma)? || self.is_next(std::slice::from_ref(end))? {
             return Ok(());
         }
-        Err(error(began, format!("while parsing a flow {fault}")))
+        Err(error(began, format!("while parsing a flow {problem}")))
     }
 }

@@ -90,15 +90,15 @@ pub(super) fn plain(
 /// A scalar in single or double quotes.
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
     let (start, quote) = (cursor.position(), cursor.byte(0));
-    let fault = |problem| Err(error(start, format!("while scanning a quoted scalar, {problem}")));
+    let fail = |problem| Err(error(start, format!("while scanning a quoted scalar, {problem}")));
     let mut text = String::new();
     cursor.skip();
     loop {
         if cursor.is_document_mark() {
-            return fault("found unexpected document indicator");
+            return fail("found unexpected document indicator");
         }
         if cursor.is(0) {
-            return fault("found unexpected end of stream");
+            return fail("found unexpected end of stream");
         }
         let mut joined = false;
         while !cursor.ends_word(0) && !joined {
@@ -130,7 +130,7 @@ pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
 /// Scans an escape sequence. Returns true for an escaped line break, which joins two lines.
 fn escape(cursor: &mut Cursor<'_>, text: &mut String) -> Result<bool, YamlError> {
     let start = cursor.position();
-    let fault = |problem| Err(error(start, format!("while parsing a quoted scalar, {problem}")));
+    let fail = |problem| Err(error(start, format!("while parsing a quoted scalar, {problem}")));
     cursor.skip();
     if cursor.skip_break().is_some() {
         return Ok(true);
@@ -141,22 +141,22 @@ fn escape(cursor: &mut Cursor<'_>, text: &mut String) -> Result<bool, YamlError>
         b'U' => 8,
         _ => 0,
     };
-    let Some(letter) = cursor.skip() else { return fault("found unexpected end of stream") };
+    let Some(letter) = cursor.skip() else { return fail("found unexpected end of stream") };
     if digits == 0 {
-        let Some(c) = escaped(letter) else { return fault("found unknown escape character") };
+        let Some(c) = escaped(letter) else { return fail("found unknown escape character") };
         text.push(c);
         return Ok(false);
     }
     let mut code = 0;
     for _ in 0..digits {
         let Some(digit) = char::from(cursor.byte(0)).to_digit(16) else {
-            return fault("did not find expected hexdecimal number");
+            return fail("did not find expected hexdecimal number");
         };
         code = code << 4 | digit;
         cursor.skip();
     }
     let Some(c) = char::from_u32(code) else {
-        return fault("found invalid Unicode character escape code");
+        return fail("found invalid Unicode character escape code");
     };
     text.push(c);
     Ok(false)
@@ -193,10 +193,10 @@ enum Chomp {
 /// Scans a block scalar after `|` or `>`, in a block with this indent.
 pub(super) fn block(cursor: &mut Cursor<'_>, indent: isize) -> Result<String, YamlError> {
     let start = cursor.position();
-    let fault = |problem| error(start, format!("while scanning a block scalar, {problem}"));
+    let block_error = |problem| error(start, format!("while scanning a block scalar, {problem}"));
     let folded = cursor.is(b'>');
     cursor.skip();
-    let (chomp, increment) = header(cursor).map_err(fault)?;
+    let (chomp, increment) = header(cursor).map_err(block_error)?;
     let outer = usize::try_from(indent).unwrap_or(0);
     let mut own = if increment > 0 { outer + increment } else { 0 };
     let (mut text, mut last_break) = (String::new(), String::new());

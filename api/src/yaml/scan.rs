@@ -128,7 +128,7 @@ impl<'t> Scanner<'t> {
         self.tokens.push_back((token, at.position()));
     }
 
-    fn fault(&self, message: &str) -> YamlError {
+    fn error_here(&self, message: &str) -> YamlError {
         error(self.cursor.position(), message)
     }
 
@@ -235,7 +235,7 @@ impl<'t> Scanner<'t> {
             b'|' | b'>' if !in_flow => self.block(),
             b'\'' | b'"' => self.quoted(),
             b'-' | b'?' | b':' => self.plain(),
-            b'#' | b'|' | b'>' | b'%' | b'@' | b'`' | b'\t' => Err(self.fault(
+            b'#' | b'|' | b'>' | b'%' | b'@' | b'`' | b'\t' => Err(self.error_here(
                 "while scanning for the next token, found character that cannot start any token",
             )),
             _ => self.plain(),
@@ -293,7 +293,7 @@ impl<'t> Scanner<'t> {
 
     fn item(&mut self) -> Result<(), YamlError> {
         if !self.in_flow() && !self.key_allowed {
-            return Err(self.fault("block sequence entries are not allowed in this context"));
+            return Err(self.error_here("block sequence entries are not allowed in this context"));
         }
         self.indent_to(self.cursor.at, Token::BlockListStart, None);
         self.punctuation(Token::Item)
@@ -301,7 +301,7 @@ impl<'t> Scanner<'t> {
 
     fn explicit_key(&mut self) -> Result<(), YamlError> {
         if !self.in_flow() && !self.key_allowed {
-            return Err(self.fault("mapping keys are not allowed in this context"));
+            return Err(self.error_here("mapping keys are not allowed in this context"));
         }
         self.indent_to(self.cursor.at, Token::BlockMapStart, None);
         self.punctuation(Token::Key)?;
@@ -316,7 +316,7 @@ impl<'t> Scanner<'t> {
             self.key_allowed = false;
         } else {
             if !self.in_flow() && !self.key_allowed {
-                return Err(self.fault("mapping values are not allowed in this context"));
+                return Err(self.error_here("mapping values are not allowed in this context"));
             }
             self.indent_to(self.cursor.at, Token::BlockMapStart, None);
             self.key_allowed = !self.in_flow();
@@ -374,8 +374,8 @@ impl<'t> Scanner<'t> {
         let ends = self.cursor.ends_word(0) || b"?:,]}%@`".contains(&self.cursor.byte(0));
         if name.is_empty() || !ends {
             let what = if is_alias { "alias" } else { "anchor" };
-            let fault = "did not find expected alphabetic or numeric character";
-            return Err(self.fault(&format!("while scanning an {what}, {fault}")));
+            let problem = "did not find expected alphabetic or numeric character";
+            return Err(self.error_here(&format!("while scanning an {what}, {problem}")));
         }
         self.push(if is_alias { Token::Alias(name) } else { Token::Anchor(name) }, at);
         Ok(())
@@ -388,7 +388,7 @@ impl<'t> Scanner<'t> {
             self.cursor.skip();
             let uri = self.word(|b| is_uri(b) || b",[]".contains(&b));
             if uri.is_empty() || self.cursor.skip() != Some('>') {
-                return Err(self.fault("while scanning a tag, did not find the expected '>'"));
+                return Err(self.error_here("while scanning a tag, did not find the expected '>'"));
             }
             (String::new(), uri)
         } else {
@@ -402,8 +402,8 @@ impl<'t> Scanner<'t> {
         };
         let ends = self.cursor.ends_word(0) || (self.in_flow() && self.cursor.is(b','));
         if !ends {
-            let fault = "did not find expected whitespace or line break";
-            return Err(self.fault(&format!("while scanning a tag, {fault}")));
+            let problem = "did not find expected whitespace or line break";
+            return Err(self.error_here(&format!("while scanning a tag, {problem}")));
         }
         self.push(Token::Tag(handle, rest), at);
         Ok(())

@@ -48,7 +48,7 @@ fn scalars_as_kubectl_reads_them() {
 
 /// The expected values are those of kubectl 1.33.
 #[test]
-fn texts_are_taken_as_libyaml_takes_them() {
+fn documents_parse_as_in_libyaml() {
     for (text, want) in [
         // Indentation is ignored within brackets and quotes.
         ("a: [\n  x,\nz\n]\nb: {\n}\n", json!({"a": ["x", "z"], "b": {}})),
@@ -106,7 +106,7 @@ fn texts_are_taken_as_libyaml_takes_them() {
 }
 
 #[test]
-fn what_is_no_yaml_is_refused_where_it_stands() {
+fn invalid_yaml_is_rejected_with_its_position() {
     for (text, line, column, message) in [
         (
             "a: {b: x\nc: z\n",
@@ -141,12 +141,12 @@ fn what_is_no_yaml_is_refused_where_it_stands() {
 }
 
 #[test]
-fn keys_that_are_no_strings_become_text() {
+fn non_string_keys_become_strings() {
     assert_eq!(parse_value("1: a\ny: b\n").unwrap(), json!({"1": "a", "true": "b"}));
 }
 
 #[test]
-fn merge_keys_give_way_to_own_keys() {
+fn explicit_keys_override_merged_keys() {
     let text = "base: &b {x: 1, y2: 2}\none: {<<: *b, x: 3}\ntwo: {x: 4, <<: [*b, {z: 5, x: 9}]}\n";
     let value = parse_value(text).unwrap();
     assert_eq!(value["one"], json!({"x": 3, "y2": 2}));
@@ -154,10 +154,10 @@ fn merge_keys_give_way_to_own_keys() {
 }
 
 #[test]
-fn the_last_of_two_equal_keys_counts_and_is_told() {
+fn last_duplicate_key_wins_and_is_reported() {
     let documents = parse_documents("a: 1\nb:\n  c: 1\n  c: 2\n").unwrap();
     assert_eq!(documents[0].value, json!({"a": 1, "b": {"c": 2}}));
-    let [e] = &documents[0].twice[..] else { panic!("{:?}", documents[0].twice) };
+    let [e] = &documents[0].duplicate_keys[..] else { panic!("{:?}", documents[0].duplicate_keys) };
     assert_eq!((e.line, e.column), (4, 3));
     assert_eq!(e.message, "key \"c\" already set in map");
 }
@@ -214,13 +214,13 @@ fn long_texts_are_not_multiplied() {
 }
 
 #[test]
-fn a_tab_is_where_it_stands() {
+fn tab_error_points_at_the_tab() {
     let e = parse_documents("a: b\n\tc: d\n").unwrap_err();
     assert_eq!((e.line, e.column), (2, 1), "{e}");
 }
 
 #[test]
-fn a_space_that_is_none_is_named() {
+fn no_break_space_gets_a_hint() {
     for text in ["a: 1\nb:\u{a0}1\nc: 2\n", "a: 1\nb:\u{a0}1\n"] {
         let e = parse_documents(text).unwrap_err().to_string();
         assert!(e.contains("line 2 has a no-break space (U+00A0)"), "{e}");
@@ -230,7 +230,7 @@ fn a_space_that_is_none_is_named() {
 }
 
 #[test]
-fn alias_bombs_and_depth_are_refused() {
+fn alias_bombs_and_deep_nesting_are_rejected() {
     let mut bomb = String::from("a0: &a0 [x,x,x,x,x,x,x,x,x]\n");
     for i in 1..12 {
         let refs = vec![format!("*a{}", i - 1); 9].join(",");

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tracing::warn;
 
 /// The largest negligible skew, in milliseconds.
-const MOST: i64 = 5000;
+const MAX_SKEW_MILLIS: i64 = 5000;
 
 /// This machine's time as sent to peers, in Unix milliseconds.
 pub fn now() -> i64 {
@@ -16,7 +16,7 @@ pub fn now() -> i64 {
 /// sent no time.
 pub fn ahead(clock: i64) -> Option<i64> {
     let ahead = clock.saturating_sub(now());
-    (clock != 0 && ahead.abs() > MOST).then_some(ahead / 1000)
+    (clock != 0 && ahead.abs() > MAX_SKEW_MILLIS).then_some(ahead / 1000)
 }
 
 /// Logs a warning if a peer's clock is skewed.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clock_that_was_told_and_differs_counts() {
+    fn missing_time_and_small_skew_are_ignored() {
         assert_eq!((ahead(0), ahead(now()), ahead(now() - 3000)), (None, None, None));
         assert_eq!(ahead(now() + 60_500), Some(60));
         assert_eq!(ahead(now() - 60_500), Some(-60));

@@ -1,6 +1,6 @@
 //! Connects to another member: TCP, TLS that verifies the expected member, and HTTP/2.
 
-use crate::inbox::Refusal;
+use crate::inbox::Rejection;
 use crate::name::{identity_of, peer_name};
 use crate::tls::PeerTls;
 use futures::FutureExt;
@@ -25,9 +25,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 /// A keep-alive ping is sent when nothing was received for this long.
-pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the ping's acknowledgement.
-pub(crate) const KEEP_ALIVE_MOST: Duration = Duration::from_millis(1500);
+pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why a call to a member failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum PeerError {
     #[error("{why}")]
     Call {
         /// Set if the peer rejected this member's membership.
-        refusal: Option<Refusal>,
+        rejection: Option<Rejection>,
         /// The error message.
         why: String,
     },
@@ -62,7 +62,7 @@ impl From<tonic::Status> for PeerError {
             why = format!("{why}: {error}");
             cause = error.source();
         }
-        PeerError::Call { refusal: Refusal::of(&status), why }
+        PeerError::Call { rejection: Rejection::of(&status), why }
     }
 }
 
@@ -128,9 +128,9 @@ pub(crate) async fn connect(
     let connector = TlsConnector::from(tls.client);
     let stream =
         connector.connect(server, stream).await.map_err(|e| failed("TLS handshake", &e))?;
-    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     // Name verification is not enough, because a certificate may have other names too.
-    match shown.first().map(|certificate| identity_of(certificate)) {
+    match chain.first().map(|certificate| identity_of(certificate)) {
         Some(Ok(identity)) if identity == to => {}
         _ => {
             return Err(failed(
@@ -142,8 +142,8 @@ pub(crate) async fn connect(
     let tasks = Tasks { running: Arc::default(), cut: tls.distrusted };
     let (sender, connection) = http2::Builder::new(tasks.clone())
         .timer(TokioTimer::new())
-        .keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE_MOST)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
         .await

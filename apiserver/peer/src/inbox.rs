@@ -7,7 +7,7 @@ use std::future::Future;
 
 /// Why a peer is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The peer was removed from the cluster. Its ID is never reused.
     Removed,
     /// The peer is not in this member's member list. It may have been added very recently, so it should retry.
@@ -20,7 +20,7 @@ pub trait Inbox: Send + Sync + 'static {
     fn identity(&self) -> Identity;
 
     /// Checks whether a member may send frames to this one.
-    fn admit(&self, id: u64) -> Result<(), Refusal>;
+    fn admit(&self, id: u64) -> Result<(), Rejection>;
 
     /// Delivers a frame from a member, in the order in which it was sent. The next frame is delivered once this future
     /// completes, which gives backpressure. If the future is dropped, the frame is either delivered already or never
@@ -31,7 +31,7 @@ pub trait Inbox: Send + Sync + 'static {
     fn link_lost(&self, peer: u64);
 
     /// Called when a peer reports that this member was removed from the cluster.
-    fn told_removed(&self, by: u64);
+    fn reported_removed(&self, by: u64);
 
     /// Prepares for this member's removal: accepts no new writes for a while, and completes when the in-flight ones
     /// have finished.
@@ -46,12 +46,12 @@ impl Inbox for Store {
         Store::identity(self)
     }
 
-    fn admit(&self, id: u64) -> Result<(), Refusal> {
+    fn admit(&self, id: u64) -> Result<(), Rejection> {
         if self.was_removed(id) {
-            return Err(Refusal::Removed);
+            return Err(Rejection::Removed);
         }
         let known = self.members().iter().any(|member| member.id == id);
-        if known { Ok(()) } else { Err(Refusal::Unknown) }
+        if known { Ok(()) } else { Err(Rejection::Unknown) }
     }
 
     fn receive(&self, from: u64, frame: Bytes) -> impl Future<Output = ()> + Send {
@@ -62,9 +62,9 @@ impl Inbox for Store {
         Store::link_lost(self, peer);
     }
 
-    fn told_removed(&self, by: u64) {
+    fn reported_removed(&self, by: u64) {
         tracing::error!(by = %format_args!("{by:016x}"), "this member was removed from its cluster");
-        Store::told_removed(self);
+        Store::notify_removed(self);
     }
 
     fn drain(&self) -> impl Future<Output = ()> + Send {

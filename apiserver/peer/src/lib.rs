@@ -10,12 +10,12 @@
 
 pub mod clock;
 mod dial;
+mod handshake;
 mod inbox;
 mod link;
 mod name;
 mod peers;
 mod queue;
-mod refused;
 mod serve;
 mod service;
 mod state;
@@ -24,7 +24,7 @@ mod tests;
 mod tls;
 
 pub use dial::PeerError;
-pub use inbox::{Inbox, Refusal};
+pub use inbox::{Inbox, Rejection};
 pub use name::{parse_peer_name, peer_name};
 pub use peers::{Links, PeerConfig, Peers};
 pub use rkube_proto::peer::StatusReply as PeerStatus;

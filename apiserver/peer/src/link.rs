@@ -1,7 +1,7 @@
 //! The sending end of links: one task per peer dials, holds the link until it fails, and redials.
 
 use crate::dial::{PeerError, connect};
-use crate::inbox::{Inbox, Refusal};
+use crate::inbox::{Inbox, Rejection};
 use crate::peers::Shared;
 use crate::queue::{Amount, Outbound};
 use crate::state::PeerState;
@@ -17,12 +17,12 @@ use tonic::{Status, Streaming};
 use tracing::{info, warn};
 
 /// The timeout for connecting and receiving the response to the hello.
-const DIAL_DEADLINE: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The backoff for redialling a peer.
 const REDIAL: Exponential =
     Exponential { base: Duration::from_millis(50), max: Duration::from_secs(1) };
 /// How long to wait for the peer to confirm a graceful close.
-const GOODBYE: Duration = Duration::from_millis(100);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How an attempt or its link ended.
 enum End {
@@ -44,12 +44,12 @@ pub(crate) async fn run<I: Inbox>(
     mut address: watch::Receiver<String>,
 ) {
     let mut backoff = Backoff::new(REDIAL);
-    let mut told = String::new();
+    let mut last_error = String::new();
     let mut as_listed = true;
     let name = format!("{:016x}", peer.id);
     loop {
         let listed = address.borrow_and_update().clone();
-        let target = peer.said().filter(|_| !as_listed).unwrap_or(listed);
+        let target = peer.advertised().filter(|_| !as_listed).unwrap_or(listed);
         let end = attempt(&shared, &peer, &target, &mut address).await;
         peer.dropped.add(peer.queue.close());
         let error = match end {
@@ -69,22 +69,22 @@ pub(crate) async fn run<I: Inbox>(
                 as_listed = !as_listed;
                 // Log each distinct error once, not on every attempt.
                 let why = error.to_string();
-                if why != told {
+                if why != last_error {
                     info!(peer = name, address = target, %error, "cannot connect to peer, will retry");
-                    told = why;
+                    last_error = why;
                 }
                 error
             }
         };
-        let removed = matches!(error, PeerError::Call { refusal: Some(Refusal::Removed), .. });
+        let removed = matches!(error, PeerError::Call { rejection: Some(Rejection::Removed), .. });
         if removed {
-            shared.inbox.told_removed(peer.id);
+            shared.inbox.reported_removed(peer.id);
         }
-        let pause = backoff.pause(rand::rng().random());
+        let delay = backoff.next_delay(rand::rng().random());
         let changed = tokio::select! {
             changed = address.changed() => changed,
             // A removed ID is never readmitted, so retry only if the address changes.
-            () = tokio::time::sleep(pause), if !removed => continue,
+            () = tokio::time::sleep(delay), if !removed => continue,
             () = peer.alive.notified(), if !removed => continue,
         };
         if changed.is_err() {
@@ -104,13 +104,13 @@ async fn attempt<I: Inbox>(
     let number = shared.next_link();
     peer.queue.prepare(number);
     let dialled = tokio::select! {
-        dialled = tokio::time::timeout(DIAL_DEADLINE, dial(shared, peer, target, number)) => dialled,
+        dialled = tokio::time::timeout(DIAL_TIMEOUT, dial(shared, peer, target, number)) => dialled,
         _ = address.changed() => return End::Changed,
     };
     let mut link = match dialled {
         Ok(Ok(link)) => link,
         Ok(Err(error)) => return End::Failed(error),
-        Err(_) => return End::Failed(PeerError::Timeout(DIAL_DEADLINE)),
+        Err(_) => return End::Failed(PeerError::Timeout(DIAL_TIMEOUT)),
     };
     info!(
         peer = %format_args!("{:016x}", peer.id), address = target, version = link.version,
@@ -133,7 +133,7 @@ async fn attempt<I: Inbox>(
         None => {
             // Close gracefully, so that the peer does not treat this member as dead.
             peer.dropped.add(peer.queue.close());
-            let _ = tokio::time::timeout(GOODBYE, link.replies.message()).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, link.replies.message()).await;
             End::Changed
         }
     }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_says_which_member_of_which_cluster() {
+    fn peer_name_round_trips() {
         let identity = Identity { cluster_id: 0xc0ffee, member_id: u64::MAX };
         let name = peer_name(identity);
         assert_eq!(name, "member-ffffffffffffffff.cluster-0000000000c0ffee.rkube.internal");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_nobodys() {
+    fn non_canonical_names_are_rejected() {
         for name in [
             "",
             "rkube.internal",

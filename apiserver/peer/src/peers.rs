@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::RwLock;
 use rkube_process::Tasks;
-use rkube_process::door::{Door, Room};
+use rkube_process::listener::{ConnectionLimits, LimitedListener};
 use rkube_proto::peer::StatusRequest;
 use rkube_store::{Identity, Member, Transport};
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of incoming connections. Each peer has one, and occasionally a second for a status request.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 
 /// The configuration of the peer transport.
 #[derive(Clone)]
@@ -150,13 +150,16 @@ impl<I: Inbox> Peers<I> {
 
     /// Accepts links and status requests from other members until `stop`, and then closes the links within two seconds.
     pub async fn serve(&self, listener: TcpListener, stop: CancellationToken) {
-        let door = Arc::new(Door::new(listener, Room::part(8, CONNECTIONS)));
-        let serve = || self.serve_once(Arc::clone(&door), stop.clone());
+        let limited = Arc::new(LimitedListener::new(
+            listener,
+            ConnectionLimits::share_of_descriptors(8, MAX_CONNECTIONS),
+        ));
+        let serve = || self.serve_once(Arc::clone(&limited), stop.clone());
         self.shared.tasks.finish("links", serve).await;
     }
 
-    async fn serve_once(&self, door: Arc<Door>, stop: CancellationToken) {
-        let serving = serve::serve(Arc::clone(&self.shared), door, stop);
+    async fn serve_once(&self, listener: Arc<LimitedListener>, stop: CancellationToken) {
+        let serving = serve::serve(Arc::clone(&self.shared), listener, stop);
         match AbortOnDropHandle::new(self.shared.runtime.spawn(serving)).await {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // If the runtime has shut down, the links have ended too.
@@ -169,17 +172,17 @@ impl<I: Inbox> Peers<I> {
     pub async fn statuses(
         &self,
         members: &[Member],
-        most: Duration,
+        timeout: Duration,
     ) -> Vec<(u64, Result<PeerStatus, PeerError>)> {
-        let ask = |member: &Member| {
+        let query = |member: &Member| {
             let (id, address) = (member.id, member.info.peer_address.clone());
             async move {
-                let asked = self.status(id, &address, StatusRequest::default());
-                let answer = tokio::time::timeout(most, asked).await;
-                (id, answer.unwrap_or(Err(PeerError::Timeout(most))))
+                let call = self.status(id, &address, StatusRequest::default());
+                let result = tokio::time::timeout(timeout, call).await;
+                (id, result.unwrap_or(Err(PeerError::Timeout(timeout))))
             }
         };
-        join_all(members.iter().map(ask)).await
+        join_all(members.iter().map(query)).await
     }
 
     /// Notifies a member that it is about to be removed, and waits until its in-flight writes have finished.

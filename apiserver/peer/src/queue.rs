@@ -24,7 +24,7 @@ pub(crate) struct Amount {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Door {
+enum LinkState {
     /// No link: frames are dropped.
     #[default]
     Closed,
@@ -34,18 +34,18 @@ enum Door {
     Open(u64),
 }
 
-impl Door {
+impl LinkState {
     fn link(&self) -> Option<u64> {
         match self {
-            Door::Closed => None,
-            Door::Opening(link) | Door::Open(link) => Some(*link),
+            LinkState::Closed => None,
+            LinkState::Opening(link) | LinkState::Open(link) => Some(*link),
         }
     }
 }
 
 #[derive(Default)]
 struct State {
-    door: Door,
+    link_state: LinkState,
     frames: VecDeque<Bytes>,
     bytes: usize,
     /// The link's waker, while it waits for frames.
@@ -55,21 +55,21 @@ struct State {
 /// Frames for one peer.
 pub(crate) struct Queue {
     state: Mutex<State>,
-    most_bytes: usize,
-    most_frames: usize,
+    max_bytes: usize,
+    max_frames: usize,
 }
 
 impl Queue {
-    pub(crate) fn new(most_bytes: usize, most_frames: usize) -> Self {
-        Queue { state: Mutex::default(), most_bytes, most_frames }
+    pub(crate) fn new(max_bytes: usize, max_frames: usize) -> Self {
+        Queue { state: Mutex::default(), max_bytes: max_bytes, max_frames: max_frames }
     }
 
     /// Adds a frame; false if it was dropped.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
         let mut state = self.state.lock();
-        let fits = state.frames.len() < self.most_frames
-            && state.bytes.saturating_add(frame.len()) <= self.most_bytes;
-        if state.door == Door::Closed || !fits {
+        let fits = state.frames.len() < self.max_frames
+            && state.bytes.saturating_add(frame.len()) <= self.max_bytes;
+        if state.link_state == LinkState::Closed || !fits {
             return false;
         }
         state.bytes += frame.len();
@@ -84,29 +84,29 @@ impl Queue {
 
     /// Starts queueing frames for the link of this number.
     pub(crate) fn prepare(&self, link: u64) {
-        self.turn(Door::Opening(link));
+        self.transition(LinkState::Opening(link));
     }
 
     /// Starts sending frames over the link of this number.
     pub(crate) fn open(&self, link: u64) {
-        self.turn(Door::Open(link));
+        self.transition(LinkState::Open(link));
     }
 
     /// Ends the link's stream, drops the queued frames and returns their amount.
     pub(crate) fn close(&self) -> Amount {
-        self.turn(Door::Closed)
+        self.transition(LinkState::Closed)
     }
 
     /// Changes the link state. Queued frames are dropped unless the link is the same.
-    fn turn(&self, door: Door) -> Amount {
+    fn transition(&self, next: LinkState) -> Amount {
         let mut state = self.state.lock();
         let mut dropped = Amount::default();
-        if door.link() != state.door.link() {
+        if next.link() != state.link_state.link() {
             dropped = Amount { frames: state.frames.len() as u64, bytes: state.bytes as u64 };
             state.frames.clear();
             state.bytes = 0;
         }
-        state.door = door;
+        state.link_state = next;
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -118,11 +118,11 @@ impl Queue {
     /// The next batch of frames for a link, or `None` once the link has ended.
     fn poll_batch(&self, link: u64, cx: &mut Context<'_>) -> Poll<Option<Vec<Bytes>>> {
         let mut state = self.state.lock();
-        if state.door.link() != Some(link) {
+        if state.link_state.link() != Some(link) {
             return Poll::Ready(None);
         }
         let count = batch(state.frames.iter().map(Bytes::len));
-        if count == 0 || state.door != Door::Open(link) {
+        if count == 0 || state.link_state != LinkState::Open(link) {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_holds_what_fits() {
+    fn batch_is_limited_by_bytes_but_never_empty() {
         assert_eq!(batch([].into_iter()), 0);
         assert_eq!(batch([BATCH_BYTES * 3, 1].into_iter()), 1);
         assert_eq!(batch([1, 2, 3].into_iter()), 3);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_dropped() {
+    fn frames_beyond_the_limits_are_dropped() {
         let queue = Queue::new(100, 3);
         assert!(!queue.push(frame(1)), "no link takes it");
         queue.open(1);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_frames_make_room() {
+    fn sent_frames_free_capacity() {
         let queue = Arc::new(Queue::new(100, 3));
         queue.open(1);
         let mut link = outbound(&queue, 1);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_link_gets_nothing_of_the_next_one() {
+    fn old_link_receives_no_frames_of_the_next_one() {
         let queue = Arc::new(Queue::new(100, 3));
         queue.open(1);
         let mut old = outbound(&queue, 1);

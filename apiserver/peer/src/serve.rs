@@ -5,7 +5,7 @@
 //! whose certificate is not a member's gets an error and is disconnected.
 
 use crate::MESSAGE_BYTES;
-use crate::dial::{KEEP_ALIVE, KEEP_ALIVE_MOST};
+use crate::dial::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 use crate::inbox::Inbox;
 use crate::name::identity_of;
 use crate::peers::Shared;
@@ -13,7 +13,7 @@ use crate::service::PeerService;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use rkube_process::{Door, Visit};
+use rkube_process::{ConnectionPermit, LimitedListener};
 use rkube_proto::peer::peer_server::PeerServer;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that is not a member may take to read its error.
-const LINGER: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long links may take to end when the server stops.
 const GRACE: Duration = Duration::from_secs(2);
 /// A member needs one stream for its link, and occasionally one for a status request.
@@ -41,21 +41,21 @@ const HEADER_BYTES: u32 = 16 << 10;
 /// Accepts connections until `stop`, and then closes all links gracefully. Dropping the future aborts them.
 pub(crate) async fn serve<I: Inbox>(
     shared: Arc<Shared<I>>,
-    door: Arc<Door>,
+    listener: Arc<LimitedListener>,
     stop: CancellationToken,
 ) {
     let mut connections = JoinSet::new();
-    while let Some((stream, address, visit)) = stop.run_until_cancelled(door.next()).await {
+    while let Some((stream, address, permit)) = stop.run_until_cancelled(listener.next()).await {
         while connections.try_join_next().is_some() {}
         let (shared, stop) = (Arc::clone(&shared), stop.clone());
         connections.spawn(async move {
             tokio::select! {
-                () = connection(shared, stream, address, &visit, stop) => {}
-                () = visit.is_over() => debug!(%address, "closed unauthenticated peer connection"),
+                () = connection(shared, stream, address, &permit, stop) => {}
+                () = permit.should_close() => debug!(%address, "closed unauthenticated peer connection"),
             }
         });
     }
-    drop(door);
+    drop(listener);
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
         warn!(
@@ -69,28 +69,28 @@ async fn connection<I: Inbox>(
     shared: Arc<Shared<I>>,
     stream: TcpStream,
     address: SocketAddr,
-    visit: &Visit,
+    permit: &ConnectionPermit,
     stop: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
     let tls = shared.tls.ends();
     let acceptor = TlsAcceptor::from(tls.server);
-    let stream = match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await {
+    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return info!(%address, %error, "TLS handshake failed"),
         Err(_) => return info!(%address, "TLS handshake timed out"),
     };
-    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller =
-        shown.first().map_or(Err("no client certificate was presented"), |c| identity_of(c));
-    let most = match caller {
+        chain.first().map_or(Err("no client certificate was presented"), |c| identity_of(c));
+    let timeout = match caller {
         Ok(_) => {
-            visit.is_known();
+            permit.mark_authenticated();
             Duration::MAX
         }
         Err(why) => {
             info!(%address, why, "rejected peer connection");
-            LINGER
+            LINGER_TIMEOUT
         }
     };
     let service = PeerService { shared, caller, stop: stop.clone() };
@@ -106,7 +106,7 @@ async fn connection<I: Inbox>(
         connection.await
     };
     let served = tls.distrusted.run_until_cancelled(served);
-    if let Ok(Some(Err(error))) = tokio::time::timeout(most, served).await {
+    if let Ok(Some(Err(error))) = tokio::time::timeout(timeout, served).await {
         debug!(%address, %error, "connection ended");
     }
 }
@@ -115,8 +115,8 @@ fn builder() -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE_MOST)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .max_concurrent_streams(STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

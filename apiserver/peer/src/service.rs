@@ -1,10 +1,10 @@
 //! The gRPC service: authenticates callers and implements the receiving end of a link.
 
-use crate::inbox::{Inbox, Refusal};
+use crate::handshake::{Versions, check_hello, same_cluster};
+use crate::inbox::{Inbox, Rejection};
 use crate::peers::Shared;
 use crate::queue::amount;
-use crate::refused::{Versions, judge, same_cluster};
-use crate::state::{LinkId, Newcomer, PeerState};
+use crate::state::{LinkId, LinkOrder, PeerState};
 use crate::{FRAME_VERSION, OLDEST_FRAME_VERSION, clock};
 use futures::{StreamExt, future, stream};
 use rkube_proto::peer::peer_server::Peer;
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::info;
 
 /// The timeout for the first message of a link.
-const HELLO_DEADLINE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves the calls of one connection.
 pub(crate) struct PeerService<I> {
@@ -33,7 +33,7 @@ impl<I: Inbox> PeerService<I> {
     fn caller(&self) -> Result<Identity, Status> {
         let caller = self.caller.map_err(Status::unauthenticated)?;
         if self.shared.former_clusters.contains(&caller.cluster_id) {
-            return Err(Refusal::Removed.status(caller.member_id));
+            return Err(Rejection::Removed.status(caller.member_id));
         }
         same_cluster(self.shared.identity, caller)?;
         Ok(caller)
@@ -51,15 +51,15 @@ impl<I: Inbox> Peer for PeerService<I> {
         let caller = self.caller()?;
         let mut requests = request.into_inner();
         let late = |_| Status::deadline_exceeded("timed out waiting for the hello message");
-        let hello = tokio::time::timeout(HELLO_DEADLINE, hello(&mut requests)).await;
+        let hello = tokio::time::timeout(HELLO_TIMEOUT, hello(&mut requests)).await;
         let hello = hello.map_err(late)??;
         let shared = &self.shared;
-        let speaks = Versions {
+        let supported = Versions {
             program: &shared.version,
             oldest: OLDEST_FRAME_VERSION,
             newest: FRAME_VERSION,
         };
-        let frame_version = judge(shared.identity, speaks, caller, &hello)?;
+        let frame_version = check_hello(shared.identity, supported, caller, &hello)?;
         shared.inbox.admit(caller.member_id).map_err(|r| r.status(caller.member_id))?;
         let link = IncomingLink::enter(shared, &self.stop, &hello).await?;
         let accepted = LinkReply { version: shared.version.clone(), frame_version };
@@ -111,13 +111,13 @@ impl<I: Inbox> IncomingLink<I> {
         let id: LinkId = (hello.epoch, hello.link);
         let (newcomer, end) = peer.replace_incoming(id);
         match newcomer {
-            Newcomer::Stale => return Err(Status::aborted("a newer link already exists")),
-            Newcomer::Restarted if peer.metrics().receiving => shared.broke(&peer),
-            Newcomer::Restarted | Newcomer::Next => {}
+            LinkOrder::Stale => return Err(Status::aborted("a newer link already exists")),
+            LinkOrder::Restarted if peer.metrics().receiving => shared.broke(&peer),
+            LinkOrder::Restarted | LinkOrder::Next => {}
         }
         let turn = Arc::clone(&peer.turn).acquire_owned().await;
         let turn = turn.map_err(|_| Status::unavailable("stopping"))?;
-        peer.says(&hello.address);
+        peer.set_advertised(&hello.address);
         peer.receiving();
         clock::compare(peer.id, hello.clock);
         info!(
@@ -138,18 +138,18 @@ impl<I: Inbox> IncomingLink<I> {
             () = stop.cancelled() => Err(Status::unavailable("stopping")),
             result = self.receive(requests) => result,
         };
-        let meant = end.is_cancelled() || stop.is_cancelled();
-        if let (Err(status), false) = (&result, meant) {
+        let intended = end.is_cancelled() || stop.is_cancelled();
+        if let (Err(status), false) = (&result, intended) {
             let peer = format_args!("{:016x}", self.peer.id);
             info!(%peer, why = status.message(), "link from peer failed");
         }
-        self.broken = result.is_err() && !meant;
+        self.broken = result.is_err() && !intended;
         result
     }
 
     fn why_ended(&self) -> Status {
         match self.shared.inbox.admit(self.peer.id) {
-            Err(refusal) => refusal.status(self.peer.id),
+            Err(rejection) => rejection.status(self.peer.id),
             Ok(()) => Status::aborted("replaced by a newer link"),
         }
     }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Link failures within this time of each other, with no new link in between, count as one. When a process dies, the
 /// links from and to it fail together; when it goes silent, they fail as far apart as their keep-alives.
-const ONE_BREAK: Duration = Duration::from_secs(2);
+const BREAK_DEDUP_WINDOW: Duration = Duration::from_secs(2);
 
 /// The statistics of the links with one peer since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ struct Incoming {
 
 /// How a new incoming link relates to the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Newcomer {
+pub(crate) enum LinkOrder {
     /// It is not newer than the newest link so far.
     Stale,
     /// It is the first one, or the next one of the same process.
@@ -89,11 +89,11 @@ pub(crate) enum Newcomer {
 }
 
 /// Compares a link with the newest one before it.
-fn newcomer(newest: Option<LinkId>, new: LinkId) -> Newcomer {
+fn link_order(newest: Option<LinkId>, new: LinkId) -> LinkOrder {
     match newest {
-        Some((epoch, number)) if epoch == new.0 && number >= new.1 => Newcomer::Stale,
-        Some((epoch, _)) if epoch != new.0 => Newcomer::Restarted,
-        _ => Newcomer::Next,
+        Some((epoch, number)) if epoch == new.0 && number >= new.1 => LinkOrder::Stale,
+        Some((epoch, _)) if epoch != new.0 => LinkOrder::Restarted,
+        _ => LinkOrder::Next,
     }
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct PeerState {
     up: Mutex<Up>,
     incoming: Mutex<Incoming>,
     /// The address that the peer has advertised, if any.
-    said: Mutex<Option<String>>,
+    advertised: Mutex<Option<String>>,
     /// Held by the incoming link that is delivering frames.
     pub(crate) turn: Arc<Semaphore>,
     /// Notified when a link from the peer is accepted, which is a good time to dial it.
@@ -124,31 +124,31 @@ impl PeerState {
             dropped: Count::default(),
             up: Mutex::default(),
             incoming: Mutex::default(),
-            said: Mutex::default(),
+            advertised: Mutex::default(),
             turn: Arc::new(Semaphore::new(1)),
             alive: Notify::new(),
         }
     }
 
     /// Ends the current link from this peer in favour of a newer one, and returns the new link's cancellation token.
-    pub(crate) fn replace_incoming(&self, new: LinkId) -> (Newcomer, CancellationToken) {
+    pub(crate) fn replace_incoming(&self, new: LinkId) -> (LinkOrder, CancellationToken) {
         let mut incoming = self.incoming.lock();
-        let newcomer = newcomer(incoming.newest, new);
-        if newcomer != Newcomer::Stale {
+        let order = link_order(incoming.newest, new);
+        if order != LinkOrder::Stale {
             incoming.newest = Some(new);
             std::mem::take(&mut incoming.end).cancel();
         }
-        (newcomer, incoming.end.clone())
+        (order, incoming.end.clone())
     }
 
     /// Records the address that the peer advertises.
-    pub(crate) fn says(&self, address: &str) {
-        *self.said.lock() = (!address.is_empty()).then(|| address.to_owned());
+    pub(crate) fn set_advertised(&self, address: &str) {
+        *self.advertised.lock() = (!address.is_empty()).then(|| address.to_owned());
     }
 
     /// The address that the peer has advertised.
-    pub(crate) fn said(&self) -> Option<String> {
-        self.said.lock().clone()
+    pub(crate) fn advertised(&self) -> Option<String> {
+        self.advertised.lock().clone()
     }
 
     /// Ends the link from this peer, if there is one.
@@ -181,7 +181,7 @@ impl PeerState {
     /// Records a link failure at `now`, and returns whether it is a new failure.
     pub(crate) fn broke(&self, now: Instant) -> bool {
         let mut up = self.up.lock();
-        let known = up.broke.is_some_and(|before| now.duration_since(before) < ONE_BREAK);
+        let known = up.broke.is_some_and(|before| now.duration_since(before) < BREAK_DEDUP_WINDOW);
         if !known {
             up.broke = Some(now);
             up.breaks += 1;
@@ -224,12 +224,12 @@ mod tests {
         peer.sending();
         peer.receiving();
         assert!(peer.broke(start));
-        assert!(!peer.broke(start + ONE_BREAK / 2));
-        assert!(peer.broke(start + ONE_BREAK), "so much later is another break");
+        assert!(!peer.broke(start + BREAK_DEDUP_WINDOW / 2));
+        assert!(peer.broke(start + BREAK_DEDUP_WINDOW), "so much later is another break");
     }
 
     #[test]
-    fn a_link_made_since_breaks_anew() {
+    fn failure_after_a_new_link_counts_again() {
         let (peer, start) = (peer(), Instant::now());
         assert!(peer.broke(start));
         peer.receiving();
@@ -241,18 +241,18 @@ mod tests {
 
     #[test]
     fn only_newer_links_replace() {
-        assert_eq!(newcomer(None, (1, 1)), Newcomer::Next);
-        assert_eq!(newcomer(Some((1, 1)), (1, 2)), Newcomer::Next);
-        assert_eq!(newcomer(Some((1, 2)), (1, 2)), Newcomer::Stale);
-        assert_eq!(newcomer(Some((1, 3)), (1, 2)), Newcomer::Stale);
-        assert_eq!(newcomer(Some((1, 3)), (2, 1)), Newcomer::Restarted);
+        assert_eq!(link_order(None, (1, 1)), LinkOrder::Next);
+        assert_eq!(link_order(Some((1, 1)), (1, 2)), LinkOrder::Next);
+        assert_eq!(link_order(Some((1, 2)), (1, 2)), LinkOrder::Stale);
+        assert_eq!(link_order(Some((1, 3)), (1, 2)), LinkOrder::Stale);
+        assert_eq!(link_order(Some((1, 3)), (2, 1)), LinkOrder::Restarted);
     }
 
     #[test]
     fn a_stale_link_leaves_the_newer_one_alone() {
         let peer = peer();
         let (_, newer) = peer.replace_incoming((1, 2));
-        assert_eq!(peer.replace_incoming((1, 1)).0, Newcomer::Stale);
+        assert_eq!(peer.replace_incoming((1, 1)).0, LinkOrder::Stale);
         assert!(!newer.is_cancelled());
         let (_, newest) = peer.replace_incoming((1, 3));
         assert!(newer.is_cancelled() && !newest.is_cancelled());

@@ -1,11 +1,11 @@
 //! Test helpers: members with real TLS on loopback and a fake store.
 
 mod links;
-mod refusals;
+mod rejections;
 mod status;
 
 use crate::dial::{Connection, connect};
-use crate::{Inbox, Links, PeerConfig, PeerStatus, PeerTls, Peers, Refusal, peer_name};
+use crate::{Inbox, Links, PeerConfig, PeerStatus, PeerTls, Peers, Rejection, peer_name};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rcgen::{
@@ -76,13 +76,13 @@ impl Ca {
 enum Event {
     Frame(u64, Bytes),
     Lost(u64),
-    ToldRemoved(u64),
+    ReportedRemoved(u64),
 }
 
 /// A fake store that forwards every call to the test as an event.
 struct Fake {
     identity: Identity,
-    refused: Mutex<HashMap<u64, Refusal>>,
+    rejected: Mutex<HashMap<u64, Rejection>>,
     events: mpsc::UnboundedSender<Event>,
     /// One permit for each frame that may still be delivered.
     gate: Semaphore,
@@ -93,8 +93,8 @@ impl Inbox for Arc<Fake> {
         self.identity
     }
 
-    fn admit(&self, id: u64) -> Result<(), Refusal> {
-        self.refused.lock().get(&id).map_or(Ok(()), |refusal| Err(*refusal))
+    fn admit(&self, id: u64) -> Result<(), Rejection> {
+        self.rejected.lock().get(&id).map_or(Ok(()), |rejection| Err(*rejection))
     }
 
     async fn receive(&self, from: u64, frame: Bytes) {
@@ -106,8 +106,8 @@ impl Inbox for Arc<Fake> {
         let _ = self.events.send(Event::Lost(peer));
     }
 
-    fn told_removed(&self, by: u64) {
-        let _ = self.events.send(Event::ToldRemoved(by));
+    fn reported_removed(&self, by: u64) {
+        let _ = self.events.send(Event::ReportedRemoved(by));
     }
 
     async fn drain(&self) {}
@@ -137,7 +137,7 @@ impl Node {
     async fn with(identity: Identity, tls: PeerTls, change: impl FnOnce(&mut PeerConfig)) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
         let gate = Semaphore::new(Semaphore::MAX_PERMITS);
-        let fake = Arc::new(Fake { identity, refused: Mutex::default(), events: sender, gate });
+        let fake = Arc::new(Fake { identity, rejected: Mutex::default(), events: sender, gate });
         let mut config = PeerConfig::new(tls, "1.2.3");
         change(&mut config);
         let peers = Peers::new(config, Arc::clone(&fake), Handle::current());
@@ -152,7 +152,7 @@ impl Node {
     }
 
     /// Sets the member list to exactly these members.
-    fn knows(&mut self, others: &[(u64, &str)]) {
+    fn set_members(&mut self, others: &[(u64, &str)]) {
         let members: Vec<_> = others.iter().map(|(id, address)| listed(*id, address)).collect();
         self.links.set_members(&members);
     }
@@ -200,8 +200,8 @@ async fn until(condition: impl Fn() -> bool) {
 /// Two members that are linked both ways.
 async fn pair(ca: &Ca) -> (Node, Node) {
     let (mut one, mut two) = (Node::start(ca, 1).await, Node::start(ca, 2).await);
-    one.knows(&[(1, &one.address.clone()), (2, &two.address)]);
-    two.knows(&[(1, &one.address), (2, &two.address.clone())]);
+    one.set_members(&[(1, &one.address.clone()), (2, &two.address)]);
+    two.set_members(&[(1, &one.address), (2, &two.address.clone())]);
     one.linked(2).await;
     two.linked(1).await;
     (one, two)

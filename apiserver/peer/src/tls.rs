@@ -47,11 +47,11 @@ impl PeerTls {
     ) -> Result<Self, TlsError> {
         let own = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
             .map_err(bad("failed to load the member certificate"))?;
-        Self::showing(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
+        Self::with_resolver(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
     }
 
     /// Like [`PeerTls::new`], but resolves the certificate from `own` at each handshake.
-    pub fn showing(
+    pub fn with_resolver(
         cas: &[CertificateDer<'_>],
         own: Arc<impl ResolvesServerCert + ResolvesClientCert + 'static>,
     ) -> Result<Self, TlsError> {
@@ -103,9 +103,9 @@ impl PeerTls {
     }
 
     /// Also serves this certificate to clients that request this name ([`crate::peer_name`]).
-    pub fn answering_to(self, name: String, shown: Arc<dyn ResolvesServerCert>) -> Self {
+    pub fn with_alias(self, name: String, certificate: Arc<dyn ResolvesServerCert>) -> Self {
         let otherwise = Arc::clone(&self.ends().server.cert_resolver);
-        let resolver = OtherName { name, shown, otherwise };
+        let resolver = OtherName { name, certificate: certificate, otherwise };
         Arc::make_mut(&mut self.0.lock().server).cert_resolver = Arc::new(resolver);
         self
     }
@@ -115,14 +115,14 @@ impl PeerTls {
 #[derive(Debug)]
 struct OtherName {
     name: String,
-    shown: Arc<dyn ResolvesServerCert>,
+    certificate: Arc<dyn ResolvesServerCert>,
     otherwise: Arc<dyn ResolvesServerCert>,
 }
 
 impl ResolvesServerCert for OtherName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.server_name() == Some(&self.name) {
-            true => self.shown.resolve(hello),
+            true => self.certificate.resolve(hello),
             false => self.otherwise.resolve(hello),
         }
     }

@@ -4,7 +4,7 @@
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
-use super::chain::{Answer, Plugin};
+use super::chain::{Plugin, PluginFuture};
 use super::lifecycle::namespace_key;
 use rkube_api::{ApiError, FieldError};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use serde_json::Value;
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The lists in ResourceClaims and their templates, each with the field of an item that sets admin access.
-const PLACES: [(&str, &str); 3] = [
+const FIELDS: [(&str, &str); 3] = [
     ("spec.devices.requests", "exactly.adminAccess"),
     ("spec.spec.devices.requests", "exactly.adminAccess"),
     ("status.allocation.devices.results", "adminAccess"),
@@ -31,7 +31,11 @@ impl Plugin for DeviceAdminAccess {
             && matches!(a.operation, Operation::Create | Operation::Update)
     }
 
-    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a Attributes<'_>,
+    ) -> PluginFuture<'a> {
         Box::pin(async move {
             let Some(path) = newly_set(&a.object, a.old) else { return Ok(()) };
             let stored = context.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
@@ -42,8 +46,8 @@ impl Plugin for DeviceAdminAccess {
             let detail = format!(
                 "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
             );
-            let fault = FieldError::Forbidden { path, detail };
-            Err(ApiError::invalid(&a.kind.group, &a.kind.kind, &a.name, &[fault]))
+            let error = FieldError::Forbidden { path, detail };
+            Err(ApiError::invalid(&a.kind.group, &a.kind.kind, &a.name, &[error]))
         })
     }
 }
@@ -51,7 +55,7 @@ impl Plugin for DeviceAdminAccess {
 /// The path of an `adminAccess` field that this write sets for the first time. The lists are immutable, and an admitted
 /// object must stay writable after the label is removed.
 fn newly_set(new: &Value, old: &Value) -> Option<String> {
-    PLACES.into_iter().find_map(|(list, field)| {
+    FIELDS.into_iter().find_map(|(list, field)| {
         let first = |of| at(of, list).as_array()?.iter().position(|item| *at(item, field) == true);
         let index = first(new).filter(|_| first(old).is_none())?;
         Some(format!("{list}[{index}].{field}"))

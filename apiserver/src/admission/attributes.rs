@@ -62,13 +62,13 @@ pub struct Attributes<'a> {
     /// Whether the result will not be persisted.
     pub dry_run: bool,
     /// The reinvocation state that mutating plugins share.
-    pub rounds: Rounds,
+    pub reinvocation: Reinvocation,
 }
 
 /// The reinvocation state of mutating admission. A plugin that changes the object can request a second pass, so that
 /// earlier plugins see the change. There is never a third pass.
 #[derive(Default)]
-pub struct Rounds {
+pub struct Reinvocation {
     /// Whether this is the second pass.
     pub second: bool,
     /// Whether a second pass was requested.
@@ -78,10 +78,10 @@ pub struct Rounds {
     /// The webhooks and policies that must be reinvoked, because the object changed after their call.
     pub again: Vec<String>,
     /// The object as the last webhook or policy returned it.
-    pub left: Value,
+    pub last_output: Value,
 }
 
-impl Rounds {
+impl Reinvocation {
     /// Records that a webhook or policy changed the object, so that all earlier ones are reinvoked.
     pub fn changed(&mut self) {
         self.wanted = true;
@@ -140,7 +140,7 @@ impl<'a> Attributes<'a> {
             old: &NONE,
             options: options(cx, operation, dry_run),
             dry_run,
-            rounds: Rounds::default(),
+            reinvocation: Reinvocation::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Admission of CertificateSigningRequests and ClusterTrustBundles: the permissions to request, approve
 //! and sign a certificate, and to attest for a signer.
 
-use crate::authz::rbac::escalation::only_let_go;
+use crate::authz::rbac::escalation::only_gc_fields_differ;
 use crate::authz::{Attributes, Authorizer};
 use crate::certificates::{CLIENT, PLURAL, bundle, parse, signer};
 use crate::context::Cx;
@@ -36,8 +36,8 @@ pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
     }
     let request = parse(csr).map_err(|why| {
         let value = csr["spec"]["request"].clone();
-        let fault = FieldError::Invalid { path: "spec.request".into(), value, detail: why };
-        ApiError::invalid(CERTIFICATES, "CertificateSigningRequest", &name, &[fault])
+        let error = FieldError::Invalid { path: "spec.request".into(), value, detail: why };
+        ApiError::invalid(CERTIFICATES, "CertificateSigningRequest", &name, &[error])
     })?;
     if signer(csr) == CLIENT && request.organizations.iter().any(|o| o == MASTERS) {
         let why = format!("use of {CLIENT} signer with {MASTERS} group is not allowed");
@@ -79,7 +79,7 @@ pub fn admit_update(
 fn may(authorizer: &Authorizer, cx: &Cx, verb: &str, signer: &str) -> bool {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
     let may = |name: &str| {
-        let asked = Attributes {
+        let attributes = Attributes {
             is_resource: true,
             verb,
             group: CERTIFICATES,
@@ -87,7 +87,7 @@ fn may(authorizer: &Authorizer, cx: &Cx, verb: &str, signer: &str) -> bool {
             name,
             ..Attributes::default()
         };
-        authorizer.decide(&cx.identity, &asked).is_ok()
+        authorizer.decide(&cx.identity, &attributes).is_ok()
     };
     may(signer) || may(&domain)
 }
@@ -109,18 +109,18 @@ pub fn admit_bundle(
         return Ok(());
     }
     let (name, signer) = (metadata_str(new, "name"), signer(new));
-    let lets_go = old.is_some_and(|old| only_let_go(new, old));
-    if !signer.is_empty() && !lets_go && !may(authorizer, cx, "attest", signer) {
+    let is_gc_update = old.is_some_and(|old| only_gc_fields_differ(new, old));
+    if !signer.is_empty() && !is_gc_update && !may(authorizer, cx, "attest", signer) {
         let why = format!("user not permitted to attest for signerName {signer:?}");
         return Err(ApiError::forbidden(CERTIFICATES, BUNDLES, name, why));
     }
     let text = |bundle: &Value| bundle["spec"]["trustBundle"].as_str().unwrap_or("").to_owned();
-    let faults = match old {
+    let errors = match old {
         Some(old) if text(old) == text(new) => Vec::new(),
-        _ => bundle::faults(&text(new)),
+        _ => bundle::validate(&text(new)),
     };
-    match faults.is_empty() {
+    match errors.is_empty() {
         true => Ok(()),
-        false => Err(ApiError::invalid(CERTIFICATES, &kind.kind, name, &faults)),
+        false => Err(ApiError::invalid(CERTIFICATES, &kind.kind, name, &errors)),
     }
 }

@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use rkube_api::ApiError;
 
 /// The result of an asynchronous plugin.
-pub type Answer<'a> = BoxFuture<'a, Result<(), ApiError>>;
+pub type PluginFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
 
 /// An admission plugin. Plugins keep no per-request state.
 pub trait Plugin: Send + Sync {
@@ -33,7 +33,7 @@ pub trait Plugin: Send + Sync {
         &'a self,
         context: &'a PluginContext,
         attributes: &'a mut Attributes<'_>,
-    ) -> Answer<'a> {
+    ) -> PluginFuture<'a> {
         Box::pin(std::future::ready(self.admit_now(context, attributes)))
     }
 
@@ -51,7 +51,7 @@ pub trait Plugin: Send + Sync {
         &'a self,
         context: &'a PluginContext,
         attributes: &'a Attributes<'_>,
-    ) -> Answer<'a> {
+    ) -> PluginFuture<'a> {
         Box::pin(std::future::ready(self.validate_now(context, attributes)))
     }
 
@@ -83,8 +83,8 @@ impl Chain {
     /// Runs the mutating phase, stopping at the first rejection.
     pub async fn mutate(&self, attributes: &mut Attributes<'_>) -> Result<(), ApiError> {
         self.mutate_round(attributes).await?;
-        if attributes.rounds.wanted {
-            attributes.rounds.second = true;
+        if attributes.reinvocation.wanted {
+            attributes.reinvocation.second = true;
             self.mutate_round(attributes).await?;
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Chain {
                 plugin
                     .admit(&self.context, attributes)
                     .await
-                    .inspect_err(|e| told(plugin.name(), e))?;
+                    .inspect_err(|e| log_rejection(plugin.name(), e))?;
             }
         }
         Ok(())
@@ -109,13 +109,13 @@ impl Chain {
                 plugin
                     .validate(&self.context, attributes)
                     .await
-                    .inspect_err(|e| told(plugin.name(), e))?;
+                    .inspect_err(|e| log_rejection(plugin.name(), e))?;
             }
         }
         Ok(())
     }
 }
 
-fn told(plugin: &str, error: &ApiError) {
+fn log_rejection(plugin: &str, error: &ApiError) {
     tracing::debug!(plugin, %error, "admission plugin rejected the request");
 }

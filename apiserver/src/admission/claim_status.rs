@@ -31,7 +31,7 @@ pub fn authorize(
         return Ok(());
     }
     let denial = |verb: &str, subresource: &str, namespace: &str, name: &str| {
-        let asked = Attributes {
+        let attributes = Attributes {
             is_resource: true,
             verb,
             group: GROUP,
@@ -41,8 +41,8 @@ pub fn authorize(
             name,
             ..Attributes::default()
         };
-        let why = authorizer.decide(&cx.identity, &asked).err()?;
-        Some(authz::forbidden(&cx.identity, &asked, &why).message)
+        let why = authorizer.decide(&cx.identity, &attributes).err()?;
+        Some(authz::forbidden(&cx.identity, &attributes, &why).message)
     };
     let forbidden = |path: &str, subresource: &str, verbs: &str, denial: &str| {
         let permission = format!("resource=\"{RESOURCE}/{subresource}\", verb=\"{verbs}\"");
@@ -50,12 +50,12 @@ pub fn authorize(
         FieldError::Forbidden { path: path.into(), detail }
     };
     let (now, before, verb) = (&new["status"], &old["status"], cx.info.verb);
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for key in ["allocation", "reservedFor"] {
         if now[key] != before[key]
             && let Some(denial) = denial(verb, "binding", "", "")
         {
-            faults.push(forbidden(&format!("status.{key}"), "binding", verb, &denial));
+            errors.push(forbidden(&format!("status.{key}"), "binding", verb, &denial));
         }
     }
     let own_node = cx.identity.extra.get(NODE_NAME);
@@ -70,13 +70,13 @@ pub fn authorize(
             verbs.iter().map(|verb| denial(verb, "driver", &cx.info.namespace, driver)).collect();
         if let Some(denial) = denials.and_then(|mut denials| denials.pop()) {
             let verbs = format!("[{}]", verbs.join(" "));
-            faults.push(forbidden("status.devices", "driver", &verbs, &denial));
+            errors.push(forbidden("status.devices", "driver", &verbs, &denial));
         }
     }
-    if faults.is_empty() {
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(ApiError::invalid(GROUP, &kind.kind, &cx.info.name, &faults))
+        Err(ApiError::invalid(GROUP, &kind.kind, &cx.info.name, &errors))
     }
 }
 

@@ -28,9 +28,9 @@ impl Plugin for DefaultStorageClass {
 
     fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
         // An empty class name counts as specified: it means no class.
-        let said = a.object["spec"]["storageClassName"].is_string()
+        let is_specified = a.object["spec"]["storageClassName"].is_string()
             || !a.object["metadata"]["annotations"][OLD_CLASS].is_null();
-        if !said && let Some(class) = default_storage_class(&context.storage.view()) {
+        if !is_specified && let Some(class) = default_storage_class(&context.storage.view()) {
             a.object["spec"]["storageClassName"] = class.into();
         }
         Ok(())
@@ -47,9 +47,9 @@ impl Plugin for DefaultIngressClass {
     }
 
     fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        let said = a.object["spec"]["ingressClassName"].is_string()
+        let is_specified = a.object["spec"]["ingressClassName"].is_string()
             || !a.object["metadata"]["annotations"][ingress::OLD_CLASS].is_null();
-        if !said && let Some(class) = default_ingress_class(&context.storage.view()) {
+        if !is_specified && let Some(class) = default_ingress_class(&context.storage.view()) {
             a.object["spec"]["ingressClassName"] = class.into();
         }
         Ok(())
@@ -102,11 +102,11 @@ impl Plugin for RuntimeClass {
                 })?
             }
         };
-        take_class(&mut a.object, &class).map_err(|why| a.forbidden(why))
+        apply_runtime_class(&mut a.object, &class).map_err(|why| a.forbidden(why))
     }
 }
 
-fn take_class(pod: &mut Value, class: &Value) -> Result<(), String> {
+fn apply_runtime_class(pod: &mut Value, class: &Value) -> Result<(), String> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     let given = spec.get("overhead").filter(|o| o.as_object().is_some_and(|o| !o.is_empty()));
     let fixed = &class["overhead"]["podFixed"];
@@ -163,19 +163,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_takes_what_its_runtime_class_adds() {
+    fn runtime_class_adds_overhead_and_scheduling_constraints() {
         let class = json!({"overhead": {"podFixed": {"cpu": "100m"}},
             "scheduling": {"nodeSelector": {"a": "b"}, "tolerations": [{"operator": "Exists"}]}});
         let mut pod = json!({"spec": {"containers": []}});
-        take_class(&mut pod, &class).unwrap();
+        apply_runtime_class(&mut pod, &class).unwrap();
         let done = pod.clone();
-        take_class(&mut pod, &class).unwrap();
+        apply_runtime_class(&mut pod, &class).unwrap();
         assert_eq!(pod, done);
         assert_eq!(pod["spec"]["overhead"], json!({"cpu": "100m"}));
         assert_eq!(pod["spec"]["nodeSelector"], json!({"a": "b"}));
         let mut other = json!({"spec": {"nodeSelector": {"a": "c"}}});
-        assert!(take_class(&mut other, &class).is_err());
+        assert!(apply_runtime_class(&mut other, &class).is_err());
         let mut alone = json!({"spec": {"overhead": {"cpu": "1"}}});
-        assert!(take_class(&mut alone, &Value::Null).is_err());
+        assert!(apply_runtime_class(&mut alone, &Value::Null).is_err());
     }
 }

@@ -4,14 +4,14 @@
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
-use super::chain::{Answer, Plugin};
+use super::chain::{Plugin, PluginFuture};
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Cause};
 use rkube_store::{Key, Object};
 use std::sync::Arc;
 
 /// The namespaces that every cluster has.
-pub const FIRST_NAMESPACES: [&str; 4] =
+pub const SYSTEM_NAMESPACES: [&str; 4] =
     ["default", "kube-system", "kube-public", "kube-node-lease"];
 
 pub struct NamespaceLifecycle;
@@ -30,7 +30,11 @@ impl Plugin for NamespaceLifecycle {
         }
     }
 
-    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a mut Attributes<'_>,
+    ) -> PluginFuture<'a> {
         Box::pin(async move {
             if a.operation == Operation::Delete {
                 return check_delete(a);
@@ -47,13 +51,13 @@ impl Plugin for NamespaceLifecycle {
             if is_live(&namespace) {
                 return Ok(());
             }
-            Err(namespace_fault(a.kind, &a.namespace, &a.name, namespace.is_some()))
+            Err(namespace_error(a.kind, &a.namespace, &a.name, namespace.is_some()))
         })
     }
 }
 
 fn check_delete(a: &Attributes<'_>) -> Result<(), ApiError> {
-    if FIRST_NAMESPACES.contains(&a.name.as_str()) {
+    if SYSTEM_NAMESPACES.contains(&a.name.as_str()) {
         let why = "this namespace may not be deleted";
         return Err(ApiError::forbidden("", "namespaces", &a.name, why));
     }
@@ -66,7 +70,7 @@ pub fn namespace_key(namespace: &str) -> Key {
 }
 
 /// The error for a create in a missing or terminating namespace.
-pub fn namespace_fault(kind: &Kind, namespace: &str, name: &str, terminating: bool) -> ApiError {
+pub fn namespace_error(kind: &Kind, namespace: &str, name: &str, terminating: bool) -> ApiError {
     if !terminating {
         return ApiError::not_found("", "namespaces", namespace);
     }

@@ -43,13 +43,13 @@ impl Plugin for LimitRanger {
     }
 
     fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for range in ranges(&context.storage.view(), &a.namespace) {
             for limit in range["spec"]["limits"].as_array().into_iter().flatten() {
-                check(limit, a.kind.plural == "pods", &a.object["spec"], &mut faults);
+                check(limit, a.kind.plural == "pods", &a.object["spec"], &mut errors);
             }
         }
-        match faults.as_slice() {
+        match errors.as_slice() {
             [] => Ok(()),
             [only] => Err(a.forbidden(only)),
             many => Err(a.forbidden(format!("[{}]", many.join(", ")))),
@@ -71,12 +71,12 @@ fn fill(pod: &mut Value, range: &Value) {
         let list = pod["spec"].get_mut(field).and_then(Value::as_array_mut);
         for container in list.into_iter().flatten() {
             let name = container["name"].as_str().unwrap_or("").to_owned();
-            for (map, from, said) in
+            for (map, from, noun) in
                 [("requests", "defaultRequest", "request"), ("limits", "default", "limit")]
             {
                 let set = fill_map(container, map, &item[from]);
                 if !set.is_empty() {
-                    notes.push(format!("{} {said} for {word} {name}", set.join(", ")));
+                    notes.push(format!("{} {noun} for {word} {name}", set.join(", ")));
                 }
             }
         }
@@ -109,7 +109,7 @@ fn fill_map(container: &mut Value, map: &str, defaults: &Value) -> Vec<String> {
     names
 }
 
-fn check(limit: &Value, is_pod: bool, spec: &Value, faults: &mut Vec<String>) {
+fn check(limit: &Value, is_pod: bool, spec: &Value, errors: &mut Vec<String>) {
     let resources = |list: &Value, map: &str| amounts(&list["resources"][map]);
     let containers = || spec["containers"].as_array().into_iter().flatten();
     match limit["type"].as_str().unwrap_or("") {
@@ -118,21 +118,21 @@ fn check(limit: &Value, is_pod: bool, spec: &Value, faults: &mut Vec<String>) {
             for container in containers().chain(init) {
                 let (requests, limits) =
                     (resources(container, "requests"), resources(container, "limits"));
-                hold(limit, &requests, &limits, faults);
+                check_bounds(limit, &requests, &limits, errors);
             }
         }
         "Pod" if is_pod => {
             let of = |map: &str| sum(containers().map(|c| resources(c, map)));
-            hold(limit, &of("requests"), &of("limits"), faults);
+            check_bounds(limit, &of("requests"), &of("limits"), errors);
         }
         "PersistentVolumeClaim" if !is_pod => {
             let requests = resources(spec, "requests");
             for (name, bound) in amounts(&limit["min"]) {
-                faults.extend(below("PersistentVolumeClaim", &name, bound, &requests));
+                errors.extend(below("PersistentVolumeClaim", &name, bound, &requests));
             }
             for (name, bound) in amounts(&limit["max"]) {
                 if let Some(asked) = requests.get(&name).filter(|asked| **asked > bound) {
-                    faults.push(format!(
+                    errors.push(format!(
                         "maximum {name} usage per PersistentVolumeClaim is {bound}, but request is {asked}"
                     ));
                 }
@@ -151,30 +151,30 @@ fn below(kind: &str, name: &str, bound: Quantity, requests: &Amounts) -> Option<
     }
 }
 
-fn hold(limit: &Value, requests: &Amounts, limits: &Amounts, faults: &mut Vec<String>) {
+fn check_bounds(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
     let kind = limit["type"].as_str().unwrap_or("");
     for (name, bound) in amounts(&limit["min"]) {
-        let fault = below(kind, &name, bound, requests).or_else(|| {
+        let error = below(kind, &name, bound, requests).or_else(|| {
             let given = limits.get(&name).filter(|given| **given < bound)?;
             Some(format!("minimum {name} usage per {kind} is {bound}, but limit is {given}"))
         });
-        faults.extend(fault);
+        errors.extend(error);
     }
     for (name, bound) in amounts(&limit["max"]) {
         let head = format!("maximum {name} usage per {kind} is {bound}");
         match (limits.get(&name), requests.get(&name)) {
-            (None, _) => faults.push(format!("{head}. No limit is specified")),
+            (None, _) => errors.push(format!("{head}. No limit is specified")),
             (Some(given), _) if *given > bound => {
-                faults.push(format!("{head}, but limit is {given}"));
+                errors.push(format!("{head}, but limit is {given}"));
             }
             (_, Some(asked)) if *asked > bound => {
-                faults.push(format!("{head}, but request is {asked}"));
+                errors.push(format!("{head}, but request is {asked}"));
             }
             _ => {}
         }
     }
     for (name, bound) in amounts(&limit["maxLimitRequestRatio"]) {
-        faults.extend(ratio(kind, &name, bound, requests, limits));
+        errors.extend(ratio(kind, &name, bound, requests, limits));
     }
 }
 
@@ -187,13 +187,13 @@ fn ratio(
 ) -> Option<String> {
     let head = format!("{name} max limit to request ratio per {kind} is {bound}");
     let above_zero = |q: &&Quantity| !q.is_zero();
-    let Some(asked) = requests.get(name).filter(above_zero) else {
+    let Some(request) = requests.get(name).filter(above_zero) else {
         return Some(format!("{head}, but no request is specified or request is 0"));
     };
     let Some(given) = limits.get(name).filter(above_zero) else {
         return Some(format!("{head}, but no limit is specified or limit is 0"));
     };
-    let found = given.as_milli() as f64 / asked.as_milli() as f64;
+    let found = given.as_milli() as f64 / request.as_milli() as f64;
     (found * 1000.0 > bound.as_milli() as f64)
         .then(|| format!("{head}, but provided ratio is {found:.6}"))
 }
@@ -221,15 +221,15 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_held_in_upstreams_words() {
+    fn violated_bounds_are_reported_with_upstream_messages() {
         let limit = json!({"type": "Container", "min": {"memory": "500Mi"}, "max": {"cpu": "1"},
             "maxLimitRequestRatio": {"cpu": "2"}});
         let spec = json!({"containers": [{"resources": {
             "requests": {"cpu": "500m", "memory": "100Mi"}, "limits": {"cpu": "1500m"}}}]});
-        let mut faults = Vec::new();
-        check(&limit, true, &spec, &mut faults);
+        let mut errors = Vec::new();
+        check(&limit, true, &spec, &mut errors);
         assert_eq!(
-            faults,
+            errors,
             [
                 "minimum memory usage per Container is 500Mi, but request is 100Mi",
                 "maximum cpu usage per Container is 1, but limit is 1500m",

@@ -32,7 +32,7 @@ pub mod webhook;
 pub use attributes::{Attributes, Operation};
 pub use chain::Chain;
 pub use classes::{default_ingress_class, default_storage_class};
-pub use lifecycle::{FIRST_NAMESPACES, namespace_fault, namespace_key};
+pub use lifecycle::{SYSTEM_NAMESPACES, namespace_error, namespace_key};
 pub use plugin_context::PluginContext;
 
 use crate::admission::chain::Plugin;
@@ -113,7 +113,7 @@ pub fn allocate(
 ) -> Result<Vec<Precondition>, ApiError> {
     match (kind.group.as_str(), kind.plural.as_str(), old) {
         ("", "services", old) => services::allocate(config, view, value, old, attempt),
-        ("", "nodes", Some(old)) => Ok(nodes::range_conditions(value, old)),
+        ("", "nodes", Some(old)) => Ok(nodes::pod_cidr_preconditions(value, old)),
         _ => Ok(Vec::new()),
     }
 }

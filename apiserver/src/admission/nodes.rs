@@ -64,7 +64,7 @@ impl Plugin for TaintNodesByCondition {
 }
 
 /// Labels in the reserved domains that a kubelet may set.
-const OWN_LABELS: [&str; 12] = [
+const KUBELET_LABELS: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
     "kubernetes.io/arch",
@@ -97,15 +97,15 @@ pub fn node_restriction(
     let name = metadata_str(new, "name");
     let forbidden = |why: String| Err(ApiError::forbidden(&kind.group, &kind.plural, name, why));
     let kind_key = (kind.group.as_str(), kind.plural.as_str());
-    let is_named_so = matches!(
+    let is_named_after_node = matches!(
         kind_key,
         ("", "nodes") | ("coordination.k8s.io", "leases") | ("storage.k8s.io", "csinodes")
     );
-    if is_named_so && name != node {
+    if is_named_after_node && name != node {
         return forbidden(format!("node {node:?} is not allowed to modify {name:?}"));
     }
     match kind_key {
-        ("", "nodes") => match node_fault(new, old) {
+        ("", "nodes") => match node_violation(new, old) {
             Some(why) => forbidden(format!("node {node:?} {why}")),
             None => Ok(()),
         },
@@ -131,19 +131,21 @@ pub fn node_restriction(
                 None => forbidden(format!("node {node:?} is not allowed to create pods")),
             }
         }
-        ("", "persistentvolumeclaims") => match old.is_some_and(|old| is_growth(new, old)) {
-            true => Ok(()),
-            false => forbidden(format!(
-                "node {node:?} is not allowed to update fields of a PersistentVolumeClaim other than its \
+        ("", "persistentvolumeclaims") => {
+            match old.is_some_and(|old| is_resize_status_update(new, old)) {
+                true => Ok(()),
+                false => forbidden(format!(
+                    "node {node:?} is not allowed to update fields of a PersistentVolumeClaim other than its \
                  resize status"
-            )),
-        },
+                )),
+            }
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether a PersistentVolumeClaim has changed only in the status fields that nodes report during a resize.
-fn is_growth(new: &Value, old: &Value) -> bool {
+fn is_resize_status_update(new: &Value, old: &Value) -> bool {
     let rest = |claim: &Value| {
         let mut claim = claim.clone();
         for field in ["resourceVersion", "managedFields"] {
@@ -158,7 +160,7 @@ fn is_growth(new: &Value, old: &Value) -> bool {
 }
 
 /// The precondition that no other node has the pod CIDR, whichever client allocates it.
-pub fn range_conditions(new: &Value, old: &Value) -> Vec<Precondition> {
+pub fn pod_cidr_preconditions(new: &Value, old: &Value) -> Vec<Precondition> {
     let range = new["spec"]["podCIDR"].as_str().unwrap_or("");
     if range.is_empty() || old["spec"]["podCIDR"] == range {
         return Vec::new();
@@ -167,7 +169,7 @@ pub fn range_conditions(new: &Value, old: &Value) -> Vec<Precondition> {
     vec![Precondition::NoneIndexed { resource: "nodes".into(), term }]
 }
 
-fn node_fault(new: &Value, old: Option<&Value>) -> Option<String> {
+fn node_violation(new: &Value, old: Option<&Value>) -> Option<String> {
     let none = Value::Null;
     let before = old.unwrap_or(&none);
     if old.is_some() && new["spec"]["taints"] != before["spec"]["taints"] {
@@ -201,7 +203,7 @@ fn is_protected(label: &str) -> bool {
     if below("node-restriction.kubernetes.io") {
         return true;
     }
-    if OWN_LABELS.contains(&label)
+    if KUBELET_LABELS.contains(&label)
         || below("kubelet.kubernetes.io")
         || domain == "node.kubernetes.io"
     {
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_grows_and_stays_what_it_is() {
+    fn node_may_update_only_the_resize_status_of_a_claim() {
         let claim = |size: &str, volume: &str, step: Value| {
             json!({"metadata": {"name": "c", "resourceVersion": size},
                 "spec": {"volumeName": volume},
@@ -227,12 +229,12 @@ mod tests {
                     "allocatedResourceStatuses": step}})
         };
         let old = claim("1Gi", "v", json!({"storage": "NodeResizePending"}));
-        assert!(is_growth(&claim("2Gi", "v", Value::Null), &old));
-        assert!(!is_growth(&claim("1Gi", "w", Value::Null), &old));
+        assert!(is_resize_status_update(&claim("2Gi", "v", Value::Null), &old));
+        assert!(!is_resize_status_update(&claim("1Gi", "w", Value::Null), &old));
     }
 
     #[test]
-    fn labels_and_taints() {
+    fn node_may_not_change_protected_labels_or_taints() {
         let old = node(json!({"kubernetes.io/os": "linux"}), json!([]));
         let cases = [
             (json!({"kubernetes.io/os": "linux", "mine": "x"}), json!([]), true),
@@ -243,9 +245,9 @@ mod tests {
         ];
         for (labels, taints, fine) in cases {
             let new = node(labels.clone(), taints);
-            assert_eq!(node_fault(&new, Some(&old)).is_none(), fine, "{labels}");
+            assert_eq!(node_violation(&new, Some(&old)).is_none(), fine, "{labels}");
         }
         let first = node(json!({}), json!([{"key": "a", "effect": "NoSchedule"}]));
-        assert!(node_fault(&first, None).is_none());
+        assert!(node_violation(&first, None).is_none());
     }
 }

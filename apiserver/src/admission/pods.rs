@@ -47,7 +47,7 @@ impl Plugin for DefaultTolerationSeconds {
     }
 
     fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        tolerate_loss(&context.config, &mut a.object);
+        add_default_tolerations(&context.config, &mut a.object);
         Ok(())
     }
 }
@@ -63,7 +63,7 @@ fn set_account(pod: &mut Value) {
     spec.insert("serviceAccount".into(), account);
 }
 
-fn tolerate_loss(config: &ApiServerConfig, pod: &mut Value) {
+fn add_default_tolerations(config: &ApiServerConfig, pod: &mut Value) {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return };
     tolerate(spec, "node.kubernetes.io/not-ready", config.default_not_ready_toleration_seconds);
     tolerate(spec, "node.kubernetes.io/unreachable", config.default_unreachable_toleration_seconds);
@@ -175,11 +175,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_pod_is_completed() {
+    fn plain_pod_gets_default_account_and_tolerations() {
         let config = ApiServerConfig::new("/nowhere");
         let complete = |pod: &mut Value| {
             set_account(pod);
-            tolerate_loss(&config, pod);
+            add_default_tolerations(&config, pod);
         };
         let mut pod = json!({"spec": {"containers": []}});
         complete(&mut pod);
@@ -192,14 +192,14 @@ mod tests {
     }
 
     #[test]
-    fn own_tolerations_stand() {
+    fn existing_tolerations_are_kept() {
         let config = ApiServerConfig::new("/nowhere");
         let mut pod = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-        tolerate_loss(&config, &mut pod);
+        add_default_tolerations(&config, &mut pod);
         assert_eq!(pod["spec"]["tolerations"].as_array().unwrap().len(), 1);
         let own = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5});
         let mut pod = json!({"spec": {"tolerations": [own]}});
-        tolerate_loss(&config, &mut pod);
+        add_default_tolerations(&config, &mut pod);
         let list = pod["spec"]["tolerations"].as_array().unwrap();
         assert_eq!((list.len(), &list[0]["tolerationSeconds"]), (2, &json!(5)));
     }

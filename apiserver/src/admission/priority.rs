@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_gets_what_its_class_says_and_may_not_say_otherwise() {
+    fn pod_gets_the_class_priority_and_cannot_override_it() {
         let mut pod = json!({"spec": {}});
         complete(&mut pod, class(7)).unwrap();
         let wanted = json!({"priorityClassName": "c", "priority": 7, "preemptionPolicy": "Never"});

@@ -8,7 +8,7 @@
 use super::attributes::{Attributes, Operation};
 use super::{Chain, PluginContext};
 use crate::object;
-use crate::storage::Settled;
+use crate::storage::Proposed;
 use rkube_api::ApiError;
 use rkube_api::amounts::add;
 use rkube_api::quantity::Quantity;
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 /// The store resource of ResourceQuotas.
 pub const RESOURCE: &str = "resourcequotas";
 /// The maximum number of attempts of a write when quotas change concurrently.
-const ATTEMPTS: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 
 /// The preconditions and quota updates to add to a write.
 #[derive(Default)]
@@ -40,12 +40,12 @@ pub async fn propose(
     a: &Attributes<'_>,
     preconditions: Vec<Precondition>,
     write: Write,
-) -> Result<Settled, ApiError> {
+) -> Result<Proposed, ApiError> {
     let (context, term) = (&chain.context, a.cx.term);
     let _lock = chain.quota_locks.of(&a.namespace).await?;
     let own = preconditions.len();
     let mut fresh = false;
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let charge = match charge(context, &context.storage.view(), a) {
             // Do a linearizable read before rejecting, in case the local state is stale.
             Err(_) if !fresh => {
@@ -60,7 +60,7 @@ pub async fn propose(
         let mut writes = vec![write.clone()];
         writes.extend(charge.writes);
         match context.storage.propose(term, all, writes).await? {
-            Settled::Refused { precondition, .. } if precondition >= own => {
+            Proposed::PreconditionFailed { precondition, .. } if precondition >= own => {
                 // Another member updated the quota first. Catch up with its write.
                 context.storage.fresh_view().await?;
             }
@@ -136,7 +136,7 @@ fn charged(
     let name = quota["metadata"]["name"].as_str().unwrap_or("");
     if resource == "pods"
         && a.operation == Operation::Create
-        && let Some(why) = usage::unsaid(&names, &a.object["spec"])
+        && let Some(why) = usage::missing_resources(&names, &a.object["spec"])
     {
         return Err(a.forbidden(format!("failed quota: {name}: {why}")));
     }
@@ -187,8 +187,8 @@ fn hard(spec: &Value, name: &str) -> Quantity {
 /// objects.
 fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
     let (spec, status) = (&quota["spec"], &quota["status"]);
-    let said = status["used"].as_object();
-    let known = said.into_iter().flatten();
+    let reported = status["used"].as_object();
+    let known = reported.into_iter().flatten();
     let known: Usage =
         known.filter_map(|(k, v)| Some((k.clone(), Quantity::from_value(v).ok()?))).collect();
     let wanted = spec["hard"].as_object().into_iter().flatten();

@@ -28,7 +28,7 @@ impl Plugin for PersistentVolumeClaimResize {
                 context.storage.view().get(&Key::new("storageclasses.storage.k8s.io", "", name));
             serde_json::from_slice(&found?.json()).ok()
         };
-        match refusal(&a.object, a.old, |name| find_class(name, class)) {
+        match rejection(&a.object, a.old, |name| find_class(name, class)) {
             Some(why) => Err(a.forbidden(why)),
             None => Ok(()),
         }
@@ -36,7 +36,7 @@ impl Plugin for PersistentVolumeClaimResize {
 }
 
 /// Why the claim may not be expanded, with upstream's message.
-fn refusal(
+fn rejection(
     new: &Value,
     old: &Value,
     class: impl FnOnce(&str) -> Option<Value>,
@@ -65,19 +65,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_claim_grows_if_its_class_lets_it() {
+    fn expansion_requires_a_bound_claim_and_an_expandable_class() {
         let claim = |size: &str, phase: &str| {
             json!({"spec": {"storageClassName": "c", "resources": {"requests": {"storage": size}}},
                 "status": {"phase": phase}})
         };
-        let refused = |size: &str, phase: &str, class: Option<Value>| {
-            refusal(&claim(size, phase), &claim("1Gi", phase), |_| class).unwrap_or("")
+        let reason = |size: &str, phase: &str, class: Option<Value>| {
+            rejection(&claim(size, phase), &claim("1Gi", phase), |_| class).unwrap_or("")
         };
         let growing = Some(json!({"allowVolumeExpansion": true}));
-        assert_eq!(refused("2Gi", "Bound", growing.clone()), "");
-        assert_eq!(refused("1024Mi", "Pending", None), "");
-        assert!(refused("2Gi", "Pending", growing).starts_with("Only bound"));
-        assert!(refused("2Gi", "Bound", Some(json!({}))).starts_with("only dynamically"));
-        assert!(refused("2Gi", "Bound", None).starts_with("only dynamically"));
+        assert_eq!(reason("2Gi", "Bound", growing.clone()), "");
+        assert_eq!(reason("1024Mi", "Pending", None), "");
+        assert!(reason("2Gi", "Pending", growing).starts_with("Only bound"));
+        assert!(reason("2Gi", "Bound", Some(json!({}))).starts_with("only dynamically"));
+        assert!(reason("2Gi", "Bound", None).starts_with("only dynamically"));
     }
 }

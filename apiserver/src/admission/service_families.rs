@@ -18,15 +18,15 @@ pub fn choose(
     spec: &Value,
     old: &Value,
 ) -> Result<Option<Dual<Family>>, FieldError> {
-    let Some(asked) = asked(spec) else { return Ok(None) };
+    let Some(families) = requested_families(spec) else { return Ok(None) };
     check_policy(spec, old)?;
     // A headless Service without a selector has externally managed endpoints, which may be of any family.
     let is_unmanaged = spec["clusterIP"] == "None"
         && spec["selector"].as_object().is_none_or(|selector| selector.is_empty());
     if !is_unmanaged {
-        check_cluster(cluster, spec, &asked)?;
+        check_cluster(cluster, spec, &families)?;
     }
-    let primary = asked.first().copied().unwrap_or(cluster.primary());
+    let primary = families.first().copied().unwrap_or(cluster.primary());
     let has_both = is_dual(spec) && (is_unmanaged || cluster.has(primary.other()));
     Ok(Dual::first_of([primary].into_iter().chain(has_both.then_some(primary.other()))))
 }
@@ -40,23 +40,23 @@ fn is_dual(spec: &Value) -> bool {
 }
 
 /// The IP families that the spec names or that its cluster IPs imply.
-fn asked(spec: &Value) -> Option<Vec<Family>> {
+fn requested_families(spec: &Value) -> Option<Vec<Family>> {
     let named = list(spec, "ipFamilies").iter().map(|name| Family::named(name.as_str()?));
-    let mut asked: Vec<Family> = named.collect::<Option<_>>()?;
+    let mut families: Vec<Family> = named.collect::<Option<_>>()?;
     let addresses = list(spec, "clusterIPs").iter().filter_map(Value::as_str);
     for (index, address) in addresses.take_while(|ip| !["None", ""].contains(ip)).enumerate() {
         let family = Family::of(address.parse().ok()?);
-        match asked.get(index) {
-            None => asked.push(family),
+        match families.get(index) {
+            None => families.push(family),
             Some(named) if *named == family => {}
             Some(_) => return None,
         }
     }
-    let is_twice = asked.len() > 2 || matches!(asked[..], [first, second] if first == second);
-    (!is_twice).then_some(asked)
+    let is_twice = families.len() > 2 || matches!(families[..], [first, second] if first == second);
+    (!is_twice).then_some(families)
 }
 
-fn policy_fault(spec: &Value, detail: String) -> FieldError {
+fn policy_error(spec: &Value, detail: String) -> FieldError {
     FieldError::Invalid {
         path: "spec.ipFamilyPolicy".into(),
         value: spec["ipFamilyPolicy"].clone(),
@@ -74,21 +74,27 @@ fn check_policy(spec: &Value, old: &Value) -> Result<(), FieldError> {
             ),
             _ => continue,
         };
-        return Err(policy_fault(spec, detail));
+        return Err(policy_error(spec, detail));
     }
     Ok(())
 }
 
-fn check_cluster(cluster: Dual<Family>, spec: &Value, asked: &[Family]) -> Result<(), FieldError> {
+fn check_cluster(
+    cluster: Dual<Family>,
+    spec: &Value,
+    requested: &[Family],
+) -> Result<(), FieldError> {
     if spec["ipFamilyPolicy"] == "RequireDualStack" && cluster.iter().count() < 2 {
         let detail = "this cluster is not configured for dual-stack services";
-        return Err(policy_fault(spec, detail.into()));
+        return Err(policy_error(spec, detail.into()));
     }
-    let Some(index) = asked.iter().position(|family| !cluster.has(*family)) else { return Ok(()) };
+    let Some(index) = requested.iter().position(|family| !cluster.has(*family)) else {
+        return Ok(());
+    };
     let missing = "not configured on this cluster";
     let (key, value, detail) = match list(spec, "ipFamilies").get(index) {
         Some(name) => ("ipFamilies", name, missing.to_owned()),
-        None => ("clusterIPs", &spec["clusterIPs"], format!("{} is {missing}", asked[index])),
+        None => ("clusterIPs", &spec["clusterIPs"], format!("{} is {missing}", requested[index])),
     };
     Err(FieldError::Invalid { path: format!("spec.{key}[{index}]"), value: value.clone(), detail })
 }

@@ -19,18 +19,18 @@ use std::net::IpAddr;
 pub const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
 /// The label key and value of the IPAddresses that the leader manages.
 pub const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
-pub const KEEPER: &str = "ipallocator.k8s.io";
+pub const MANAGER: &str = "ipallocator.k8s.io";
 const RESOURCE: &str = "services";
 /// The number of random picks before falling back to a scan of the range.
-const ATTEMPTS: usize = 32;
+const RANDOM_ATTEMPTS: usize = 32;
 
 /// Whether the leader manages this IPAddress.
 pub fn is_managed(object: &Object) -> bool {
-    object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == KEEPER)
+    object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == MANAGER)
 }
 
 /// Whether a user has reserved the address with an IPAddress object.
-fn is_put_aside(view: &View, address: &str) -> bool {
+fn is_reserved(view: &View, address: &str) -> bool {
     view.get(&Key::new(ADDRESSES, "", address)).is_some_and(|object| !is_managed(&object))
 }
 
@@ -47,7 +47,7 @@ pub fn allocate(
     attempt: usize,
 ) -> Result<Vec<Precondition>, ApiError> {
     let name = metadata_str(service, "name").to_owned();
-    let invalid = |fault: FieldError| ApiError::invalid("", "Service", &name, &[fault]);
+    let invalid = |error: FieldError| ApiError::invalid("", "Service", &name, &[error]);
     let mut wanted = Vec::new();
     let kind = service["spec"]["type"].as_str().unwrap_or("ClusterIP").to_owned();
     if !service["spec"].is_object() || kind == "ExternalName" {
@@ -68,7 +68,7 @@ fn free(view: &View, term: &str) -> bool {
 }
 
 fn free_address(view: &View, address: &str) -> bool {
-    free(view, &format!("clusterIP={address}")) && !is_put_aside(view, address)
+    free(view, &format!("clusterIP={address}")) && !is_reserved(view, address)
 }
 
 fn none_has(term: String) -> Precondition {
@@ -102,11 +102,11 @@ fn addresses(
     }
     let mut all = Vec::new();
     for (index, (_, range)) in families.zip(config.service_cidr).enumerate() {
-        let asked = spec["clusterIPs"][index].as_str().unwrap_or("");
+        let requested = spec["clusterIPs"][index].as_str().unwrap_or("");
         let primary = Range(range);
         let further = || service_cidrs(view).filter(|(_, r)| r.0.family() == range.family());
         let ranges = || std::iter::once(primary).chain(further().map(|(_, range)| range));
-        let address = match asked {
+        let address = match requested {
             "" => ranges().find_map(|range| draw_address(range, view, attempt)).ok_or_else(full)?,
             asked if old["clusterIPs"][index] == asked => {
                 all.push(asked.to_owned());
@@ -136,11 +136,11 @@ fn adopt_cluster_ip(spec: &mut Value, old: &Value) {
     }
 }
 
-fn address_fault(asked: &str, why: String) -> FieldError {
+fn address_error(requested: &str, why: String) -> FieldError {
     FieldError::Invalid {
         path: "spec.clusterIPs".into(),
-        value: json!([asked]),
-        detail: format!("failed to allocate IP {asked}: {why}"),
+        value: json!([requested]),
+        detail: format!("failed to allocate IP {requested}: {why}"),
     }
 }
 
@@ -148,20 +148,21 @@ fn address_fault(asked: &str, why: String) -> FieldError {
 fn check_address<R: Iterator<Item = Range>>(
     ranges: impl Fn() -> R,
     view: &View,
-    asked: &str,
+    requested: &str,
 ) -> Result<IpAddr, FieldError> {
-    let Some(address) = asked.parse().ok().filter(|ip| ranges().any(|range| range.contains(*ip)))
+    let Some(address) =
+        requested.parse().ok().filter(|ip| ranges().any(|range| range.contains(*ip)))
     else {
         let valid: BTreeSet<String> = ranges().map(|range| range.0.to_string()).collect();
         let why = format!(
-            "the provided IP ({asked}) is not in the valid range. The range of valid IPs is {}",
+            "the provided IP ({requested}) is not in the valid range. The range of valid IPs is {}",
             Vec::from_iter(valid).join(", ")
         );
-        return Err(address_fault(asked, why));
+        return Err(address_error(requested, why));
     };
     match free_address(view, &address.to_string()) {
         true => Ok(address),
-        false => Err(address_fault(asked, "provided IP is already allocated".into())),
+        false => Err(address_error(requested, "provided IP is already allocated".into())),
     }
 }
 
@@ -181,8 +182,9 @@ fn draw_address(range: Range, view: &View, attempt: usize) -> Option<IpAddr> {
     }
     let is_free = |offset: &u32| free_address(view, &range.at(*offset).to_string());
     let mut rng = rand::rng();
-    let allocated =
-        (0..ATTEMPTS * attempt).map(|_| rng.random_range(range.dynamic_band())).find(is_free);
+    let allocated = (0..RANDOM_ATTEMPTS * attempt)
+        .map(|_| rng.random_range(range.dynamic_band()))
+        .find(is_free);
     let offset = allocated
         .or_else(|| range.dynamic_band().find(is_free))
         .or_else(|| (1..range.dynamic_band().start).find(is_free));
@@ -204,8 +206,8 @@ fn node_ports(
     let Some(ports) = service["spec"]["ports"].as_array_mut() else { return Ok(()) };
     let mut conditions: Vec<u64> = Vec::new();
     for i in 0..ports.len() {
-        let asked = ports[i]["nodePort"].as_u64().unwrap_or(0);
-        if asked == 0 && allocates {
+        let requested = ports[i]["nodePort"].as_u64().unwrap_or(0);
+        if requested == 0 && allocates {
             if let Some(shared) = shared_node_port(ports, &ports[i]).filter(|_| old.is_none()) {
                 ports[i]["nodePort"] = shared.into();
                 continue;
@@ -214,9 +216,9 @@ fn node_ports(
             ports[i]["nodePort"] = allocated.into();
             own.push(allocated);
             conditions.push(allocated);
-        } else if asked != 0 && !had.contains(&asked) && !conditions.contains(&asked) {
-            check_port(config, view, asked, &format!("spec.ports[{i}].nodePort"))?;
-            conditions.push(asked);
+        } else if requested != 0 && !had.contains(&requested) && !conditions.contains(&requested) {
+            check_port(config, view, requested, &format!("spec.ports[{i}].nodePort"))?;
+            conditions.push(requested);
         }
     }
     wanted.extend(conditions.into_iter().map(|p| none_has(format!("nodePort={p}"))));
@@ -267,19 +269,19 @@ fn ports_of(service: &Value) -> Vec<u64> {
 fn check_port(
     config: &ApiServerConfig,
     view: &View,
-    asked: u64,
+    requested: u64,
     path: &str,
 ) -> Result<(), FieldError> {
     let (first, last) = config.node_ports;
-    let fault =
-        |detail: String| FieldError::Invalid { path: path.into(), value: asked.into(), detail };
-    if !(u64::from(first)..=u64::from(last)).contains(&asked) {
-        return Err(fault(format!(
+    let invalid =
+        |detail: String| FieldError::Invalid { path: path.into(), value: requested.into(), detail };
+    if !(u64::from(first)..=u64::from(last)).contains(&requested) {
+        return Err(invalid(format!(
             "provided port is not in the valid range. The range of valid ports is {first}-{last}"
         )));
     }
-    if !free(view, &format!("nodePort={asked}")) {
-        return Err(fault("provided port is already allocated".into()));
+    if !free(view, &format!("nodePort={requested}")) {
+        return Err(invalid("provided port is already allocated".into()));
     }
     Ok(())
 }
@@ -301,7 +303,7 @@ fn allocate_port(
     let dynamic = first + static_band_size(last - first + 1)..=last;
     let is_free = |port: &u64| !own.contains(port) && free(view, &format!("nodePort={port}"));
     let mut rng = rand::rng();
-    (0..ATTEMPTS * attempt)
+    (0..RANDOM_ATTEMPTS * attempt)
         .map(|_| rng.random_range(dynamic.clone()))
         .find(is_free)
         .or_else(|| dynamic.clone().chain(first..*dynamic.start()).find(is_free))

@@ -4,14 +4,14 @@
 //! that are fetched from them and cached briefly. Aggregated discovery marks the version of an unreachable server as
 //! `Stale`, because its objects may still exist and clients must not treat them as deleted.
 
-use super::proxy::{fetch, hand_on};
-use super::remote::{Remote, available, behind, remotes};
+use super::proxy::{fetch, proxy_request};
+use super::remote::{Remote, available, remote_for_path, remotes};
 use crate::core::Core;
 use crate::http::body::{Body, RequestBody};
 use crate::http::response;
 use crate::identity::Identity;
 use crate::openapi::swagger::Swagger;
-use crate::outbound::aggregated::{Answers, GOOD_FOR};
+use crate::outbound::aggregated::{CACHE_TTL, DocumentCache};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const SWAGGER: &str = "/openapi/v2";
-const DEADLINE: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The discovery document at a path, if there is one.
 pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
@@ -33,10 +33,11 @@ pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option
     if others.is_empty() || path != "/apis" && group.is_none_or(|g| g.contains('/')) {
         return api.served.refresh(&api.storage).discovery.response(path, headers);
     }
-    let mut asked = headers.clone();
+    let mut unconditional = headers.clone();
     // The ETag can be compared only after the document is merged.
-    asked.remove(header::IF_NONE_MATCH);
-    let Some(own) = api.served.refresh(&api.storage).discovery.response(path, &asked) else {
+    unconditional.remove(header::IF_NONE_MATCH);
+    let Some(own) = api.served.refresh(&api.storage).discovery.response(path, &unconditional)
+    else {
         return Some(document(headers, "application/json".into(), &group_of(&others)));
     };
     let content_type = own.headers().get(header::CONTENT_TYPE).cloned();
@@ -91,13 +92,13 @@ fn group_of(others: &[Remote]) -> Value {
 
 fn add_versions(group: &mut Value, others: &[Remote]) {
     if let Some(versions) = group["versions"].as_array_mut() {
-        give_way(versions, others);
+        remove_overridden(versions, others);
         versions.extend(others.iter().map(version_of));
     }
 }
 
 /// Removes the built-in metrics API version if one of `others` serves it instead.
-fn give_way(versions: &mut Vec<Value>, others: &[Remote]) {
+fn remove_overridden(versions: &mut Vec<Value>, others: &[Remote]) {
     let is_replaced = |own: &Value, other: &Remote| {
         other.group == usage::GROUP && own["version"] == other.version.as_str()
     };
@@ -127,7 +128,7 @@ async fn add_aggregated(api: &Arc<Core>, list: &mut Value, others: &[Remote]) {
         match items.iter_mut().find(|g| g["metadata"]["name"] == remote.group.as_str()) {
             Some(group) => {
                 if let Some(versions) = group["versions"].as_array_mut() {
-                    give_way(versions, std::slice::from_ref(remote));
+                    remove_overridden(versions, std::slice::from_ref(remote));
                     versions.push(version);
                 }
             }
@@ -144,20 +145,25 @@ async fn resources(api: &Arc<Core>, remote: &Remote) -> Option<Value> {
         return None;
     }
     let path = format!("/apis/{}/{}", remote.group, remote.version);
-    let body = recent(api, &api.aggregation.lists, remote, &path).await?;
+    let body = fetch_cached(api, &api.aggregation.lists, remote, &path).await?;
     serde_json::from_slice(&body).ok()
 }
 
 /// GETs a path from an aggregated server, or returns a recently cached response. Returns `None` on failure.
-async fn recent(api: &Arc<Core>, answers: &Answers, remote: &Remote, path: &str) -> Option<Bytes> {
-    if let Some((at, body)) = answers.lock().get(&remote.name)
-        && at.elapsed() < GOOD_FOR
+async fn fetch_cached(
+    api: &Arc<Core>,
+    cache: &DocumentCache,
+    remote: &Remote,
+    path: &str,
+) -> Option<Bytes> {
+    if let Some((at, body)) = cache.lock().get(&remote.name)
+        && at.elapsed() < CACHE_TTL
     {
         return Some(body.clone());
     }
-    let answer = tokio::time::timeout(DEADLINE, fetch(api, remote, path, &[])).await.ok()?;
-    let (_, body) = answer.ok().filter(|(code, _)| *code == StatusCode::OK)?;
-    answers.lock().insert(remote.name.clone(), (Instant::now(), body.clone()));
+    let result = tokio::time::timeout(FETCH_TIMEOUT, fetch(api, remote, path, &[])).await.ok()?;
+    let (_, body) = result.ok().filter(|(code, _)| *code == StatusCode::OK)?;
+    cache.lock().insert(remote.name.clone(), (Instant::now(), body.clone()));
     Some(body)
 }
 
@@ -215,8 +221,8 @@ pub async fn openapi(
     request: Request<RequestBody>,
 ) -> Result<Response<Body>, Request<RequestBody>> {
     if let Some(place) = path.strip_prefix("/openapi/v3") {
-        if let Some(remote) = behind(api, &format!("{place}/")) {
-            return Ok(hand_on(api, identity, &remote, request).await);
+        if let Some(remote) = remote_for_path(api, &format!("{place}/")) {
+            return Ok(proxy_request(api, identity, &remote, request).await);
         }
         let others = available(&api.storage.view());
         if place.is_empty()
@@ -245,12 +251,12 @@ async fn index(own: Response<Body>, others: &[Remote]) -> Option<Value> {
 /// affect clients of the others.
 pub async fn swaggers(api: &Arc<Core>) -> Vec<Swagger> {
     let others = available(&api.storage.view());
-    let asked = others.iter().map(|remote| swagger(api, remote));
-    join_all(asked).await.into_iter().flatten().collect()
+    let fetches = others.iter().map(|remote| swagger(api, remote));
+    join_all(fetches).await.into_iter().flatten().collect()
 }
 
 async fn swagger(api: &Arc<Core>, remote: &Remote) -> Option<Swagger> {
-    let body = recent(api, &api.aggregation.swaggers, remote, SWAGGER).await?;
+    let body = fetch_cached(api, &api.aggregation.swaggers, remote, SWAGGER).await?;
     Some(Swagger { prefix: format!("/apis/{}/{}", remote.group, remote.version), body })
 }
 

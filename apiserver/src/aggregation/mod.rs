@@ -10,5 +10,5 @@ mod proxy;
 pub mod remote;
 
 pub use discovery::{openapi, respond as discovery, swaggers};
-pub use proxy::{fetch, hand_on};
-pub use remote::behind;
+pub use proxy::{fetch, proxy_request};
+pub use remote::remote_for_path;

@@ -3,10 +3,10 @@
 use super::remote::Remote;
 use crate::core::Core;
 use crate::http::body::{Body, BoxError, RequestBody};
-use crate::http::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
+use crate::http::forward::{reject_redirect, stream_response, strip_hop_headers, switch};
 use crate::http::response;
 use crate::identity::Identity;
-use crate::outbound::webhook_client::{tls_config, tls_fault};
+use crate::outbound::webhook_client::{tls_config, tls_error_message};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -21,11 +21,11 @@ use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
 /// The maximum size of a document fetched from an aggregated server.
-const MOST_BYTES: usize = 16 * 1024 * 1024;
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+const MAX_DOCUMENT_BYTES: usize = 16 * 1024 * 1024;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Proxies a request, including connection upgrades, and returns the response.
-pub async fn hand_on(
+pub async fn proxy_request(
     api: &Arc<Core>,
     identity: &Identity,
     remote: &Remote,
@@ -34,7 +34,7 @@ pub async fn hand_on(
     if !remote.available {
         return unavailable("service unavailable\n");
     }
-    match try_hand_on(api, identity, remote, request).await {
+    match try_proxy_request(api, identity, remote, request).await {
         Ok(response) => response,
         Err(why) => {
             tracing::warn!(
@@ -51,7 +51,7 @@ fn unavailable(text: impl Into<Bytes>) -> Response<Body> {
     response::text(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-async fn try_hand_on(
+async fn try_proxy_request(
     api: &Arc<Core>,
     identity: &Identity,
     remote: &Remote,
@@ -65,11 +65,12 @@ async fn try_hand_on(
     *outgoing.method_mut() = parts.method.clone();
     *outgoing.uri_mut() = path.parse().map_err(|e| format!("{e}"))?;
     *outgoing.headers_mut() = headers(parts.headers, identity, remote);
-    let answer = sender.send_request(outgoing).await.map_err(|e| e.to_string())?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return switch(&api.stopping, on_upgrade, answer).map_err(|e| e.message);
+    let backend_response = sender.send_request(outgoing).await.map_err(|e| e.to_string())?;
+    if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return switch(&api.stopping, on_upgrade, backend_response).map_err(|e| e.message);
     }
-    Ok(refused_redirect(&answer).unwrap_or_else(|| pass_back(answer, sender)))
+    Ok(reject_redirect(&backend_response)
+        .unwrap_or_else(|| stream_response(backend_response, sender)))
 }
 
 /// The client's headers without hop-by-hop headers and credentials, and with the user's identity added.
@@ -131,9 +132,9 @@ pub async fn fetch(
         sent.insert(name, HeaderValue::from_static(value));
     }
     *request.headers_mut() = headers(sent, &own, remote);
-    let answer = sender.send_request(request).await.map_err(|e| e.to_string())?;
-    let (head, body) = answer.into_parts();
-    let body = Limited::new(body, MOST_BYTES).collect().await.map_err(|e| e.to_string())?;
+    let backend_response = sender.send_request(request).await.map_err(|e| e.to_string())?;
+    let (head, body) = backend_response.into_parts();
+    let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|e| e.to_string())?;
     Ok((head.status, body.to_bytes()))
 }
 
@@ -148,10 +149,10 @@ async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<Reque
         let name = ServerName::try_from(remote.host()).map_err(|e| e.to_string())?;
         let config = client_config(api, remote)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
-        let stream = stream.map_err(|e| tls_fault(&e))?;
+        let stream = stream.map_err(|e| tls_error_message(&e))?;
         http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())
     };
-    let (sender, connection) = tokio::time::timeout(CONNECT_DEADLINE, work)
+    let (sender, connection) = tokio::time::timeout(CONNECT_TIMEOUT, work)
         .await
         .map_err(|_| "i/o timeout".to_owned())??;
     // Ends when the sender and the body are dropped.

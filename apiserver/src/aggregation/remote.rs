@@ -70,7 +70,7 @@ pub fn available(view: &View) -> Vec<Remote> {
 
 /// The aggregated server for a path under `/apis`. Versions that this server serves take precedence, except for the
 /// metrics API.
-pub fn behind(api: &Core, path: &str) -> Option<Remote> {
+pub fn remote_for_path(api: &Core, path: &str) -> Option<Remote> {
     let (group, rest) = path.strip_prefix("/apis/")?.split_once('/')?;
     let version = rest.split('/').next().filter(|v| !v.is_empty())?;
     let own =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The size at which the backlog counts as full.
-const FULL: usize = 16 << 20;
+const MAX_BYTES: usize = 16 << 20;
 /// The maximum number of events in a batch, as in upstream, and the size at which a batch is closed.
 const BATCH_EVENTS: usize = 400;
 const BATCH_BYTES: usize = 1 << 20;
@@ -33,7 +33,7 @@ impl Backlog {
     }
 
     pub fn is_full(&self) -> bool {
-        self.0.borrow().bytes >= FULL
+        self.0.borrow().bytes >= MAX_BYTES
     }
 
     /// Closes the backlog and wakes all waiters.
@@ -47,8 +47,8 @@ impl Backlog {
     }
 
     /// Waits until it is not full.
-    pub async fn room(&self) {
-        self.until(|state| state.bytes < FULL).await;
+    pub async fn wait_for_capacity(&self) {
+        self.until(|state| state.bytes < MAX_BYTES).await;
     }
 
     /// Waits until there is enough for a whole batch.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::io::Read;
 
 /// A larger body is left out of its event.
-const MOST_BYTES: usize = 4 << 20;
+const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// A copy of the bytes of a body seen so far.
 pub struct BodyCopy {
@@ -37,7 +37,7 @@ impl BodyCopy {
     /// Appends the next chunk.
     pub fn add(&mut self, piece: &[u8]) {
         match &mut self.bytes {
-            Some(bytes) if bytes.len() + piece.len() <= MOST_BYTES => {
+            Some(bytes) if bytes.len() + piece.len() <= MAX_BODY_BYTES => {
                 bytes.extend_from_slice(piece)
             }
             _ => self.bytes = None,
@@ -52,8 +52,8 @@ impl BodyCopy {
         }
         let mut unpacked = Vec::new();
         if self.gzipped {
-            let mut reader = GzDecoder::new(&bytes[..]).take(MOST_BYTES as u64 + 1);
-            reader.read_to_end(&mut unpacked).ok().filter(|length| *length <= MOST_BYTES)?;
+            let mut reader = GzDecoder::new(&bytes[..]).take(MAX_BODY_BYTES as u64 + 1);
+            reader.read_to_end(&mut unpacked).ok().filter(|length| *length <= MAX_BODY_BYTES)?;
             bytes = &unpacked;
         }
         match self.encoding {

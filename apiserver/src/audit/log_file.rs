@@ -26,7 +26,7 @@ impl LogFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let path = (path != "-").then(|| std::path::absolute(path)).transpose()?;
         if let Some(path) = &path {
-            fs::create_dir_all(folder(path))?;
+            fs::create_dir_all(parent_dir(path))?;
             open(path)?;
         }
         // Resolve symlinks, so that rotation renames the file and never a link such as /dev/stdout.
@@ -39,8 +39,8 @@ impl LogFile {
         let Some(path) = &self.path else { return io::stdout().write_all(lines.as_bytes()) };
         let mut file = open(path)?;
         let mut length = file.metadata()?.len();
-        let most = self.rotation.max_bytes;
-        let is_full = most > 0 && length > 0 && length + lines.len() as u64 > most;
+        let max_bytes = self.rotation.max_bytes;
+        let is_full = max_bytes > 0 && length > 0 && length + lines.len() as u64 > max_bytes;
         if is_full {
             fs::rename(path, free_name(path, now))?;
             (file, length) = (open(path)?, 0);
@@ -60,7 +60,7 @@ fn open(path: &Path) -> io::Result<File> {
     File::options().append(true).create(true).mode(0o600).open(path)
 }
 
-fn folder(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 
@@ -89,7 +89,7 @@ fn prune(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
         let time = Offset::UTC.to_timestamp(DateTime::strptime(STAMP, stamp).ok()?).ok()?;
         Some((now.duration_since(time), entry.path()))
     };
-    let mut full: Vec<_> = fs::read_dir(folder(path))?.flatten().filter_map(with_age).collect();
+    let mut full: Vec<_> = fs::read_dir(parent_dir(path))?.flatten().filter_map(with_age).collect();
     full.sort();
     for (newer, (age, file)) in full.iter().enumerate() {
         let too_many = rotation.max_backups > 0 && newer >= rotation.max_backups;
@@ -106,19 +106,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_are_kept_by_number_and_age() {
-        let folder = tempfile::tempdir().unwrap();
+    fn rotated_files_are_pruned_by_count_and_age() {
+        let dir = tempfile::tempdir().unwrap();
         let files = || {
             let show = |e: fs::DirEntry| {
                 format!("{} {}", e.file_name().display(), fs::read_to_string(e.path()).unwrap())
             };
-            let mut all: Vec<_> = fs::read_dir(&folder).unwrap().flatten().map(show).collect();
+            let mut all: Vec<_> = fs::read_dir(&dir).unwrap().flatten().map(show).collect();
             all.sort();
             all
         };
-        fs::write(folder.path().join("audit-notes.log"), "mine").unwrap();
+        fs::write(dir.path().join("audit-notes.log"), "mine").unwrap();
         let rotation = Rotation { max_bytes: 2, max_backups: 2, max_days: 1 };
-        let mut log = LogFile::open(&folder.path().join("audit.log"), rotation).unwrap();
+        let mut log = LogFile::open(&dir.path().join("audit.log"), rotation).unwrap();
         let now: Timestamp = "2026-01-31T12:00:00Z".parse().unwrap();
         for text in ["a", "b", "c", "d", "long", "e"] {
             log.append(text, now).unwrap();

@@ -3,15 +3,15 @@
 //! The [`policy`] sets the audit level of a request. Its [`Record`] collects the data and emits an event at each stage,
 //! and the [`backends`] deliver events to a file and a webhook. Without a policy, auditing is disabled.
 
+mod backends;
 mod backlog;
 mod bodies;
 mod log_file;
 mod notes;
-mod outlets;
 mod policy;
 mod record;
 
-pub use notes::Notes;
+pub use notes::AuditContext;
 pub use record::Record;
 
 use crate::config::access::AuditConfig;
@@ -22,9 +22,9 @@ use crate::identity::Identity;
 use crate::monitoring::diagnostics::Diagnostics;
 use crate::outbound::webhook_client::WebhookClient;
 use crate::outbound::webhook_file;
+use backends::Backends;
 use http::Request;
 use log_file::LogFile;
-use outlets::Outlets;
 use policy::Policy;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use std::time::Instant;
 /// The audit policy and backends of one server.
 pub struct Audit {
     policy: Policy,
-    outlets: Arc<Outlets>,
+    backends: Arc<Backends>,
 }
 
 impl Audit {
@@ -52,7 +52,7 @@ impl Audit {
         };
         let webhook = config.webhook_file.as_deref().map(webhook).transpose()?;
         let log = config.log_path.as_deref().map(log).transpose()?;
-        Ok(Audit { policy, outlets: Arc::new(Outlets::new(log, webhook)) })
+        Ok(Audit { policy, backends: Arc::new(Backends::new(log, webhook)) })
     }
 
     /// Starts the record of a request, if the policy audits it. Waits while the log's backlog is full, so that a
@@ -64,20 +64,20 @@ impl Audit {
         info: &RequestInfo,
         request: &mut Request<RequestBody>,
     ) -> Option<Box<Record>> {
-        let treatment = self.policy.treatment(user, info)?;
-        self.outlets.room().await;
+        let treatment = self.policy.evaluate(user, info)?;
+        self.backends.wait_for_capacity().await;
         let event = record::first_event(id, received, user, info, request);
-        Some(Box::new(Record::begin(Arc::clone(&self.outlets), treatment, event, info, request)))
+        Some(Box::new(Record::begin(Arc::clone(&self.backends), treatment, event, info, request)))
     }
 
     /// Delivers events until [`Audit::close`] is called, and then flushes the remaining ones.
     pub async fn deliver(&self, client: &WebhookClient, diagnostics: &Diagnostics) {
-        diagnostics.add_metrics(self.outlets.metrics());
-        diagnostics.tasks().finish("audit", || self.outlets.deliver(client)).await;
+        diagnostics.add_metrics(self.backends.metrics());
+        diagnostics.tasks().finish("audit", || self.backends.deliver(client)).await;
     }
 
     /// Signals that the last request has completed.
     pub fn close(&self) {
-        self.outlets.close();
+        self.backends.close();
     }
 }

@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 /// A request extension. The default value, for a request that is not audited, discards everything.
 #[derive(Clone, Default)]
-pub struct Notes(Option<Arc<Mutex<Noted>>>);
+pub struct AuditContext(Option<Arc<Mutex<Recorded>>>);
 
 #[derive(Default)]
-struct Noted {
+struct Recorded {
     annotations: BTreeMap<String, String>,
     name: String,
 }
 
-impl Notes {
-    pub(super) fn kept() -> Self {
-        Notes(Some(Arc::default()))
+impl AuditContext {
+    pub(super) fn enabled() -> Self {
+        AuditContext(Some(Arc::default()))
     }
 
     /// Whether the request is audited, so that computing annotations is worthwhile.
-    pub fn are_kept(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 

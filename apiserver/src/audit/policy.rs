@@ -27,7 +27,7 @@ pub enum Stage {
 
 /// The audit settings that the policy selects for one request.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Treatment {
+pub struct RequestAuditConfig {
     pub level: Level,
     pub omit_stages: Vec<Stage>,
     pub omit_managed_fields: bool,
@@ -78,10 +78,10 @@ impl Policy {
     }
 
     /// The audit settings for a request, or `None` if it is not audited.
-    pub fn treatment(&self, user: &Identity, info: &RequestInfo) -> Option<Treatment> {
-        let rule = self.rules.iter().find(|rule| rule.fits(user, info))?;
+    pub fn evaluate(&self, user: &Identity, info: &RequestInfo) -> Option<RequestAuditConfig> {
+        let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
         let level = rule.level.filter(|level| *level != Level::None)?;
-        Some(Treatment {
+        Some(RequestAuditConfig {
             level: if is_confidential(info) { Level::Metadata } else { level },
             omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -128,7 +128,7 @@ impl Rule {
         each("resources", &self.resources, Resources::check).map(drop)
     }
 
-    fn fits(&self, user: &Identity, info: &RequestInfo) -> bool {
+    fn matches(&self, user: &Identity, info: &RequestInfo) -> bool {
         let is_path = |url: &String| match url.strip_suffix('*') {
             Some(beginning) => info.path.starts_with(beginning),
             None => info.path == *url,
@@ -139,7 +139,7 @@ impl Rule {
             && admits(&self.urls, |url| !info.is_resource && is_path(url))
             && (info.is_resource || !self.is_of_resources())
             && admits(&self.namespaces, |namespace| *namespace == info.namespace)
-            && admits(&self.resources, |resources| resources.fit(info))
+            && admits(&self.resources, |resources| resources.matches(info))
     }
 }
 
@@ -152,7 +152,7 @@ impl Resources {
         )
     }
 
-    fn fit(&self, info: &RequestInfo) -> bool {
+    fn matches(&self, info: &RequestInfo) -> bool {
         let is_resource = |pattern: &String| match pattern.split_once('/') {
             None => pattern == "*" || *pattern == info.resource && info.subresource.is_empty(),
             Some(("*", sub)) => sub == info.subresource,
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_fit_what_they_name() {
+    fn rules_match_users_verbs_resources_and_urls() {
         let paths = [
             ('p', "/api/v1/namespaces/a/pods/web"),
             ('l', "/api/v1/namespaces/a/pods/web/log"),
@@ -201,17 +201,17 @@ mod tests {
             ("nonResourceURLs: ['/healthz*', '/api*']", "h"),
         ] {
             let policy = policy(&format!("{{level: Metadata, {condition}}}")).unwrap();
-            let told = paths.iter().filter_map(|(letter, path)| {
+            let audited = paths.iter().filter_map(|(letter, path)| {
                 let info =
                     crate::http::request_info::parse(&http::Method::GET, path, &Query::default());
-                policy.treatment(&jane, &info.unwrap()).map(|_| letter)
+                policy.evaluate(&jane, &info.unwrap()).map(|_| letter)
             });
-            assert_eq!(told.collect::<String>(), expected, "{condition}");
+            assert_eq!(audited.collect::<String>(), expected, "{condition}");
         }
     }
 
     #[test]
-    fn faults_are_named() {
+    fn invalid_policy_error_names_the_field() {
         for (rules, why) in [
             ("", "rules: at least one"),
             ("{}", "rules[0].level: required"),

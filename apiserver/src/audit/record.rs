@@ -1,9 +1,9 @@
 //! The audit record of one request, and the events emitted from it.
 
+use super::backends::Backends;
 use super::bodies::{BodyCopy, omit_managed_fields};
-use super::notes::Notes;
-use super::outlets::Outlets;
-use super::policy::{Level, Stage, Treatment, is_confidential};
+use super::notes::AuditContext;
+use super::policy::{Level, RequestAuditConfig, Stage, is_confidential};
 use crate::http::body::{Body, RequestBody};
 use crate::http::request_info::RequestInfo;
 use crate::identity::{Identity, Peer};
@@ -19,15 +19,15 @@ use std::time::Instant;
 
 /// Marks an event that lacks a body which its level requires.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
-const LONGEST_AGENT: usize = 1024;
+const MAX_USER_AGENT_BYTES: usize = 1024;
 
 /// The audit record of one request. The last event is emitted on drop, so a client cannot avoid the log by
 /// disconnecting.
 pub struct Record {
-    outlets: Arc<Outlets>,
-    treatment: Treatment,
+    backends: Arc<Backends>,
+    config: RequestAuditConfig,
     event: Value,
-    notes: Notes,
+    context: AuditContext,
     is_long_running: bool,
     /// Whether the bodies are API objects that may be recorded.
     is_readable: bool,
@@ -39,28 +39,28 @@ pub struct Record {
 impl Record {
     /// Emits the `RequestReceived` event and attaches an [`AuditContext`] to the request.
     pub(super) fn begin(
-        outlets: Arc<Outlets>,
-        treatment: Treatment,
+        backends: Arc<Backends>,
+        config: RequestAuditConfig,
         mut event: Value,
         info: &RequestInfo,
         request: &mut Request<RequestBody>,
     ) -> Self {
-        event["level"] = json!(treatment.level);
+        event["level"] = json!(config.level);
         let is_long_running = info.is_long_running();
         let is_readable = info.is_resource && !is_long_running && !is_confidential(info);
         let mut record = Record {
-            request: (is_readable && treatment.level >= Level::Request).then(|| copy_body(request)),
+            request: (is_readable && config.level >= Level::Request).then(|| copy_body(request)),
             response: None,
-            notes: Notes::kept(),
+            context: AuditContext::enabled(),
             last_stage: Stage::ResponseComplete,
-            outlets,
-            treatment,
+            backends: backends,
+            config: config,
             event,
             is_long_running,
             is_readable,
         };
-        request.extensions_mut().insert(record.notes.clone());
-        record.tell(Stage::RequestReceived);
+        request.extensions_mut().insert(record.context.clone());
+        record.emit(Stage::RequestReceived);
         record
     }
 
@@ -75,48 +75,50 @@ impl Record {
     }
 
     /// Records the response. A streaming body keeps the record alive until it ends.
-    pub fn answered(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
+    pub fn record_response(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
         let code = response.status();
         self.event["responseStatus"] = json!({"metadata": {}, "code": code.as_u16()});
         if self.is_long_running {
-            self.tell(Stage::ResponseStarted);
+            self.emit(Stage::ResponseStarted);
         }
-        let is_wanted = self.treatment.level == Level::RequestResponse || !code.is_success();
+        let is_wanted = self.config.level == Level::RequestResponse || !code.is_success();
         if self.is_readable && is_wanted {
             self.response = Some(BodyCopy::of_response(response.headers()));
         }
         response.map(|body| match body {
             Body::Empty => Body::Empty,
             Body::Full(bytes) => {
-                self.sends(&bytes);
+                self.capture(&bytes);
                 Body::Full(bytes)
             }
-            Body::Stream(pieces) => Body::stream(pieces.inspect_ok(move |piece| self.sends(piece))),
+            Body::Stream(pieces) => {
+                Body::stream(pieces.inspect_ok(move |piece| self.capture(piece)))
+            }
         })
     }
 
-    fn sends(&mut self, piece: &[u8]) {
+    fn capture(&mut self, piece: &[u8]) {
         if let Some(copy) = &mut self.response {
             copy.add(piece);
         }
     }
 
-    fn tell(&mut self, stage: Stage) {
-        if self.treatment.omit_stages.contains(&stage) {
+    fn emit(&mut self, stage: Stage) {
+        if self.config.omit_stages.contains(&stage) {
             return;
         }
         self.event["stage"] = json!(stage);
         self.event["stageTimestamp"] = micro_time(Timestamp::now()).into();
-        self.notes.write_into(&mut self.event);
-        self.outlets.send(self.event.to_string().into());
+        self.context.write_into(&mut self.event);
+        self.backends.send(self.event.to_string().into());
     }
 
     fn attach(&mut self, field: &str, object: Option<Value>) {
         match object {
-            None => self.notes.annotate(TRUNCATED, "true"),
+            None => self.context.annotate(TRUNCATED, "true"),
             Some(Value::Null) => {}
             Some(mut object) => {
-                if self.treatment.omit_managed_fields {
+                if self.config.omit_managed_fields {
                     omit_managed_fields(&mut object);
                 }
                 self.event[field] = object;
@@ -134,7 +136,7 @@ impl Record {
                 }
             }
         }
-        if self.treatment.level == Level::RequestResponse {
+        if self.config.level == Level::RequestResponse {
             self.attach("responseObject", object);
         }
     }
@@ -154,7 +156,7 @@ impl Drop for Record {
                 "message": "the client disconnected before the response was sent; the request may have been executed",
             });
         }
-        self.tell(self.last_stage);
+        self.emit(self.last_stage);
     }
 }
 
@@ -183,14 +185,14 @@ pub fn first_event(
     let mut event = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "auditID": id, "verb": info.verb,
         "requestURI": request.uri().path_and_query().map_or("/", |uri| uri.as_str()),
-        "user": if user.is_refused() { json!({}) } else { user.user_info() },
+        "user": if user.is_rejected() { json!({}) } else { user.user_info() },
         "requestReceivedTimestamp": micro_time(Timestamp::now() - received.elapsed()),
     });
     if let Some(Peer(peer)) = request.extensions().get() {
         event["sourceIPs"] = json!(sources(request, peer.ip().to_canonical()));
     }
     if let Some(agent) = request.headers().get(header::USER_AGENT) {
-        let agent = &agent.as_bytes()[..agent.len().min(LONGEST_AGENT)];
+        let agent = &agent.as_bytes()[..agent.len().min(MAX_USER_AGENT_BYTES)];
         event["userAgent"] = String::from_utf8_lossy(agent).into();
     }
     let reference = [

@@ -26,8 +26,8 @@ const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 ///
 /// If the credential is malformed.
 pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
-    if let Some(shown) = headers.get(header::AUTHORIZATION) {
-        let text = shown.to_str().map_err(|_| ())?.trim();
+    if let Some(value) = headers.get(header::AUTHORIZATION) {
+        let text = value.to_str().map_err(|_| ())?.trim();
         let (scheme, token) = text.split_once(' ').unwrap_or((text, ""));
         if scheme.eq_ignore_ascii_case("bearer") {
             let token = token.trim().to_owned();
@@ -41,8 +41,8 @@ pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
 }
 
 fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
-    let shown = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
-    let words = shown.filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim);
+    let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
+    let words = values.filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim);
     let (tokens, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with(SUBPROTOCOL));
     let Some(encoded) = tokens.first().and_then(|t| t.strip_prefix(SUBPROTOCOL)) else {
         return Ok(None);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_in_headers() {
+    fn bearer_token_is_taken_from_the_authorization_header() {
         for (text, token) in [
             ("Bearer abc", Some("abc")),
             ("bearer  abc", Some("abc")),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_in_subprotocols() {
+    fn bearer_token_is_taken_from_websocket_subprotocols() {
         let of = |text| headers(&[(header::SEC_WEBSOCKET_PROTOCOL, text)]);
         let mut good = of("base64url.bearer.authorization.k8s.io.YWJj, v4.channel.k8s.io");
         assert_eq!(take_token(&mut good).unwrap().as_deref(), Some("abc"));

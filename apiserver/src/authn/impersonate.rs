@@ -17,14 +17,14 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// The identity that a request wants to impersonate.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct Impersonation {
     user: String,
     groups: Vec<String>,
     uid: String,
     extra: BTreeMap<String, Vec<String>>,
 }
 
-impl Wish {
+impl Impersonation {
     /// Removes the impersonation headers from a request and parses them. Returns `None` if there are none.
     ///
     /// # Errors
@@ -35,7 +35,7 @@ impl Wish {
             let values = headers.get_all(name).into_iter();
             values.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
         };
-        let mut wish = Wish {
+        let mut requested = Impersonation {
             user: all(headers, USER).into_iter().next().unwrap_or_default(),
             groups: all(headers, GROUP),
             uid: all(headers, UID).into_iter().next().unwrap_or_default(),
@@ -49,14 +49,14 @@ impl Wish {
         for name in names {
             if let Some(key) = name.strip_prefix(EXTRA) {
                 let key = percent_decode(key, false).unwrap_or_else(|| key.to_owned());
-                wish.extra.entry(key.to_lowercase()).or_default().extend(all(headers, &name));
+                requested.extra.entry(key.to_lowercase()).or_default().extend(all(headers, &name));
             }
             headers.remove(&name);
         }
-        if !wish.user.is_empty() {
-            return Ok(Some(wish));
+        if !requested.user.is_empty() {
+            return Ok(Some(requested));
         }
-        if wish == Wish::default() {
+        if requested == Impersonation::default() {
             return Ok(None);
         }
         Err(ApiError::internal(
@@ -65,7 +65,7 @@ impl Wish {
     }
 
     /// The `impersonate` permissions that the caller needs.
-    pub fn asked(&self) -> Vec<Attributes<'_>> {
+    pub fn required_permissions(&self) -> Vec<Attributes<'_>> {
         let of = |group, resource, name| Attributes {
             is_resource: true,
             verb: "impersonate",
@@ -92,7 +92,7 @@ impl Wish {
     }
 
     /// The identity that the request continues with.
-    pub fn granted(self) -> Identity {
+    pub fn into_identity(self) -> Identity {
         let mut groups = self.groups;
         if groups.is_empty() {
             groups = service_account_groups(&self.user);
@@ -112,37 +112,37 @@ mod tests {
     use super::*;
     use http::{HeaderName, HeaderValue};
 
-    fn take(list: &[(&'static str, &'static str)]) -> Result<Option<Wish>, ApiError> {
+    fn take(list: &[(&'static str, &'static str)]) -> Result<Option<Impersonation>, ApiError> {
         let mut headers = HeaderMap::new();
         for (name, value) in list {
             headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
-        let wish = Wish::take(&mut headers);
+        let result = Impersonation::take(&mut headers);
         assert!(headers.is_empty(), "{headers:?}");
-        wish
+        result
     }
 
     #[test]
-    fn whom_headers_name() {
+    fn headers_are_parsed_into_an_identity() {
         assert_eq!(take(&[]), Ok(None));
         for alone in [(GROUP, "system:masters"), (UID, "u"), ("impersonate-extra-a", "b")] {
             assert_eq!(take(&[alone]).unwrap_err().reason.code(), 500, "{alone:?}");
         }
-        let wish = take(&[
+        let parsed = take(&[
             (USER, "jane"),
             (GROUP, "a"),
             (GROUP, "b"),
             (UID, "u"),
             ("impersonate-extra-x%2fy", "1"),
         ]);
-        let wish = wish.unwrap().unwrap();
-        let asked: Vec<String> = wish
-            .asked()
+        let impersonation = parsed.unwrap().unwrap();
+        let permissions: Vec<String> = impersonation
+            .required_permissions()
             .iter()
             .map(|a| format!("{}/{}/{} {}", a.group, a.resource, a.subresource, a.name))
             .collect();
         assert_eq!(
-            asked,
+            permissions,
             [
                 "/users/ jane",
                 "/groups/ a",
@@ -151,19 +151,22 @@ mod tests {
                 "authentication.k8s.io/userextras/x/y 1",
             ]
         );
-        let jane = wish.granted();
+        let jane = impersonation.into_identity();
         assert_eq!(jane.groups, ["a", "b", AUTHENTICATED]);
         assert_eq!((jane.uid.as_str(), jane.extra["x/y"].len()), ("u", 1));
     }
 
     #[test]
-    fn service_accounts_and_strangers() {
-        let wish = take(&[(USER, "system:serviceaccount:ns:sa")]).unwrap().unwrap();
-        let asked = wish.asked()[0];
-        assert_eq!((asked.resource, asked.namespace, asked.name), ("serviceaccounts", "ns", "sa"));
-        let groups = wish.granted().groups;
+    fn service_accounts_and_anonymous_get_their_implicit_groups() {
+        let impersonation = take(&[(USER, "system:serviceaccount:ns:sa")]).unwrap().unwrap();
+        let permission = impersonation.required_permissions()[0];
+        assert_eq!(
+            (permission.resource, permission.namespace, permission.name),
+            ("serviceaccounts", "ns", "sa")
+        );
+        let groups = impersonation.into_identity().groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:ns", AUTHENTICATED]);
-        let nobody = take(&[(USER, ANONYMOUS)]).unwrap().unwrap().granted();
-        assert_eq!(nobody.groups, [UNAUTHENTICATED]);
+        let anonymous = take(&[(USER, ANONYMOUS)]).unwrap().unwrap().into_identity();
+        assert_eq!(anonymous.groups, [UNAUTHENTICATED]);
     }
 }

@@ -103,8 +103,8 @@ pub async fn check_token(storage: &Storage, headers: &HeaderMap) -> Result<Token
 
 /// Like [`check_token`], but returns the whole grant.
 pub async fn check_grant(storage: &Storage, headers: &HeaderMap) -> Result<Grant, ApiError> {
-    let shown = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
-    let token = shown.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or("");
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
+    let token = authorization.and_then(|v| v.strip_prefix("Bearer ")).unwrap_or("");
     let view = storage.fresh_view().await?;
     grant_of(&view, token, Timestamp::now()).ok_or_else(|| {
         tracing::warn!(
@@ -154,7 +154,8 @@ fn role_in(object: &Value, secret: &str, now: Timestamp) -> Option<TokenRole> {
         .is_none_or(|until| until.parse::<Timestamp>().is_ok_and(|until| now < until));
     let good = object["type"] == TOKEN_TYPE
         && data("usage-bootstrap-authentication").as_deref() == Some("true")
-        && data("token-secret").is_some_and(|known| same(known.as_bytes(), secret.as_bytes()))
+        && data("token-secret")
+            .is_some_and(|known| constant_time_eq(known.as_bytes(), secret.as_bytes()))
         && alive;
     good.then(|| match data("role").as_deref() {
         Some("any") => TokenRole::Any,
@@ -169,13 +170,13 @@ fn data(secret: &Value, key: &str) -> Option<String> {
 }
 
 /// When a token expires, in Unix seconds. `None` if it never expires or the expiration is invalid.
-pub fn end_of_token(secret: &Value) -> Option<i64> {
+pub fn token_expiry(secret: &Value) -> Option<i64> {
     let until: Timestamp = data(secret, "expiration")?.parse().ok()?;
     Some(until.as_second())
 }
 
 /// Compares in constant time for inputs of a given length.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0u8, |d, (x, y)| d | (x ^ y)) == 0
 }
 
@@ -185,7 +186,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn tokens_have_roles() {
+    fn valid_token_has_its_role_and_defaults_to_node() {
         let secret = |extra: Value| {
             let b64 = |text: &str| STANDARD.encode(text);
             let mut object = json!({"type": TOKEN_TYPE, "data": {
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_of_tokens_and_groups() {
+    fn malformed_tokens_and_groups_are_rejected() {
         assert!(looks_like_token("abcdef.0123456789abcdef"));
         let long = "a".repeat(33);
         for bad in [
@@ -235,8 +236,8 @@ mod tests {
 
     #[test]
     fn secrets_are_compared_whole() {
-        assert!(same(b"abc", b"abc"));
-        assert!(!same(b"abc", b"abd"));
-        assert!(!same(b"abc", b"ab"));
+        assert!(constant_time_eq(b"abc", b"abc"));
+        assert!(!constant_time_eq(b"abc", b"abd"));
+        assert!(!constant_time_eq(b"abc", b"ab"));
     }
 }

@@ -30,7 +30,7 @@ const SETTINGS: [(&str, &str); 3] =
 /// The reason for the denial, which follows the `cannot …` of the 403 message. It may be empty.
 pub fn authorize(
     identity: &Identity,
-    asked: &Attributes<'_>,
+    request: &Attributes<'_>,
     graph: &dyn NodeGraph,
     roles: &Index,
 ) -> Result<String, String> {
@@ -38,30 +38,34 @@ pub fn authorize(
         return Ok(String::new());
     }
     let by_node = match identity.node_name() {
-        Some(node) if asked.is_resource => authorize_node(node, asked, graph),
+        Some(node) if request.is_resource => authorize_node(node, request, graph),
         _ => Err(String::new()),
     };
     let Err(why_no_node) = by_node else { return Ok(String::new()) };
-    roles.authorize(identity, asked).map_err(|why| match (why_no_node.as_str(), why.as_str()) {
+    roles.authorize(identity, request).map_err(|why| match (why_no_node.as_str(), why.as_str()) {
         ("", _) => why,
         (_, "") => why_no_node,
         _ => format!("{why_no_node}\n{why}"),
     })
 }
 
-fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
-    let reads = matches!(asked.verb, "get" | "list" | "watch");
-    let allowed = match (asked.group, asked.resource) {
-        ("", "nodes") => return own_node(node, asked),
-        ("", "pods") => return own_pods(node, asked, graph),
+fn authorize_node(
+    node: &str,
+    request: &Attributes<'_>,
+    graph: &dyn NodeGraph,
+) -> Result<(), String> {
+    let reads = matches!(request.verb, "get" | "list" | "watch");
+    let allowed = match (request.group, request.resource) {
+        ("", "nodes") => return own_node(node, request),
+        ("", "pods") => return own_pods(node, request, graph),
         ("", "secrets" | "configmaps" | "serviceaccounts") => {
-            return referenced(node, asked, graph);
+            return referenced(node, request, graph);
         }
         ("", "persistentvolumeclaims" | "persistentvolumes") => {
-            return mounted(node, asked, graph);
+            return mounted(node, request, graph);
         }
-        ("coordination.k8s.io", "leases") => return own_lease(node, asked),
-        ("" | "events.k8s.io", "events") => matches!(asked.verb, "create" | "patch" | "update"),
+        ("coordination.k8s.io", "leases") => return own_lease(node, request),
+        ("" | "events.k8s.io", "events") => matches!(request.verb, "create" | "patch" | "update"),
         ("", "services") | ("discovery.k8s.io", "endpointslices") => reads,
         ("", "namespaces") | ("rkube.dev", "members") => reads,
         // A node sees only the fields of other nodes' pods that NetworkPolicies need.
@@ -69,36 +73,36 @@ fn authorize_node(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> 
         ("node.k8s.io", "runtimeclasses") | ("certificates.k8s.io", "clustertrustbundles") => reads,
         ("storage.k8s.io", "csidrivers") => reads,
         ("networking.k8s.io", "ingresses" | "ingressclasses") => {
-            reads && asked.subresource.is_empty()
+            reads && request.subresource.is_empty()
         }
         (gateway::GROUP, plural) => reads && Kind::ALL.iter().any(|kind| kind.plural() == plural),
         // A node uses these to detect that the Gateway API is installed.
         ("apiextensions.k8s.io", "customresourcedefinitions") => {
-            reads && Kind::ALL.iter().any(|kind| kind.definition() == asked.name)
+            reads && Kind::ALL.iter().any(|kind| kind.definition() == request.name)
         }
-        ("storage.k8s.io", "csinodes") => return own_csi_node(node, asked),
-        ("storage.k8s.io", "volumeattachments") => return mounted(node, asked, graph),
-        ("resource.k8s.io", "resourceclaims") => return mounted(node, asked, graph),
+        ("storage.k8s.io", "csinodes") => return own_csi_node(node, request),
+        ("storage.k8s.io", "volumeattachments") => return mounted(node, request, graph),
+        ("resource.k8s.io", "resourceclaims") => return mounted(node, request, graph),
         // Drivers publish their own slices. A node only deletes those of a driver that has gone.
         ("resource.k8s.io", "resourceslices") => {
-            asked.verb == "deletecollection" && selects_own(node, asked)
+            request.verb == "deletecollection" && selects_own(node, request)
         }
-        ("authentication.k8s.io", "tokenreviews") => asked.verb == "create",
+        ("authentication.k8s.io", "tokenreviews") => request.verb == "create",
         ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews") => {
-            asked.verb == "create"
+            request.verb == "create"
         }
         ("certificates.k8s.io", "certificatesigningrequests") => {
-            asked.subresource.is_empty() && (reads || asked.verb == "create")
+            request.subresource.is_empty() && (reads || request.verb == "create")
         }
         _ => false,
     };
     if allowed { Ok(()) } else { Err(String::new()) }
 }
 
-fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
-    let verb_fits = match asked.subresource {
-        "" => matches!(asked.verb, "get" | "list" | "watch" | "create" | "update" | "patch"),
-        "status" => matches!(asked.verb, "get" | "update" | "patch"),
+fn own_node(node: &str, request: &Attributes<'_>) -> Result<(), String> {
+    let verb_fits = match request.subresource {
+        "" => matches!(request.verb, "get" | "list" | "watch" | "create" | "update" | "patch"),
+        "status" => matches!(request.verb, "get" | "update" | "patch"),
         _ => false,
     };
     if !verb_fits {
@@ -106,8 +110,8 @@ fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
     }
     // A node builds its routes from the addresses and pod CIDRs of all nodes. The name of a create is in the body, so
     // admission compares it with the node's name.
-    let reads = asked.subresource.is_empty() && matches!(asked.verb, "get" | "list" | "watch");
-    if asked.name == node || reads || asked.verb == "create" {
+    let reads = request.subresource.is_empty() && matches!(request.verb, "get" | "list" | "watch");
+    if request.name == node || reads || request.verb == "create" {
         Ok(())
     } else {
         Err(format!("node {node:?} can only change its own Node object"))
@@ -115,22 +119,22 @@ fn own_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
 }
 
 /// Whether a collection request selects only objects on the node.
-fn selects_own(node: &str, asked: &Attributes<'_>) -> bool {
-    let selector = FieldSelector::parse(asked.field_selector);
+fn selects_own(node: &str, request: &Attributes<'_>) -> bool {
+    let selector = FieldSelector::parse(request.field_selector);
     selector.is_ok_and(|selector| selector.exact("spec.nodeName") == Some(node))
 }
 
-fn own_pods(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
-    match (asked.verb, asked.subresource) {
+fn own_pods(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
+    match (request.verb, request.subresource) {
         ("list" | "watch", "") => {
-            if selects_own(node, asked) {
+            if selects_own(node, request) {
                 Ok(())
             } else {
                 Err("can only list/watch pods with spec.nodeName field selector".into())
             }
         }
         ("get" | "delete", "") | ("get" | "update" | "patch", "status") => {
-            if graph.is_bound(node, asked.namespace, asked.name) {
+            if graph.is_bound(node, request.namespace, request.name) {
                 Ok(())
             } else {
                 Err(format!("no relationship found between node {node:?} and this object"))
@@ -140,27 +144,28 @@ fn own_pods(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result
     }
 }
 
-fn referenced(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
-    let token = (asked.resource, asked.subresource) == ("serviceaccounts", "token");
-    if token && asked.verb == "create" && !asked.name.is_empty() {
+fn referenced(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
+    let token = (request.resource, request.subresource) == ("serviceaccounts", "token");
+    if token && request.verb == "create" && !request.name.is_empty() {
         // The handler checks that the body binds the token to a pod on this node.
-        return match graph.is_referenced(node, asked.resource, asked.namespace, asked.name) {
+        return match graph.is_referenced(node, request.resource, request.namespace, request.name) {
             true => Ok(()),
             false => Err(format!("no relationship found between node {node:?} and this object")),
         };
     }
-    let verb_fits = matches!(asked.verb, "get" | "list" | "watch") && asked.subresource.is_empty();
+    let verb_fits =
+        matches!(request.verb, "get" | "list" | "watch") && request.subresource.is_empty();
     if !verb_fits {
         return Err("can only read resources of this type".into());
     }
-    if asked.name.is_empty() || asked.namespace.is_empty() {
+    if request.name.is_empty() || request.namespace.is_empty() {
         return Err("can only read namespaced object of this type".into());
     }
-    let are_settings = SETTINGS.contains(&(asked.namespace, asked.name));
-    if asked.resource == "configmaps" && (asked.name == ROOT_CA || are_settings) {
+    let are_settings = SETTINGS.contains(&(request.namespace, request.name));
+    if request.resource == "configmaps" && (request.name == ROOT_CA || are_settings) {
         return Ok(());
     }
-    if graph.is_referenced(node, asked.resource, asked.namespace, asked.name) {
+    if graph.is_referenced(node, request.resource, request.namespace, request.name) {
         Ok(())
     } else {
         Err(format!("no relationship found between node {node:?} and this object"))
@@ -169,45 +174,45 @@ fn referenced(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Resu
 
 /// A node may read only the claims, volumes and attachments of its pods. It may also watch a single
 /// PersistentVolumeClaim and update its status during a resize.
-fn mounted(node: &str, asked: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
-    let verb_fits = match (asked.resource, asked.subresource) {
-        ("persistentvolumeclaims", "") if !asked.name.is_empty() => {
-            matches!(asked.verb, "get" | "list" | "watch")
+fn mounted(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Result<(), String> {
+    let verb_fits = match (request.resource, request.subresource) {
+        ("persistentvolumeclaims", "") if !request.name.is_empty() => {
+            matches!(request.verb, "get" | "list" | "watch")
         }
-        (_, "") => asked.verb == "get",
-        ("persistentvolumeclaims", "status") => matches!(asked.verb, "get" | "update" | "patch"),
+        (_, "") => request.verb == "get",
+        ("persistentvolumeclaims", "status") => matches!(request.verb, "get" | "update" | "patch"),
         _ => false,
     };
     if !verb_fits {
         return Err("can only get individual resources of this type".into());
     }
-    match graph.is_referenced(node, asked.resource, asked.namespace, asked.name) {
+    match graph.is_referenced(node, request.resource, request.namespace, request.name) {
         true => Ok(()),
         false => Err(format!("no relationship found between node {node:?} and this object")),
     }
 }
 
-fn own_csi_node(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
-    let verb_fits = matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete");
-    if !verb_fits || !asked.subresource.is_empty() {
+fn own_csi_node(node: &str, request: &Attributes<'_>) -> Result<(), String> {
+    let verb_fits = matches!(request.verb, "get" | "create" | "update" | "patch" | "delete");
+    if !verb_fits || !request.subresource.is_empty() {
         return Err("can only get, create, update, patch, or delete a CSINode".into());
     }
     // The name of a create is in the body, so admission compares it with the node's name.
-    if asked.name == node || asked.verb == "create" {
+    if request.name == node || request.verb == "create" {
         Ok(())
     } else {
         Err("can only access CSINode with the same name as the requesting node".into())
     }
 }
 
-fn own_lease(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
+fn own_lease(node: &str, request: &Attributes<'_>) -> Result<(), String> {
     let verb_fits =
-        matches!(asked.verb, "get" | "create" | "update" | "patch" | "delete" | "list" | "watch");
-    if !verb_fits || asked.namespace != "kube-node-lease" {
+        matches!(request.verb, "get" | "create" | "update" | "patch" | "delete" | "list" | "watch");
+    if !verb_fits || request.namespace != "kube-node-lease" {
         return Err("can only access leases in the \"kube-node-lease\" system namespace".into());
     }
     // The name of a create is in the body, so admission compares it with the node's name.
-    if asked.name == node || asked.verb == "create" {
+    if request.name == node || request.verb == "create" {
         Ok(())
     } else {
         Err("can only access node lease with the same name as the requesting node".into())
@@ -215,32 +220,32 @@ fn own_lease(node: &str, asked: &Attributes<'_>) -> Result<(), String> {
 }
 
 /// The 403 error, with upstream's message.
-pub fn forbidden(identity: &Identity, asked: &Attributes<'_>, why: &str) -> ApiError {
+pub fn forbidden(identity: &Identity, request: &Attributes<'_>, why: &str) -> ApiError {
     let tail = if why.is_empty() { String::new() } else { format!(": {why}") };
-    if !asked.is_resource {
+    if !request.is_resource {
         return ApiError::new(
             Reason::Forbidden,
             format!(
                 "forbidden: User {:?} cannot {} path {:?}{tail}",
-                identity.user, asked.verb, asked.path
+                identity.user, request.verb, request.path
             ),
         );
     }
-    let resource = if asked.subresource.is_empty() {
-        asked.resource.to_owned()
+    let resource = if request.subresource.is_empty() {
+        request.resource.to_owned()
     } else {
-        format!("{}/{}", asked.resource, asked.subresource)
+        format!("{}/{}", request.resource, request.subresource)
     };
-    let place = if asked.namespace.is_empty() {
+    let place = if request.namespace.is_empty() {
         "at the cluster scope".to_owned()
     } else {
-        format!("in the namespace {:?}", asked.namespace)
+        format!("in the namespace {:?}", request.namespace)
     };
     let why = format!(
         "User {:?} cannot {} resource {resource:?} in API group {:?} {place}{tail}",
-        identity.user, asked.verb, asked.group
+        identity.user, request.verb, request.group
     );
-    ApiError::forbidden(asked.group, asked.resource, asked.name, why)
+    ApiError::forbidden(request.group, request.resource, request.name, why)
 }
 
 #[cfg(test)]
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_reaches_its_own_only() {
+    fn node_can_access_only_its_own_objects() {
         let node = Identity::node("n1");
         let yes = [
             (Method::GET, "/api/v1/nodes/n1"),
@@ -358,10 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn masters_strangers_and_users() {
+    fn default_permissions_of_masters_users_and_anonymous() {
         let admin = Identity::new("kubernetes-admin", [MASTERS.to_owned()]);
         let user = Identity::new("jane", []);
-        let nobody = Identity::anonymous();
+        let anonymous = Identity::anonymous();
         assert!(allowed(&admin, Method::DELETE, "/api/v1/namespaces/a/secrets"));
         assert!(!allowed(&user, Method::GET, "/api/v1/pods"));
         assert!(allowed(
@@ -370,17 +375,17 @@ mod tests {
             "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
         ));
         assert!(!allowed(
-            &nobody,
+            &anonymous,
             Method::POST,
             "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
         ));
-        assert!(allowed(&nobody, Method::GET, "/readyz"));
-        assert!(!allowed(&nobody, Method::GET, "/api"));
-        assert!(!allowed(&nobody, Method::GET, "/readyzz"));
+        assert!(allowed(&anonymous, Method::GET, "/readyz"));
+        assert!(!allowed(&anonymous, Method::GET, "/api"));
+        assert!(!allowed(&anonymous, Method::GET, "/readyzz"));
     }
 
     #[test]
-    fn refusals_are_worded_as_upstream() {
+    fn forbidden_message_matches_upstream() {
         let user = Identity::new("x", []);
         let info =
             parse(&Method::GET, "/api/v1/namespaces/default/pods", &Query::default()).unwrap();

@@ -6,31 +6,33 @@ use x509_parser::pem::Pem;
 const CERTIFICATE: &str = "CERTIFICATE";
 
 /// The errors in a bundle's PEM text, with upstream's messages. They omit the value, because it is long.
-pub fn faults(text: &str) -> Vec<FieldError> {
-    let fault = |detail: String| FieldError::Invalid {
+pub fn validate(text: &str) -> Vec<FieldError> {
+    let invalid = |detail: String| FieldError::Invalid {
         path: "spec.trustBundle".into(),
         value: "<value omitted>".into(),
         detail,
     };
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut known: Vec<(Vec<u8>, Vec<usize>)> = Vec::new();
     for (index, block) in Pem::iter_from_buffer(text.as_bytes()).enumerate() {
         match block.map_err(|_| "does not parse as X.509".into()).and_then(authority) {
-            Err(why) => faults.push(fault(format!("entry {index} {why}"))),
+            Err(why) => errors.push(invalid(format!("entry {index} {why}"))),
             Ok(der) => match known.iter_mut().find(|(other, _)| *other == der) {
                 Some((_, places)) => places.push(index),
                 None => known.push((der, vec![index])),
             },
         }
     }
-    if !faults.is_empty() {
-        return faults;
+    if !errors.is_empty() {
+        return errors;
     }
     if known.is_empty() {
-        return vec![fault("at least one trust anchor must be provided".into())];
+        return vec![invalid("at least one trust anchor must be provided".into())];
     }
     let twice = known.into_iter().filter(|(_, places)| places.len() > 1);
-    twice.map(|(_, places)| fault(format!("duplicate trust anchor (indices {places:?})"))).collect()
+    twice
+        .map(|(_, places)| invalid(format!("duplicate trust anchor (indices {places:?})")))
+        .collect()
 }
 
 /// The DER of a PEM block, if it is a CA certificate.
@@ -57,10 +59,10 @@ mod tests {
     }
 
     #[test]
-    fn only_authorities_are_trusted_and_each_once() {
+    fn bundle_must_contain_only_distinct_ca_certificates() {
         let (one, other, leaf) = (certificate(true), certificate(true), certificate(false));
         let key = private_key::generate().unwrap().serialize_pem();
-        for (text, told) in [
+        for (text, expected) in [
             (format!("text before\n{one}{other}"), ""),
             (String::new(), "at least one trust anchor must be provided"),
             (format!("{one}{leaf}"), "entry 1 does not have the CA bit set"),
@@ -68,12 +70,12 @@ mod tests {
             (format!("{one}{other}{one}"), "duplicate trust anchor (indices [0, 2])"),
             (one.replace("MII", "MIII"), "entry 0 does not parse as X.509"),
         ] {
-            let shown: Vec<String> = faults(&text).iter().map(ToString::to_string).collect();
-            let fits = match told {
-                "" => shown.is_empty(),
-                told => matches!(&shown[..], [fault] if fault.ends_with(told)),
+            let errors: Vec<String> = validate(&text).iter().map(ToString::to_string).collect();
+            let fits = match expected {
+                "" => errors.is_empty(),
+                suffix => matches!(&errors[..], [error] if error.ends_with(suffix)),
             };
-            assert!(fits, "{told:?} {shown:?}");
+            assert!(fits, "{expected:?} {errors:?}");
         }
     }
 }

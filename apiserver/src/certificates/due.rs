@@ -4,7 +4,7 @@ use super::state::has;
 use super::{parse, rules, sign, signer};
 use crate::pki::Pki;
 use rkube_api::ApiError;
-use rkube_api::authority::Due;
+use rkube_api::authority::CsrAction;
 use serde_json::Value;
 
 fn usages(csr: &Value) -> Vec<&str> {
@@ -12,27 +12,27 @@ fn usages(csr: &Value) -> Vec<&str> {
 }
 
 /// The next action for a request.
-pub fn look(csr: &Value) -> Due {
+pub fn next_action(csr: &Value) -> CsrAction {
     let done = has(csr, "Denied") || has(csr, "Failed") || csr["status"]["certificate"].is_string();
     if done {
-        return Due::Nothing;
+        return CsrAction::Nothing;
     }
     let approved = has(csr, "Approved");
     let request = match parse(csr) {
         Ok(request) => request,
-        Err(why) if approved => return Due::Fail(why),
-        Err(_) => return Due::Nothing,
+        Err(why) if approved => return CsrAction::Fail(why),
+        Err(_) => return CsrAction::Nothing,
     };
     let (signer, usages) = (signer(csr), usages(csr));
     if !approved {
         let user = csr["spec"]["username"].as_str().unwrap_or("");
         return rules::approved_by(signer, &request, &usages, user)
-            .map_or(Due::Nothing, Due::ApproveIf);
+            .map_or(CsrAction::Nothing, CsrAction::ApproveIf);
     }
     match rules::check(signer, &request, &usages) {
-        None => Due::Nothing,
-        Some(Ok(())) => Due::Sign,
-        Some(Err(why)) => Due::Fail(why),
+        None => CsrAction::Nothing,
+        Some(Ok(())) => CsrAction::Sign,
+        Some(Err(why)) => CsrAction::Fail(why),
     }
 }
 
@@ -75,19 +75,22 @@ mod tests {
 
     #[test]
     fn requests_go_from_approval_to_certificate() {
-        assert_eq!(look(&csr("system:node:n", &[])), Due::ApproveIf("selfnodeclient"));
-        assert_eq!(look(&csr("system:bootstrap:x", &[])), Due::ApproveIf("nodeclient"));
-        assert_eq!(look(&csr("x", &["Approved"])), Due::Sign);
+        assert_eq!(next_action(&csr("system:node:n", &[])), CsrAction::ApproveIf("selfnodeclient"));
+        assert_eq!(
+            next_action(&csr("system:bootstrap:x", &[])),
+            CsrAction::ApproveIf("nodeclient")
+        );
+        assert_eq!(next_action(&csr("x", &["Approved"])), CsrAction::Sign);
         for done in ["Denied", "Failed"] {
-            assert_eq!(look(&csr("system:node:n", &[done])), Due::Nothing, "{done}");
+            assert_eq!(next_action(&csr("system:node:n", &[done])), CsrAction::Nothing, "{done}");
         }
         let mut signed = csr("x", &["Approved"]);
         signed["status"]["certificate"] = "x".into();
-        assert_eq!(look(&signed), Due::Nothing);
-        let mut strange = csr("x", &["Approved"]);
-        strange["spec"]["usages"] = json!(["server auth"]);
-        assert!(matches!(look(&strange), Due::Fail(_)));
-        strange["spec"]["signerName"] = "example.com/x".into();
-        assert_eq!(look(&strange), Due::Nothing);
+        assert_eq!(next_action(&signed), CsrAction::Nothing);
+        let mut unsupported = csr("x", &["Approved"]);
+        unsupported["spec"]["usages"] = json!(["server auth"]);
+        assert!(matches!(next_action(&unsupported), CsrAction::Fail(_)));
+        unsupported["spec"]["signerName"] = "example.com/x".into();
+        assert_eq!(next_action(&unsupported), CsrAction::Nothing);
     }
 }

@@ -64,13 +64,13 @@ impl Request {
         };
         for extension in csr.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(names) = extension {
-                names.general_names.iter().try_for_each(|name| request.take(name))?;
+                names.general_names.iter().try_for_each(|name| request.add_name(name))?;
             }
         }
         Ok(request)
     }
 
-    fn take(&mut self, name: &GeneralName<'_>) -> Result<(), String> {
+    fn add_name(&mut self, name: &GeneralName<'_>) -> Result<(), String> {
         match name {
             GeneralName::DNSName(name) => self.dns.push((*name).to_owned()),
             GeneralName::RFC822Name(name) => self.emails.push((*name).to_owned()),

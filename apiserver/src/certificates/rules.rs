@@ -19,8 +19,8 @@ pub fn check(signer: &str, request: &Request, usages: &[&str]) -> Option<Result<
 
 /// Checks that `usages` contains `needed` and otherwise only entries of `others`.
 fn usages_within(usages: &[&str], needed: &str, others: &[&str]) -> Result<(), String> {
-    if let Some(strange) = usages.iter().find(|u| **u != needed && !others.contains(u)) {
-        return Err(format!("usages did not match: {strange:?} is not allowed"));
+    if let Some(other) = usages.iter().find(|u| **u != needed && !others.contains(u)) {
+        return Err(format!("usages did not match: {other:?} is not allowed"));
     }
     match usages.contains(&needed) {
         true => Ok(()),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_signers_sign() {
+    fn signers_check_subject_names_and_usages() {
         let named = Request { dns: vec!["n1".into()], ..node() };
         let master =
             Request { organizations: vec![NODES.into(), "system:masters".into()], ..node() };
@@ -131,14 +131,14 @@ mod tests {
             (CLIENT, &user, &["client auth", "server auth"], false),
         ];
         for (signer, request, usages, fine) in table {
-            let answer = check(signer, request, usages).unwrap();
-            assert_eq!(answer.is_ok(), fine, "{signer} {request:?} {usages:?} {answer:?}");
+            let result = check(signer, request, usages).unwrap();
+            assert_eq!(result.is_ok(), fine, "{signer} {request:?} {usages:?} {result:?}");
         }
         assert_eq!(check("example.com/x", &user, &USUAL), None);
     }
 
     #[test]
-    fn who_needs_no_approver() {
+    fn only_kubelet_client_certificates_are_auto_approved() {
         let approved = |request: &Request, user| approved_by(KUBELET_CLIENT, request, &USUAL, user);
         assert_eq!(approved(&node(), "system:node:n1"), Some("selfnodeclient"));
         assert_eq!(approved(&node(), "system:bootstrap:x"), Some("nodeclient"));

@@ -24,7 +24,7 @@ const TRUE: &[u8] = &[0x01, 0x01, 0xff];
 /// Seconds by which `notBefore` is backdated to allow for clock skew, as in upstream.
 const BACKDATE: i64 = 5 * 60;
 /// The maximum lifetime in seconds.
-const LONGEST: i64 = 365 * 24 * 3600;
+const MAX_LIFETIME: i64 = 365 * 24 * 3600;
 
 /// The signature AlgorithmIdentifier for the CA's key. An administrator may have installed a custom CA with any of
 /// these key types.
@@ -125,7 +125,7 @@ pub fn sign(
 ) -> Result<String, PkiError> {
     let ca = CertificateDer::from_pem_slice(pki.ca_pem().as_bytes()).map_err(|e| failed(&e))?;
     let (_, ca) = X509Certificate::from_der(&ca).map_err(|e| failed(&e))?;
-    let end = now + seconds.unwrap_or(LONGEST).min(LONGEST);
+    let end = now + seconds.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME);
     let validity =
         [time(now - BACKDATE)?, time(end.min(ca.validity().not_after.timestamp()))?].concat();
     let mut extensions = extension(19, true, &sequence(&[]));
@@ -175,7 +175,7 @@ mod tests {
     use std::time::SystemTime;
 
     #[test]
-    fn a_certificate_says_what_was_asked_and_nothing_more() {
+    fn certificate_has_the_requested_subject_but_no_ca_rights() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&ApiServerConfig::new(dir.path()), SystemTime::now()).unwrap();
         let key = crate::pki::private_key::generate().unwrap();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn any_ca_signs() {
+    fn ecdsa_and_ed25519_cas_can_sign() {
         for algorithm in [&PKCS_ECDSA_P256_SHA256, &PKCS_ECDSA_P384_SHA384, &PKCS_ED25519] {
             let dir = tempfile::tempdir().unwrap();
             let config = ApiServerConfig::new(dir.path());
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_was_changed_is_refused() {
+    fn tampered_request_is_rejected() {
         let key = crate::pki::private_key::generate().unwrap();
         let csr = CertificateParams::default().serialize_request(&key).unwrap();
         let mut der = csr.der().to_vec();

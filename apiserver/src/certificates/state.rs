@@ -14,7 +14,7 @@ pub fn has(csr: &Value, kind: &str) -> bool {
 }
 
 /// When a request expires and may be deleted, in Unix seconds.
-pub fn end_of(csr: &Value) -> Option<i64> {
+pub fn expiry(csr: &Value) -> Option<i64> {
     let seconds = |text: &Value| Some(text.as_str()?.parse::<Timestamp>().ok()?.as_second());
     let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();
     let settled = conditions.filter_map(|c| seconds(&c["lastUpdateTime"])).max();
@@ -45,12 +45,12 @@ mod tests {
     }
 
     #[test]
-    fn requests_end() {
-        assert_eq!(end_of(&csr(&[])), Some(PENDING));
-        assert_eq!(end_of(&csr(&["Denied"])), Some(100 + SETTLED));
-        assert_eq!(end_of(&csr(&["Approved"])), Some(100 + PENDING));
+    fn finished_requests_expire_sooner_than_pending_ones() {
+        assert_eq!(expiry(&csr(&[])), Some(PENDING));
+        assert_eq!(expiry(&csr(&["Denied"])), Some(100 + SETTLED));
+        assert_eq!(expiry(&csr(&["Approved"])), Some(100 + PENDING));
         let mut signed = csr(&["Approved"]);
         signed["status"]["certificate"] = "x".into();
-        assert_eq!(end_of(&signed), Some(100 + SETTLED));
+        assert_eq!(expiry(&signed), Some(100 + SETTLED));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a webhook may take.
-const DEADLINE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP: &str = "apiextensions.k8s.io";
 
 /// Converts objects to another version in one webhook call.
@@ -34,9 +34,9 @@ pub async fn convert(
     let uid = ids::uuid();
     let request = review(webhook, &uid, &objects, wanted).map_err(failed)?;
     let target = Target::parse(&webhook.client_config).map_err(|e| failed(e.to_string()))?;
-    let answer = webhooks.call(&target, &request, DEADLINE).await;
-    let answer = answer.map_err(|e| failed(e.to_string()))?;
-    let converted = taken(&request, &answer, &uid).map_err(failed)?;
+    let result = webhooks.call(&target, &request, CALL_TIMEOUT).await;
+    let reply = result.map_err(|e| failed(e.to_string()))?;
+    let converted = converted_objects(&request, &reply, &uid).map_err(failed)?;
     if converted.len() != objects.len() {
         let why = format!("returned {} objects, expected {}", converted.len(), objects.len());
         return Err(ApiError::internal(format!("conversion webhook for {about} {why}")));
@@ -77,11 +77,11 @@ fn review(
 }
 
 /// Validates a response and returns its converted objects.
-fn taken(request: &Value, answer: &Value, uid: &str) -> Result<Vec<Value>, String> {
-    let response = &answer["response"];
+fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Value>, String> {
+    let response = &reply["response"];
     if request["apiVersion"] == format!("{GROUP}/v1") {
         let expected = format!("{GROUP}/v1, Kind=ConversionReview");
-        let got = gvk(answer);
+        let got = gvk(reply);
         if got != expected {
             return Err(format!("expected webhook response of {expected}, got {got}"));
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn of_metadata_only_labels_and_annotations_count() {
+    fn webhook_can_change_only_labels_and_annotations_in_metadata() {
         let mut new = object("v2");
         new["metadata"] = json!({"name": "x", "uid": "1", "annotations": {"c": "d"}});
         let got = checked(&object("v1"), new, "a.b/v2").unwrap();
@@ -152,12 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_none_are_refused() {
+    fn invalid_responses_are_rejected() {
         let webhook = Webhook { client_config: json!({}), review_versions: vec!["v1".into()] };
         let request = review(&webhook, "7", &[], "a.b/v2").unwrap();
         let good = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview",
             "response": {"uid": "7", "result": {"status": "Success"}, "convertedObjects": [1]}});
-        assert_eq!(taken(&request, &good, "7").unwrap(), [json!(1)]);
+        assert_eq!(converted_objects(&request, &good, "7").unwrap(), [json!(1)]);
         for (path, value, want) in [
             (
                 "/kind",
@@ -171,7 +171,7 @@ mod tests {
         ] {
             let mut bad = good.clone();
             *bad.pointer_mut(path).unwrap() = value;
-            assert_eq!(taken(&request, &bad, "7").unwrap_err(), want);
+            assert_eq!(converted_objects(&request, &bad, "7").unwrap_err(), want);
         }
         for (new, want) in [
             (object("v3"), "invalid groupVersion (expected a.b/v2, received a.b/v3)"),

@@ -44,14 +44,14 @@ pub struct Served {
     address: String,
     current: RwLock<Arc<Snapshot>>,
     /// Held while a snapshot is built, so that an older one never replaces a newer one.
-    making: Mutex<()>,
+    rebuilding: Mutex<()>,
     /// Notified whenever the served kinds change.
-    turned: watch::Sender<()>,
+    changed: watch::Sender<()>,
 }
 
 /// How a served kind has changed since it was looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum KindState {
     /// Unchanged.
     Same,
     /// Still served, but its definition has changed.
@@ -68,24 +68,24 @@ impl Served {
             builtin,
             address,
             current: RwLock::new(Arc::new(current)),
-            making: Mutex::default(),
-            turned: watch::Sender::new(()),
+            rebuilding: Mutex::default(),
+            changed: watch::Sender::new(()),
         }
     }
 
     /// Subscribes to changes of the served kinds.
     pub fn subscribe(&self) -> watch::Receiver<()> {
-        self.turned.subscribe()
+        self.changed.subscribe()
     }
 
     /// The state of a kind according to this member's applied state.
-    pub fn fate(&self, storage: &Storage, kind: &Kind) -> Fate {
-        let Some(custom) = &kind.custom else { return Fate::Same };
+    pub fn kind_state(&self, storage: &Storage, kind: &Kind) -> KindState {
+        let Some(custom) = &kind.custom else { return KindState::Same };
         let name = (kind.group.as_str(), kind.version.as_str(), kind.plural.as_str());
         match self.resource(storage, name).as_ref().and_then(|now| now.custom.as_ref()) {
-            None => Fate::Gone,
-            Some(now) if now.form == custom.form => Fate::Same,
-            Some(_) => Fate::Changed,
+            None => KindState::Gone,
+            Some(now) if now.form == custom.form => KindState::Same,
+            Some(_) => KindState::Changed,
         }
     }
 
@@ -118,7 +118,7 @@ impl Served {
     }
 
     /// Like [`Served::resource`], but does a linearizable read before reporting a kind as unknown.
-    pub async fn resource_anywhere(
+    pub async fn resource_linearizable(
         &self,
         storage: &Storage,
         info: &RequestInfo,
@@ -139,7 +139,7 @@ impl Served {
         if now.is_of(&storage.view()) {
             return now;
         }
-        let _making = self.making.lock();
+        let _guard = self.rebuilding.lock();
         let (before, view) = (self.now(), storage.view());
         if before.is_of(&view) {
             return before;
@@ -161,7 +161,7 @@ impl Served {
         }
         let next = Arc::new(snapshot(self.builtin, &self.address, definitions));
         *self.current.write() = Arc::clone(&next);
-        self.turned.send_replace(());
+        self.changed.send_replace(());
         next
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// # Errors
 ///
 /// 500 if an object cannot be converted.
-pub async fn shown(
+pub async fn to_served(
     webhooks: &WebhookClient,
     kind: &Kind,
     objects: Vec<Arc<Object>>,
@@ -59,7 +59,7 @@ fn as_seen(kind: &Kind, value: &Value, stored: &Object) -> Result<NewObject, Api
 }
 
 /// [`to_served`] for one object.
-pub async fn shown_one(
+pub async fn to_served_one(
     webhooks: &WebhookClient,
     kind: &Kind,
     object: Arc<Object>,
@@ -67,12 +67,12 @@ pub async fn shown_one(
     if kind.custom.is_none() {
         return Ok(object);
     }
-    let mut list = shown(webhooks, kind, vec![object]).await?;
+    let mut list = to_served(webhooks, kind, vec![object]).await?;
     list.pop().ok_or_else(|| ApiError::internal("conversion returned no object"))
 }
 
 /// [`to_served`] for the objects of watch events.
-pub async fn shown_events(
+pub async fn to_served_events(
     webhooks: &WebhookClient,
     kind: &Kind,
     events: Vec<Arc<Event>>,
@@ -85,7 +85,7 @@ pub async fn shown_events(
         objects.push(Arc::clone(&event.object));
         objects.extend(event.previous.clone());
     }
-    let seen = shown(webhooks, kind, objects.clone()).await?;
+    let seen = to_served(webhooks, kind, objects.clone()).await?;
     if seen.iter().zip(&objects).all(|(a, b)| Arc::ptr_eq(a, b)) {
         return Ok(events);
     }
@@ -103,7 +103,7 @@ pub async fn shown_events(
 }
 
 /// [`to_served`] for a decoded custom object in any version.
-pub async fn in_form(
+pub async fn to_served_value(
     webhooks: &WebhookClient,
     kind: &Kind,
     value: Value,

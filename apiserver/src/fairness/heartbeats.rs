@@ -18,13 +18,13 @@ pub const LEASES: &str = "leases.coordination.k8s.io";
 pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// With fewer nodes, renewals are too rare to batch.
-const CROWD: usize = 100;
+const MIN_NODES: usize = 100;
 /// The number of renewals that fills a batch.
-const BATCH: usize = 32;
-const WAIT_AT_MOST: Duration = Duration::from_millis(200);
+const BATCH_SIZE: usize = 32;
+const MAX_DELAY: Duration = Duration::from_millis(200);
 /// Leases are renewed every ten seconds. The renewal of a lease this old is not delayed, so that a client that renews
 /// many leases sequentially never falls further behind.
-const LATE: SignedDuration = SignedDuration::from_secs(12);
+const OVERDUE_AGE: SignedDuration = SignedDuration::from_secs(12);
 
 /// The open batch of delayed renewals.
 #[derive(Default)]
@@ -45,14 +45,14 @@ impl Heartbeats {
 
     fn join(&self, now: Instant) -> (Instant, CancellationToken) {
         let mut open = self.0.lock();
-        open.take_if(|batch| batch.size == BATCH || batch.until <= now);
+        open.take_if(|batch| batch.size == BATCH_SIZE || batch.until <= now);
         let batch = open.get_or_insert_with(|| Batch {
             size: 0,
-            until: now + WAIT_AT_MOST,
+            until: now + MAX_DELAY,
             full: CancellationToken::new(),
         });
         batch.size += 1;
-        if batch.size == BATCH {
+        if batch.size == BATCH_SIZE {
             batch.full.cancel();
         }
         (batch.until, batch.full.clone())
@@ -69,8 +69,8 @@ pub fn is_heartbeat(info: &RequestInfo) -> bool {
 /// Whether this node's renewal may be delayed: the cluster is large enough and the lease is not overdue.
 pub fn may_wait(view: &View, node: &str, now: Timestamp) -> bool {
     let renewed = || renewed_at(&*view.get(&Key::new(LEASES, LEASE_NAMESPACE, node))?);
-    view.count(&Scope::all("nodes")) >= CROWD
-        && renewed().is_some_and(|at| now.duration_since(at) < LATE)
+    view.count(&Scope::all("nodes")) >= MIN_NODES
+        && renewed().is_some_and(|at| now.duration_since(at) < OVERDUE_AGE)
 }
 
 /// A lease's `spec.renewTime`.
@@ -94,7 +94,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn only_the_spec_tells_when_a_lease_was_renewed() {
+    fn renew_time_is_read_only_from_the_spec() {
         let renewed = |spec: Value| {
             let annotations = json!({"renewTime": "2026-01-01T00:00:00Z"});
             let lease = json!({"metadata": {"annotations": annotations}, "spec": spec});
@@ -107,18 +107,18 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_goes_on_when_it_is_full_or_its_first_has_waited_long_enough() {
+    fn batch_is_released_when_full_or_after_the_maximum_delay() {
         let (heartbeats, start) = (Heartbeats::default(), Instant::now());
         let (until, full) = heartbeats.join(start);
-        assert_eq!(until, start + WAIT_AT_MOST);
-        let later = start + WAIT_AT_MOST / 2;
-        for _ in 1..BATCH {
+        assert_eq!(until, start + MAX_DELAY);
+        let later = start + MAX_DELAY / 2;
+        for _ in 1..BATCH_SIZE {
             assert!(!full.is_cancelled());
             assert_eq!(heartbeats.join(later).0, until);
         }
         assert!(full.is_cancelled());
         let (until, full) = heartbeats.join(later);
-        assert_eq!((until, full.is_cancelled()), (later + WAIT_AT_MOST, false));
-        assert_eq!(heartbeats.join(until).0, until + WAIT_AT_MOST);
+        assert_eq!((until, full.is_cancelled()), (later + MAX_DELAY, false));
+        assert_eq!(heartbeats.join(until).0, until + MAX_DELAY);
     }
 }

@@ -6,7 +6,7 @@
 
 pub mod heartbeats;
 mod seats;
-mod turns;
+mod throttle;
 
 use crate::config::ApiServerConfig;
 use crate::http::body::Body;
@@ -16,22 +16,22 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use rkube_api::{ApiError, Reason};
-use seats::{Place, Seats};
+use seats::{SeatGuard, Seats};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use turns::Turns;
+use throttle::Throttle;
 
 tokio::task_local! {
     /// The seat of the request that the current task serves.
-    static PLACE: Arc<Place>;
+    static PLACE: Arc<SeatGuard>;
 }
 
 /// Admits and throttles requests per user.
 pub struct Fairness {
     seats: Arc<Seats>,
-    turns: Turns,
+    throttle: Throttle,
     /// How long a request waits for a seat.
-    patience: Duration,
+    queue_timeout: Duration,
     rejected: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
@@ -40,8 +40,8 @@ impl Fairness {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         Fairness {
             seats: Seats::new(config.limits.requests_in_flight, config.limits.requests_per_user),
-            turns: Turns::new(threads.div_ceil(2), Instant::now()),
-            patience: config.request_timeout / 4,
+            throttle: Throttle::new(threads.div_ceil(2), Instant::now()),
+            queue_timeout: config.request_timeout / 4,
             rejected: Family::default(),
         }
     }
@@ -62,17 +62,17 @@ impl Fairness {
     pub async fn serve(
         &self,
         user: &str,
-        answer: impl Future<Output = Response<Body>> + Unpin,
+        handler: impl Future<Output = Response<Body>> + Unpin,
     ) -> Result<Response<Body>, ApiError> {
         let arrival = self.seats.arrive(user).ok_or_else(|| self.reject("queue-full"))?;
-        if let Some(call) = arrival.call
-            && tokio::time::timeout(self.patience, call).await.is_err()
+        if let Some(call) = arrival.granted
+            && tokio::time::timeout(self.queue_timeout, call).await.is_err()
         {
             return Err(self.reject("time-out"));
         }
         let place = Arc::new(arrival.place);
-        let gate = self.turns.gate(user, arrival.present, Instant::now());
-        let response = PLACE.scope(Arc::clone(&place), gate.pass(answer)).await;
+        let gate = self.throttle.gate(user, arrival.present, Instant::now());
+        let response = PLACE.scope(Arc::clone(&place), gate.pass(handler)).await;
         // A long list is encoded while it is sent, so its body is throttled too.
         Ok(response.map(|body| match body {
             Body::Stream(pieces) => {
@@ -97,14 +97,14 @@ impl Fairness {
 
 /// Releases the current request's seat before it waits for another server. That server may call back, even as the same
 /// user, and would otherwise wait for this seat.
-pub fn give_up_seat() {
+pub fn release_seat() {
     // In-process requests have no seat.
-    let _ = PLACE.try_with(|place| place.give_up_seat());
+    let _ = PLACE.try_with(|place| place.release_seat());
 }
 
 /// Adds the API Priority and Fairness headers, which let clients disable client-side throttling. The UIDs are nil,
 /// because no FlowSchema or priority level is involved.
-pub fn announce(headers: &mut HeaderMap) {
+pub fn add_flow_control_headers(headers: &mut HeaderMap) {
     static NAMES: [HeaderName; 2] = [
         HeaderName::from_static("x-kubernetes-pf-flowschema-uid"),
         HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid"),
@@ -121,7 +121,7 @@ mod tests {
     use std::future::ready;
 
     #[tokio::test]
-    async fn a_seat_is_kept_until_the_answer_is_sent_and_not_waited_for_for_ever() {
+    async fn seat_is_held_until_the_response_is_sent_and_waiting_times_out() {
         let mut config = ApiServerConfig::new("");
         (config.limits.requests_in_flight, config.request_timeout) = (1, Duration::ZERO);
         let fairness = Fairness::new(&config);

@@ -38,15 +38,15 @@ struct User {
 
 /// A request that was seated or queued.
 pub struct Arrival {
-    pub place: Place,
+    pub place: SeatGuard,
     /// Signals when a queued request gets a seat. `None` if it got one immediately.
-    pub call: Option<oneshot::Receiver<()>>,
+    pub granted: Option<oneshot::Receiver<()>>,
     /// The number of the user's requests that are now seated or queued.
     pub present: usize,
 }
 
 /// A request's seat or its position in the queue. Dropping the guard releases it.
-pub struct Place {
+pub struct SeatGuard {
     seats: Arc<Seats>,
     user: Arc<str>,
     ticket: Ticket,
@@ -68,7 +68,7 @@ impl Seats {
         user.present += 1;
         state.last_ticket += 1;
         let ticket = state.last_ticket;
-        let call = if self.has_one_for(user, state.taken) {
+        let granted = if self.has_one_for(user, state.taken) {
             user.seated.insert(ticket);
             state.taken += 1;
             None
@@ -78,8 +78,8 @@ impl Seats {
             state.waiting += 1;
             Some(call)
         };
-        let place = Place { seats: Arc::clone(self), user: name, ticket };
-        Some(Arrival { place, call, present: user.present })
+        let place = SeatGuard { seats: Arc::clone(self), user: name, ticket };
+        Some(Arrival { place, granted: granted, present: user.present })
     }
 
     fn has_one_for(&self, user: &User, taken: usize) -> bool {
@@ -87,7 +87,7 @@ impl Seats {
     }
 
     /// Seats queued requests, starting with the oldest request of the user who holds the fewest seats.
-    fn call_next(&self, state: &mut State) {
+    fn dispatch(&self, state: &mut State) {
         while state.waiting > 0 {
             let users = state.users.values_mut();
             let due = users
@@ -105,9 +105,9 @@ impl Seats {
     }
 }
 
-impl Place {
+impl SeatGuard {
     /// Releases the seat while the request continues. It still counts towards its user's limit.
-    pub fn give_up_seat(&self) {
+    pub fn release_seat(&self) {
         self.vacate(&mut self.seats.state.lock());
     }
 
@@ -115,14 +115,14 @@ impl Place {
         let Some(user) = state.users.get_mut(&self.user) else { return };
         if user.seated.remove(&self.ticket) {
             state.taken -= 1;
-            self.seats.call_next(state);
+            self.seats.dispatch(state);
         } else if user.waiting.remove(&self.ticket).is_some() {
             state.waiting -= 1;
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for SeatGuard {
     fn drop(&mut self) {
         let mut state = self.seats.state.lock();
         self.vacate(&mut state);
@@ -140,7 +140,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn is_seated(arrival: &Arrival) -> bool {
-        arrival.call.as_ref().is_none_or(|call| !call.is_empty())
+        arrival.granted.as_ref().is_none_or(|call| !call.is_empty())
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
             for (step, n) in steps {
                 match (step, n.checked_rem(here.len())) {
                     (0, Some(at)) => drop(here.remove(at)),
-                    (1, Some(at)) if is_seated(&here[at]) => here[at].place.give_up_seat(),
+                    (1, Some(at)) if is_seated(&here[at]) => here[at].place.release_seat(),
                     _ => here.extend(seats.arrive(["a", "b", "c"][n % 3])),
                 }
                 let state = seats.state.lock();

@@ -92,9 +92,9 @@ pub async fn read(body: RequestBody) -> Result<Bytes, ApiError> {
 /// # Errors
 ///
 /// 413 above `limit` bytes, 400 if the connection fails.
-pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, ApiError> {
-    if body.size_hint().lower() > most as u64 {
-        return Err(refuse(body, most).await);
+pub async fn read_up_to(mut body: RequestBody, limit: usize) -> Result<Bytes, ApiError> {
+    if body.size_hint().lower() > limit as u64 {
+        return Err(reject(body, limit).await);
     }
     let mut first: Option<Bytes> = None;
     let mut rest = Vec::new();
@@ -106,13 +106,13 @@ pub async fn read_up_to(mut body: RequestBody, most: usize) -> Result<Bytes, Api
         if rest.is_empty() {
             rest.extend_from_slice(first.as_deref().unwrap_or_default());
         }
-        if rest.len() + data.len() > most {
-            return Err(refuse(body, most).await);
+        if rest.len() + data.len() > limit {
+            return Err(reject(body, limit).await);
         }
         rest.extend_from_slice(&data);
     }
     let bytes = if rest.is_empty() { first.unwrap_or_default() } else { rest.into() };
-    if bytes.len() > most { Err(too_large(most)) } else { Ok(bytes) }
+    if bytes.len() > limit { Err(too_large(limit)) } else { Ok(bytes) }
 }
 
 /// The next chunk of a body.
@@ -128,12 +128,12 @@ async fn next(body: &mut RequestBody) -> Result<Option<Bytes>, ApiError> {
 }
 
 /// How long a client may take to finish sending a body that the handler did not read.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A body shared between the request's handler and the [`Remainder`] that drains it.
-struct Lent(Arc<Mutex<RequestBody>>);
+struct SharedBody(Arc<Mutex<RequestBody>>);
 
-impl HttpBody for Lent {
+impl HttpBody for SharedBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -157,9 +157,9 @@ impl HttpBody for Lent {
 pub struct Remainder(Arc<Mutex<RequestBody>>);
 
 /// Shares a body between the request's handler and a [`Remainder`].
-pub fn lend(body: RequestBody) -> (RequestBody, Remainder) {
+pub fn share(body: RequestBody) -> (RequestBody, Remainder) {
     let body = Arc::new(Mutex::new(body));
-    (Lent(Arc::clone(&body)).boxed_unsync(), Remainder(body))
+    (SharedBody(Arc::clone(&body)).boxed_unsync(), Remainder(body))
 }
 
 impl Remainder {
@@ -170,13 +170,13 @@ impl Remainder {
         let Some(body) = Arc::into_inner(self.0) else { return };
         // A client that takes longer may lose the response.
         let rest = discard(body.into_inner(), MAX_REQUEST_BYTES);
-        let _ = tokio::time::timeout(DRAIN_DEADLINE, rest).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
     }
 }
 
 /// Reads and discards a body, up to its end or slightly more than `limit` bytes.
-async fn discard(mut body: RequestBody, most: usize) {
-    let mut left = most;
+async fn discard(mut body: RequestBody, limit: usize) {
+    let mut left = limit;
     while let Ok(Some(data)) = next(&mut body).await {
         let Some(less) = left.checked_sub(data.len()) else { return };
         left = less;
@@ -185,15 +185,15 @@ async fn discard(mut body: RequestBody, most: usize) {
 
 /// Drains an oversized body before rejecting it. Many clients lose the response if the stream is reset while they are
 /// writing.
-async fn refuse(body: RequestBody, most: usize) -> ApiError {
+async fn reject(body: RequestBody, limit: usize) -> ApiError {
     discard(body, MAX_DRAINED_BYTES).await;
-    too_large(most)
+    too_large(limit)
 }
 
-fn too_large(most: usize) -> ApiError {
+fn too_large(limit: usize) -> ApiError {
     ApiError::new(
         Reason::RequestEntityTooLarge,
-        format!("Request entity too large: limit is {most}"),
+        format!("Request entity too large: limit is {limit}"),
     )
 }
 
@@ -215,9 +215,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_has_read_is_read_before_the_answer() {
+    async fn unread_body_is_drained() {
         let taken = Arc::default();
-        let (mut lent, remainder) = lend(counted(&taken));
+        let (mut lent, remainder) = share(counted(&taken));
         assert!(next(&mut lent).await.unwrap().is_some());
         drop(lent);
         remainder.drain().await;
@@ -225,9 +225,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_still_reads_is_left_alone() {
+    async fn body_in_use_is_not_drained() {
         let taken = Arc::default();
-        let (lent, remainder) = lend(counted(&taken));
+        let (lent, remainder) = share(counted(&taken));
         remainder.drain().await;
         assert_eq!(read(lent).await.unwrap(), "xxx");
     }

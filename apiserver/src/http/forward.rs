@@ -1,7 +1,7 @@
 //! Helpers shared by the handlers that proxy requests to another server.
 
 use crate::http::body::{Body, BoxError};
-use crate::http::pretty::AsItIs;
+use crate::http::pretty::Verbatim;
 use crate::http::response;
 use bytes::Bytes;
 use futures::Stream as Pieces;
@@ -15,23 +15,26 @@ use tokio_util::sync::CancellationToken;
 
 /// Returns 502 with upstream's message if the backend responds with a redirect. Clients would follow it with their
 /// credentials for this server (CVE-2022-3172).
-pub fn refused_redirect<B>(answer: &Response<B>) -> Option<Response<Body>> {
+pub fn reject_redirect<B>(backend: &Response<B>) -> Option<Response<Body>> {
     let redirects =
-        answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION);
+        backend.status().is_redirection() && backend.headers().contains_key(header::LOCATION);
     let why = "the backend attempted to redirect this request, which is not permitted";
     redirects.then(|| response::text(StatusCode::BAD_GATEWAY, why))
 }
 
 /// Streams a backend's response to the client.
-pub fn pass_back<S: Send + 'static>(answer: Response<Incoming>, sender: S) -> Response<Body> {
-    let (mut head, incoming) = answer.into_parts();
+pub fn stream_response<S: Send + 'static>(
+    backend: Response<Incoming>,
+    sender: S,
+) -> Response<Body> {
+    let (mut head, incoming) = backend.into_parts();
     strip_hop_headers(&mut head.headers);
-    head.extensions.insert(AsItIs);
-    Response::from_parts(head, Body::stream(pieces(incoming, sender)))
+    head.extensions.insert(Verbatim);
+    Response::from_parts(head, Body::stream(chunks(incoming, sender)))
 }
 
 /// The chunks of a body. The stream owns `sender`, so the connection lives as long as the body.
-pub fn pieces<S: Send + 'static>(
+pub fn chunks<S: Send + 'static>(
     incoming: Incoming,
     sender: S,
 ) -> impl Pieces<Item = Result<Bytes, BoxError>> + Send {
@@ -83,10 +86,10 @@ pub fn strip_hop_headers(headers: &mut HeaderMap) {
 pub fn switch(
     stopping: &CancellationToken,
     on_upgrade: Option<OnUpgrade>,
-    mut answer: Response<Incoming>,
+    mut backend: Response<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
-    upgrade(stopping, on_upgrade, &mut answer, rkube_streaming::join)?;
-    let (head, _) = answer.into_parts();
+    upgrade(stopping, on_upgrade, &mut backend, rkube_streaming::join)?;
+    let (head, _) = backend.into_parts();
     Ok(Response::from_parts(head, Body::Empty))
 }
 
@@ -101,7 +104,7 @@ pub type Stream = TokioIo<Upgraded>;
 pub fn upgrade<F>(
     stopping: &CancellationToken,
     on_upgrade: Option<OnUpgrade>,
-    answer: &mut Response<Incoming>,
+    backend: &mut Response<Incoming>,
     joined: impl FnOnce(Stream, Stream) -> F + Send + 'static,
 ) -> Result<(), ApiError>
 where
@@ -109,7 +112,7 @@ where
 {
     let on_upgrade =
         on_upgrade.ok_or_else(|| ApiError::bad_request("the connection cannot be upgraded"))?;
-    let kubelet_side = hyper::upgrade::on(answer);
+    let kubelet_side = hyper::upgrade::on(backend);
     let stopping = stopping.clone();
     tokio::spawn(async move {
         let (client, kubelet) = match tokio::try_join!(on_upgrade, kubelet_side) {

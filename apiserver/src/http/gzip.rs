@@ -79,7 +79,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn what_goes_in_comes_out() {
+    fn compressed_chunks_decompress_to_the_input() {
         let pieces: Vec<Result<Bytes, BoxError>> =
             (0..50).map(|i| Ok(Bytes::from(format!("{i};").repeat(5000)))).collect();
         let plain: Vec<u8> = pieces.iter().flat_map(|p| p.as_ref().unwrap().to_vec()).collect();
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn accepted() {
+    fn gzip_is_accepted_unless_its_quality_is_zero() {
         assert!(is_accepted("deflate, gzip"));
         assert!(is_accepted("gzip;q=0.5"));
         assert!(!is_accepted("gzip;q=0"));

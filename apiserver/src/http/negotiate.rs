@@ -179,7 +179,7 @@ pub fn accepted_whole(accept: &str) -> Result<Accepted, ApiError> {
 }
 
 /// 406 for a list format requested of a single object, or the reverse.
-pub fn misshapen(wanted: &str, kind: &str, is_list: bool) -> ApiError {
+pub fn shape_mismatch(wanted: &str, kind: &str, is_list: bool) -> ApiError {
     let found = if is_list { "is a list" } else { "is not a list" };
     ApiError::new(
         Reason::NotAcceptable,
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_kubectl_asks_for() {
+    fn accept_header_selects_encoding_and_shape() {
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         assert_eq!(accepted(Some(table)).unwrap().shape, Shape::Table);
         assert_eq!(accepted(None).unwrap(), PLAIN);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent() {
+    fn content_type_selects_the_request_encoding() {
         assert_eq!(
             content_encoding(Some("application/json; charset=utf-8")).unwrap(),
             Encoding::Json

@@ -8,7 +8,7 @@ use http::{HeaderMap, Response, header};
 
 /// Marks a proxied response that must not be modified.
 #[derive(Clone, Copy, Debug)]
-pub struct AsItIs;
+pub struct Verbatim;
 
 /// Whether a response should be indented, by upstream's rule.
 pub fn is_wanted(query: &Query, headers: &HeaderMap) -> bool {
@@ -29,7 +29,7 @@ pub fn indent(response: &mut Response<Body>) {
         .get(header::CONTENT_TYPE)
         .and_then(|v| v.to_str().ok())
         .is_some_and(|v| v.split(';').next() == Some("application/json"));
-    let foreign = response.extensions().get::<AsItIs>().is_some();
+    let foreign = response.extensions().get::<Verbatim>().is_some();
     if !json || foreign || headers.contains_key(header::CONTENT_ENCODING) {
         return;
     }
@@ -124,20 +124,20 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn who_gets_it() {
-        let ask = |query: &str, agent: &str| {
+    fn pretty_parameter_overrides_the_user_agent() {
+        let wanted = |query: &str, agent: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::USER_AGENT, agent.parse().unwrap());
             is_wanted(&Query::parse(query), &headers)
         };
-        assert!(ask("pretty=true", "kubectl/v1"));
-        assert!(!ask("pretty=false", "curl/8"));
-        assert!(ask("", "curl/8"));
-        assert!(!ask("", "kubectl/v1"));
+        assert!(wanted("pretty=true", "kubectl/v1"));
+        assert!(!wanted("pretty=false", "curl/8"));
+        assert!(wanted("", "curl/8"));
+        assert!(!wanted("", "kubectl/v1"));
     }
 
     #[test]
-    fn as_upstream_writes_it() {
+    fn indentation_matches_upstream() {
         let value = json!({"a": [], "b": {}, "c": [1, {"d": "x,\"{y"}], "e": null});
         let text = Indenter::default().piece(value.to_string().as_bytes());
         assert_eq!(String::from_utf8(text).unwrap(), serde_json::to_string_pretty(&value).unwrap());

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decodes() {
+    fn query_parameters_are_decoded() {
         let q = Query::parse("a=1&b=x%2Cy+z&command=ls&command=-l&flag&bad=%ff");
         assert_eq!(q.get("a"), Some("1"));
         assert_eq!(q.get("b"), Some("x,y z"));

@@ -208,9 +208,9 @@ fn tail_segments(tail: &str) -> Result<Vec<(&str, Vec<String>)>, ApiError> {
 
 /// The decoded segments of a canonical path.
 fn segments(path: &str) -> Result<Vec<String>, ApiError> {
-    let refuse = |why: &str| Err(ApiError::bad_request(format!("the request path {why}")));
+    let reject = |why: &str| Err(ApiError::bad_request(format!("the request path {why}")));
     let Some(path) = path.strip_prefix('/') else {
-        return refuse("must start with a slash");
+        return reject("must start with a slash");
     };
     let path = path.strip_suffix('/').unwrap_or(path);
     if path.is_empty() {
@@ -219,13 +219,13 @@ fn segments(path: &str) -> Result<Vec<String>, ApiError> {
     let mut list = Vec::new();
     for raw in path.split('/') {
         let Some(segment) = crate::http::query::percent_decode(raw, false) else {
-            return refuse("is not valid UTF-8");
+            return reject("is not valid UTF-8");
         };
         match segment.as_str() {
-            "" => return refuse("contains an empty segment"),
-            "." | ".." => return refuse("contains a dot segment"),
+            "" => return reject("contains an empty segment"),
+            "." | ".." => return reject("contains a dot segment"),
             s if s.contains(['/', '\\', '\0']) => {
-                return refuse("contains a segment with a slash or a NUL");
+                return reject("contains a segment with a slash or a NUL");
             }
             _ => list.push(segment),
         }
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_and_verbs() {
+    fn path_and_method_yield_verb_and_resource() {
         let table = [
             (Method::GET, "/api/v1/pods", "list", "", "pods", "", ""),
             (Method::GET, "/api/v1/pods?watch=1", "watch", "", "pods", "", ""),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_resource() {
+    fn discovery_and_health_paths_are_not_resources() {
         for path in ["/", "/api", "/api/v1", "/apis/apps", "/apis/apps/v1", "/healthz/ping"] {
             assert!(!info(Method::GET, path).is_resource, "{path}");
         }
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_proxy_is_kept_as_it_was_sent() {
+    fn proxy_path_keeps_its_encoding() {
         let of = |path: &str| info(Method::GET, path);
         let web = "/api/v1/namespaces/a/services/https:web:1/proxy";
         let i = of(&format!("{web}/x%2Fy//z%20/?a=b"));
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_are_not_canonical_are_refused() {
+    fn non_canonical_paths_are_rejected() {
         for path in [
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces/%2e%2e/pods",

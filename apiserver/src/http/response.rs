@@ -84,13 +84,13 @@ pub fn deleted(group: &str, resource: &str, name: &str, uid: &str) -> Value {
 
 /// Adds `Warning` headers, each text once, 4 KiB in all at most (as upstream).
 pub fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
-    let mut room: usize = 4096;
+    let mut remaining: usize = 4096;
     let mut seen: Vec<&str> = Vec::new();
     for text in warnings {
-        if seen.contains(&text.as_str()) || text.len() > room {
+        if seen.contains(&text.as_str()) || text.len() > remaining {
             continue;
         }
-        room -= text.len();
+        remaining -= text.len();
         seen.push(text);
         let quoted = text.replace('\\', "\\\\").replace('"', "\\\"").replace(['\r', '\n'], " ");
         let value = format!("299 - \"{quoted}\"");

@@ -25,7 +25,7 @@ const BASE64: &str = "base64.binary.k8s.io";
 /// The subprotocol prefix that carries a browser's token and does not describe the stream.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 /// The handshake headers, which must not be forwarded to a kubelet.
-const OWN_HEADERS: [HeaderName; 6] = [
+const HANDSHAKE_HEADERS: [HeaderName; 6] = [
     header::UPGRADE,
     header::CONNECTION,
     header::SEC_WEBSOCKET_KEY,
@@ -36,7 +36,7 @@ const OWN_HEADERS: [HeaderName; 6] = [
 
 /// How a stream is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cut {
+enum Framing {
     /// One text message per line.
     Lines,
     /// One binary message per chunk.
@@ -49,42 +49,42 @@ enum Cut {
 pub struct Socket {
     accept: HeaderValue,
     protocol: Option<HeaderValue>,
-    cut: Cut,
+    framing: Framing,
     on_upgrade: OnUpgrade,
 }
 
 impl Socket {
     /// Extracts the WebSocket handshake from a log or watch request, which then becomes a plain request.
-    pub fn wanted(info: &RequestInfo, parts: &mut Parts) -> Option<Self> {
+    pub fn from_request(info: &RequestInfo, parts: &mut Parts) -> Option<Self> {
         let is_log = info.resource == "pods" && info.subresource == "log" && info.verb == "get";
         let is_watch = info.verb == "watch";
         if !is_log && !is_watch || !is_websocket(&parts.headers) {
             return None;
         }
-        let (protocol, cut) = match is_log {
+        let (protocol, framing) = match is_log {
             true => log_protocol(&parts.headers)?,
-            false => (offered(&parts.headers).next().map(str::to_owned), Cut::Lines),
+            false => (offered(&parts.headers).next().map(str::to_owned), Framing::Lines),
         };
         let key = parts.headers.get(header::SEC_WEBSOCKET_KEY)?;
         let accept = websocket::derive_accept_key(key.as_bytes());
         let socket = Self {
             accept: HeaderValue::try_from(accept).ok()?,
             protocol: protocol.map(HeaderValue::try_from).transpose().ok()?,
-            cut,
+            framing: framing,
             on_upgrade: parts.extensions.remove::<OnUpgrade>()?,
         };
-        for name in OWN_HEADERS {
+        for name in HANDSHAKE_HEADERS {
             parts.headers.remove(name);
         }
         Some(socket)
     }
 
     /// Responds with 101 and sends the response body over the socket. An error response is returned unchanged.
-    pub fn carry(self, stopping: &CancellationToken, response: Response<Body>) -> Response<Body> {
+    pub fn serve(self, stopping: &CancellationToken, response: Response<Body>) -> Response<Body> {
         if response.status() != StatusCode::OK {
             return response;
         }
-        let pieces = pieces(self.cut, response.into_body());
+        let pieces = pieces(self.framing, response.into_body());
         let (on_upgrade, stopping) = (self.on_upgrade, stopping.clone());
         tokio::spawn(async move {
             let client: Stream = match on_upgrade.await {
@@ -122,38 +122,38 @@ fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 }
 
 /// The first offered subprotocol that is supported for logs, or `None` if only others are offered.
-fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Cut)> {
+fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Framing)> {
     let mut offered = offered(headers).peekable();
     if offered.peek().is_none() {
-        return Some((None, Cut::Bytes));
+        return Some((None, Framing::Bytes));
     }
     let known = offered.find_map(|name| match name {
-        BINARY => Some((name, Cut::Bytes)),
-        BASE64 => Some((name, Cut::Base64)),
+        BINARY => Some((name, Framing::Bytes)),
+        BASE64 => Some((name, Framing::Base64)),
         _ => None,
     });
     known.map(|(name, cut)| (Some(name.to_owned()), cut))
 }
 
 /// Splits a body into messages, stopping at the first error.
-fn pieces(cut: Cut, body: Body) -> BoxStream<'static, Piece> {
+fn pieces(framing: Framing, body: Body) -> BoxStream<'static, Piece> {
     let data = body.into_data_stream();
     let data = data.take_while(|part: &Result<Bytes, BoxError>| {
         let good = part.is_ok();
         async move { good }
     });
     let data = data.filter_map(async |part| part.ok());
-    match cut {
-        Cut::Bytes => {
+    match framing {
+        Framing::Bytes => {
             let first = stream::iter([Piece::Binary(Vec::new())]);
             first.chain(data.map(|bytes| Piece::Binary(bytes.into()))).boxed()
         }
-        Cut::Base64 => {
+        Framing::Base64 => {
             let first = stream::iter([Piece::Text(String::new())]);
             first.chain(data.map(|bytes| Piece::Text(STANDARD.encode(bytes)))).boxed()
         }
         // The server produces these lines itself, so every chunk ends at an event boundary.
-        Cut::Lines => data.flat_map(|bytes| stream::iter(lines(&bytes))).boxed(),
+        Framing::Lines => data.flat_map(|bytes| stream::iter(lines(&bytes))).boxed(),
     }
 }
 
@@ -175,11 +175,11 @@ mod tests {
     #[test]
     fn logs_are_bytes_or_base64() {
         let cases = [
-            (vec![], Some((None, Cut::Bytes))),
-            (vec!["binary.k8s.io"], Some((Some(BINARY), Cut::Bytes))),
-            (vec!["x, base64.binary.k8s.io"], Some((Some(BASE64), Cut::Base64))),
+            (vec![], Some((None, Framing::Bytes))),
+            (vec!["binary.k8s.io"], Some((Some(BINARY), Framing::Bytes))),
+            (vec!["x, base64.binary.k8s.io"], Some((Some(BASE64), Framing::Base64))),
             (vec!["base64url.bearer.authorization.k8s.io.YQ, binary.k8s.io"], {
-                Some((Some(BINARY), Cut::Bytes))
+                Some((Some(BINARY), Framing::Bytes))
             }),
             (vec!["v4.channel.k8s.io"], None),
         ];
@@ -190,16 +190,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_is_a_text_for_each_event_and_a_log_as_it_comes() {
+    async fn watch_is_framed_by_line_and_log_by_chunk() {
         let body = || {
             let parts = [Ok(Bytes::from("a\nb\n")), Err("broken off".into()), Ok("c\n".into())];
             Body::stream(stream::iter(parts))
         };
-        let watched: Vec<Piece> = pieces(Cut::Lines, body()).collect().await;
+        let watched: Vec<Piece> = pieces(Framing::Lines, body()).collect().await;
         assert_eq!(watched, [Piece::Text("a\n".into()), Piece::Text("b\n".into())]);
-        let log: Vec<Piece> = pieces(Cut::Bytes, body()).collect().await;
+        let log: Vec<Piece> = pieces(Framing::Bytes, body()).collect().await;
         assert_eq!(log, [Piece::Binary(vec![]), Piece::Binary(b"a\nb\n".to_vec())]);
-        let log: Vec<Piece> = pieces(Cut::Base64, body()).collect().await;
+        let log: Vec<Piece> = pieces(Framing::Base64, body()).collect().await;
         assert_eq!(log, [Piece::Text(String::new()), Piece::Text("YQpiCg==".into())]);
     }
 }

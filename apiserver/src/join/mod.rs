@@ -39,7 +39,7 @@ pub const PATH: &str = "/rkube/v1/join";
 /// A token's node name that allows any node name. Only in-process callers can create such a token.
 const ANY_NODE: &str = "*";
 /// The default lifetime of a token.
-const DEFAULT_LIFE: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// What a joining node sends.
 #[derive(Deserialize)]
@@ -65,7 +65,7 @@ struct TokenRequest {
 
 impl TokenRequest {
     fn check(self) -> Result<NewToken, ApiError> {
-        let life = self.ttl_seconds.map_or(DEFAULT_LIFE, Duration::from_secs);
+        let lifetime = self.ttl_seconds.map_or(DEFAULT_TTL, Duration::from_secs);
         if !self.node.is_empty() {
             check_name(&self.node)?;
             if self.role == TokenRole::Any {
@@ -74,15 +74,15 @@ impl TokenRequest {
                 ));
             }
         }
-        let life = (!life.is_zero()).then_some(life);
-        Ok(NewToken { life, description: self.description, role: self.role, node: self.node })
+        let life = (!lifetime.is_zero()).then_some(lifetime);
+        Ok(NewToken { ttl: life, description: self.description, role: self.role, node: self.node })
     }
 }
 
 /// The validated properties of a new token.
 pub struct NewToken {
     /// `None` for a token that never expires.
-    life: Option<Duration>,
+    ttl: Option<Duration>,
     description: String,
     role: TokenRole,
     /// The node name that the token is restricted to, [`ANY_NODE`], or empty.
@@ -93,11 +93,11 @@ impl NewToken {
     /// A token for any node name, for use by this process.
     pub fn trusted(life: Duration) -> Self {
         let (role, node) = (TokenRole::Node, ANY_NODE.into());
-        NewToken { life: Some(life), description: String::new(), role, node }
+        NewToken { ttl: Some(life), description: String::new(), role, node }
     }
 
-    fn end(&self, now: Timestamp) -> Result<Option<String>, ApiError> {
-        let Some(life) = self.life else { return Ok(None) };
+    fn expiration(&self, now: Timestamp) -> Result<Option<String>, ApiError> {
+        let Some(life) = self.ttl else { return Ok(None) };
         let until = SignedDuration::try_from(life).ok().and_then(|life| now.checked_add(life).ok());
         let until = until.ok_or_else(|| {
             ApiError::bad_request(
@@ -122,7 +122,7 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
             "usage-bootstrap-authentication": b64("true"),
         },
     });
-    if let Some(end) = new.end(now)? {
+    if let Some(end) = new.expiration(now)? {
         object["data"]["expiration"] = b64(&end).into();
     }
     if !new.node.is_empty() {
@@ -148,14 +148,14 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
 pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -> Response<Body> {
     let work = async {
         let body = body::read(request.into_body()).await?;
-        let asked: TokenRequest = if body.is_empty() {
+        let spec: TokenRequest = if body.is_empty() {
             TokenRequest::default()
         } else {
             serde_json::from_slice(&body).map_err(|e| {
                 ApiError::bad_request(format!("failed to decode the token request: {e}"))
             })?
         };
-        create_token(api, &asked.check()?).await
+        create_token(api, &spec.check()?).await
     };
     match work.await {
         Ok(token) => response::json(StatusCode::CREATED, &json!({"token": token})),
@@ -169,7 +169,7 @@ pub async fn join_node(api: &Arc<Core>, request: Request<RequestBody>) -> Respon
         return response::error(&response::method_not_allowed(), PLAIN);
     }
     match join(api, request).await {
-        Ok(answer) => response::json(StatusCode::CREATED, &answer),
+        Ok(body) => response::json(StatusCode::CREATED, &body),
         Err(error) => response::error(&error, PLAIN),
     }
 }
@@ -177,15 +177,15 @@ pub async fn join_node(api: &Arc<Core>, request: Request<RequestBody>) -> Respon
 async fn join(api: &Arc<Core>, request: Request<RequestBody>) -> Result<Value, ApiError> {
     let grant = check_grant(&api.storage, request.headers()).await?;
     let body = body::read(request.into_body()).await?;
-    let asked: JoinRequest = serde_json::from_slice(&body)
+    let joining: JoinRequest = serde_json::from_slice(&body)
         .map_err(|e| ApiError::bad_request(format!("failed to decode the join request: {e}")))?;
-    check_name(&asked.node_name)?;
-    check_claim(api, &grant, Claim { name: &asked.node_name, addresses: &asked.addresses })?;
+    check_name(&joining.node_name)?;
+    check_claim(api, &grant, Claim { name: &joining.node_name, addresses: &joining.addresses })?;
     let pki = api.pki();
     let certificate = pki
-        .sign_node(&asked.csr, &asked.node_name, &asked.addresses, SystemTime::now())
+        .sign_node(&joining.csr, &joining.node_name, &joining.addresses, SystemTime::now())
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
-    tracing::info!(node = asked.node_name, "node joined");
+    tracing::info!(node = joining.node_name, "node joined");
     let config = &api.config;
     Ok(json!({
         "certificate": certificate, "ca": pki.bundle(),

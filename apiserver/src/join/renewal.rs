@@ -44,19 +44,19 @@ struct Holder {
 }
 
 /// Handles `POST /rkube/v1/renew`.
-pub async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
+pub async fn handle(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     match renew(api, request).await {
-        Ok(answer) => response::json(StatusCode::CREATED, &answer),
+        Ok(body) => response::json(StatusCode::CREATED, &body),
         Err(error) => response::error(&error, PLAIN),
     }
 }
 
 async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiError> {
     let body = body::read(request.into_body()).await?;
-    let mut asked: Renewal = serde_json::from_slice(&body)
+    let mut renewal: Renewal = serde_json::from_slice(&body)
         .map_err(|e| ApiError::bad_request(format!("failed to decode the renewal request: {e}")))?;
     let Holder { name, names, key } =
-        holder(&asked, &api.pki().bundle()).ok_or_else(unauthorized)?;
+        holder(&renewal, &api.pki().bundle()).ok_or_else(unauthorized)?;
     let view = api.storage.fresh_view().await?;
     api.settings.check_node(&name)?;
     let node = view.get(&Key::new("nodes", "", &name));
@@ -70,8 +70,8 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
     }
     // Keep at most one address per IP family, and drop any that may belong to another machine. Members verify a node by
     // its name, so the node still works without them.
-    asked.addresses.truncate(2);
-    asked.addresses.retain(|address| {
+    renewal.addresses.truncate(2);
+    renewal.addresses.retain(|address| {
         let claim = Claim { name: &name, addresses: &[*address] };
         names.contains(&address.to_string())
             || node_claims::check_services(claim, &api.config)
@@ -83,14 +83,14 @@ async fn renew(api: &Core, request: Request<RequestBody>) -> Result<Value, ApiEr
     });
     tracing::info!(node = name, "renewed node certificate");
     let pki = api.pki();
-    let certificate = pki.sign_node(&asked.csr, &name, &asked.addresses, SystemTime::now());
+    let certificate = pki.sign_node(&renewal.csr, &name, &renewal.addresses, SystemTime::now());
     Ok(json!({"certificate": certificate.map_err(ApiError::internal)?, "ca": pki.bundle()}))
 }
 
 /// The requesting node, if the certificate was issued by a join (even if it has expired) and the request is signed by
 /// its key.
-fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
-    let last = CertificateDer::from_pem_slice(asked.certificate.as_bytes()).ok()?;
+fn holder(renewal: &Renewal, bundle: &str) -> Option<Holder> {
+    let last = CertificateDer::from_pem_slice(renewal.certificate.as_bytes()).ok()?;
     let name = Identity::from_certificate(&last)?.node_name()?.to_owned();
     let (_, last) = X509Certificate::from_der(&last).ok()?;
     CertificateDer::pem_slice_iter(bundle.as_bytes()).find_map(|ca| {
@@ -99,7 +99,7 @@ fn holder(asked: &Renewal, bundle: &str) -> Option<Holder> {
     })?;
     // Only a join issues certificates with both usages; no CertificateSigningRequest signer does.
     let uses = last.extended_key_usage().ok()??.value;
-    let request = CertificateSigningRequestParams::from_pem(&asked.csr).ok()?;
+    let request = CertificateSigningRequestParams::from_pem(&renewal.csr).ok()?;
     let key = last.public_key().subject_public_key.as_ref();
     (uses.client_auth && uses.server_auth && request.public_key.der_bytes() == key)
         .then(|| Holder { name, names: names_of(&last), key: STANDARD.encode(key) })
@@ -113,7 +113,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     #[test]
-    fn only_the_key_of_a_joined_node_proves_anything() {
+    fn renewal_requires_the_key_of_a_join_certificate() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let now = SystemTime::now();
         let [own, other] =
@@ -124,9 +124,9 @@ mod tests {
         let [csr, of_another] =
             [(); 2].map(|()| request(crate::pki::private_key::generate().unwrap()));
         let who = |certificate: &str, csr: &str| {
-            let asked =
+            let renewal =
                 Renewal { certificate: certificate.into(), csr: csr.into(), addresses: Vec::new() };
-            holder(&asked, own.ca_pem()).map(|holder| holder.name)
+            holder(&renewal, own.ca_pem()).map(|holder| holder.name)
         };
         let joined = own.sign_node(&csr, "n", &[], now).unwrap();
         assert_eq!(who(&joined, &csr).as_deref(), Some("n"));

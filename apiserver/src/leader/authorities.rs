@@ -10,7 +10,7 @@ use rkube_store::Scope;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Republishes the CAs on every change, for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
@@ -19,7 +19,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         let (rotated, revision) = (api.keys.changed(), api.storage.view().revision());
         if let Err(error) = publish(api, term).await {
             tracing::warn!(%error, "failed to publish the cluster CA bundle");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
         tokio::select! {

@@ -3,10 +3,10 @@
 //! They are created at startup, before the server reports that it is ready. Each is created only if it is missing, so a
 //! restart changes nothing.
 
-use crate::admission::FIRST_NAMESPACES;
+use crate::admission::SYSTEM_NAMESPACES;
 use crate::core::Core;
 use crate::leader::ensure::ensure;
-use crate::leader::{api_services, cluster_dns, endpoints, first_objects, front_proxy, roles};
+use crate::leader::{api_services, cluster_dns, default_objects, endpoints, front_proxy, roles};
 use futures::future::try_join_all;
 use rkube_api::ApiError;
 use rkube_api::authority::root_ca;
@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Creates the missing bootstrap objects. Independent objects are created concurrently, so that they share a sync.
-pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
-    let namespaces = FIRST_NAMESPACES.map(|name| {
+pub async fn create_bootstrap_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
+    let namespaces = SYSTEM_NAMESPACES.map(|name| {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         ensure(api, term, ("", "v1", "namespaces"), "", object)
     });
@@ -36,9 +36,9 @@ pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiErr
         Ok(())
     };
     tokio::try_join!(
-        try_join_all(FIRST_NAMESPACES.map(|name| furnish(api, term, name))),
+        try_join_all(SYSTEM_NAMESPACES.map(|name| populate_namespace(api, term, name))),
         roles::establish(api, term),
-        first_objects::make(api, term),
+        default_objects::create(api, term),
         try_join_all(classes),
         async {
             front_proxy::publish(api, term).await?;
@@ -51,7 +51,7 @@ pub async fn make_first_objects(api: &Arc<Core>, term: u64) -> Result<(), ApiErr
 
 /// Creates the default ServiceAccount and the root CA ConfigMap, so that pods can be created immediately. Controllers
 /// do this for other namespaces.
-async fn furnish(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiError> {
+async fn populate_namespace(api: &Arc<Core>, term: u64, namespace: &str) -> Result<(), ApiError> {
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     let ca = root_ca(&api.pki().bundle());

@@ -16,7 +16,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of objects deleted per batch.
 const BATCH: usize = 200;
 
@@ -34,7 +34,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         tokio::select! {
             // The next pass reconciles everything, so missed events do not matter.
             _ = futures::future::select_all(changes) => {}
-            () = tokio::time::sleep(RETRY), if failed => {}
+            () = tokio::time::sleep(RETRY_DELAY), if failed => {}
         }
     }
 }
@@ -52,10 +52,10 @@ impl Round<'_> {
         let all = definitions(self.view);
         for definition in &all {
             let name = metadata_str(definition, "name");
-            let going = !metadata_str(definition, "deletionTimestamp").is_empty();
-            let done = match going {
-                true => self.empty(definition).await,
-                false => self.name(definition, &all).await.map(|()| true),
+            let terminating = !metadata_str(definition, "deletionTimestamp").is_empty();
+            let done = match terminating {
+                true => self.finalize(definition).await,
+                false => self.accept_names(definition, &all).await.map(|()| true),
             };
             match done {
                 Ok(true) => {}
@@ -71,7 +71,7 @@ impl Round<'_> {
     }
 
     /// Accepts those names of a definition that do not conflict with others.
-    async fn name(&self, definition: &Value, all: &[Value]) -> Result<(), ApiError> {
+    async fn accept_names(&self, definition: &Value, all: &[Value]) -> Result<(), ApiError> {
         let taken = taken(self.api, definition, all);
         let now = metadata::time(Timestamp::now());
         if crd::accepted(definition, &taken, &now) == *definition {
@@ -83,7 +83,7 @@ impl Round<'_> {
 
     /// Deletes the objects of a terminating definition and removes its finalizer once they are gone. Returns whether
     /// they are gone.
-    async fn empty(&self, definition: &Value) -> Result<bool, ApiError> {
+    async fn finalize(&self, definition: &Value) -> Result<bool, ApiError> {
         let finalizers = metadata::finalizers(definition);
         if !finalizers.contains(&crd::CLEANUP) {
             return Ok(true);
@@ -93,13 +93,19 @@ impl Round<'_> {
         let objects: Vec<Arc<Object>> = self.view.range(&scope, None).collect();
         if !objects.is_empty() {
             let text = "CustomResource deletion is in progress";
-            self.say(definition, true, "InstanceDeletionInProgress", text).await?;
+            self.set_terminating(definition, true, "InstanceDeletionInProgress", text).await?;
             for batch in objects.chunks(BATCH) {
                 self.delete(batch).await?;
             }
             return Ok(false);
         }
-        self.say(definition, false, "InstanceDeletionCompleted", "removed all instances").await?;
+        self.set_terminating(
+            definition,
+            false,
+            "InstanceDeletionCompleted",
+            "removed all instances",
+        )
+        .await?;
         let (cx, kind) = self.context(definition)?;
         rest::change_main(self.api, &cx, kind, |old| {
             let mut new = old.clone();
@@ -113,22 +119,22 @@ impl Round<'_> {
         Ok(true)
     }
 
-    async fn say(
+    async fn set_terminating(
         &self,
         definition: &Value,
-        going: bool,
+        status: bool,
         reason: &str,
         text: &str,
     ) -> Result<(), ApiError> {
-        let said = |c: &Value| c["type"] == "Terminating" && c["reason"] == reason;
-        if crd::conditions_of(definition).any(said) {
+        let is_set = |c: &Value| c["type"] == "Terminating" && c["reason"] == reason;
+        if crd::conditions_of(definition).any(is_set) {
             return Ok(());
         }
         let (cx, kind) = self.context(definition)?;
         let now = metadata::time(Timestamp::now());
         rest::change_status(self.api, &cx, kind, |old| {
             let mut new = old.clone();
-            crd::set_condition(&mut new, crd::condition("Terminating", going, reason, text), &now);
+            crd::set_condition(&mut new, crd::condition("Terminating", status, reason, text), &now);
             Ok(new)
         })
         .await

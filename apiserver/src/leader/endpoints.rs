@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "default";
 const SERVICE: &str = "kubernetes";
 const RESOURCE: (&str, &str, &str) = ("discovery.k8s.io", "v1", "endpointslices");
@@ -24,7 +24,7 @@ const OLD_RESOURCE: (&str, &str, &str) = ("", "v1", "endpoints");
 const STORED: &str = "endpointslices.discovery.k8s.io";
 /// The label key and value that mark these slices as managed by the API server.
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const KEEPER: &str = "rkube-apiserver";
+const MANAGER: &str = "rkube-apiserver";
 
 /// Updates the endpoints on every membership change, for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
@@ -34,7 +34,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
             Ok(()) => api.storage.members_changed(&members).await,
             Err(error) => {
                 tracing::warn!(%error, "failed to update the endpoints of the kubernetes Service");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -53,7 +53,7 @@ pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(
     for slice in &wanted {
         put(api, term, slice).await?;
     }
-    put_as(api, term, OLD_RESOURCE, &["subsets"], &old_form(&addresses)).await?;
+    put_as(api, term, OLD_RESOURCE, &["subsets"], &legacy_endpoints(&addresses)).await?;
     remove_others(api, term, &wanted).await
 }
 
@@ -63,8 +63,8 @@ fn addresses(api: &Core, members: &[Member]) -> Vec<SocketAddr> {
     let own = api.storage.identity().member_id;
     let config = &api.config;
     let found = members.iter().filter_map(|member| {
-        let told = SocketAddr::new(config.advertise_address, config.secure_port);
-        address_of(&member.info.api_url).or((member.id == own).then_some(told))
+        let configured = SocketAddr::new(config.advertise_address, config.secure_port);
+        address_of(&member.info.api_url).or((member.id == own).then_some(configured))
     });
     // Other machines cannot reach a loopback address, and Kubernetes rejects such endpoints.
     found.filter(|a| !a.ip().is_loopback() && !a.ip().is_unspecified()).collect()
@@ -100,7 +100,7 @@ fn slices(addresses: &[SocketAddr]) -> Vec<Value> {
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {"name": name, "labels": {
                 "kubernetes.io/service-name": SERVICE,
-                MANAGED_BY: KEEPER,
+                MANAGED_BY: MANAGER,
             }},
             "addressType": family,
             "endpoints": ips.iter().map(endpoint).collect::<Vec<_>>(),
@@ -112,7 +112,7 @@ fn slices(addresses: &[SocketAddr]) -> Vec<Value> {
 
 /// The same addresses as a legacy Endpoints object, with one subset per port. It is not mirrored, because the slices
 /// already exist.
-fn old_form(addresses: &[SocketAddr]) -> Value {
+fn legacy_endpoints(addresses: &[SocketAddr]) -> Value {
     let mut ports: Vec<(u16, BTreeSet<IpAddr>)> = Vec::new();
     for address in addresses {
         match ports.iter_mut().find(|(port, _)| *port == address.port()) {
@@ -170,7 +170,7 @@ async fn remove_others(api: &Arc<Core>, term: u64, wanted: &[Value]) -> Result<(
     let scope = Scope::namespace(STORED, NAMESPACE);
     let view = api.storage.fresh_view().await?;
     for object in view.range(&scope, None) {
-        let ours = object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == KEEPER);
+        let ours = object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == MANAGER);
         let name = &*object.key.name;
         let stays = wanted.iter().any(|w| w["metadata"]["name"] == name);
         if ours && !stays {
@@ -183,7 +183,7 @@ async fn remove_others(api: &Arc<Core>, term: u64, wanted: &[Value]) -> Result<(
 async fn delete(api: &Arc<Core>, term: u64, name: &str) -> Result<(), ApiError> {
     let kind = api.kind(RESOURCE)?;
     let cx = Cx::own(RESOURCE, NAMESPACE)?.in_term(Some(term));
-    rest::delete_plainly(api, &cx, kind, &object::key_of(kind, NAMESPACE, name)).await
+    rest::delete_if_exists(api, &cx, kind, &object::key_of(kind, NAMESPACE, name)).await
 }
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_differ_in_family_or_port_have_slices_of_their_own() {
+    fn members_get_one_slice_per_ip_family_and_port() {
         let same = ["192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:6443"];
         assert_eq!(of(&same), [("kubernetes".to_owned(), 3)]);
         let mixed = ["192.0.2.1:6443", "192.0.2.1:6444", "[2001:db8::1]:6443", "192.0.2.2:6443"];
@@ -213,9 +213,9 @@ mod tests {
     }
 
     #[test]
-    fn the_old_form_has_a_subset_for_each_port() {
+    fn legacy_endpoints_have_one_subset_per_port() {
         let addresses = ["192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.1:6444"];
-        let old = old_form(&addresses.map(|a| a.parse().unwrap()));
+        let old = legacy_endpoints(&addresses.map(|a| a.parse().unwrap()));
         assert_eq!(
             old["subsets"][0]["addresses"],
             json!([{"ip": "192.0.2.1"}, {"ip": "192.0.2.2"}])

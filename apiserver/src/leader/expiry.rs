@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The bounds of the interval between sweeps, which otherwise equals the event TTL.
-const EVERY: Duration = Duration::from_secs(60);
-const AT_LEAST: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Large enough to keep up with an event storm, and small enough not to delay other writes.
 const BATCH: usize = 200;
 
 /// Sweeps periodically for the leader's term.
 pub async fn run(api: &Core, term: u64) {
-    let pause = api.config.event_ttl.clamp(AT_LEAST, EVERY);
+    let interval = api.config.event_ttl.clamp(MIN_INTERVAL, MAX_INTERVAL);
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
         sweep(api, term, Timestamp::now().as_second()).await;
     }
 }

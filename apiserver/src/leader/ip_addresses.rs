@@ -4,7 +4,7 @@
 //! informational. The leader creates and deletes them as Services come and go. An IPAddress that a user has created
 //! reserves its address.
 
-use crate::admission::services::{ADDRESSES, KEEPER, MANAGED_BY, is_managed};
+use crate::admission::services::{ADDRESSES, MANAGED_BY, MANAGER, is_managed};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::leader::ensure::ensure;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESOURCE: (&str, &str, &str) = ("networking.k8s.io", "v1", "ipaddresses");
 const SERVICES: &str = "services";
 /// The prefix of the index term that finds a Service by its cluster IP.
@@ -42,13 +42,13 @@ pub async fn run(api: &Arc<Core>, term: u64) {
             }
             sources = watches(api, &view);
         }
-        let stuck = settle(api, term, &mut dirty).await;
+        let stuck = reconcile(api, term, &mut dirty).await;
         let Some([services, own]) = &mut sources else {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         let batch = tokio::select! {
-            () = tokio::time::sleep(RETRY), if stuck => continue,
+            () = tokio::time::sleep(RETRY_DELAY), if stuck => continue,
             batch = services.next_batch() => batch,
             batch = own.next_batch() => batch,
         };
@@ -83,9 +83,9 @@ fn concerned(event: &Event) -> Vec<String> {
 }
 
 /// Reconciles the dirty addresses and returns whether any need a retry.
-async fn settle(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> bool {
+async fn reconcile(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> bool {
     for address in std::mem::take(dirty) {
-        if let Err(error) = settle_one(api, term, &address).await {
+        if let Err(error) = reconcile_one(api, term, &address).await {
             tracing::warn!(address, %error, "failed to sync the IPAddress of a Service");
             dirty.insert(address);
         }
@@ -93,12 +93,12 @@ async fn settle(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> boo
     !dirty.is_empty()
 }
 
-async fn settle_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), ApiError> {
+async fn reconcile_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), ApiError> {
     loop {
         let view = api.storage.view();
         let holder = view.indexed(SERVICES, &format!("{TERM}{address}")).next();
-        let there = view.get(&Key::new(ADDRESSES, "", address));
-        match step(holder.as_deref(), there.as_deref()) {
+        let existing = view.get(&Key::new(ADDRESSES, "", address));
+        match step(holder.as_deref(), existing.as_deref()) {
             Step::Nothing => return Ok(()),
             Step::Create => {
                 let wanted = holder.map(|service| wanted(address, &service)).unwrap_or_default();
@@ -108,7 +108,7 @@ async fn settle_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), Api
                 let kind = api.kind(RESOURCE)?;
                 let cx = Cx::own(RESOURCE, "")?.in_term(Some(term));
                 let key = object::key_of(kind, "", address);
-                rest::delete_plainly(api, &cx, kind, &key).await?;
+                rest::delete_if_exists(api, &cx, kind, &key).await?;
                 // Another Service may have the address by now, so loop. Stop if a finalizer keeps the object.
                 if api.storage.view().get(&key).is_some() {
                     return Ok(());
@@ -119,8 +119,8 @@ async fn settle_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), Api
 }
 
 /// The action for an address, given the Service that has it and its existing IPAddress.
-fn step(holder: Option<&Object>, there: Option<&Object>) -> Step {
-    match (holder, there) {
+fn step(holder: Option<&Object>, existing: Option<&Object>) -> Step {
+    match (holder, existing) {
         (Some(_), None) => Step::Create,
         (_, Some(there)) if !is_managed(there) || there.header.terminating => Step::Nothing,
         (Some(holder), Some(there)) if parent_of(there) == parent(holder) => Step::Nothing,
@@ -148,7 +148,7 @@ fn wanted(address: &str, service: &Object) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
         "metadata": {"name": address, "labels": {
-            "ipaddress.kubernetes.io/ip-family": family, MANAGED_BY: KEEPER,
+            "ipaddress.kubernetes.io/ip-family": family, MANAGED_BY: MANAGER,
         }},
         "spec": {"parentRef": parent(service)},
     })

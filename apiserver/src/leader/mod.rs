@@ -7,11 +7,11 @@ mod api_services;
 mod authorities;
 pub mod bootstrap;
 mod cluster_dns;
+pub mod default_objects;
 mod definitions;
 mod endpoints;
 mod ensure;
 mod expiry;
-pub mod first_objects;
 mod front_proxy;
 mod ip_addresses;
 mod roles;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The current term, if this member is the leader.
 pub fn term_of(leadership: &Leadership) -> Option<u64> {
@@ -31,7 +31,10 @@ pub fn term_of(leadership: &Leadership) -> Option<u64> {
 }
 
 /// Publishes the term whenever this member gains or loses leadership.
-pub async fn tell(mut leadership: watch::Receiver<Leadership>, terms: watch::Sender<Option<u64>>) {
+pub async fn publish_terms(
+    mut leadership: watch::Receiver<Leadership>,
+    terms: watch::Sender<Option<u64>>,
+) {
     loop {
         let term = term_of(&leadership.borrow_and_update());
         terms.send_if_modified(|was| std::mem::replace(was, term) != term);
@@ -63,11 +66,11 @@ pub async fn run(api: Arc<Core>, mut terms: watch::Receiver<Option<u64>>) {
 }
 
 async fn work(api: &Arc<Core>, term: u64) {
-    while let Err(error) = bootstrap::make_first_objects(api, term).await {
+    while let Err(error) = bootstrap::create_bootstrap_objects(api, term).await {
         tracing::warn!(term, %error, "failed to create the bootstrap objects, will retry");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    keep_all(api, term, &LOOPS).await;
+    supervise_all(api, term, &LOOPS).await;
 }
 
 type Loop = for<'a> fn(&'a Arc<Core>, u64) -> BoxFuture<'a, ()>;
@@ -83,7 +86,7 @@ const LOOPS: [(&str, Loop); 7] = [
     ("api-services", |api, term| Box::pin(api_services::run(api, term))),
 ];
 
-async fn keep_all(api: &Arc<Core>, term: u64, loops: &[(&str, Loop)]) {
+async fn supervise_all(api: &Arc<Core>, term: u64, loops: &[(&str, Loop)]) {
     let tasks = api.diagnostics.tasks();
     let kept = loops.iter().map(|(name, start)| tasks.supervise(name, move || start(api, term)));
     join_all(kept).await;
@@ -100,18 +103,19 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     /// Sends a request as an administrator and returns the response body.
-    async fn ask(api: &Arc<Core>, method: Method, path: &str, body: String) -> String {
+    async fn send(api: &Arc<Core>, method: Method, path: &str, body: String) -> String {
         let admin = Identity::new("admin", [crate::identity::MASTERS.to_owned()]);
         let body = http_body_util::Full::from(body).map_err(|never| match never {});
         let request = Request::builder().method(method).uri(path);
         let request = request.header("content-type", "application/json");
-        let answer = filters::handle(api, admin, request.body(body.boxed_unsync()).unwrap()).await;
-        let bytes = answer.into_body().collect().await.unwrap().to_bytes();
+        let response =
+            filters::handle(api, admin, request.body(body.boxed_unsync()).unwrap()).await;
+        let bytes = response.into_body().collect().await.unwrap().to_bytes();
         String::from_utf8(bytes.to_vec()).unwrap()
     }
 
     #[tokio::test]
-    async fn a_loop_that_panics_shows_and_is_started_again_while_the_others_go_on() {
+    async fn panicking_loop_is_reported_and_restarted_while_others_keep_running() {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let dir = tempfile::tempdir().unwrap();
         let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
@@ -127,8 +131,8 @@ mod tests {
             })
         });
         let kept = Arc::clone(&api);
-        let kept = tokio::spawn(async move { keep_all(&kept, term, &loops).await });
-        let get = |path| ask(&api, Method::GET, path, String::new());
+        let kept = tokio::spawn(async move { supervise_all(&kept, term, &loops).await });
+        let get = |path| send(&api, Method::GET, path, String::new());
         loop {
             let ready = get("/readyz?verbose").await;
             if ready.contains("[-]components failed: panicky failed") {
@@ -138,7 +142,7 @@ mod tests {
         }
         let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
         let made = "/api/v1/namespaces/default/services";
-        let made = ask(&api, Method::POST, made, service.to_string()).await;
+        let made = send(&api, Method::POST, made, service.to_string()).await;
         let made: serde_json::Value = serde_json::from_str(&made).unwrap();
         let address = made["spec"]["clusterIP"].as_str().unwrap();
         let address = format!("/apis/networking.k8s.io/v1/ipaddresses/{address}");
@@ -158,10 +162,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_term_is_told_only_while_it_may_write() {
+    async fn term_is_published_only_while_leading() {
         let (leader, leadership) = watch::channel(Leadership { term: 3, leader: 1, leads: false });
         let (sender, mut terms) = watch::channel(None);
-        let task = tokio::spawn(tell(leadership, sender));
+        let task = tokio::spawn(publish_terms(leadership, sender));
         leader.send_replace(Leadership { term: 3, leader: 1, leads: true });
         assert_eq!(*terms.wait_for(Option::is_some).await.unwrap(), Some(3));
         leader.send_replace(Leadership { term: 4, leader: 2, leads: false });

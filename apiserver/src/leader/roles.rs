@@ -75,7 +75,7 @@ async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(),
     if had["roleRef"] != wanted["roleRef"] && had["metadata"]["annotations"][AUTOUPDATE] != "false"
     {
         // `roleRef` is immutable, so recreate the binding.
-        rest::delete_plainly(api, &cx, kind, &key).await?;
+        rest::delete_if_exists(api, &cx, kind, &key).await?;
         return ensure(api, term, resource, namespace, wanted.clone()).await;
     }
     if reconciled(wanted, &had).is_none() {
@@ -91,7 +91,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_missing_is_added_and_nothing_taken() {
+    fn missing_rules_are_added_and_extra_rules_are_kept() {
         let rule = |verb: &str| json!({"apiGroups": [""], "resources": ["pods"], "verbs": [verb]});
         let role = |rules: Value| json!({"kind": "ClusterRole", "metadata": {"name": "r", "labels": {"a": "b"}}, "rules": rules});
         let wanted = role(json!([rule("get"), rule("list")]));

@@ -10,20 +10,20 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// How long to wait for the status of other members.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The health of a member that cannot write.
 const DISK_FULL: &str = "DiskFull: no room for the log; it serves again once there is some";
 
 /// A snapshot of what this member knows about all members.
-struct Known {
+struct ClusterState {
     own: u64,
     members: Vec<Member>,
     status: Status,
     leadership: Leadership,
     progress: Vec<Progress>,
     silence: Duration,
-    answers: HashMap<u64, Result<PeerStatus, String>>,
+    statuses: HashMap<u64, Result<PeerStatus, String>>,
 }
 
 /// The members as objects.
@@ -32,19 +32,19 @@ pub async fn list(api: &Core) -> Vec<Value> {
     let (own, members) = (storage.identity().member_id, storage.members());
     let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
     let ids: Vec<u64> = others.iter().map(|m| m.id).collect();
-    let answers = match api.peers.get() {
-        Some(peers) if !others.is_empty() => peers.statuses(others, PATIENCE).await,
+    let statuses = match api.peers.get() {
+        Some(peers) if !others.is_empty() => peers.statuses(others, STATUS_TIMEOUT).await,
         _ => Vec::new(),
     };
     let leadership = *storage.leadership().borrow();
-    let known = Known {
+    let known = ClusterState {
         own,
         members,
         status: storage.status(),
         leadership,
         progress: storage.progress(),
         silence: storage.leader_contact(),
-        answers: ids.into_iter().zip(answers).collect(),
+        statuses: ids.into_iter().zip(statuses).collect(),
     };
     objects(&known, storage.identity().cluster_id)
 }
@@ -57,7 +57,7 @@ fn name_of(member: &Member) -> String {
     }
 }
 
-fn objects(known: &Known, cluster_id: u64) -> Vec<Value> {
+fn objects(known: &ClusterState, cluster_id: u64) -> Vec<Value> {
     let statuses: Vec<Option<PeerStatus>> =
         known.members.iter().map(|member| known.status_of(member)).collect();
     let newest = statuses.iter().flatten().map(|s| s.commit.max(s.applied_index)).max();
@@ -107,11 +107,11 @@ fn objects(known: &Known, cluster_id: u64) -> Vec<Value> {
     list
 }
 
-impl Known {
+impl ClusterState {
     /// The status that a member reports for itself.
     fn status_of(&self, member: &Member) -> Option<PeerStatus> {
         if member.id != self.own {
-            return self.answers.get(&member.id)?.as_ref().ok().cloned();
+            return self.statuses.get(&member.id)?.as_ref().ok().cloned();
         }
         Some(PeerStatus {
             id: self.own,
@@ -143,7 +143,7 @@ impl Known {
                 _ => format!("NoLeader: none heard of for {silence} s"),
             };
         }
-        match self.answers.get(&member.id) {
+        match self.statuses.get(&member.id) {
             Some(Ok(status)) if status.leader == 0 => "NoLeader".into(),
             Some(Ok(status)) if status.disk_full => DISK_FULL.into(),
             Some(Ok(PeerStatus { clock_ahead: ahead @ 1.., .. })) => {
@@ -199,8 +199,8 @@ mod tests {
     }
 
     /// The view of member 1: 2 leads, 3 is unreachable and 4 is a learner.
-    fn known() -> Known {
-        let answer = |id, applied_index| PeerStatus {
+    fn known() -> ClusterState {
+        let peer_status = |id, applied_index| PeerStatus {
             id,
             term: 5,
             commit: 100,
@@ -212,7 +212,7 @@ mod tests {
             disk_full: false,
             clock_ahead: 0,
         };
-        Known {
+        ClusterState {
             own: 1,
             members: vec![
                 member(1, Role::Voter),
@@ -224,16 +224,16 @@ mod tests {
             leadership: Leadership { term: 4, leader: 1, leads: false },
             progress: Vec::new(),
             silence: Duration::ZERO,
-            answers: HashMap::from([
-                (2, Ok(answer(2, 100))),
+            statuses: HashMap::from([
+                (2, Ok(peer_status(2, 100))),
                 (3, Err("connection refused".into())),
-                (4, Ok(answer(4, 40))),
+                (4, Ok(peer_status(4, 40))),
             ]),
         }
     }
 
     #[test]
-    fn roles_lag_and_health_are_what_the_newest_term_says() {
+    fn roles_lag_and_health_follow_the_highest_term() {
         let list = objects(&known(), 7);
         let column = |part: &str, field: &str| -> Vec<Value> {
             list.iter().map(|m| m[part][field].clone()).collect()
@@ -249,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_and_a_wrong_clock_are_told() {
+    fn full_disk_and_clock_skew_are_reported() {
         let mut known = known();
         known.status.disk_full = true;
-        if let Some(Ok(status)) = known.answers.get_mut(&2) {
+        if let Some(Ok(status)) = known.statuses.get_mut(&2) {
             status.disk_full = true;
         }
-        if let Some(Ok(status)) = known.answers.get_mut(&4) {
+        if let Some(Ok(status)) = known.statuses.get_mut(&4) {
             status.clock_ahead = -90;
         }
         let list = objects(&known, 7);
@@ -265,11 +265,11 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_a_leader_says_so() {
+    fn member_without_a_leader_reports_no_leader() {
         let mut known = known();
         known.silence = Duration::from_secs(12);
         known.leadership.leader = 0;
-        known.answers.clear();
+        known.statuses.clear();
         let list = objects(&known, 7);
         assert_eq!(list[0]["status"]["health"], "NoLeader: none heard of for 12 s");
         assert_eq!(list[1]["status"]["role"], "voter");

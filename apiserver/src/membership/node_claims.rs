@@ -61,7 +61,7 @@ pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), 
     let name = claim.name;
     let own = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
     if own || name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain)) {
-        return Err(refusal(format!(
+        return Err(forbidden(format!(
             "{name:?} is reserved for Services and cannot be a node name"
         )));
     }
@@ -70,7 +70,7 @@ pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), 
     };
     match claim.addresses.iter().find(of_service) {
         Some(ip) => {
-            Err(refusal(format!("{ip} is in the Service CIDR and cannot be a node address")))
+            Err(forbidden(format!("{ip} is in the Service CIDR and cannot be a node address")))
         }
         None => Ok(()),
     }
@@ -98,7 +98,7 @@ pub fn check_members(
         None if is_taken(claim.name) => format!("{:?}", claim.name),
         None => return Ok(()),
     };
-    Err(refusal(format!("{what} belongs to a control plane member; {}", way_out(claim.name))))
+    Err(forbidden(format!("{what} belongs to a control plane member; {}", remedy(claim.name))))
 }
 
 /// The host of `host:port`.
@@ -111,7 +111,7 @@ fn host(authority: &str) -> Option<String> {
 pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     for (key, range) in service_cidrs(view) {
         if let Some(ip) = claim.addresses.iter().find(|ip| range.contains(ip.to_canonical())) {
-            return Err(refusal(format!("{ip} belongs to ServiceCIDR {:?}", key.name)));
+            return Err(forbidden(format!("{ip} belongs to ServiceCIDR {:?}", key.name)));
         }
     }
     let name = claim.name;
@@ -122,10 +122,10 @@ pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
             listed.filter_map(|a| a["address"].as_str()?.parse().ok()).collect();
         if let Some(ip) = claim.addresses.iter().find(|ip| listed.contains(ip)) {
             let other = &object.key.name;
-            return Err(refusal(format!(
+            return Err(forbidden(format!(
                 "{ip} is an address of the node {other:?}; if that node is permanently gone, delete it \
                  (rkubectl delete node {other}); otherwise {}",
-                way_out(name)
+                remedy(name)
             )));
         }
     }
@@ -148,7 +148,7 @@ pub fn check_nodes(
             let why = format!(
                 "node {name:?} is alive or was until recently; to replace it with this machine, stop it and \
                  retry in {left} s, or {}",
-                way_out(name)
+                remedy(name)
             );
             Err(ApiError::new(Reason::Conflict, why))
         }
@@ -164,11 +164,11 @@ fn still_alive(renewed: Timestamp, grace: Duration, now: Timestamp) -> Option<i6
     (left > SignedDuration::ZERO).then(|| left.as_secs() + 1)
 }
 
-fn way_out(name: &str) -> String {
+fn remedy(name: &str) -> String {
     format!("an administrator can allow it with a token from `rkube token create --node {name}`")
 }
 
-fn refusal(why: String) -> ApiError {
+fn forbidden(why: String) -> ApiError {
     ApiError::new(Reason::Forbidden, why)
 }
 
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn services_and_members_are_no_nodes() {
+    fn names_and_addresses_of_services_and_members_are_rejected() {
         let mut config = ApiServerConfig::new("/nowhere");
         config.advertise_address = IpAddr::from([192, 0, 2, 1]);
         config.extra_sans = vec!["api.example.org".into()];
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_nodes() {
+    fn node_name_must_be_an_unreserved_dns_subdomain() {
         assert!(check_name("n1").is_ok());
         assert!(check_name("n1.example.org").is_ok());
         let member = "member-1.cluster-2.rkube.internal";

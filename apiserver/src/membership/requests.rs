@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long to wait for other members to report their status or drain before a removal.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The path for adding members. Removal appends the member's name or ID.
 pub const PATH: &str = "/rkube/v1/members";
 
@@ -107,7 +107,7 @@ impl MemberRequest {
 /// The response to a joining member.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct MemberAnswer {
+pub struct MemberResponse {
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
     /// The ID assigned to the new member.
@@ -119,7 +119,7 @@ pub struct MemberAnswer {
     pub members: Vec<ListedMember>,
 }
 
-impl MemberAnswer {
+impl MemberResponse {
     /// The identity of the new member.
     pub fn identity(&self) -> Identity {
         Identity { cluster_id: self.cluster_id.0, member_id: self.member_id.0 }
@@ -133,12 +133,12 @@ pub async fn add_member(api: &Core, request: Request<RequestBody>) -> Response<B
     }
     match add(api, request).await.and_then(|a| serde_json::to_value(a).map_err(ApiError::internal))
     {
-        Ok(answer) => response::json(StatusCode::CREATED, &answer),
+        Ok(body) => response::json(StatusCode::CREATED, &body),
         Err(error) => response::error(&error, PLAIN),
     }
 }
 
-async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberAnswer, ApiError> {
+async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberResponse, ApiError> {
     if check_token(&api.storage, request.headers()).await? != TokenRole::Any {
         return Err(ApiError::new(
             Reason::Forbidden,
@@ -146,10 +146,10 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberAnswer, 
         ));
     }
     let body = body::read(request.into_body()).await?;
-    let asked: MemberRequest = serde_json::from_slice(&body).map_err(|e| {
+    let joining: MemberRequest = serde_json::from_slice(&body).map_err(|e| {
         ApiError::bad_request(format!("failed to decode the member join request: {e}"))
     })?;
-    check(&asked, &ClusterSettings::of(&api.config)).map_err(ApiError::bad_request)?;
+    check(&joining, &ClusterSettings::of(&api.config)).map_err(ApiError::bad_request)?;
     if api.peers.get().is_none() {
         return Err(ApiError::new(
             Reason::ServiceUnavailable,
@@ -158,17 +158,17 @@ async fn add(api: &Core, request: Request<RequestBody>) -> Result<MemberAnswer, 
     }
     let storage = &api.storage;
     let members = storage.members();
-    let replaced = replaces(&members, &asked).map_err(conflict)?;
+    let replaced = replaces(&members, &joining).map_err(conflict)?;
     if let Some(old) = replaced {
-        tracing::info!(name = asked.name, id = %HexId(old), "replacing a learner that was never promoted");
+        tracing::info!(name = joining.name, id = %HexId(old), "replacing a learner that was never promoted");
         storage.change_members(MemberChange::Remove(old)).await?;
     }
     let id = fresh_id(&members);
-    let info = asked.info();
+    let info = joining.info();
     tracing::info!(name = info.name, id = %HexId(id), address = info.peer_address, "adding member");
     let listed = listed(&members, replaced, id, &info);
     storage.change_members(MemberChange::Add { id, info }).await?;
-    Ok(MemberAnswer {
+    Ok(MemberResponse {
         cluster_id: HexId(storage.identity().cluster_id),
         member_id: HexId(id),
         keys: api.pki().shared_keys(),
@@ -181,21 +181,21 @@ fn conflict(why: String) -> ApiError {
 }
 
 /// Rejects a request that is malformed or whose settings differ from the cluster's.
-fn check(asked: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
-    if check_name(&asked.name).is_err() {
+fn check(joining: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
+    if check_name(&joining.name).is_err() {
         return Err(format!(
             "invalid member name {:?}: must be a lowercase RFC 1123 subdomain",
-            asked.name
+            joining.name
         ));
     }
-    let authority: Option<http::uri::Authority> = asked.peer_address.parse().ok();
+    let authority: Option<http::uri::Authority> = joining.peer_address.parse().ok();
     if authority.is_none_or(|a| a.port_u16().is_none_or(|port| port == 0)) {
-        return Err(format!("invalid peer address {:?}: expected HOST:PORT", asked.peer_address));
+        return Err(format!("invalid peer address {:?}: expected HOST:PORT", joining.peer_address));
     }
-    if !asked.api_url.starts_with("https://") {
-        return Err(format!("invalid API URL {:?}: must begin with https://", asked.api_url));
+    if !joining.api_url.starts_with("https://") {
+        return Err(format!("invalid API URL {:?}: must begin with https://", joining.api_url));
     }
-    match ours.difference(&asked.settings) {
+    match ours.difference(&joining.settings) {
         Some(difference) => Err(format!("all members need the same settings: {difference}")),
         None => Ok(()),
     }
@@ -203,9 +203,9 @@ fn check(asked: &MemberRequest, ours: &ClusterSettings) -> Result<(), String> {
 
 /// The member that a joining one replaces: a learner with the same name and address, as left by a crash between the
 /// join response and the first start.
-fn replaces(members: &[Member], asked: &MemberRequest) -> Result<Option<u64>, String> {
-    let address = &asked.peer_address;
-    let Some(same) = members.iter().find(|m| m.info.name == asked.name) else {
+fn replaces(members: &[Member], joining: &MemberRequest) -> Result<Option<u64>, String> {
+    let address = &joining.peer_address;
+    let Some(same) = members.iter().find(|m| m.info.name == joining.name) else {
         return match members.iter().find(|m| m.info.peer_address == *address) {
             Some(m) => Err(format!("{address} is already the address of member {}", m.info.name)),
             None => Ok(None),
@@ -255,8 +255,8 @@ pub async fn remove_member(
 ) -> Response<Body> {
     match remove(api, caller, target, force).await {
         Ok(member) => {
-            let answer = json!({"id": HexId(member.id), "name": member.info.name});
-            response::json(StatusCode::OK, &answer)
+            let body = json!({"id": HexId(member.id), "name": member.info.name});
+            response::json(StatusCode::OK, &body)
         }
         Err(error) => response::error(&error, PLAIN),
     }
@@ -305,7 +305,7 @@ async fn drain(api: &Core, member: &Member) {
         }
     };
     let late = |_| Err("timed out".into());
-    if let Err(why) = tokio::time::timeout(PATIENCE, done).await.unwrap_or_else(late) {
+    if let Err(why) = tokio::time::timeout(PEER_TIMEOUT, done).await.unwrap_or_else(late) {
         tracing::info!(
             name = member.info.name,
             why,
@@ -322,8 +322,8 @@ async fn active(api: &Core, members: &[Member]) -> BTreeSet<u64> {
     active.insert(own);
     let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
     if let Some(peers) = api.peers.get() {
-        let answers = peers.statuses(others, PATIENCE).await;
-        active.extend(answers.into_iter().flatten().map(|status| status.id));
+        let results = peers.statuses(others, PEER_TIMEOUT).await;
+        active.extend(results.into_iter().flatten().map(|status| status.id));
     }
     active
 }
@@ -360,16 +360,16 @@ fn removable<'a>(
     if left.is_empty() {
         return Err(conflict(format!("cannot remove {name}: it is the last voting member")));
     }
-    let silent: Vec<&str> =
+    let unreachable: Vec<&str> =
         left.iter().filter(|m| !active.contains(&m.id)).map(|m| &*m.info.name).collect();
     let majority = left.len() / 2 + 1;
-    if active.contains(&member.id) && left.len() - silent.len() < majority && !force {
+    if active.contains(&member.id) && left.len() - unreachable.len() < majority && !force {
         return Err(conflict(format!(
             "without {name} there would be no quorum: of the {} remaining members, {} are unreachable ({}); \
              restart or remove them first, or use --force",
             left.len(),
-            silent.len(),
-            silent.join(", ")
+            unreachable.len(),
+            unreachable.join(", ")
         )));
     }
     Ok(member)
@@ -391,7 +391,7 @@ pub fn is_removal(error: &StoreError) -> bool {
 }
 
 /// A warning if the cluster has exactly two voters, which tolerates no failure.
-pub fn warning_of_two(voters: usize) -> Option<&'static str> {
+pub fn two_voters_warning(voters: usize) -> Option<&'static str> {
     (voters == 2).then_some(
         "the cluster has two voting members: losing either one stops all writes; add a third",
     )
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_join() {
+    fn join_replaces_only_a_learner_with_the_same_name_and_address() {
         let members = [member(1, Role::Voter), member(2, Role::Learner)];
         let decide = |name: &str, address: &str| replaces(&members, &request(name, address));
         assert_eq!(decide("m3", "10.0.0.3:2380"), Ok(None));
@@ -435,29 +435,29 @@ mod tests {
     }
 
     #[test]
-    fn bad_requests_are_told_apart() {
+    fn invalid_requests_get_specific_errors() {
         let ours = ClusterSettings::of(&ApiServerConfig::new("/nowhere"));
         assert_eq!(check(&request("m3", "10.0.0.3:2380"), &ours), Ok(()));
         assert_eq!(check(&request("m3", "[fd00::3]:2380"), &ours), Ok(()));
-        let refused = |asked: MemberRequest| check(&asked, &ours).unwrap_err();
-        assert!(refused(request("M 3", "10.0.0.3:2380")).contains("\"M 3\""));
+        let error_for = |joining: MemberRequest| check(&joining, &ours).unwrap_err();
+        assert!(error_for(request("M 3", "10.0.0.3:2380")).contains("\"M 3\""));
         for address in ["", "10.0.0.3", "10.0.0.3:0", "10.0.0.3:x", "a b:1"] {
-            assert!(refused(request("m3", address)).contains("HOST:PORT"), "{address}");
+            assert!(error_for(request("m3", address)).contains("HOST:PORT"), "{address}");
         }
         let mut plain = request("m3", "10.0.0.3:2380");
         plain.api_url = "http://10.0.0.3:6443".into();
-        assert!(refused(plain).contains("https://"));
+        assert!(error_for(plain).contains("https://"));
         let mut differs = request("m3", "10.0.0.3:2380");
         differs.settings.cluster_cidr = "10.1.0.0/16".into();
         assert_eq!(
-            refused(differs),
+            error_for(differs),
             "all members need the same settings: \
              --cluster-cidr is 10.1.0.0/16 here and 10.42.0.0/16 in the cluster"
         );
     }
 
     #[test]
-    fn an_answer_is_read_as_it_was_written() {
+    fn response_round_trips_through_json() {
         let keys = SharedKeys {
             ca_certificate: "c".into(),
             ca_key: "k".into(),
@@ -465,13 +465,13 @@ mod tests {
             ..SharedKeys::default()
         };
         let members = [member(1, Role::Voter), member(2, Role::Learner)];
-        let answer = MemberAnswer {
+        let response = MemberResponse {
             cluster_id: HexId(u64::MAX),
             member_id: HexId(7),
             keys,
             members: listed(&members, Some(2), 7, &member(7, Role::Learner).info),
         };
-        let value = serde_json::to_value(&answer).unwrap();
+        let value = serde_json::to_value(&response).unwrap();
         assert_eq!(
             value,
             json!({
@@ -482,7 +482,7 @@ mod tests {
                     {"id": "0000000000000007", "name": "m7", "peerAddress": "10.0.0.7:2380"}],
             })
         );
-        let read: MemberAnswer = serde_json::from_value(value).unwrap();
+        let read: MemberResponse = serde_json::from_value(value).unwrap();
         assert_eq!(read.identity(), Identity { cluster_id: u64::MAX, member_id: 7 });
     }
 
@@ -513,8 +513,8 @@ mod tests {
             assert_eq!(decide(&three, id, &[1, 2, 3], false), Ok(2));
         }
         // One of the two remaining voters is unreachable, and the quorum of two is two.
-        let refused = decide(&three, "m2", &[1, 2], false).unwrap_err();
-        assert!(refused.contains("no quorum") && refused.contains("(m3)"), "{refused}");
+        let error = decide(&three, "m2", &[1, 2], false).unwrap_err();
+        assert!(error.contains("no quorum") && error.contains("(m3)"), "{error}");
         assert_eq!(decide(&three, "m2", &[1, 2], true), Ok(2));
         // Removing the unreachable member itself is allowed.
         assert_eq!(decide(&three, "m3", &[1, 2], false), Ok(3));
@@ -523,15 +523,15 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays() {
+    fn last_voter_cannot_be_removed() {
         let members = [member(1, Role::Voter), member(2, Role::Learner)];
         for force in [false, true] {
-            let refused = decide(&members, "m1", &[1, 2], force).unwrap_err();
-            assert!(refused.contains("last voting member"), "{refused}");
+            let error = decide(&members, "m1", &[1, 2], force).unwrap_err();
+            assert!(error.contains("last voting member"), "{error}");
         }
         assert_eq!(decide(&members, "m2", &[1], false), Ok(2));
         let two = [1, 2].map(|id| member(id, Role::Voter));
         assert_eq!(decide(&two, "m2", &[1, 2], false), Ok(2));
-        assert!(warning_of_two(2).is_some() && warning_of_two(3).is_none());
+        assert!(two_voters_warning(2).is_some() && two_voters_warning(3).is_none());
     }
 }

@@ -26,14 +26,14 @@ use tokio_util::io::ReaderStream;
 pub const PATH: &str = "/rkube/v1/snapshot";
 
 /// The directory in which snapshots are written before they are sent.
-fn folder(config: &ApiServerConfig) -> PathBuf {
+fn staging_dir(config: &ApiServerConfig) -> PathBuf {
     config.store_dir().join("outgoing")
 }
 
 /// Removes files left by a crash.
 pub fn remove_leftovers(config: &ApiServerConfig) {
     // Ignore errors: the directory may not exist, and the next start tries again.
-    let _ = std::fs::remove_dir_all(folder(config));
+    let _ = std::fs::remove_dir_all(staging_dir(config));
 }
 
 /// Handles the request. The caller is already authorized.
@@ -51,9 +51,9 @@ async fn save(api: &Core) -> Result<Response<Body>, ApiError> {
     // This member may be behind, and the snapshot must include every acknowledged write.
     api.storage.fresh_view().await?;
     let snapshot = api.storage.store().snapshot().await.map_err(ApiError::internal)?;
-    let (info, folder) = (snapshot.info, folder(&api.config));
+    let (info, dir) = (snapshot.info, staging_dir(&api.config));
     let written = tokio::task::spawn_blocking(move || {
-        write(snapshot, &folder).map_err(|error| failed(&folder, &error))
+        write(snapshot, &dir).map_err(|error| failed(&dir, &error))
     });
     let (file, bytes, sha256) = written.await.map_err(ApiError::internal)??;
     let summary = Summary {
@@ -82,9 +82,9 @@ fn failed(path: &Path, error: &std::io::Error) -> ApiError {
 }
 
 /// Writes the chunks to an unlinked file. Returns the file, rewound to its start, with its length and hash.
-fn write(snapshot: SnapshotStream, folder: &Path) -> std::io::Result<(File, u64, String)> {
-    std::fs::create_dir_all(folder)?;
-    let path = folder.join(ids::uuid());
+fn write(snapshot: SnapshotStream, dir: &Path) -> std::io::Result<(File, u64, String)> {
+    std::fs::create_dir_all(dir)?;
+    let path = dir.join(ids::uuid());
     let mut options = OpenOptions::new();
     let mut file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     // It stays readable as long as it is open.

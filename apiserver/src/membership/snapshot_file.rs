@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 const MAGIC: &str = "rkube-snapshot";
 const FORMAT: u32 = 1;
 /// The maximum length of a header line. A file with a longer line is not a snapshot.
-const LONGEST_LINE: u64 = 4096;
+const MAX_LINE_BYTES: u64 = 4096;
 
 /// Why a file is not a valid snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -175,10 +175,8 @@ fn read_head(path: &Path, file: &mut impl BufRead) -> Result<Summary, SnapshotEr
 
 fn read_line(path: &Path, file: &mut impl BufRead) -> Result<String, SnapshotError> {
     let mut line = Vec::new();
-    file.take(LONGEST_LINE).read_until(b'\n', &mut line).map_err(|source| SnapshotError::File {
-        action: "failed to read",
-        path: path.into(),
-        source,
+    file.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(|source| {
+        SnapshotError::File { action: "failed to read", path: path.into(), source }
     })?;
     let text = line.strip_suffix(b"\n").and_then(|line| std::str::from_utf8(line).ok());
     text.map(str::to_owned).ok_or_else(|| SnapshotError::Other {
@@ -221,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_bit_and_no_cut_passes() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let (_dir, path, good) = file();
         for at in 0..good.len() {
             let mut bad = good.clone();
@@ -237,17 +235,17 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_there_instead() {
+    fn errors_describe_the_invalid_file() {
         let (dir, path, good) = file();
-        let said = |bytes: &[u8]| {
+        let error_for = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             check(&path).unwrap_err().to_string()
         };
-        assert!(said(b"").contains("not a snapshot"));
-        assert!(said(&[0; 10_000]).contains("not a snapshot"));
-        assert!(said(&good[..good.len() - 1]).contains("truncated to 22 of 23 bytes"));
+        assert!(error_for(b"").contains("not a snapshot"));
+        assert!(error_for(&[0; 10_000]).contains("not a snapshot"));
+        assert!(error_for(&good[..good.len() - 1]).contains("truncated to 22 of 23 bytes"));
         let newer = String::from_utf8(good).unwrap().replacen("snapshot 1", "snapshot 2", 1);
-        assert!(said(newer.as_bytes()).contains("format 2"));
+        assert!(error_for(newer.as_bytes()).contains("format 2"));
         assert!(
             check(&dir.path().join("none")).unwrap_err().to_string().contains("failed to read")
         );

@@ -7,13 +7,13 @@ use prometheus_client::registry::Registry;
 use rkube_process::Tasks;
 
 /// A component's health check. Returns the failure, or `None` if it is healthy.
-pub type Fault = Box<dyn Fn() -> Option<String> + Send + Sync>;
+pub type HealthCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The registered metrics and health checks, and the supervised tasks of all components.
 pub struct Diagnostics {
     tasks: Tasks,
     registries: Mutex<Vec<Registry>>,
-    checks: Mutex<Vec<(&'static str, Fault)>>,
+    checks: Mutex<Vec<(&'static str, HealthCheck)>>,
 }
 
 impl Default for Diagnostics {
@@ -43,8 +43,8 @@ impl Diagnostics {
     }
 
     /// Makes readiness depend on this check.
-    pub fn add_check(&self, name: &'static str, fault: Fault) {
-        self.checks.lock().push((name, fault));
+    pub fn add_check(&self, name: &'static str, check: HealthCheck) {
+        self.checks.lock().push((name, check));
     }
 
     /// The components' metrics as text, without the EOF marker.
@@ -59,11 +59,11 @@ impl Diagnostics {
     /// Runs the components' checks.
     pub(crate) fn checks(&self) -> Vec<Check> {
         let own = [
-            Check { name: COMPONENTS, fault: self.tasks.fault() },
-            Check { name: NODE, fault: self.node_tasks().fault() },
+            Check { name: COMPONENTS, failure: self.tasks.failure() },
+            Check { name: NODE, failure: self.node_tasks().failure() },
         ];
         let checks = self.checks.lock();
-        let others = checks.iter().map(|(name, fault)| Check { name, fault: fault() });
+        let others = checks.iter().map(|(name, check)| Check { name, failure: check() });
         own.into_iter().chain(others).collect()
     }
 }

@@ -20,7 +20,7 @@ pub const COMPONENTS: &str = "components";
 pub const NODE: &str = "node";
 
 /// The delay between catch-up attempts. Each attempt also waits for a leader.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Whether this member has applied everything that the leader had committed, at least once since it started.
 pub struct CaughtUp(Mutex<Option<String>>);
@@ -37,7 +37,7 @@ impl CaughtUp {
     }
 
     /// Why the member has not caught up yet.
-    pub fn fault(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         self.0.lock().clone()
     }
 
@@ -46,7 +46,7 @@ impl CaughtUp {
     pub async fn catch_up(&self, storage: &Storage, retention: &Retention) {
         while let Err(error) = retention.checkpoint(storage).await {
             *self.0.lock() = Some(error.message);
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         *self.0.lock() = None;
     }
@@ -57,7 +57,7 @@ pub struct Check {
     /// `ping`, `store`, `bootstrap`, `disk`
     pub name: &'static str,
     /// Why the check failed; `None` if it passed.
-    pub fault: Option<String>,
+    pub failure: Option<String>,
 }
 
 /// The response for `root` (`healthz`, `livez` or `readyz`), or for a single check under it.
@@ -65,8 +65,8 @@ pub fn report(root: &str, only: Option<&str>, query: &Query, checks: &[Check]) -
     if let Some(only) = only {
         return match checks.iter().find(|c| c.name == only) {
             None => response::text(StatusCode::NOT_FOUND, "404 page not found\n"),
-            Some(Check { fault: None, .. }) => response::text(StatusCode::OK, "ok"),
-            Some(Check { fault: Some(_), .. }) => response::text(
+            Some(Check { failure: None, .. }) => response::text(StatusCode::OK, "ok"),
+            Some(Check { failure: Some(_), .. }) => response::text(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "internal server error: check failed\n",
             ),
@@ -74,22 +74,22 @@ pub fn report(root: &str, only: Option<&str>, query: &Query, checks: &[Check]) -
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let counted = |c: &&Check| !excluded.contains(&c.name);
-    let failed = checks.iter().filter(counted).any(|c| c.fault.is_some() && c.name != NODE);
+    let failed = checks.iter().filter(counted).any(|c| c.failure.is_some() && c.name != NODE);
     let verbose = query.get("verbose").is_some();
     let code = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
     if !failed && !verbose {
         return response::text(code, "ok");
     }
     let mut lines: String = checks.iter().map(|c| line(c, counted(&c))).collect();
-    let strange: Vec<String> = excluded
+    let unknown: Vec<String> = excluded
         .iter()
         .filter(|name| !checks.iter().any(|c| c.name == **name))
         .map(|name| format!("{name:?}"))
         .collect();
-    if !strange.is_empty() {
+    if !unknown.is_empty() {
         lines.push_str(&format!(
             "warn: some health checks cannot be excluded: no matches for {}\n",
-            strange.join(",")
+            unknown.join(",")
         ));
     }
     let verdict = if failed { "failed" } else { "passed" };
@@ -102,7 +102,7 @@ pub fn metrics(checks: impl Fn(&str) -> Vec<Check>) -> Response<Body> {
         "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n",
     );
     for root in ["healthz", "livez", "readyz"] {
-        for Check { name, fault } in checks(root) {
+        for Check { name, failure: fault } in checks(root) {
             let value = u8::from(fault.is_none());
             text += &format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{root}\"}} {value}\n");
         }
@@ -111,7 +111,7 @@ pub fn metrics(checks: impl Fn(&str) -> Vec<Check>) -> Response<Body> {
 }
 
 fn line(check: &Check, counted: bool) -> String {
-    match (&check.fault, counted) {
+    match (&check.failure, counted) {
         (_, false) => format!("[+]{} excluded: ok\n", check.name),
         (None, true) => format!("[+]{} ok\n", check.name),
         (Some(why), true) if [CATCH_UP, DISK, COMPONENTS, NODE].contains(&check.name) => {
@@ -128,15 +128,15 @@ mod tests {
 
     fn code(query: &str, only: Option<&str>) -> u16 {
         let checks = [
-            Check { name: "ping", fault: None },
-            Check { name: "store", fault: Some("gone".into()) },
-            Check { name: NODE, fault: Some("dns failed".into()) },
+            Check { name: "ping", failure: None },
+            Check { name: "store", failure: Some("gone".into()) },
+            Check { name: NODE, failure: Some("dns failed".into()) },
         ];
         report("readyz", only, &Query::parse(query), &checks).status().as_u16()
     }
 
     #[test]
-    fn one_fault_fails_unless_excluded() {
+    fn failed_check_fails_the_endpoint_unless_excluded() {
         assert_eq!(code("", None), 500);
         assert_eq!(code("exclude=store", None), 200);
         assert_eq!(code("", Some("ping")), 200);

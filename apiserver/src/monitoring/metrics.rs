@@ -178,16 +178,16 @@ fn sli_histogram() -> Histogram {
 }
 
 /// Increments a gauge while it exists.
-pub struct Flight(Gauge);
+pub struct InflightGuard(Gauge);
 
-impl Flight {
+impl InflightGuard {
     pub fn start(gauge: Gauge) -> Self {
         gauge.inc();
-        Flight(gauge)
+        InflightGuard(gauge)
     }
 }
 
-impl Drop for Flight {
+impl Drop for InflightGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn metric_names_match_upstream() {
         let metrics = Metrics::new();
         metrics
             .requests

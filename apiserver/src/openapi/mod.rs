@@ -20,21 +20,21 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use swagger::Swagger;
 
-const KEEP: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// The cache of OpenAPI documents.
 pub struct OpenApi {
-    kept: Mutex<HashMap<String, (Bytes, Instant)>>,
+    cache: Mutex<HashMap<String, (Bytes, Instant)>>,
 }
 
 impl OpenApi {
     pub fn new() -> Self {
-        OpenApi { kept: Mutex::default() }
+        OpenApi { cache: Mutex::default() }
     }
 
     /// Evicts the documents that were not used recently.
-    pub fn forget_unused(&self) {
-        self.kept.lock().retain(|_, (_, used)| used.elapsed() < KEEP);
+    pub fn evict_unused(&self) {
+        self.cache.lock().retain(|_, (_, used)| used.elapsed() < CACHE_TTL);
     }
 
     /// Handles a GET under `/openapi`. `parts` are the aggregated servers' v2 documents.
@@ -70,7 +70,7 @@ impl OpenApi {
             other => {
                 let place = other.strip_prefix("v3/").ok_or_else(ApiError::no_route)?;
                 let tag = openapi::v3_hash(kinds, place).ok_or_else(ApiError::no_route)?;
-                if query.text("hash").is_some_and(|asked| asked != tag) {
+                if query.text("hash").is_some_and(|requested| requested != tag) {
                     return Ok(moved(place, &tag));
                 }
                 let make = || openapi::v3(schema, kinds, place).unwrap_or_default();
@@ -91,24 +91,24 @@ impl OpenApi {
     ) -> Result<(String, &'static str, Bytes), ApiError> {
         acceptable(headers, Some(gnostic))?;
         if !gnostic.is_wanted(headers) {
-            let body = self.kept(&tag, name, || make().to_string().into());
+            let body = self.cached(&tag, name, || make().to_string().into());
             return Ok((tag, "application/json", body));
         }
         let tag = format!("{tag}-pb");
-        let body = self.kept(&tag, name, || (gnostic.encode)(&make()).into());
+        let body = self.cached(&tag, name, || (gnostic.encode)(&make()).into());
         Ok((tag, gnostic.content_type, body))
     }
 
     /// Returns a cached document by its ETag and name, building it if necessary.
-    fn kept(&self, tag: &str, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
+    fn cached(&self, tag: &str, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let key = format!("{tag} {name}");
-        if let Some((body, used)) = self.kept.lock().get_mut(&key) {
+        if let Some((body, used)) = self.cache.lock().get_mut(&key) {
             *used = Instant::now();
             return body.clone();
         }
         // Two concurrent requests may both build the document. That is cheaper than making one wait under the lock.
         let body = make();
-        self.kept.lock().insert(key, (body.clone(), Instant::now()));
+        self.cache.lock().insert(key, (body.clone(), Instant::now()));
         body
     }
 }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_brings_its_own_paths_and_what_they_lead_to() {
+    fn merge_adds_group_paths_and_their_definitions() {
         let mut document = json!({
             "paths": {"/apis/a.io/v1/": {"get": "own"}},
             "definitions": {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_document_adds_nothing() {
+    fn invalid_document_adds_nothing() {
         let empty = json!({"paths": {}, "definitions": {}});
         for body in ["", "[]", "{\"paths\": []}", "{\"paths\": {\"/apis/a.io/v1\": 1}}"] {
             let mut document = empty.clone();

@@ -7,26 +7,26 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// How long a discovery or OpenAPI document of an aggregated server is cached.
-pub const GOOD_FOR: Duration = Duration::from_secs(15);
+pub const CACHE_TTL: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub struct Aggregation {
     /// The client certificate presented to aggregated servers.
     pub front_proxy: FrontProxy,
     /// Their cached resource lists.
-    pub lists: Answers,
+    pub lists: DocumentCache,
     /// Their cached OpenAPI v2 documents.
-    pub swaggers: Answers,
+    pub swaggers: DocumentCache,
 }
 
 impl Aggregation {
     /// Evicts expired documents.
-    pub fn forget_old(&self) {
-        for answers in [&self.lists, &self.swaggers] {
-            answers.lock().retain(|_, (at, _)| at.elapsed() < GOOD_FOR);
+    pub fn evict_expired(&self) {
+        for cache in [&self.lists, &self.swaggers] {
+            cache.lock().retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
         }
     }
 }
 
 /// Cached documents with their fetch times, by APIService name.
-pub type Answers = Mutex<HashMap<String, (Instant, Bytes)>>;
+pub type DocumentCache = Mutex<HashMap<String, (Instant, Bytes)>>;

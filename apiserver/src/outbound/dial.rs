@@ -22,12 +22,12 @@ use tokio::net::TcpStream;
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// How long a connection to one address may take.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next address is tried in parallel after this time (RFC 8305), so that an endpoint whose machine has
 /// died does not use up the timeout of a call.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// How long a direct connection is tried alone before the tunnel through the kubelet is tried in parallel.
-const HEAD_START: Duration = Duration::from_millis(250);
+const TUNNEL_DELAY: Duration = Duration::from_millis(250);
 
 /// A bidirectional byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -64,7 +64,7 @@ impl Endpoint {
 
 /// What a Service port resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Backend {
     /// The ready endpoints.
     Endpoints(Vec<Endpoint>),
     /// The host and port of an ExternalName Service.
@@ -76,7 +76,7 @@ pub enum Place {
 /// # Errors
 ///
 /// If the Service or the port does not exist, or there is no ready endpoint.
-pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
+pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Backend, String> {
     let service: Value = view
         .get(&Key::new("services", namespace, name))
         .and_then(|o| serde_json::from_slice(&o.json()).ok())
@@ -84,7 +84,7 @@ pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Pl
     let spec = &service["spec"];
     if spec["type"] == "ExternalName" {
         let host = spec["externalName"].as_str().unwrap_or("");
-        return Ok(Place::Host(host.into(), port));
+        return Ok(Backend::Host(host.into(), port));
     }
     let ports = spec["ports"].as_array();
     let named = ports.into_iter().flatten().find(|p| p["port"] == port);
@@ -94,7 +94,7 @@ pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Pl
     if found.is_empty() {
         return Err(format!("no endpoints available for service {name:?}"));
     }
-    Ok(Place::Endpoints(found))
+    Ok(Backend::Endpoints(found))
 }
 
 /// Resolves Services and connects to their endpoints.
@@ -111,7 +111,7 @@ impl Dialer {
     }
 
     /// [`resolve`] against the current local state.
-    pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Place, String> {
+    pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Backend, String> {
         resolve(&self.storage.view(), namespace, name, port)
     }
 
@@ -135,10 +135,10 @@ impl Dialer {
     /// # Errors
     ///
     /// The error of the last attempt.
-    pub async fn connect(&self, place: Place) -> Result<(Stream, Option<SocketAddr>), String> {
-        match place {
-            Place::Host(host, port) => Ok((host_port(&host, port).await?, None)),
-            Place::Endpoints(endpoints) => {
+    pub async fn connect(&self, backend: Backend) -> Result<(Stream, Option<SocketAddr>), String> {
+        match backend {
+            Backend::Host(host, port) => Ok((host_port(&host, port).await?, None)),
+            Backend::Endpoints(endpoints) => {
                 self.any(endpoints).await.map(|(stream, address)| (stream, Some(address)))
             }
         }
@@ -165,28 +165,28 @@ impl Dialer {
             return direct.await.map(boxed);
         };
         let mut direct = std::pin::pin!(direct);
-        let mut fault = String::new();
-        match tokio::time::timeout(HEAD_START, &mut direct).await {
+        let mut direct_error = String::new();
+        match tokio::time::timeout(TUNNEL_DELAY, &mut direct).await {
             Ok(Ok(stream)) => return Ok(boxed(stream)),
-            Ok(Err(why)) => fault = why,
+            Ok(Err(why)) => direct_error = why,
             Err(_) => {}
         }
         let place = (namespace.as_str(), pod.as_str(), endpoint.address.port());
-        let mut around = std::pin::pin!(self.kubelets.dial(node, place));
-        if fault.is_empty() {
+        let mut tunnel = std::pin::pin!(self.kubelets.dial(node, place));
+        if direct_error.is_empty() {
             tokio::select! {
                 stream = &mut direct => match stream {
                     Ok(stream) => return Ok(boxed(stream)),
-                    Err(why) => fault = why,
+                    Err(why) => direct_error = why,
                 },
-                stream = &mut around => match stream {
+                stream = &mut tunnel => match stream {
                     Ok(stream) => return Ok(boxed(stream)),
                     Err(_) => return direct.await.map(boxed),
                 },
             }
         }
-        let stream = around.await;
-        stream.map(boxed).map_err(|why| format!("{fault}; through node {node}: {why}"))
+        let stream = tunnel.await;
+        stream.map(boxed).map_err(|why| format!("{direct_error}; through node {node}: {why}"))
     }
 }
 
@@ -270,12 +270,12 @@ where
 }
 
 async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
-    match tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(address)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => {
             tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
             Ok(stream)
         }
-        Ok(Err(error)) => Err(refused(&address.to_string(), &error)),
+        Ok(Err(error)) => Err(dial_error(&address.to_string(), &error)),
         Err(_) => Err(format!("dial tcp {address}: i/o timeout")),
     }
 }
@@ -284,15 +284,15 @@ async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
 pub async fn host_port(host: &str, port: u16) -> Result<Stream, String> {
     let place = format!("{host}:{port}");
     let bare = host.trim_matches(['[', ']']);
-    match tokio::time::timeout(CONNECT_DEADLINE, tokio::net::lookup_host((bare, port))).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::lookup_host((bare, port))).await {
         Ok(Ok(addresses)) => first_success(addresses.map(address_port).collect()).await.map(boxed),
-        Ok(Err(error)) => Err(refused(&place, &error)),
+        Ok(Err(error)) => Err(dial_error(&place, &error)),
         Err(_) => Err(format!("dial tcp {place}: i/o timeout")),
     }
 }
 
 /// Formats a connection error as Go does, because users search for that text.
-fn refused(place: &str, error: &std::io::Error) -> String {
+fn dial_error(place: &str, error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => {
             format!("dial tcp {place}: connect: connection refused")

@@ -24,21 +24,21 @@ pub const CLIENT: &str = "front-proxy-client";
 #[derive(Default)]
 pub struct FrontProxy {
     /// The UID of the CA's Secret, and the certificate issued from it.
-    made: Mutex<Option<(String, Arc<Renewing>)>>,
+    issued: Mutex<Option<(String, Arc<Renewing>)>>,
 }
 
 impl FrontProxy {
     /// The certificate, or `None` while the CA does not exist.
     pub fn client(&self, storage: &Storage) -> Option<Pair> {
         let object = storage.view().get(&Key::new("secrets", NAMESPACE, SECRET))?;
-        if let Some((uid, own)) = &*self.made.lock()
+        if let Some((uid, own)) = &*self.issued.lock()
             && **uid == *object.header.uid
         {
             return Some(own.pair());
         }
         let ca = read(&serde_json::from_slice(&object.json()).ok()?)?;
         let own = pki::client_by(&ca, CLIENT).ok()?;
-        *self.made.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
+        *self.issued.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
         Some(own.pair())
     }
 }

@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KUBELET_PORT: u16 = 10250;
 
 /// Where a node's kubelet listens.
@@ -87,7 +87,7 @@ impl Kubelets {
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.handshake(kubelet)).await;
+        let attempt = tokio::time::timeout(CONNECT_TIMEOUT, self.handshake(kubelet)).await;
         let stream = match attempt {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(error.to_string()),
@@ -121,12 +121,12 @@ impl Kubelets {
             .header(header::UPGRADE, "rkube-raw")
             .body(Full::default())
             .map_err(|e| e.to_string())?;
-        let answer = sender.send_request(request).await.map_err(|e| e.to_string())?;
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let body = answer.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
+        let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let body = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
             return Err(String::from_utf8_lossy(&body).trim().to_owned());
         }
-        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| e.to_string())
+        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| e.to_string())
     }
 
     async fn handshake(&self, kubelet: &Kubelet) -> std::io::Result<TlsStream<TcpStream>> {
@@ -139,12 +139,12 @@ impl Kubelets {
 
 /// Checks that the peer's certificate belongs to this node.
 fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), String> {
-    let shown = stream
+    let presented = stream
         .get_ref()
         .1
         .peer_certificates()
         .and_then(|chain| Identity::from_certificate(chain.first()?));
-    if shown.as_ref().and_then(Identity::node_name) == Some(&kubelet.node) {
+    if presented.as_ref().and_then(Identity::node_name) == Some(&kubelet.node) {
         return Ok(());
     }
     Err("the server's certificate does not belong to this node".into())

@@ -35,7 +35,7 @@ pub trait PeerStatuses: Send + Sync {
     fn statuses(
         &self,
         members: Vec<Member>,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>>;
 
     /// Notifies a member that it is about to be removed, so that it accepts no new writes for some seconds. Waits until

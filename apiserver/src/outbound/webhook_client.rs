@@ -8,7 +8,7 @@
 
 use crate::config::file::require;
 use crate::fairness;
-use crate::outbound::dial::{Dialer, Place, Stream};
+use crate::outbound::dial::{Backend, Dialer, Stream};
 use crate::outbound::webhook_pool::{Connection, Destination, Pool, Sender};
 use crate::pki::key_files::Pair;
 use base64::Engine;
@@ -28,12 +28,12 @@ use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
 /// The maximum size of a webhook's response.
-const MOST_BYTES: usize = 8 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 
 /// A webhook's endpoint, from a `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    at: At,
+    at: Location,
     path: String,
     /// The PEM of the CAs that must have issued the webhook's certificate. If empty, the system CAs are used.
     ca_bundle: Vec<u8>,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum At {
+enum Location {
     Host(String, u16),
     Service { namespace: String, name: String, port: u16 },
 }
@@ -91,16 +91,16 @@ pub enum CallError {
 impl Target {
     /// Parses `{url}` or `{service: {namespace, name, path, port}}`, and `{caBundle}` (base64-encoded PEM).
     pub fn parse(config: &Value) -> Result<Self, CallError> {
-        let fault = |why: &str| CallError::Config(why.to_owned());
+        let invalid = |why: &str| CallError::Config(why.to_owned());
         let ca_bundle = STANDARD
             .decode(config["caBundle"].as_str().unwrap_or(""))
-            .map_err(|_| fault("the caBundle is not valid base64"))?;
+            .map_err(|_| invalid("the caBundle is not valid base64"))?;
         if let Some(url) = config["url"].as_str() {
             let uri: http::Uri = url.parse().map_err(|e| CallError::Config(format!("{e}")))?;
-            let host = uri.host().ok_or_else(|| fault("the url has no host"))?.to_owned();
+            let host = uri.host().ok_or_else(|| invalid("the url has no host"))?.to_owned();
             let path = uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
             return Ok(Target {
-                at: At::Host(host, uri.port_u16().unwrap_or(443)),
+                at: Location::Host(host, uri.port_u16().unwrap_or(443)),
                 path,
                 ca_bundle,
                 tls: true,
@@ -110,12 +110,13 @@ impl Target {
         let service = &config["service"];
         let text = |key: &str| service[key].as_str().unwrap_or("").to_owned();
         if text("name").is_empty() {
-            return Err(fault("neither url nor service is specified"));
+            return Err(invalid("neither url nor service is specified"));
         }
         let port = service["port"].as_u64().unwrap_or(443);
-        let port = u16::try_from(port).map_err(|_| fault("the service's port is out of range"))?;
+        let port =
+            u16::try_from(port).map_err(|_| invalid("the service's port is out of range"))?;
         let path = format!("/{}", text("path").trim_start_matches('/'));
-        let at = At::Service { namespace: text("namespace"), name: text("name"), port };
+        let at = Location::Service { namespace: text("namespace"), name: text("name"), port };
         Ok(Target { at, path, ca_bundle, tls: true, credentials: Credentials::default() })
     }
 
@@ -136,7 +137,7 @@ impl Target {
             credentials.token.bytes().all(|b| b.is_ascii_graphic()),
             "the token contains characters that are not allowed in an HTTP header",
         )?;
-        let at = At::Host(host.into(), uri.port_u16().unwrap_or(port));
+        let at = Location::Host(host.into(), uri.port_u16().unwrap_or(port));
         let path = uri.query().map_or_else(|| uri.path().into(), |q| format!("{}?{q}", uri.path()));
         let target = Target { at, path, ca_bundle: ca_pem.into(), tls, credentials };
         target.tls_config()?;
@@ -157,8 +158,10 @@ impl Target {
     /// The name that its certificate must have, and its port.
     fn authority(&self) -> (String, u16) {
         match &self.at {
-            At::Host(host, port) => (host.clone(), *port),
-            At::Service { namespace, name, port } => (format!("{name}.{namespace}.svc"), *port),
+            Location::Host(host, port) => (host.clone(), *port),
+            Location::Service { namespace, name, port } => {
+                (format!("{name}.{namespace}.svc"), *port)
+            }
         }
     }
 
@@ -200,8 +203,8 @@ impl WebhookClient {
         body: &Value,
         timeout: Duration,
     ) -> Result<Value, CallError> {
-        let answer = self.fetch(target, Some(&body.to_string().into()), timeout).await?;
-        serde_json::from_slice(&answer).map_err(|_| CallError::Failed {
+        let bytes = self.fetch(target, Some(&body.to_string().into()), timeout).await?;
+        serde_json::from_slice(&bytes).map_err(|_| CallError::Failed {
             method: "Post",
             url: target.url(Some(timeout)),
             why: "the response is not valid JSON".into(),
@@ -215,22 +218,26 @@ impl WebhookClient {
         body: Option<&Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        fairness::give_up_seat();
+        fairness::release_seat();
         let method = if body.is_some() { "Post" } else { "Get" };
         let failed =
             |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };
         let destination = destination(target);
         let work = async {
             // Boxed, because otherwise every future that might call a webhook would always reserve space for this one.
-            let answer =
+            let response =
                 Box::pin(self.send(destination, target, body, timeout)).await.map_err(failed)?;
-            let (head, incoming) = answer.into_parts();
-            let bytes = Limited::new(incoming, MOST_BYTES)
+            let (head, incoming) = response.into_parts();
+            let bytes = Limited::new(incoming, MAX_RESPONSE_BYTES)
                 .collect()
                 .await
                 .map_err(|e| failed(format!("failed to read the response: {e}")))?
                 .to_bytes();
-            if head.status.is_success() { Ok(bytes) } else { Err(refusal(head.status, &bytes)) }
+            if head.status.is_success() {
+                Ok(bytes)
+            } else {
+                Err(status_error(head.status, &bytes))
+            }
         };
         let work = self.pool.evict_unless_completed(destination, work);
         match tokio::time::timeout(timeout, work).await {
@@ -248,12 +255,14 @@ impl WebhookClient {
         timeout: Duration,
     ) -> Result<http::Response<Incoming>, String> {
         let place = match &target.at {
-            At::Host(host, port) => Ok(Place::Host(host.clone(), *port)),
-            At::Service { namespace, name, port } => self.dialer.resolve(namespace, name, *port),
+            Location::Host(host, port) => Ok(Backend::Host(host.clone(), *port)),
+            Location::Service { namespace, name, port } => {
+                self.dialer.resolve(namespace, name, *port)
+            }
         };
         // Without any ready endpoint, a terminating one may still serve its open connection.
         let is_replaced = |address| match &place {
-            Ok(Place::Endpoints(ready)) => ready.iter().all(|e| e.address() != address),
+            Ok(Backend::Endpoints(ready)) => ready.iter().all(|e| e.address() != address),
             _ => false,
         };
         let request = |absolute| request(target, body, timeout, absolute);
@@ -296,13 +305,13 @@ impl WebhookClient {
         }
     }
 
-    async fn connect(&self, target: &Target, place: Place) -> Result<Connection, String> {
+    async fn connect(&self, target: &Target, place: Backend) -> Result<Connection, String> {
         let url: http::Uri = target.url(None).parse().map_err(|e| format!("{e}"))?;
         let proxy = match &target.at {
-            At::Host(host, _) => {
+            Location::Host(host, _) => {
                 Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))
             }
-            At::Service { .. } => None,
+            Location::Service { .. } => None,
         };
         let (mut stream, endpoint): (Stream, _) = match &proxy {
             Some(proxy) => (
@@ -316,7 +325,7 @@ impl WebhookClient {
             let host = target.authority().0.trim_matches(['[', ']']).to_owned();
             let name = ServerName::try_from(host).map_err(|e| e.to_string())?;
             let connector = TlsConnector::from(target.tls_config()?);
-            let tls = connector.connect(name, stream).await.map_err(|e| tls_fault(&e))?;
+            let tls = connector.connect(name, stream).await.map_err(|e| tls_error_message(&e))?;
             is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
             stream = Box::new(tls);
         }
@@ -326,13 +335,13 @@ impl WebhookClient {
 }
 
 /// Formats a TLS handshake error as Go does, because users search for that text.
-pub fn tls_fault(error: &std::io::Error) -> String {
+pub fn tls_error_message(error: &std::io::Error) -> String {
     use rustls::CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForNameContext, UnknownIssuer,
     };
     let cause = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     let why = match cause {
-        Some(rustls::Error::InvalidCertificate(fault)) => match fault {
+        Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {
             // `BadSignature` occurs if another CA has the same name.
             UnknownIssuer | BadSignature => "certificate signed by unknown authority".into(),
             Expired | ExpiredContext { .. } => "certificate has expired or is not yet valid".into(),
@@ -372,7 +381,7 @@ pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>
 /// The pool key of a target: its address, client certificate and trusted CAs.
 fn destination(target: &Target) -> Destination {
     let (host, port) = target.authority();
-    let sort = matches!(target.at, At::Service { .. });
+    let sort = matches!(target.at, Location::Service { .. });
     let mut hash = Sha256::new();
     let own = &target.credentials.certificate;
     hash.update(format!("{sort} {} {host} {port} {own:?} ", target.tls));
@@ -414,10 +423,10 @@ fn request(
     request
 }
 
-fn refusal(status: StatusCode, bytes: &[u8]) -> CallError {
+fn status_error(status: StatusCode, bytes: &[u8]) -> CallError {
     let value: Option<Value> = serde_json::from_slice(bytes).ok();
-    let said = value.as_ref().and_then(|v| v["message"].as_str()).map(str::to_owned);
-    let message = said.unwrap_or_else(|| match status {
+    let reported = value.as_ref().and_then(|v| v["message"].as_str()).map(str::to_owned);
+    let message = reported.unwrap_or_else(|| match status {
         StatusCode::NOT_FOUND => "the server could not find the requested resource".into(),
         StatusCode::INTERNAL_SERVER_ERROR => {
             let text: String = String::from_utf8_lossy(bytes).chars().take(2048).collect();
@@ -440,7 +449,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn targets_are_read() {
+    fn client_config_is_parsed_into_a_target() {
         let service = json!({"service": {"namespace": "ns", "name": "svc", "path": "/a"}});
         let target = Target::parse(&service).unwrap();
         assert_eq!(target.authority(), ("svc.ns.svc".to_owned(), 443));

@@ -7,14 +7,14 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use std::path::Path;
 
-const OF_CLUSTER: [&str; 5] = [
+const CLUSTER_FIELDS: [&str; 5] = [
     "server",
     "certificate-authority",
     "certificate-authority-data",
     "disable-compression",
     "extensions",
 ];
-const OF_USER: [&str; 6] = [
+const USER_FIELDS: [&str; 6] = [
     "client-certificate",
     "client-certificate-data",
     "client-key",
@@ -29,18 +29,18 @@ pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
     let context = entry(&file, "context", &file["current-context"])?;
     let cluster = entry(&file, "cluster", &context["cluster"])?;
     let user = entry(&file, "user", &context["user"])?;
-    only(cluster, &OF_CLUSTER)?;
-    only(user, &OF_USER)?;
+    only(cluster, &CLUSTER_FIELDS)?;
+    only(user, &USER_FIELDS)?;
     let server = cluster["server"]
         .as_str()
         .ok_or("current-context does not select a cluster with a server")?;
-    let folder = path.parent().unwrap_or(path);
+    let dir = path.parent().unwrap_or(path);
     let credentials = Credentials {
-        certificate: pem(user, "client-certificate", folder)?,
-        key: pem(user, "client-key", folder)?,
+        certificate: pem(user, "client-certificate", dir)?,
+        key: pem(user, "client-key", dir)?,
         token: user["token"].as_str().unwrap_or("").trim().into(),
     };
-    Target::at(server, &pem(cluster, "certificate-authority", folder)?, credentials)
+    Target::at(server, &pem(cluster, "certificate-authority", dir)?, credentials)
 }
 
 /// The named context, cluster or user. Without a name, the only one, or null if there is not exactly one.
@@ -69,13 +69,13 @@ fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
 }
 
 /// The decoded `KEY-data`, or the contents of the file that `KEY` names, or an empty string.
-fn pem(entry: &Value, key: &str, folder: &Path) -> Result<String, String> {
+fn pem(entry: &Value, key: &str, dir: &Path) -> Result<String, String> {
     if let Some(data) = entry[format!("{key}-data")].as_str() {
         let text = STANDARD.decode(data.trim()).ok().and_then(|pem| String::from_utf8(pem).ok());
         return text.ok_or_else(|| format!("{key}-data is not base64-encoded PEM"));
     }
     let Some(name) = entry[key].as_str() else { return Ok(String::new()) };
-    file::text(&folder.join(name)).map_err(|why| format!("{key} {name}: {why}"))
+    file::text(&dir.join(name)).map_err(|why| format!("{key} {name}: {why}"))
 }
 
 #[cfg(test)]
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_not_be_used_is_named() {
-        let folder = tempfile::tempdir().unwrap();
+    fn invalid_kubeconfig_error_names_the_cause() {
+        let dir = tempfile::tempdir().unwrap();
         for (cluster, user, why) in [
             ("", "", "current-context does not select"),
             ("server: 'ftp://localhost'", "", "is not an https or http URL"),
@@ -95,7 +95,7 @@ mod tests {
             ("server: 'http://localhost'", "token: t", "require https"),
         ] {
             let text = format!("clusters:\n- cluster: {{{cluster}}}\nusers:\n- user: {{{user}}}");
-            let error = parse(&text, &folder.path().join("hook")).unwrap_err();
+            let error = parse(&text, &dir.path().join("hook")).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");
         }
     }

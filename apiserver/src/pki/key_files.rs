@@ -77,7 +77,7 @@ fn is_written(path: &Path, bytes: &[u8], secret: bool) -> bool {
     use std::os::unix::fs::PermissionsExt;
     let open_to_others = |m: std::fs::Metadata| m.permissions().mode() & 0o077 != 0;
     let fits = std::fs::metadata(path).is_ok_and(|m| !(secret && open_to_others(m)));
-    fits && std::fs::read(path).is_ok_and(|there| there == bytes)
+    fits && std::fs::read(path).is_ok_and(|existing| existing == bytes)
 }
 
 /// Writes a file atomically. A secret is readable only by its owner. A file that already has the right content and mode

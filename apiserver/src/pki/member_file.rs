@@ -56,7 +56,7 @@ fn path(store_dir: &Path) -> PathBuf {
 /// that identity, so that members of the abandoned cluster learn of the recovery and stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Former {
+pub struct FormerIdentity {
     /// The abandoned cluster.
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
@@ -65,17 +65,17 @@ pub struct Former {
     pub member_id: HexId,
 }
 
-impl Former {
+impl FormerIdentity {
     /// All former identities, oldest first.
     pub fn load(store_dir: &Path) -> Result<Vec<Self>, PkiError> {
         Ok(read_json(Self::path(store_dir))?.unwrap_or_default())
     }
 
     /// Appends a former identity to the file.
-    pub fn note(store_dir: &Path, identity: Identity) -> Result<(), PkiError> {
+    pub fn append(store_dir: &Path, identity: Identity) -> Result<(), PkiError> {
         let mut all = Self::load(store_dir)?;
         let Identity { cluster_id, member_id } = identity;
-        all.push(Former { cluster_id: HexId(cluster_id), member_id: HexId(member_id) });
+        all.push(FormerIdentity { cluster_id: HexId(cluster_id), member_id: HexId(member_id) });
         write_json(&Self::path(store_dir), &all)
     }
 
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_private_and_read_back() {
+    fn file_is_private_and_round_trips() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let store = dir.path().join("data/server");
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_while_writing_leaves_nothing_and_rubbish_is_told() {
+    fn interrupted_write_is_ignored_and_corrupt_file_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("member.json.new"), "{\"clus").unwrap();
         assert!(MemberFile::load(dir.path()).unwrap().is_none());

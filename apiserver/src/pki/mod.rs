@@ -39,8 +39,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 pub use crate::pki::key_files::{Pair, PkiError, read_file, write_file};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The keys and certificates of a cluster.
 pub struct Pki {
@@ -81,7 +81,7 @@ impl Pki {
         let dir = config.pki_dir();
         create_dir(&dir)?;
         if let Some(member) = MemberFile::load(&config.store_dir())? {
-            take_shared_keys(&dir, &config.store_dir(), member)?;
+            install_shared_keys(&dir, &config.store_dir(), member)?;
         }
         // A crash may have interrupted the writing of the copies.
         if let Some(rotated) = SharedKeys::rotated(&dir)? {
@@ -270,7 +270,7 @@ pub fn ca_in(config: &ApiServerConfig) -> Result<Option<String>, PkiError> {
 }
 
 /// Moves the keys that a joined member received from `member.json` to the PKI directory.
-fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<(), PkiError> {
+fn install_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<(), PkiError> {
     let bad = |why: String| {
         Err(PkiError::Crypto { what: "failed to install the cluster CA".into(), why })
     };
@@ -286,7 +286,7 @@ fn take_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Result<
         return Ok(());
     };
     let certificate = dir.join("ca.crt");
-    if read_file(&certificate)?.is_some_and(|there| there != keys.ca_certificate) {
+    if read_file(&certificate)?.is_some_and(|existing| existing != keys.ca_certificate) {
         return bad(format!("{} belongs to another cluster", certificate.display()));
     }
     keys.save(dir)?;
@@ -377,7 +377,7 @@ fn ca_params(name: &str, now: SystemTime) -> CertificateParams {
         KeyUsagePurpose::DigitalSignature,
     ];
     params.not_before = (now - DAY).into();
-    params.not_after = (now + CA_LIFE).into();
+    params.not_after = (now + CA_LIFETIME).into();
     params.serial_number = Some(serial());
     params
 }
@@ -420,7 +420,7 @@ fn leaf_params(subject: &Subject<'_>, now: SystemTime) -> Result<CertificatePara
     params.use_authority_key_identifier_extension = true;
     // Backdate by an hour to allow for clock skew.
     params.not_before = (now - Duration::from_secs(3600)).into();
-    params.not_after = (now + LEAF_LIFE).into();
+    params.not_after = (now + LEAF_LIFETIME).into();
     params.serial_number = Some(serial());
     Ok(params)
 }
@@ -446,7 +446,7 @@ fn issue(
 }
 
 /// Whether a leaf was issued by this CA, is not due for renewal, and has exactly these SANs.
-fn is_good(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
+fn is_current(pair: &Pair, ca: &Pair, sans: &[String], now: SystemTime) -> bool {
     let Ok((chain, _)) = pair.der() else { return false };
     let Ok((ca_chain, _)) = ca.der() else { return false };
     let (Some(leaf), Some(ca)) = (chain.first(), ca_chain.first()) else { return false };
@@ -478,7 +478,7 @@ fn leaf(
         let own = issue(&issuer, &subject, now)?;
         Ok(Pair { certificate: own.certificate + &cross, ..own })
     };
-    let first = load_or_make(dir, name, |pair| is_good(pair, ca, &sans, now), || make(now))?;
+    let first = load_or_make(dir, name, |pair| is_current(pair, ca, &sans, now), || make(now))?;
     Renewing::new(first, make)
 }
 
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_over_restarts_and_renewed_when_due() {
+    fn certificates_survive_restarts_and_are_renewed_when_due() {
         let dir = tempfile::tempdir().unwrap();
         let now = SystemTime::now();
         let mut config = config(dir.path());
@@ -549,13 +549,16 @@ mod tests {
     }
 
     #[test]
-    fn renewed_without_a_start() {
+    fn certificates_are_renewed_without_a_restart() {
         let (dir, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
         let pki = Pki::open(&config(dir.path()), now).unwrap();
         let at = |days: u32| pki.admin.pair_at(now + days * DAY);
         assert_eq!(at(0).certificate, at(300).certificate);
         for days in [310, 1000, 0] {
-            assert!(is_good(&at(days), &pki.ca_pair(), &[], now + days * DAY), "after {days} days");
+            assert!(
+                is_current(&at(days), &pki.ca_pair(), &[], now + days * DAY),
+                "after {days} days"
+            );
         }
     }
 
@@ -570,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joined_member_takes_the_keys_it_was_given_wherever_it_crashed() {
+    fn joined_member_installs_its_keys_after_a_crash_at_any_point() {
         let files = |keys: &SharedKeys| {
             [
                 ("sa.key", keys.service_account_key.clone()),
@@ -616,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_certificate_says_which_member_it_is() {
+    fn peer_certificate_identifies_the_member() {
         let dir = tempfile::tempdir().unwrap();
         let (config, now) = (config(dir.path()), SystemTime::now());
         let name = |id: u32| format!("member-{id}.cluster-2.rkube.internal");
@@ -664,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_for_the_owner_alone() {
+    fn secrets_are_readable_only_by_the_owner() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         Pki::open(&config(dir.path()), SystemTime::now()).unwrap();
@@ -675,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_its_own_name_whatever_it_asks_for() {
+    fn node_certificate_ignores_the_requested_subject() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&config(dir.path()), SystemTime::now()).unwrap();
         let key = private_key::generate().unwrap();

@@ -72,15 +72,15 @@ pub enum Stage {
 
 /// Advances a rotation by one step, given the signing key and the overlapping key.
 pub(crate) fn step<T>(
-    signs: &mut T,
-    beside: &mut Option<Overlap<T>>,
+    signing: &mut T,
+    overlap: &mut Option<Overlap<T>>,
     make: impl FnOnce() -> Result<T, PkiError>,
     now: Timestamp,
 ) -> Result<(), PkiError> {
-    *beside = match beside.take() {
+    *overlap = match overlap.take() {
         None => Some(Overlap { key: make()?, stage: Stage::Announced }),
         Some(Overlap { key, stage: Stage::Announced }) => {
-            Some(Overlap { key: std::mem::replace(signs, key), stage: Stage::Switched(now) })
+            Some(Overlap { key: std::mem::replace(signing, key), stage: Stage::Switched(now) })
         }
         Some(Overlap { stage: Stage::Switched(_), .. }) => None,
     };
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_and_a_later_version_is_not() {
+    fn keys_round_trip_and_a_newer_version_is_rejected() {
         let plain = r#"{"caCertificate":"c","caKey":"k","serviceAccountKey":"s"}"#;
         let rotated = plain.replace('}', concat!(
             r#","rotation":{"version":"1","generation":3,"#,

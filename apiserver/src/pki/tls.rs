@@ -19,7 +19,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The maximum length of a logged rejection, because an unauthenticated client controls the length of its certificate's
 /// fields.
-const LONGEST_REASON: usize = 300;
+const MAX_REASON_CHARS: usize = 300;
 
 fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
     PkiError::Crypto { what: what.into(), why: why.to_string() }
@@ -44,7 +44,7 @@ impl ServerTls {
     /// If a certificate or key is unusable.
     pub fn new(pki: &Pki) -> Result<Self, PkiError> {
         let clients: Arc<dyn ClientCertVerifier> = verifier(pki)?;
-        let mut config = tls::server(Arc::new(Possession(Arc::clone(&clients))))
+        let mut config = tls::server(Arc::new(ProofOfPossession(Arc::clone(&clients))))
             .with_cert_resolver(pki.server.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(ServerTls { config: Arc::new(config), clients })
@@ -58,10 +58,10 @@ impl ServerTls {
         if let Err(error) = self.clients.verify_client_cert(leaf, intermediates, now) {
             let user = identity.map(|i| i.user).unwrap_or_default();
             let why = format!("{error}: the certificate of {user:?}");
-            return Caller::Refused(why.chars().take(LONGEST_REASON).collect());
+            return Caller::Rejected(why.chars().take(MAX_REASON_CHARS).collect());
         }
         match identity {
-            Some(identity) => Caller::Known { identity, until: Some(end(chain, now)) },
+            Some(identity) => Caller::Known { identity, until: Some(chain_expiry(chain, now)) },
             None => Caller::anonymous(),
         }
     }
@@ -69,7 +69,7 @@ impl ServerTls {
 
 /// The earliest expiry in a valid chain. Certificates that have already expired are ignored, because verification did
 /// not need them.
-fn end(chain: &[CertificateDer<'_>], now: UnixTime) -> UnixTime {
+fn chain_expiry(chain: &[CertificateDer<'_>], now: UnixTime) -> UnixTime {
     let ends = chain.iter().filter_map(|der| {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
@@ -81,9 +81,9 @@ fn end(chain: &[CertificateDer<'_>], now: UnixTime) -> UnixTime {
 /// Accepts any certificate whose key the client proves to have. The inner verifier checks the handshake signatures and
 /// supplies the CA hints.
 #[derive(Debug)]
-struct Possession(Arc<dyn ClientCertVerifier>);
+struct ProofOfPossession(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for Possession {
+impl ClientCertVerifier for ProofOfPossession {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -159,15 +159,15 @@ mod tests {
     }
 
     /// Why a certificate is rejected at a given time.
-    fn refusal(tls: &ServerTls, pair: &Pair, seconds: u64) -> String {
+    fn rejection(tls: &ServerTls, pair: &Pair, seconds: u64) -> String {
         match tls.caller(&pair.der().unwrap().0, at(seconds)) {
-            Caller::Refused(why) => why,
+            Caller::Rejected(why) => why,
             known => panic!("{known:?}"),
         }
     }
 
     #[test]
-    fn a_certificate_of_the_cluster_is_believed_to_its_end() {
+    fn cluster_certificate_is_accepted_until_it_expires() {
         let (_dir, pki) = pki();
         let tls = ServerTls::new(&pki).unwrap();
         let end = MADE + 365 * DAY;
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_why() {
+    fn rejections_give_the_reason() {
         let ((_dir, pki), (_other_dir, other)) = (pki(), pki());
         let tls = ServerTls::new(&pki).unwrap();
         let cases = [
@@ -194,12 +194,15 @@ mod tests {
             (&other.admin.pair_at(made()), MADE, "BadSignature"),
         ];
         for (pair, now, why) in cases {
-            let said = refusal(&tls, pair, now);
-            assert!(said.contains(why), "{why}: {said}");
-            assert!(said.contains("the certificate of \"kube"), "{said}");
+            let reason = rejection(&tls, pair, now);
+            assert!(reason.contains(why), "{why}: {reason}");
+            assert!(reason.contains("the certificate of \"kube"), "{reason}");
         }
         let long = "x".repeat(10_000);
-        let said = refusal(&tls, &other.issue_client(&long, None, made()).unwrap(), MADE);
-        assert!(said.contains("BadSignature") && said.len() <= LONGEST_REASON, "{said}");
+        let truncated = rejection(&tls, &other.issue_client(&long, None, made()).unwrap(), MADE);
+        assert!(
+            truncated.contains("BadSignature") && truncated.len() <= MAX_REASON_CHARS,
+            "{truncated}"
+        );
     }
 }

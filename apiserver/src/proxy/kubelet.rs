@@ -9,7 +9,7 @@ use crate::authz::{self, Attributes};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::http::body::{self, Body, RequestBody};
-use crate::http::forward::{pass_back, refused_redirect, strip_hop_headers, switch};
+use crate::http::forward::{reject_redirect, stream_response, strip_hop_headers, switch};
 use crate::outbound::kubelets::{self, Kubelet};
 use crate::proxy::translation::Translation;
 use bytes::Bytes;
@@ -43,21 +43,21 @@ pub async fn to_kubelet(
     let translation = Translation::of(&parts.headers, &cx.info.subresource);
     let mut request = outgoing(&parts, &path, &kubelet, body)?;
     if let Some(translation) = &translation {
-        translation.ask_for_spdy(&mut request);
+        translation.request_spdy(&mut request);
     }
     let sender = api.kubelets.connect(&kubelet).await;
     let mut sender = sender.map_err(|why| kubelets::unreachable(&kubelet, why))?;
-    let answer = sender
+    let backend = sender
         .send_request(request)
         .await
         .map_err(|e| kubelets::unreachable(&kubelet, format!("failed to send the request: {e}")))?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+    if backend.status() == StatusCode::SWITCHING_PROTOCOLS {
         return match translation {
-            Some(translation) => translation.switch(&api.stopping, cx, on_upgrade, answer),
-            None => switch(&api.stopping, on_upgrade, answer),
+            Some(translation) => translation.switch(&api.stopping, cx, on_upgrade, backend),
+            None => switch(&api.stopping, on_upgrade, backend),
         };
     }
-    Ok(refused_redirect(&answer).unwrap_or_else(|| pass_back(answer, sender)))
+    Ok(reject_redirect(&backend).unwrap_or_else(|| stream_response(backend, sender)))
 }
 
 /// The node a request is for, and the path at its kubelet. None for the log of a pod that has no node
@@ -96,10 +96,10 @@ fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError
 
 /// A GET that upgrades has the effect of a POST, so it needs the `create` permission.
 pub(crate) fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
-    let mut asked = Attributes::of(&cx.info, "");
-    asked.verb = "create";
-    let decided = api.authorizer.decide(&cx.identity, &asked);
-    decided.map(|_| ()).map_err(|why| authz::forbidden(&cx.identity, &asked, &why))
+    let mut attributes = Attributes::of(&cx.info, "");
+    attributes.verb = "create";
+    let decided = api.authorizer.decide(&cx.identity, &attributes);
+    decided.map(|_| ()).map_err(|why| authz::forbidden(&cx.identity, &attributes, &why))
 }
 
 fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Value, ApiError> {
@@ -120,7 +120,7 @@ fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
     };
     let (main, init, ephemeral) =
         (names("containers"), names("initContainers"), names("ephemeralContainers"));
-    let Some(asked) = cx.query.text("container") else {
+    let Some(requested) = cx.query.text("container") else {
         let default =
             pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
         return match (default.filter(|d| main.contains(d)), main.as_slice()) {
@@ -138,10 +138,10 @@ fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
             }
         };
     };
-    if main.iter().chain(&init).chain(&ephemeral).any(|c| *c == asked) {
-        Ok(asked.into())
+    if main.iter().chain(&init).chain(&ephemeral).any(|c| *c == requested) {
+        Ok(requested.into())
     } else {
-        Err(ApiError::bad_request(format!("container {asked} is not valid for pod {name}")))
+        Err(ApiError::bad_request(format!("container {requested} is not valid for pod {name}")))
     }
 }
 

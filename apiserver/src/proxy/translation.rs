@@ -9,7 +9,7 @@ use crate::http::forward::{self, Stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
-use rkube_streaming::spdy::{self, Wanted};
+use rkube_streaming::spdy::{self, StreamOptions};
 use rkube_streaming::websocket;
 use tokio_util::sync::CancellationToken;
 
@@ -50,7 +50,7 @@ impl Translation {
     }
 
     /// Turns the request for the kubelet into one for SPDY.
-    pub fn ask_for_spdy<T>(&self, request: &mut Request<T>) {
+    pub fn request_spdy<T>(&self, request: &mut Request<T>) {
         *request.method_mut() = Method::POST;
         let headers = request.headers_mut();
         for name in WEBSOCKET_HEADERS {
@@ -74,10 +74,10 @@ impl Translation {
         stopping: &CancellationToken,
         cx: &Cx,
         on_upgrade: Option<OnUpgrade>,
-        mut answer: Response<hyper::body::Incoming>,
+        mut backend: Response<hyper::body::Incoming>,
     ) -> Result<Response<Body>, ApiError> {
         let flag = |name: &str| cx.query.flag(name) == Some(true);
-        let wanted = Wanted {
+        let wanted = StreamOptions {
             stdin: flag("stdin"),
             stdout: flag("stdout"),
             stderr: flag("stderr"),
@@ -90,7 +90,7 @@ impl Translation {
                 false => websocket::tunnel(client, kubelet).await,
             }
         };
-        forward::upgrade(stopping, on_upgrade, &mut answer, joined)?;
+        forward::upgrade(stopping, on_upgrade, &mut backend, joined)?;
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let headers = response.headers_mut();
@@ -126,7 +126,7 @@ mod tests {
         let tunnel = Translation::of(&headers(websocket::PORT_FORWARD), "portforward").unwrap();
         let mut request = Request::new(());
         *request.headers_mut() = headers(websocket::PORT_FORWARD);
-        tunnel.ask_for_spdy(&mut request);
+        tunnel.request_spdy(&mut request);
         assert_eq!(request.method(), Method::POST);
         assert_eq!(request.headers()[STREAM_PROTOCOL], "portforward.k8s.io");
         assert!(!request.headers().contains_key(header::SEC_WEBSOCKET_KEY));

@@ -1,7 +1,7 @@
 //! The `binding` subresource, which assigns a pod to a node once.
 
 use super::metadata;
-use super::update::{Change, modify_value, unmet};
+use super::update::{Change, modify_value, precondition_failed};
 use crate::admission::{Attributes, Operation};
 use crate::context::Cx;
 use crate::core::Core;
@@ -73,21 +73,21 @@ fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
     let target = &binding["target"];
     let kind = target["kind"].as_str().unwrap_or("");
     let node = target["name"].as_str().unwrap_or("");
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     if !matches!(kind, "" | "Node") {
-        faults.push(FieldError::NotSupported {
+        errors.push(FieldError::NotSupported {
             path: "target.kind".into(),
             value: kind.into(),
             supported: vec!["Node".into(), "<empty>".into()],
         });
     }
     if node.is_empty() {
-        faults.push(FieldError::Required { path: "target.name".into(), detail: String::new() });
+        errors.push(FieldError::Required { path: "target.name".into(), detail: String::new() });
     }
-    if faults.is_empty() {
+    if errors.is_empty() {
         Ok(node.into())
     } else {
-        Err(ApiError::invalid("", "Binding", name, &faults))
+        Err(ApiError::invalid("", "Binding", name, &errors))
     }
 }
 
@@ -122,11 +122,11 @@ async fn bind(
         if gates {
             return Err(conflict(format!("pod {name} has non-empty .spec.schedulingGates")));
         }
-        let asked = rkube_api::meta::metadata_str(binding, "resourceVersion");
+        let expected = rkube_api::meta::metadata_str(binding, "resourceVersion");
         let found = rkube_api::meta::metadata_str(old, "resourceVersion");
-        if !asked.is_empty() && asked != found {
+        if !expected.is_empty() && expected != found {
             let key = key_of(kind, &cx.info.namespace, name);
-            return Err(unmet(kind, &key, "ResourceVersion", asked, found));
+            return Err(precondition_failed(kind, &key, "ResourceVersion", expected, found));
         }
         let uid = binding["metadata"]["uid"].as_str().unwrap_or("");
         let mut new = old.clone();
@@ -139,9 +139,9 @@ async fn bind(
         }
         set_scheduled(&mut new, &metadata::time(cx.now));
         if carry_metadata(binding, &mut new) {
-            let faults = kind.strategy.validate(&new);
-            if !faults.is_empty() {
-                return Err(ApiError::invalid("", "Pod", name, &faults));
+            let errors = kind.strategy.validate(&new);
+            if !errors.is_empty() {
+                return Err(ApiError::invalid("", "Pod", name, &errors));
             }
         }
         Ok(new)

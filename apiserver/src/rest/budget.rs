@@ -24,9 +24,9 @@ const RETRY_SECONDS: u32 = 10;
 #[derive(Debug, PartialEq)]
 pub enum Allowed {
     /// Even if the pod changes in the meantime.
-    Surely,
+    Always,
     /// Only if the pod is unchanged, because it would count against the budget once it becomes ready.
-    AsSeen,
+    IfUnchanged,
 }
 
 /// Allows or rejects the eviction of a pod. An eviction that counts is first recorded in the budget.
@@ -35,7 +35,7 @@ pub enum Allowed {
 ///
 /// 429 if the budget is exhausted, 500 if the pod has more than one budget.
 pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<Allowed, ApiError> {
-    if let Some(allowed) = beyond_budgets(pod) {
+    if let Some(allowed) = exempt_from_budgets(pod) {
         return Ok(allowed);
     }
     let kind = api.kind(RESOURCE)?;
@@ -48,7 +48,7 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
         }
     }
     let budget = match budgets.as_slice() {
-        [] => return Ok(Allowed::Surely),
+        [] => return Ok(Allowed::Always),
         [budget] => budget,
         _ => {
             return Err(ApiError::new(
@@ -57,22 +57,22 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
             ));
         }
     };
-    if may_go_unready(budget, pod) {
-        return Ok(Allowed::AsSeen);
+    if may_evict_unready(budget, pod) {
+        return Ok(Allowed::IfUnchanged);
     }
     let mut own = Cx::own(RESOURCE, &cx.info.namespace)?.in_term(cx.term);
     own.info.name = metadata::name(budget).to_owned();
     let change = Change { trusted: true, ..Change::plain(Target::Status, "status", dry) };
     let spent = modify_value(api, &own, kind, &change, |old| spend_one(old, pod, cx.now)).await;
-    spent.map(|_| Allowed::Surely)
+    spent.map(|_| Allowed::Always)
 }
 
 /// Allows the eviction of pods that never count against a budget: terminating, finished and pending ones.
-fn beyond_budgets(pod: &Value) -> Option<Allowed> {
+fn exempt_from_budgets(pod: &Value) -> Option<Allowed> {
     match pod["status"]["phase"].as_str() {
-        _ if pod["metadata"]["deletionTimestamp"].is_string() => Some(Allowed::Surely),
-        Some("Succeeded" | "Failed") => Some(Allowed::Surely),
-        Some("Pending") => Some(Allowed::AsSeen),
+        _ if pod["metadata"]["deletionTimestamp"].is_string() => Some(Allowed::Always),
+        Some("Succeeded" | "Failed") => Some(Allowed::Always),
+        Some("Pending") => Some(Allowed::IfUnchanged),
         _ => None,
     }
 }
@@ -88,7 +88,7 @@ fn covers(budget: &Value, pod: &Value) -> bool {
 }
 
 /// Whether a pod that is not ready may be evicted without counting against the budget.
-fn may_go_unready(budget: &Value, pod: &Value) -> bool {
+fn may_evict_unready(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.into_iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
     if ready {
@@ -108,7 +108,7 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
     let observed = status["observedGeneration"].as_i64().unwrap_or(0);
     if observed < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
         let why = format!("The disruption budget {name} is still being processed by the server.");
-        return Err(refusal(why, Some(RETRY_SECONDS)));
+        return Err(budget_violation(why, Some(RETRY_SECONDS)));
     }
     let forbidden = |why| Err(ApiError::forbidden("policy", "poddisruptionbudgets", name, why));
     let left = status["disruptionsAllowed"].as_i64().unwrap_or(0);
@@ -127,7 +127,7 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
             count("desiredHealthy"),
             count("currentHealthy")
         );
-        return Err(refusal(why, None));
+        return Err(budget_violation(why, None));
     }
     let mut new = budget.clone();
     let status = &mut new["status"];
@@ -135,7 +135,7 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
     if !status["disruptedPods"].is_object() {
         status["disruptedPods"] = json!({});
     }
-    status["disruptedPods"][metadata::name(pod)] = metadata::time(noted_at(pod, now)).into();
+    status["disruptedPods"][metadata::name(pod)] = metadata::time(disruption_time(pod, now)).into();
     if left == 1 {
         set_used_up(status, &metadata::time(now));
     }
@@ -145,7 +145,7 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
 /// The time to record in `disruptedPods`. The entry has no UID, so the controller recognizes a new pod of the same name
 /// by its being created after this time. Timestamps have whole seconds, and the new pod may be created within this
 /// second.
-fn noted_at(pod: &Value, now: Timestamp) -> Timestamp {
+fn disruption_time(pod: &Value, now: Timestamp) -> Timestamp {
     let created = metadata_str(pod, "creationTimestamp").parse().unwrap_or(now);
     created.max(now - SignedDuration::from_secs(1))
 }
@@ -171,7 +171,7 @@ fn set_used_up(status: &mut Value, time: &str) {
     }
 }
 
-fn refusal(why: String, retry_after_seconds: Option<u32>) -> ApiError {
+fn budget_violation(why: String, retry_after_seconds: Option<u32>) -> ApiError {
     let mut error = ApiError::new(
         Reason::TooManyRequests,
         "Cannot evict pod as it would violate the pod's disruption budget.",
@@ -201,9 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn a_note_is_older_than_any_successor_and_never_than_its_pod() {
+    fn disruption_time_is_before_any_successor_but_not_before_the_pod() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        assert_eq!([9, 1, 0, -5].map(|now| noted_at(&pod("p"), at(now))), [8, 0, 0, 0].map(at));
+        assert_eq!(
+            [9, 1, 0, -5].map(|now| disruption_time(&pod("p"), at(now))),
+            [8, 0, 0, 0].map(at)
+        );
     }
 
     #[test]
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_that_is_not_worked_out_holds_everything_up() {
+    fn unobserved_budget_blocks_evictions() {
         let mut new = budget(5);
         new["metadata"]["generation"] = 2.into();
         let error = spend_one(&new, &pod("p"), Timestamp::UNIX_EPOCH).unwrap_err();
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_covered_and_who_may_go_anyway() {
+    fn budget_covers_selected_pods_except_unready_and_finished_ones() {
         let pod = |labels: Value, ready: &str| {
             json!({"metadata": {"labels": labels},
                 "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}})
@@ -238,11 +241,11 @@ mod tests {
         assert!(covers(&budget(1), &ours));
         assert!(!covers(&budget(1), &pod(json!({}), "True")));
         assert!(!covers(&json!({"spec": {}}), &ours));
-        assert!(!may_go_unready(&budget(0), &ours));
-        assert!(may_go_unready(&budget(0), &pod(json!({}), "False")));
-        assert_eq!(beyond_budgets(&ours), None);
-        let phase = |phase: &str| beyond_budgets(&json!({"status": {"phase": phase}}));
-        assert_eq!(phase("Pending"), Some(Allowed::AsSeen));
-        assert_eq!(phase("Failed"), Some(Allowed::Surely));
+        assert!(!may_evict_unready(&budget(0), &ours));
+        assert!(may_evict_unready(&budget(0), &pod(json!({}), "False")));
+        assert_eq!(exempt_from_budgets(&ours), None);
+        let phase = |phase: &str| exempt_from_budgets(&json!({"status": {"phase": phase}}));
+        assert_eq!(phase("Pending"), Some(Allowed::IfUnchanged));
+        assert_eq!(phase("Failed"), Some(Allowed::Always));
     }
 }

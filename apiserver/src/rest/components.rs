@@ -7,24 +7,24 @@ use serde_json::{Value, json};
 
 /// The status of all components.
 pub async fn list(api: &Core) -> Vec<Value> {
-    parts(&members::list(api).await)
+    components(&members::list(api).await)
 }
 
-fn parts(members: &[Value]) -> Vec<Value> {
-    let is_well = |m: &&Value| m["status"]["health"] == "Ok";
+fn components(members: &[Value]) -> Vec<Value> {
+    let is_healthy = |m: &&Value| m["status"]["health"] == "Ok";
     let leader = members.iter().find(|m| m["status"]["role"] == "leader");
     let led = match leader {
         None => Err("the cluster has no leader".to_owned()),
-        Some(leader) if is_well(&leader) => Ok("ok"),
+        Some(leader) if is_healthy(&leader) => Ok("ok"),
         Some(leader) => Err(text(&leader["status"]["health"])),
     };
-    let mut all = vec![part("controller-manager", led.clone())];
+    let mut all = vec![component("controller-manager", led.clone())];
     all.extend(members.iter().enumerate().map(|(index, member)| {
         let state =
-            if is_well(&member) { Ok("ok") } else { Err(text(&member["status"]["health"])) };
-        part(&format!("etcd-{index}"), state)
+            if is_healthy(&member) { Ok("ok") } else { Err(text(&member["status"]["health"])) };
+        component(&format!("etcd-{index}"), state)
     }));
-    all.push(part("scheduler", led));
+    all.push(component("scheduler", led));
     all
 }
 
@@ -32,7 +32,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn part(name: &str, state: Result<&str, String>) -> Value {
+fn component(name: &str, state: Result<&str, String>) -> Value {
     let condition = match state {
         Ok(message) => json!({"type": "Healthy", "status": "True", "message": message}),
         Err(why) => json!({"type": "Healthy", "status": "False", "message": why}),
@@ -46,10 +46,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_as_well_as_their_members() {
+    fn component_health_follows_member_health() {
         let member = |role: &str, health: &str| json!({"status": {"role": role, "health": health}});
         let shown = |members: &[Value]| -> Vec<(String, String)> {
-            let all = parts(members);
+            let all = components(members);
             all.iter()
                 .map(|p| (text(&p["metadata"]["name"]), text(&p["conditions"][0]["status"])))
                 .collect()

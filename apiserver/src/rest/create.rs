@@ -2,7 +2,7 @@
 
 use super::metadata;
 use super::respond::{respond, respond_value};
-use crate::admission::{self, Attributes, Operation, namespace_fault, namespace_key, quota};
+use crate::admission::{self, Attributes, Operation, namespace_error, namespace_key, quota};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::crd::{served, versions};
@@ -11,7 +11,7 @@ use crate::http::codec;
 use crate::http::negotiate::{self, Encoding};
 use crate::ids;
 use crate::object::key_of;
-use crate::storage::Settled;
+use crate::storage::Proposed;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use rkube_api::patch::{Writer, managed, track_update};
@@ -31,12 +31,12 @@ pub fn terminating() -> ApiError {
 }
 
 /// The maximum number of attempts when a generated name or an allocated address is taken, as in upstream.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 /// The result of a create.
 pub enum Created {
     /// The stored object.
-    Kept(Arc<Object>),
+    Stored(Arc<Object>),
     /// The object that a dry run would have stored.
     Dry(Value),
 }
@@ -63,7 +63,7 @@ pub async fn create(
         ));
     }
     match create_value(api, cx, kind, value, dry, false).await? {
-        Created::Kept(object) => {
+        Created::Stored(object) => {
             cx.audit.name(&object.key.name);
             respond(cx, kind, StatusCode::CREATED, &object)
         }
@@ -148,23 +148,25 @@ pub async fn create_value(
             api.storage.propose(cx.term, conditions.all.clone(), vec![write]).await?
         };
         match settled {
-            Settled::Applied(objects) => {
+            Proposed::Applied(objects) => {
                 let object = objects.into_iter().next().flatten();
                 let object = object.ok_or_else(|| {
                     ApiError::internal("the store returned no object for the write")
                 })?;
-                return versions::shown_one(&api.webhooks, kind, object).await.map(Created::Kept);
+                return versions::to_served_one(&api.webhooks, kind, object)
+                    .await
+                    .map(Created::Stored);
             }
-            Settled::Refused { precondition, current } => {
+            Proposed::PreconditionFailed { precondition, current } => {
                 let failed = conditions.meaning(precondition);
                 let again = match failed {
                     Failed::Name => generated,
                     Failed::Allocated => true,
                     Failed::Namespace | Failed::Definition => false,
                 };
-                match unallocated.as_ref().filter(|_| again && attempt < ATTEMPTS) {
+                match unallocated.as_ref().filter(|_| again && attempt < MAX_ATTEMPTS) {
                     Some(unallocated) => admitted.object.clone_from(unallocated),
-                    None => return Err(failed.refusal(kind, &key, generated, current.is_some())),
+                    None => return Err(failed.error(kind, &key, generated, current.is_some())),
                 }
             }
         }
@@ -183,7 +185,7 @@ fn complete(cx: &Cx, kind: &Kind, id: TypeId, value: &mut Value, managed: bool) 
     if !managed {
         track(cx, kind, id, value);
     }
-    cx.warn(metadata::drop_twin_owners(value));
+    cx.warn(metadata::dedup_owner_references(value));
 }
 
 /// Generates the name, allocates addresses and ports, and validates the object. Returns the
@@ -203,10 +205,10 @@ async fn allocate(
     let view = api.storage.view();
     let value = &mut admitted.object;
     let wanted = admission::allocate(&api.config, &view, kind, value, None, attempt)?;
-    let faults = kind.strategy.validate(value);
-    if !faults.is_empty() {
+    let errors = kind.strategy.validate(value);
+    if !errors.is_empty() {
         let name = metadata::name(value);
-        return Err(ApiError::invalid(&kind.group, &kind.kind, name, &faults));
+        return Err(ApiError::invalid(&kind.group, &kind.kind, name, &errors));
     }
     api.admission.validate(admitted).await?;
     if attempt == 1 {
@@ -250,19 +252,19 @@ impl Conditions {
     }
 
     /// The subject of the precondition at this index.
-    fn meaning(&self, place: usize) -> Failed {
-        self.about.get(place).copied().unwrap_or(Failed::Allocated)
+    fn meaning(&self, index: usize) -> Failed {
+        self.about.get(index).copied().unwrap_or(Failed::Allocated)
     }
 }
 
 impl Failed {
     /// The error for the client. `exists` is whether an object exists at the precondition's key.
-    fn refusal(self, kind: &Kind, key: &Key, generated: bool, there: bool) -> ApiError {
+    fn error(self, kind: &Kind, key: &Key, generated: bool, exists: bool) -> ApiError {
         let (group, plural) = (&kind.group, &kind.plural);
         match self {
             Failed::Name if generated => ApiError::generated_name_taken(group, plural, &key.name),
             Failed::Name => ApiError::already_exists(group, plural, &key.name),
-            Failed::Namespace => namespace_fault(kind, &key.namespace, &key.name, there),
+            Failed::Namespace => namespace_error(kind, &key.namespace, &key.name, exists),
             Failed::Definition => terminating(),
             Failed::Allocated => {
                 let why = "an IP address or port was allocated concurrently";
@@ -302,7 +304,7 @@ async fn dry_checks(api: &Core, kind: &Kind, key: &Key) -> Result<(), ApiError> 
     if kind.namespaced {
         let namespace = view.get(&namespace_key(&key.namespace));
         if namespace.as_ref().is_none_or(|n| n.header.terminating) {
-            return Err(namespace_fault(kind, &key.namespace, &key.name, namespace.is_some()));
+            return Err(namespace_error(kind, &key.namespace, &key.name, namespace.is_some()));
         }
     }
     match view.get(key) {
@@ -312,6 +314,6 @@ async fn dry_checks(api: &Core, kind: &Kind, key: &Key) -> Result<(), ApiError> 
 }
 
 /// Whether an error is `AlreadyExists`.
-pub fn is_already_there(error: &ApiError) -> bool {
+pub fn is_already_exists(error: &ApiError) -> bool {
     error.reason == Reason::AlreadyExists
 }

@@ -22,7 +22,7 @@ use rkube_store::{Key, Object};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const ATTEMPTS: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
 const ORPHAN: &str = "orphan";
@@ -137,9 +137,9 @@ impl Deletion {
             ));
         }
         let revision = object.revision.to_string();
-        if let Some(asked) = self.revision.as_deref().filter(|r| *r != revision) {
+        if let Some(expected) = self.revision.as_deref().filter(|r| *r != revision) {
             return conflict(format!(
-                "the ResourceVersion in the precondition ({asked}) does not match the ResourceVersion in record ({revision}). The object might have been modified"
+                "the ResourceVersion in the precondition ({expected}) does not match the ResourceVersion in record ({revision}). The object might have been modified"
             ));
         }
         Ok(())
@@ -181,12 +181,12 @@ pub async fn delete(
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
     let deleted = match deleted {
         Deleted::Terminating(object) => {
-            Deleted::Terminating(versions::shown_one(&api.webhooks, kind, object).await?)
+            Deleted::Terminating(versions::to_served_one(&api.webhooks, kind, object).await?)
         }
         other => other,
     };
     match deleted {
-        Deleted::Gone(object) if kind.comes_back_deleted => {
+        Deleted::Gone(object) if kind.returns_deleted_object => {
             respond(cx, kind, StatusCode::OK, &object)
         }
         Deleted::Gone(object) => {
@@ -207,8 +207,8 @@ pub async fn delete_key(
     key: &Key,
     deletion: &Deletion,
 ) -> Result<Option<Deleted>, ApiError> {
-    let mut state = State::known(api);
-    for _ in 0..ATTEMPTS {
+    let mut state = State::local(api);
+    for _ in 0..MAX_ATTEMPTS {
         let current = state.view().get(key);
         let fits = current.as_ref().map_or(Ok(()), |o| deletion.check_preconditions(kind, o));
         let Some(current) = current.filter(|_| fits.is_ok() || state.is_fresh()) else {
@@ -348,10 +348,11 @@ pub async fn delete_collection(
     let selection: &Selection = &options.selection;
     let scope = selection.scope(kind, &cx.info.namespace, None);
     let view = api.storage.fresh_view().await?;
-    let most = if options.limit == 0 { usize::MAX } else { options.limit };
+    let limit = if options.limit == 0 { usize::MAX } else { options.limit };
     let all: Vec<Arc<Object>> = view.range(&scope, None).collect();
-    let all = versions::shown(&api.webhooks, kind, all).await?.into_iter();
-    let objects: Vec<Arc<Object>> = all.filter(|o| selection.matches(kind, o)).take(most).collect();
+    let all = versions::to_served(&api.webhooks, kind, all).await?.into_iter();
+    let objects: Vec<Arc<Object>> =
+        all.filter(|o| selection.matches(kind, o)).take(limit).collect();
     for object in &objects {
         delete_key(api, cx, kind, &object.key, &deletion).await?;
     }
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_shorten_and_never_lengthen() {
+    fn second_delete_can_only_shorten_the_grace_period() {
         let registry = rkube_api::registry::builtin();
         let pods = registry.resource("", "v1", "pods").unwrap();
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The maximum number of attempts when the pod changes concurrently.
-const ATTEMPTS: u32 = 20;
+const MAX_ATTEMPTS: u32 = 20;
 
 /// Handles a POST to a pod's `eviction`.
 ///
@@ -66,22 +66,22 @@ async fn evict(api: &Arc<Core>, cx: &Cx, kind: &Kind, deletion: &Deletion) -> Re
         let pod = api.storage.fresh_view().await?.get(&key).ok_or_else(not_found)?;
         let pod = value_of(kind, &pod)?;
         let allowed = budget::spend(api, cx, &pod, deletion.dry).await?;
-        let mut sure = deletion.clone();
-        if allowed == Allowed::AsSeen && sure.revision.is_none() {
-            sure.revision = Some(metadata_str(&pod, "resourceVersion").into());
+        let mut guarded = deletion.clone();
+        if allowed == Allowed::IfUnchanged && guarded.revision.is_none() {
+            guarded.revision = Some(metadata_str(&pod, "resourceVersion").into());
         }
         let done = async {
-            announce(api, cx, kind, &mut sure).await?;
-            delete_key(api, cx, kind, &key, &sure).await?.ok_or_else(not_found)
+            mark_disruption_target(api, cx, kind, &mut guarded).await?;
+            delete_key(api, cx, kind, &key, &guarded).await?.ok_or_else(not_found)
         };
         match done.await {
             Ok(_) => return Ok(()),
             // The pod has changed, so check its budget again.
             Err(error)
                 if error.reason == Reason::Conflict
-                    && allowed == Allowed::AsSeen
+                    && allowed == Allowed::IfUnchanged
                     && deletion.revision.is_none()
-                    && attempt < ATTEMPTS =>
+                    && attempt < MAX_ATTEMPTS =>
             {
                 attempt += 1;
             }
@@ -92,7 +92,7 @@ async fn evict(api: &Arc<Core>, cx: &Cx, kind: &Kind, deletion: &Deletion) -> Re
 
 /// Sets the pod's `DisruptionTarget` condition. A resource version precondition of the deletion is updated to the
 /// revision of this write.
-async fn announce(
+async fn mark_disruption_target(
     api: &Arc<Core>,
     cx: &Cx,
     kind: &Kind,
@@ -103,14 +103,14 @@ async fn announce(
     }
     let change = Change { trusted: true, ..Change::plain(Target::Status, "status", false) };
     let changed = modify_value(api, cx, kind, &change, |old| {
-        for (asked, field, word) in [
+        for (precondition, field, word) in [
             (&deletion.uid, "uid", "UID"),
             (&deletion.revision, "resourceVersion", "ResourceVersion"),
         ] {
             let found = metadata_str(old, field);
-            if let Some(asked) = asked.as_ref().filter(|asked| *asked != found) {
+            if let Some(expected) = precondition.as_ref().filter(|asked| *asked != found) {
                 let why = format!(
-                    "the {word} in the precondition ({asked}) does not match the {word} in record ({found}). The object might have been deleted and then recreated"
+                    "the {word} in the precondition ({expected}) does not match the {word} in record ({found}). The object might have been deleted and then recreated"
                 );
                 return Err(ApiError::conflict("", "Pod", &cx.info.name, why));
             }
@@ -119,7 +119,7 @@ async fn announce(
         set_condition(&mut new, &metadata::time(cx.now));
         Ok(new)
     });
-    if let (Changed::Kept(object), Some(revision)) = (changed.await?, &mut deletion.revision) {
+    if let (Changed::Stored(object), Some(revision)) = (changed.await?, &mut deletion.revision) {
         *revision = object.revision.to_string();
     }
     Ok(())

@@ -34,19 +34,19 @@ impl Host {
         Host { api, _dir: dir }
     }
 
-    async fn ask(
+    async fn send(
         &self,
         method: Method,
         path: &str,
         (name, value): (&str, &str),
         body: &Value,
     ) -> (u16, Value) {
-        let (head, text) = self.answer(method, path, (name, value), body).await;
+        let (head, text) = self.send_raw(method, path, (name, value), body).await;
         (head.status.as_u16(), serde_json::from_str(&text).unwrap_or(Value::Null))
     }
 
     /// Sends a request and returns the response's head and text.
-    async fn answer(
+    async fn send_raw(
         &self,
         method: Method,
         path: &str,
@@ -67,15 +67,15 @@ impl Host {
     }
 
     async fn get(&self, path: &str) -> (u16, Value) {
-        self.ask(Method::GET, path, ("accept", "application/json"), &Value::Null).await
+        self.send(Method::GET, path, ("accept", "application/json"), &Value::Null).await
     }
 
     async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
-        self.ask(Method::POST, path, ("content-type", "application/json"), body).await
+        self.send(Method::POST, path, ("content-type", "application/json"), body).await
     }
 
     async fn patch(&self, path: &str, body: &Value) -> (u16, Value) {
-        self.ask(Method::PATCH, path, ("content-type", MERGE), body).await
+        self.send(Method::PATCH, path, ("content-type", MERGE), body).await
     }
 
     /// Watches `path` and returns the event with the given revision. Other events are skipped, because the leader may
@@ -116,7 +116,7 @@ fn collection(kind: &Kind) -> String {
 }
 
 #[tokio::test]
-async fn every_kind_goes_the_whole_way() {
+async fn every_kind_supports_the_standard_verbs() {
     let host = Host::start().await;
     let samples = samples();
     let can_be_made = |kind: &&Arc<Kind>| kind.verbs.iter().any(|verb| verb == "create");
@@ -135,11 +135,11 @@ async fn every_kind_goes_the_whole_way() {
         if kind.namespaced {
             object["metadata"]["namespace"] = "default".into();
         }
-        way_of(&host, kind, &name, &object).await;
+        check_verbs(&host, kind, &name, &object).await;
     }
 }
 
-async fn way_of(host: &Host, kind: &Kind, name: &str, object: &Value) {
+async fn check_verbs(host: &Host, kind: &Kind, name: &str, object: &Value) {
     let all = collection(kind);
     let one = format!("{all}/{name}");
     let what = &kind.plural;
@@ -158,7 +158,7 @@ async fn way_of(host: &Host, kind: &Kind, name: &str, object: &Value) {
         format!("{all}?watch=1&resourceVersion={since}&fieldSelector=metadata.name%3D{name}");
     let event = host.event_of(&watch, &patched["metadata"]["resourceVersion"]).await;
     assert_eq!((&event["type"], &event["object"]), (&json!("MODIFIED"), &patched), "{what}");
-    let (_, table) = host.ask(Method::GET, &all, ("accept", TABLE), &Value::Null).await;
+    let (_, table) = host.send(Method::GET, &all, ("accept", TABLE), &Value::Null).await;
     let columns = table["columnDefinitions"].as_array().unwrap().len();
     assert_eq!(columns, kind.columns.len(), "{what}");
     let rows = table["rows"].as_array().unwrap();
@@ -171,7 +171,7 @@ async fn way_of(host: &Host, kind: &Kind, name: &str, object: &Value) {
     // The sample's UID differs from that of the created object.
     config["metadata"].as_object_mut().unwrap().remove("uid");
     let apply_type = ("content-type", "application/apply-patch+yaml");
-    let (code, applied) = host.ask(Method::PATCH, &apply, apply_type, &config).await;
+    let (code, applied) = host.send(Method::PATCH, &apply, apply_type, &config).await;
     assert_eq!(
         (code, &applied["metadata"]["labels"]["applied"]),
         (200, &json!("label")),
@@ -180,12 +180,12 @@ async fn way_of(host: &Host, kind: &Kind, name: &str, object: &Value) {
     assert_eq!(applied["spec"], patched["spec"], "{what}: applying what is there changes nothing");
     let (_, patched) = host.get(&one).await;
     if kind.has_status && kind.subresource("status").is_some() {
-        let (code, answer) = host.get(&format!("{one}/status")).await;
-        assert_eq!((code, answer), (200, patched), "{what}/status");
+        let (code, fetched) = host.get(&format!("{one}/status")).await;
+        assert_eq!((code, fetched), (200, patched), "{what}/status");
     }
     let body = json!({"propagationPolicy": "Background"});
     let json_type = ("content-type", "application/json");
-    let (code, gone) = host.ask(Method::DELETE, &one, json_type, &body).await;
+    let (code, gone) = host.send(Method::DELETE, &one, json_type, &body).await;
     assert_eq!(code, 200, "{what}: {gone}");
 }
 
@@ -225,8 +225,8 @@ async fn a_jobs_pods_bear_its_generated_name_and_uid() {
     // Without a propagation policy, a Job's pods are orphaned.
     let one = format!("{jobs}/{}", made["metadata"]["name"].as_str().unwrap());
     let none = ("content-type", "application/json");
-    let (_, going) = host.ask(Method::DELETE, &one, none, &json!({})).await;
-    assert_eq!(going["metadata"]["finalizers"], json!(["orphan"]), "{going}");
+    let (_, terminating) = host.send(Method::DELETE, &one, none, &json!({})).await;
+    assert_eq!(terminating["metadata"]["finalizers"], json!(["orphan"]), "{terminating}");
 }
 
 #[tokio::test]
@@ -252,24 +252,24 @@ async fn a_pods_containers_are_resized_and_debugged_by_their_subresources() {
 }
 
 #[tokio::test]
-async fn who_makes_what_nothing_acts_on_is_told() {
+async fn creating_an_unimplemented_kind_returns_a_warning() {
     let host = Host::start().await;
     let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
         "metadata": {"name": "c"}, "spec": {}});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     let rule = json!({"apiVersion": "resource.k8s.io/v1", "kind": "DeviceTaintRule",
         "metadata": {"name": "r"}, "spec": {"taint": {"key": "k", "effect": "NoExecute"}}});
-    for (scope, plural, object, told) in [
+    for (scope, plural, object, warns) in [
         ("/apis/resource.k8s.io/v1", "devicetaintrules", &rule, true),
         ("/apis/resource.k8s.io/v1/namespaces/default", "resourceclaims", &claim, false),
         ("/api/v1/namespaces/default", "configmaps", &map, false),
     ] {
         let path = format!("{scope}/{plural}");
         let json_type = ("content-type", "application/json");
-        let (head, text) = host.answer(Method::POST, &path, json_type, object).await;
+        let (head, text) = host.send_raw(Method::POST, &path, json_type, object).await;
         assert_eq!(head.status, 201, "{text}");
         let warning = head.headers.get("warning").map(|v| v.to_str().unwrap().to_owned());
-        assert_eq!(warning.is_some_and(|w| w.contains("but nothing will")), told, "{plural}");
+        assert_eq!(warning.is_some_and(|w| w.contains("but nothing will")), warns, "{plural}");
     }
 }
 
@@ -291,7 +291,7 @@ async fn admin_access_to_devices_needs_a_label_on_the_namespace() {
         for (value, code) in [("yes", 422), ("true", 201)] {
             label(value).await;
             let json_type = ("content-type", "application/json");
-            let (head, text) = host.answer(Method::POST, &path, json_type, &object).await;
+            let (head, text) = host.send_raw(Method::POST, &path, json_type, &object).await;
             assert_eq!(head.status, code, "{text}");
         }
     }
@@ -304,13 +304,13 @@ async fn admin_access_to_devices_needs_a_label_on_the_namespace() {
         [("", &granted, 422), ("true", &granted, 200), ("", &reserved, 200)]
     {
         label(value).await;
-        let (answered, claim) = host.patch(&path, &json!({"status": status})).await;
-        assert_eq!(answered, code, "{claim}");
+        let (actual, claim) = host.patch(&path, &json!({"status": status})).await;
+        assert_eq!(actual, code, "{claim}");
     }
 }
 
 #[tokio::test]
-async fn a_namespace_means_nothing_to_what_belongs_to_none() {
+async fn namespace_is_dropped_from_cluster_scoped_objects() {
     let host = Host::start().await;
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "r", "namespace": "default"}, "rules": []});
@@ -332,7 +332,7 @@ async fn resources_are_kept_in_their_canonical_form() {
 }
 
 #[tokio::test]
-async fn answers_of_the_servers_own_have_upstreams_order_of_keys() {
+async fn generated_responses_have_upstream_key_order() {
     let host = Host::start().await;
     for (path, accept, text) in [
         (
@@ -351,8 +351,8 @@ async fn answers_of_the_servers_own_have_upstreams_order_of_keys() {
             r#"{"kind":"Table","apiVersion":"meta.k8s.io/v1","metadata":{"resourceVersion":""#,
         ),
     ] {
-        let (_, answer) = host.answer(Method::GET, path, ("accept", accept), &Value::Null).await;
-        assert!(answer.starts_with(text), "{path}: {answer}");
+        let (_, body) = host.send_raw(Method::GET, path, ("accept", accept), &Value::Null).await;
+        assert!(body.starts_with(text), "{path}: {body}");
     }
 }
 
@@ -374,7 +374,7 @@ async fn every_cluster_has_the_mandatory_objects() {
 }
 
 #[tokio::test]
-async fn a_pod_is_seen_by_its_peers_in_few_fields() {
+async fn pod_peer_exposes_only_a_few_fields_of_the_pod() {
     let host = Host::start().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}},
         "spec": {"containers": [{"name": "c", "image": "i", "env": [{"name": "K", "value": "secret"}],
@@ -400,7 +400,7 @@ async fn a_pod_is_seen_by_its_peers_in_few_fields() {
         (Method::POST, "/apis/rkube.dev/v1/namespaces/default/pods".to_owned()),
         (Method::DELETE, "/apis/rkube.dev/v1/namespaces/default/pods/p".into()),
     ] {
-        let (code, answer) = host.ask(method, &path, ("accept", "*/*"), &pod).await;
-        assert_eq!(code, 405, "{answer}");
+        let (code, body) = host.send(method, &path, ("accept", "*/*"), &pod).await;
+        assert_eq!(code, 405, "{body}");
     }
 }

@@ -22,9 +22,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// A body smaller than this is sent as one chunk with a `Content-Length`.
-const ONE_PIECE: usize = 256 * 1024;
+const MAX_BUFFERED_BYTES: usize = 256 * 1024;
 /// The chunk size of larger bodies.
-const PIECE: usize = 128 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The contents of a continue token. It is opaque to clients; the version is for the server's use.
 #[derive(Serialize, Deserialize)]
@@ -134,7 +134,7 @@ pub async fn list(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response
     let options = ListOptions::parse(kind, cx, false)?;
     if cx.accepted.shape == Shape::Metadata {
         let list_kind = format!("{}List", kind.kind);
-        return Err(negotiate::misshapen("PartialObjectMetadata", &list_kind, true));
+        return Err(negotiate::shape_mismatch("PartialObjectMetadata", &list_kind, true));
     }
     if options.stale {
         options::warn_stale(api, cx);
@@ -172,26 +172,26 @@ async fn page(
     let now = cx.now.as_second();
     let Some(token) = &options.continue_token else {
         let view = options.view(api, scope).await?;
-        return cut(api, &view, kind, options, scope, (None, None), now).await;
+        return read_page(api, &view, kind, options, scope, (None, None), now).await;
     };
     let (token, after) = Continue::decode(token, scope)?;
     let Ok(revision) = u64::try_from(token.rv) else {
         let view = options.latest(api, None).await?;
-        return cut(api, &view, kind, options, scope, (Some(&after), None), now).await;
+        return read_page(api, &view, kind, options, scope, (Some(&after), None), now).await;
     };
     if now.saturating_sub(token.since) > MAX_SECONDS {
-        return Err(too_late(&after, now));
+        return Err(continue_expired(&after, now));
     }
     // Another member may have served the first page.
     let view = options::exact(api, revision, scope).await.map_err(|error| match error.reason {
-        Reason::Expired => too_late(&after, now),
+        Reason::Expired => continue_expired(&after, now),
         _ => error,
     })?;
-    cut(api, &view, kind, options, scope, (Some(&after), token.remaining), token.since).await
+    read_page(api, &view, kind, options, scope, (Some(&after), token.remaining), token.since).await
 }
 
 /// 410 with a token that continues the list at the current revision.
-fn too_late(after: &Key, now: i64) -> ApiError {
+fn continue_expired(after: &Key, now: i64) -> ApiError {
     let mut error = ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
     );
@@ -200,7 +200,7 @@ fn too_late(after: &Key, now: i64) -> ApiError {
 }
 
 /// Reads the page of `view` that follows `after`. `remaining` is the number of objects from there on, if known.
-async fn cut(
+async fn read_page(
     api: &Core,
     view: &View,
     kind: &Kind,
@@ -210,26 +210,27 @@ async fn cut(
     since: i64,
 ) -> Result<Page, ApiError> {
     let selection = &options.selection;
-    let meant = |object: &Arc<Object>| selection.is_everything() || selection.matches(kind, object);
+    let is_selected =
+        |object: &Arc<Object>| selection.is_everything() || selection.matches(kind, object);
     // As in upstream, `resourceVersion=0` ignores the limit.
     let whole = options.limit == 0 || options.revision == Some(0);
-    let most = if whole { usize::MAX } else { options.limit };
+    let limit = if whole { usize::MAX } else { options.limit };
     // Read one extra object to find out whether there is another page.
-    let one_more = most.saturating_add(1);
+    let one_more = limit.saturating_add(1);
     let mut objects: Vec<Arc<Object>> = match selection.index_term(kind) {
         _ if kind.custom.is_some() && !selection.is_everything() => {
             // Selectors apply to the converted object, which may differ from the stored one.
             let all = view.range(scope, after).collect();
-            let all = versions::shown(&api.webhooks, kind, all).await?.into_iter();
-            all.filter(meant).take(one_more).collect()
+            let all = versions::to_served(&api.webhooks, kind, all).await?.into_iter();
+            all.filter(is_selected).take(one_more).collect()
         }
         Some(term) => view
             .indexed_after(&scope.resource, &term, after)
             .filter(|o| scope.contains(&o.key))
-            .filter(meant)
+            .filter(is_selected)
             .take(one_more)
             .collect(),
-        None => view.range(scope, after).filter(meant).take(one_more).collect(),
+        None => view.range(scope, after).filter(is_selected).take(one_more).collect(),
     };
     let mut page = Page {
         objects: Vec::new(),
@@ -237,8 +238,8 @@ async fn cut(
         continue_token: None,
         remaining: None,
     };
-    if objects.len() > most {
-        objects.truncate(most);
+    if objects.len() > limit {
+        objects.truncate(limit);
         if let Some(last) = objects.last() {
             let revision = view.revision() as i64;
             let count = || match after {
@@ -246,12 +247,12 @@ async fn cut(
                 Some(_) => view.range(scope, after).count(),
             };
             let before = selection.is_everything().then(|| remaining.unwrap_or_else(count));
-            page.remaining = before.map(|before| before.saturating_sub(most));
+            page.remaining = before.map(|before| before.saturating_sub(limit));
             page.continue_token =
                 Some(Continue::encode(revision, &last.key, since, page.remaining));
         }
     }
-    page.objects = versions::shown(&api.webhooks, kind, objects).await?;
+    page.objects = versions::to_served(&api.webhooks, kind, objects).await?;
     Ok(page)
 }
 
@@ -290,18 +291,18 @@ fn respond_json(cx: &Cx, kind: &Arc<Kind>, page: Page, shape: Shape) -> Response
         }
         Ok(())
     };
-    let pieces = Pieces {
+    let pieces = JsonChunks {
         head: Some(head),
         objects: page.objects.into_iter(),
         write,
         first: true,
         done: false,
     };
-    respond_pieces(cx, pieces, size, Encoding::Json)
+    respond_chunks(cx, pieces, size, Encoding::Json)
 }
 
 /// An iterator over the chunks of a JSON list.
-struct Pieces<F> {
+struct JsonChunks<F> {
     head: Option<String>,
     objects: std::vec::IntoIter<Arc<Object>>,
     write: F,
@@ -309,18 +310,18 @@ struct Pieces<F> {
     done: bool,
 }
 
-impl<F: Fn(&Object, &mut Vec<u8>) -> Result<(), ApiError>> Iterator for Pieces<F> {
+impl<F: Fn(&Object, &mut Vec<u8>) -> Result<(), ApiError>> Iterator for JsonChunks<F> {
     type Item = Result<Bytes, BoxError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
             return None;
         }
-        let mut piece = Vec::with_capacity(PIECE + 4096);
+        let mut piece = Vec::with_capacity(CHUNK_BYTES + 4096);
         if let Some(head) = self.head.take() {
             piece.extend_from_slice(head.as_bytes());
         }
-        while piece.len() < PIECE {
+        while piece.len() < CHUNK_BYTES {
             let Some(object) = self.objects.next() else {
                 piece.extend_from_slice(b"]}\n");
                 self.done = true;
@@ -339,7 +340,7 @@ impl<F: Fn(&Object, &mut Vec<u8>) -> Result<(), ApiError>> Iterator for Pieces<F
 }
 
 /// Sends a body in one chunk if it is small, and compressed if it is large and the client accepts gzip.
-fn respond_pieces(
+fn respond_chunks(
     cx: &Cx,
     pieces: impl Iterator<Item = Result<Bytes, BoxError>> + Send + 'static,
     size: usize,
@@ -348,7 +349,7 @@ fn respond_pieces(
     let zip = size > gzip::THRESHOLD && gzip::is_accepted(cx.header(header::ACCEPT_ENCODING));
     let body = if zip {
         Body::stream(futures::stream::iter(gzip::Gzipped::new(pieces)))
-    } else if size < ONE_PIECE {
+    } else if size < MAX_BUFFERED_BYTES {
         match pieces.collect::<Result<Vec<Bytes>, BoxError>>() {
             Ok(mut list) if list.len() == 1 => Body::from(list.remove(0)),
             Ok(list) => Body::from(Bytes::from(list.concat())),
@@ -407,7 +408,7 @@ fn respond_protobuf(
     let size = items.iter().map(Bytes::len).sum();
     let gvk = GroupVersionKind::new(&api_version, &list_kind);
     let pieces = protobuf::encode_list(api.schema, &gvk, &page.metadata(), items)?;
-    Ok(respond_pieces(cx, pieces.map(Ok), size, Encoding::Protobuf))
+    Ok(respond_chunks(cx, pieces.map(Ok), size, Encoding::Protobuf))
 }
 
 fn respond_table(cx: &Cx, kind: &Kind, page: Page) -> Result<Response<Body>, ApiError> {
@@ -424,7 +425,7 @@ fn respond_table(cx: &Cx, kind: &Kind, page: Page) -> Result<Response<Body>, Api
     };
     let size = body.len();
     let pieces = std::iter::once(Ok(body));
-    Ok(respond_pieces(cx, pieces, size, Encoding::Json))
+    Ok(respond_chunks(cx, pieces, size, Encoding::Json))
 }
 
 #[cfg(test)]
@@ -432,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_goes_round_and_stays_in_its_scope() {
+    fn continue_token_round_trips_only_within_its_scope() {
         let key = Key::new("pods", "a", "x.y");
         let token = Continue::encode(7, &key, 9, None);
         let all = Scope::all("pods");
@@ -442,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_told_as_upstream_does() {
+    fn invalid_continue_token_gets_upstream_message() {
         let token = |json: &str| URL_SAFE_NO_PAD.encode(json);
         for (text, why) in [
             ("zzz".to_owned(), "invalid character"),

@@ -83,25 +83,25 @@ pub fn prepare_update(value: &mut Value, old: &Value) {
 }
 
 /// Removes duplicate owner references; the warning names their uids.
-pub fn drop_twin_owners(value: &mut Value) -> Option<String> {
+pub fn dedup_owner_references(value: &mut Value) -> Option<String> {
     let owners =
         meta::at_mut(value, &["metadata", "ownerReferences"]).and_then(Value::as_array_mut)?;
     let mut seen: Vec<Value> = Vec::with_capacity(owners.len());
-    let mut twins: Vec<String> = Vec::new();
+    let mut duplicates: Vec<String> = Vec::new();
     for owner in std::mem::take(owners) {
         if seen.contains(&owner) {
-            twins.push(owner["uid"].as_str().unwrap_or("").to_owned());
+            duplicates.push(owner["uid"].as_str().unwrap_or("").to_owned());
         } else {
             seen.push(owner);
         }
     }
     *owners = seen;
-    twins.sort();
-    twins.dedup();
-    (!twins.is_empty()).then(|| {
+    duplicates.sort();
+    duplicates.dedup();
+    (!duplicates.is_empty()).then(|| {
         format!(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
-            twins.join(", ")
+            duplicates.join(", ")
         )
     })
 }

@@ -53,10 +53,10 @@ pub async fn dispatch(
     mut parts: Parts,
     body: RequestBody,
 ) -> Result<Response<Body>, ApiError> {
-    let socket = Socket::wanted(&cx.info, &mut parts);
+    let socket = Socket::from_request(&cx.info, &mut parts);
     let response = serve(api, cx, parts, body).await?;
     Ok(match socket {
-        Some(socket) => socket.carry(&api.stopping, response),
+        Some(socket) => socket.serve(&api.stopping, response),
         None => response,
     })
 }
@@ -267,7 +267,7 @@ pub async fn change_status(
 }
 
 /// Deletes an object with default options, as this server. A missing object is not an error.
-pub async fn delete_plainly(
+pub async fn delete_if_exists(
     api: &Arc<Core>,
     cx: &Cx,
     kind: &Kind,
@@ -286,6 +286,6 @@ async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body
     let object = view
         .get(&key)
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
-    let object = versions::shown_one(&api.webhooks, kind, object).await?;
+    let object = versions::to_served_one(&api.webhooks, kind, object).await?;
     respond(cx, kind, StatusCode::OK, &object)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub const TOO_LARGE: &str = "ResourceVersionTooLarge";
 
 /// How long a read waits for a future revision.
-const REVISION_WAIT: Duration = Duration::from_secs(3);
+const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `resourceVersionMatch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,12 +161,12 @@ impl ListOptions {
                 .filter(|s| *s > 0)
                 .map(|s| Duration::from_secs(s.min(i64::from(u32::MAX)) as u64)),
         };
-        let faults = match watching {
-            true => options.watch_faults(matching),
-            false => options.list_faults(matching),
+        let errors = match watching {
+            true => options.watch_errors(matching),
+            false => options.list_errors(matching),
         };
-        if !faults.is_empty() {
-            return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &faults));
+        if !errors.is_empty() {
+            return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
         let later_page = options.continue_token.is_some() && !watching;
         if later_page && options.revision.is_some_and(|r| r > 0) {
@@ -178,62 +178,62 @@ impl ListOptions {
     }
 
     /// Validates the combination of options for a list.
-    fn list_faults(&self, matching: &str) -> Vec<FieldError> {
-        let mut faults = Vec::new();
+    fn list_errors(&self, matching: &str) -> Vec<FieldError> {
+        let mut errors = Vec::new();
         if !matching.is_empty() {
             if self.revision.is_none() {
-                faults.push(match_forbidden(
+                errors.push(match_forbidden(
                     "resourceVersionMatch is forbidden unless resourceVersion is provided",
                 ));
             }
             if self.continue_token.is_some() {
-                faults.push(match_forbidden(
+                errors.push(match_forbidden(
                     "resourceVersionMatch is forbidden when continue is provided",
                 ));
             }
             if self.revision_match.is_none() {
-                faults.push(match_unknown(matching, &["Exact", "NotOlderThan", ""]));
+                errors.push(match_unknown(matching, &["Exact", "NotOlderThan", ""]));
             }
             if self.revision_match == Some(Match::Exact) && self.revision == Some(0) {
-                faults.push(match_forbidden(
+                errors.push(match_forbidden(
                     "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
                 ));
             }
         }
         if self.send_initial_events.is_some() {
-            faults.push(FieldError::Forbidden {
+            errors.push(FieldError::Forbidden {
                 path: "sendInitialEvents".into(),
                 detail: "sendInitialEvents is forbidden for list".into(),
             });
         }
-        faults
+        errors
     }
 
     /// Validates the combination of options for a watch.
-    fn watch_faults(&self, matching: &str) -> Vec<FieldError> {
-        let mut faults = Vec::new();
+    fn watch_errors(&self, matching: &str) -> Vec<FieldError> {
+        let mut errors = Vec::new();
         let fits = self.revision_match == Some(Match::NotOlderThan);
         if self.send_initial_events.is_some() && !fits {
-            faults.push(match_forbidden(
+            errors.push(match_forbidden(
                 "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
             ));
         }
         if !matching.is_empty() {
             if self.send_initial_events.is_none() {
-                faults.push(match_forbidden(
+                errors.push(match_forbidden(
                     "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
                 ));
             }
             if !fits {
-                faults.push(match_unknown(matching, &["NotOlderThan"]));
+                errors.push(match_unknown(matching, &["NotOlderThan"]));
             }
             if self.continue_token.is_some() {
-                faults.push(match_forbidden(
+                errors.push(match_forbidden(
                     "resourceVersionMatch is forbidden when continue is provided",
                 ));
             }
         }
-        faults
+        errors
     }
 
     /// The state that a list reads.
@@ -360,7 +360,7 @@ pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, Api
 ///
 /// 504 with the cause that clients look for.
 pub async fn reached(api: &Core, revision: u64) -> Result<View, ApiError> {
-    let waited = tokio::time::timeout(REVISION_WAIT, api.storage.reach(revision)).await;
+    let waited = tokio::time::timeout(REVISION_TIMEOUT, api.storage.reach(revision)).await;
     let view = api.storage.view();
     if waited.is_ok() && view.revision() >= revision {
         Ok(view)

@@ -1,6 +1,6 @@
 //! The patch handler: JSON patch, merge patch, strategic merge patch and server-side apply.
 
-use super::create::{Created, create_value, is_already_there};
+use super::create::{Created, create_value, is_already_exists};
 use super::metadata;
 use super::respond::{respond, respond_value};
 use super::update::{self, Change, authorize_create, check_names, modify_value};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use rkube_api::patch::{Writer, apply, go_shown, json, managed, merge, twins};
 use rkube_api::registry::{Kind, Target};
-use rkube_api::schema::{self, FieldValidation, Misfit, Schema, TypeId};
+use rkube_api::schema::{self, CheckError, FieldValidation, Schema, TypeId};
 use rkube_api::{ApiError, FieldError, Reason, yaml};
 use serde_json::Value;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub enum Patch {
         /// The applied configuration.
         config: Value,
         /// A message that lists the duplicate keys.
-        twice: Option<String>,
+        duplicates: Option<String>,
     },
 }
 
@@ -98,11 +98,11 @@ fn read_config(schema: &Schema, body: &Bytes) -> Result<Patch, ApiError> {
     if let Ok((config @ Value::Object(_), strict)) = schema::read_any(schema, body)
         && strict.is_empty()
     {
-        return Ok(Patch::Apply { config, twice: None });
+        return Ok(Patch::Apply { config, duplicates: None });
     }
     let wrong = |why| ApiError::bad_request(format!("error decoding YAML: {why}"));
     let text = rkube_api::text::decode(body.to_vec()).map_err(|e| wrong(e.to_string()))?;
-    let (config, twice) = yaml::parse_last(&text).map_err(|e| {
+    let (config, duplicates) = yaml::parse_last(&text).map_err(|e| {
         wrong(format!("error converting YAML to JSON: yaml: line {}: {}", e.line, e.message))
     })?;
     if !config.is_object() && !config.is_null() {
@@ -111,9 +111,9 @@ fn read_config(schema: &Schema, body: &Bytes) -> Result<Patch, ApiError> {
             no_map(&config)
         )));
     }
-    let twice = yaml::unmarshal_errors(&twice);
-    let twice = twice.map(|text| format!("error converting YAML to JSON: {text}"));
-    Ok(Patch::Apply { config, twice })
+    let duplicates = yaml::unmarshal_errors(&duplicates);
+    let twice = duplicates.map(|text| format!("error converting YAML to JSON: {text}"));
+    Ok(Patch::Apply { config, duplicates: twice })
 }
 
 /// Handles a PATCH.
@@ -139,7 +139,7 @@ pub async fn patch(
         ));
     }
     let subresource = target.subresource();
-    if let Patch::Apply { config, twice } = &patch {
+    if let Patch::Apply { config, duplicates: twice } = &patch {
         let change = Change { managed: true, ..Change::plain(target, subresource, dry) };
         return apply_patch(api, cx, kind, &change, (config, twice.as_deref())).await;
     }
@@ -150,10 +150,10 @@ pub async fn patch(
         let mut patched = patched(kind.schema(), id, &patch, old.clone())?;
         check_kind(kind, &patch, &mut patched)?;
         let untouched = take_untouched(kind, &patch, &mut patched);
-        let fitted = schema::fit(kind.schema(), id, patched, mode, patch.strict().to_vec());
+        let fitted = schema::check_value(kind.schema(), id, patched, mode, patch.strict().to_vec());
         let decoded = fitted.map_err(|misfit| {
             match self::patched(kind.schema(), id, &patch, old.clone()) {
-                Ok(again) => refused(&patch, again, misfit),
+                Ok(again) => invalid_patch(&patch, again, misfit),
                 Err(error) => error,
             }
         })?;
@@ -243,36 +243,36 @@ fn check_kind(kind: &Kind, patch: &Patch, value: &mut Value) -> Result<(), ApiEr
     let text = |key: &str| value[key].as_str().unwrap_or("").to_owned();
     let why =
         format!("no kind {:?} is registered for version {:?}", text("kind"), text("apiVersion"));
-    Err(refused(patch, value.take(), Misfit::Content(why)))
+    Err(invalid_patch(patch, value.take(), CheckError::Content(why)))
 }
 
 /// 422 for a patch whose result cannot be decoded.
-fn refused(patch: &Patch, patched: Value, misfit: Misfit) -> ApiError {
+fn invalid_patch(patch: &Patch, patched: Value, misfit: CheckError) -> ApiError {
     let (value, detail) = match (patch, misfit) {
-        (Patch::Strategic { value, .. }, Misfit::Content(text)) => {
-            (go_shown(value), converter_words(&text))
+        (Patch::Strategic { value, .. }, CheckError::Content(text)) => {
+            (go_shown(value), converter_message(&text))
         }
-        (Patch::Strategic { value, .. }, Misfit::Strict(texts)) => {
+        (Patch::Strategic { value, .. }, CheckError::Strict(texts)) => {
             (go_shown(value), strict(&texts))
         }
-        (_, Misfit::Content(text)) => (shown(patched), text),
-        (_, Misfit::Strict(texts)) => (shown(patched), strict(&texts)),
+        (_, CheckError::Content(text)) => (to_text(patched), text),
+        (_, CheckError::Strict(texts)) => (to_text(patched), strict(&texts)),
     };
-    let fault = FieldError::Invalid { path: "patch".into(), value: value.into(), detail };
-    ApiError::invalid("", "", "", &[fault])
+    let error = FieldError::Invalid { path: "patch".into(), value: value.into(), detail };
+    ApiError::invalid("", "", "", &[error])
 }
 
 fn strict(texts: &[String]) -> String {
     format!("strict decoding error: {}", texts.join(", "))
 }
 
-fn shown(mut value: Value) -> String {
+fn to_text(mut value: Value) -> String {
     managed::unpack(&mut value);
     value.to_string()
 }
 
 /// Rewords a decoding error like upstream's unstructured converter, which decodes the result of a strategic merge.
-fn converter_words(text: &str) -> String {
+fn converter_message(text: &str) -> String {
     let parts = text.strip_prefix("json: cannot unmarshal ").and_then(|rest| {
         let (found, rest) = rest.split_once(' ')?;
         Some((found, rest.rsplit_once(" of type ")?.1))
@@ -312,7 +312,7 @@ async fn apply_patch(
     };
     let id = codec::type_of(kind.schema(), kind)?;
     check_config(cx, kind, id, config)?;
-    check_twice(cx, twice)?;
+    check_duplicates(cx, twice)?;
     let applied = |live: Option<&Value>| {
         let merged = apply::apply(kind.schema(), id, live, config, &writer, force)?;
         let decoded = schema::check(kind.schema(), id, merged, FieldValidation::Warn)?;
@@ -342,10 +342,10 @@ async fn apply_patch(
         authorize_create(api, cx).await?;
         let created = create_value(api, cx, kind, value, change.dry, true).await;
         return match created {
-            Ok(Created::Kept(object)) => respond(cx, kind, StatusCode::CREATED, &object),
+            Ok(Created::Stored(object)) => respond(cx, kind, StatusCode::CREATED, &object),
             Ok(Created::Dry(value)) => respond_value(cx, kind, StatusCode::CREATED, &value),
             // Created concurrently. The next attempt updates it.
-            Err(error) if is_already_there(&error) => continue,
+            Err(error) if is_already_exists(&error) => continue,
             Err(error) => Err(error),
         };
     }
@@ -374,7 +374,7 @@ pub fn field_manager(cx: &Cx) -> Result<&str, ApiError> {
 /// # Errors
 ///
 /// 400 if field validation is strict.
-pub fn check_twice(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
+pub fn check_duplicates(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
     let Some(text) = twice else { return Ok(()) };
     match cx.field_validation("PatchOptions")? {
         FieldValidation::Strict => {
@@ -392,7 +392,7 @@ fn check_config(cx: &Cx, kind: &Kind, id: TypeId, config: &Value) -> Result<(), 
     apply::check_types(kind.schema(), id, &kind.kind, config)?;
     match metadata::name(config) {
         name if name == cx.info.name || name.is_empty() => Ok(()),
-        name => Err(update::other_name(cx, name)),
+        name => Err(update::name_mismatch(cx, name)),
     }
 }
 
@@ -426,7 +426,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_converter_speaks_its_own_language() {
+    fn decoding_errors_are_reworded_like_the_upstream_converter() {
         let place = "into Go struct field PodSpec.spec.containers";
         for (text, words) in [
             (
@@ -447,7 +447,7 @@ mod tests {
             ),
             ("quantities must match".into(), "quantities must match"),
         ] {
-            assert_eq!(converter_words(&text), words);
+            assert_eq!(converter_message(&text), words);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The maximum number of kubelets queried concurrently.
-const QUESTIONS: usize = 64;
+const MAX_CONCURRENT_FETCHES: usize = 64;
 
 /// The NodeMetrics of one node, or of all if `name` is empty. Nodes that do not respond are omitted.
 ///
@@ -23,13 +23,14 @@ const QUESTIONS: usize = 64;
 pub async fn nodes(api: &Core, name: &str) -> Result<Vec<Value>, ApiError> {
     let view = api.storage.view();
     let nodes: Vec<Arc<Object>> = match name {
-        "" => view.range(&Scope::all("nodes"), None).filter(|node| is_heard_of(node)).collect(),
+        "" => view.range(&Scope::all("nodes"), None).filter(|node| is_reachable(node)).collect(),
         name => {
             let node = view.get(&Key::new("nodes", "", name));
             vec![node.ok_or_else(|| ApiError::not_found("", "nodes", name))?]
         }
     };
-    let usages = ask(api, nodes.iter().map(|node| node.key.name.to_string()).collect()).await;
+    let usages =
+        fetch_usages(api, nodes.iter().map(|node| node.key.name.to_string()).collect()).await;
     let metrics = nodes.iter().filter_map(|node| {
         let amount = usages.get(&*node.key.name)?.node()?;
         let mut metrics = metrics("NodeMetrics", node, amount);
@@ -54,7 +55,8 @@ pub async fn pods(api: &Core, namespace: &str, name: &str) -> Result<Vec<Value>,
             vec![view.get(&Key::new("pods", namespace, name)).ok_or_else(missing)?]
         }
     };
-    let usages = ask(api, pods.iter().filter_map(|pod| node_of(pod)).map(str::to_owned).collect());
+    let usages =
+        fetch_usages(api, pods.iter().filter_map(|pod| node_of(pod)).map(str::to_owned).collect());
     let usages = usages.await;
     let metrics = pods.iter().filter_map(|pod| {
         let usage_of_node = usages.get(node_of(pod)?)?;
@@ -70,13 +72,13 @@ pub async fn pods(api: &Core, namespace: &str, name: &str) -> Result<Vec<Value>,
 }
 
 /// Fetches the usage of these nodes. Nodes that do not respond are omitted.
-async fn ask(api: &Core, nodes: BTreeSet<String>) -> HashMap<String, Arc<NodeUsage>> {
-    let questions = nodes.into_iter().map(async |node| {
+async fn fetch_usages(api: &Core, nodes: BTreeSet<String>) -> HashMap<String, Arc<NodeUsage>> {
+    let fetches = nodes.into_iter().map(async |node| {
         let usage = api.usages.of(&node).await?;
         Some((node, usage))
     });
-    let answers = futures::stream::iter(questions).buffer_unordered(QUESTIONS);
-    answers.filter_map(std::future::ready).collect().await
+    let results = futures::stream::iter(fetches).buffer_unordered(MAX_CONCURRENT_FETCHES);
+    results.filter_map(std::future::ready).collect().await
 }
 
 /// The node that a pod is bound to, by the store's index.
@@ -86,7 +88,7 @@ fn node_of(pod: &Object) -> Option<&str> {
 
 /// Whether the node's `Ready` condition is not `Unknown`. Other nodes are skipped, so that a list does not wait for
 /// them.
-fn is_heard_of(node: &Object) -> bool {
+fn is_reachable(node: &Object) -> bool {
     let node: Value = serde_json::from_slice(&node.json()).unwrap_or_default();
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")

@@ -60,7 +60,7 @@ pub fn respond_value(
         }
         Shape::Metadata => Some(partial(value, accepted.meta_version)),
         Shape::MetadataList => {
-            return Err(negotiate::misshapen("PartialObjectMetadataList", &kind.kind, false));
+            return Err(negotiate::shape_mismatch("PartialObjectMetadataList", &kind.kind, false));
         }
         Shape::Table => Some(table::of_one(cx, kind, value)?),
     };

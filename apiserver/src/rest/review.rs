@@ -75,18 +75,18 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 fn invalid(entry: &Virtual, path: &str, value: Value, detail: &str) -> ApiError {
-    let fault = FieldError::Invalid { path: path.into(), value, detail: detail.into() };
-    ApiError::invalid(entry.group, entry.kind, "", &[fault])
+    let error = FieldError::Invalid { path: path.into(), value, detail: detail.into() };
+    ApiError::invalid(entry.group, entry.kind, "", &[error])
 }
 
 /// The status of a TokenReview.
 async fn token(api: &Core, spec: &Value) -> Result<Value, ApiError> {
-    let shown = spec["token"].as_str().unwrap_or("");
-    if shown.is_empty() {
+    let bearer = spec["token"].as_str().unwrap_or("");
+    if bearer.is_empty() {
         return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
     }
     let audiences = strings(&spec["audiences"]);
-    Ok(match api.authenticator.identify(shown, &audiences).await? {
+    Ok(match api.authenticator.identify(bearer, &audiences).await? {
         Ok((identity, audiences)) => json!({
             "authenticated": true, "user": identity.user_info(), "audiences": audiences,
         }),
@@ -99,10 +99,10 @@ fn check(entry: &Virtual, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
     let [resource, other] =
         ["resourceAttributes", "nonResourceAttributes"].map(|key| spec[key].is_object());
     if entry.namespaced {
-        let asked = &spec["resourceAttributes"]["namespace"];
-        if resource && asked.as_str().unwrap_or("") != cx.info.namespace {
+        let namespace = &spec["resourceAttributes"]["namespace"];
+        if resource && namespace.as_str().unwrap_or("") != cx.info.namespace {
             let path = "spec.resourceAttributes.namespace";
-            return Err(invalid(entry, path, asked.clone(), "must match metadata.namespace"));
+            return Err(invalid(entry, path, namespace.clone(), "must match metadata.namespace"));
         }
         if other {
             let (path, value) = ("spec.nonResourceAttributes", &spec["nonResourceAttributes"]);
@@ -144,7 +144,7 @@ fn access(api: &Core, identity: &Identity, spec: &Value) -> Value {
     let resource = |field: &str| text("resourceAttributes", field);
     let is_resource = spec["resourceAttributes"].is_object();
     let selector = selector(&spec["resourceAttributes"]["fieldSelector"]);
-    let asked = Attributes {
+    let attributes = Attributes {
         is_resource,
         path: text("nonResourceAttributes", "path"),
         verb: if is_resource { resource("verb") } else { text("nonResourceAttributes", "verb") },
@@ -155,7 +155,7 @@ fn access(api: &Core, identity: &Identity, spec: &Value) -> Value {
         name: resource("name"),
         field_selector: &selector,
     };
-    let (allowed, why) = match api.authorizer.decide(identity, &asked) {
+    let (allowed, why) = match api.authorizer.decide(identity, &attributes) {
         Ok(why) => (true, why),
         Err(why) => (false, why),
     };
@@ -188,20 +188,20 @@ fn rules(api: &Core, identity: &Identity, spec: &Value) -> Result<Value, ApiErro
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let (mut held, faults) = api.authorizer.roles().rules(identity, namespace);
+    let (mut held, errors) = api.authorizer.roles().rules(identity, namespace);
     if identity.is_in(crate::identity::MASTERS) && held.is_empty() {
         held.extend(Rule::all());
     }
     let (urls, resources): (Vec<&Rule>, Vec<&Rule>) = held.iter().partition(|r| !r.urls.is_empty());
     let mut status = json!({
-        "incomplete": identity.node_name().is_some() || !faults.is_empty(),
+        "incomplete": identity.node_name().is_some() || !errors.is_empty(),
         "resourceRules": resources.iter().map(|r| r.to_value()).collect::<Vec<_>>(),
         "nonResourceRules": urls.iter().map(|r| r.to_value()).collect::<Vec<_>>(),
     });
     if identity.node_name().is_some() {
         status["evaluationError"] = "node authorizer does not support user rule resolution".into();
-    } else if !faults.is_empty() {
-        status["evaluationError"] = faults.join(", ").into();
+    } else if !errors.is_empty() {
+        status["evaluationError"] = errors.join(", ").into();
     }
     Ok(status)
 }

@@ -1,7 +1,7 @@
 //! `/scale`: the replicas of a workload, as autoscaling/v1 Scale.
 
 use super::metadata;
-use super::patch::{Patch, body_encoding, check_twice, field_manager, patched};
+use super::patch::{Patch, body_encoding, check_duplicates, field_manager, patched};
 use super::update::{Change, Changed, modify_value};
 use crate::context::Cx;
 use crate::core::Core;
@@ -36,7 +36,7 @@ pub async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<
     let object = view
         .get(&key_of(kind, &cx.info.namespace, &cx.info.name))
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
-    let object = versions::shown_one(&api.webhooks, kind, object).await?;
+    let object = versions::to_served_one(&api.webhooks, kind, object).await?;
     respond(cx, kind, &value_of(kind, &object)?)
 }
 
@@ -65,7 +65,7 @@ pub async fn patch(
 ) -> Result<Response<Body>, ApiError> {
     let patch = Patch::read(api.schema, cx.header(header::CONTENT_TYPE), body)?;
     let id = codec::type_named(api.schema, TYPE)?;
-    if let Patch::Apply { config, twice } = &patch {
+    if let Patch::Apply { config, duplicates: twice } = &patch {
         return apply_patch(api, cx, kind, id, (config, twice.as_deref())).await;
     }
     change(api, cx, kind, "PatchOptions", |old| {
@@ -88,7 +88,7 @@ async fn apply_patch(
     let force = cx.query.flag("force").unwrap_or(false);
     apply::check_version(API_VERSION, config)?;
     apply::check_types(api.schema, id, "Scale", config)?;
-    check_twice(cx, twice)?;
+    check_duplicates(cx, twice)?;
     let replicas = config["spec"]["replicas"].as_i64();
     check_replicas(cx, replicas.unwrap_or(0))?;
     let api_version = kind.api_version();
@@ -121,17 +121,17 @@ fn check_replicas(cx: &Cx, replicas: i64) -> Result<(), ApiError> {
     if replicas >= 0 {
         return Ok(());
     }
-    let fault = FieldError::Invalid {
+    let error = FieldError::Invalid {
         path: "spec.replicas".into(),
         value: replicas.into(),
         detail: "must be greater than or equal to 0".into(),
     };
-    Err(ApiError::invalid("autoscaling", "Scale", &cx.info.name, &[fault]))
+    Err(ApiError::invalid("autoscaling", "Scale", &cx.info.name, &[error]))
 }
 
 fn respond_changed(cx: &Cx, kind: &Kind, changed: Changed) -> Result<Response<Body>, ApiError> {
     match changed {
-        Changed::Kept(object) | Changed::Removed(object) => {
+        Changed::Stored(object) | Changed::Removed(object) => {
             respond(cx, kind, &value_of(kind, &object)?)
         }
         Changed::Dry(value) => respond(cx, kind, &value),

@@ -20,9 +20,9 @@ use std::sync::Arc;
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
 /// The minimum, default and maximum token lifetimes.
-const SHORTEST: i64 = 600;
-const USUAL: i64 = 3600;
-const LONGEST: i64 = 1 << 32;
+const MIN_SECONDS: i64 = 600;
+const DEFAULT_SECONDS: i64 = 3600;
+const MAX_SECONDS: i64 = 1 << 32;
 
 /// Handles a POST to `serviceaccounts/NAME/token`.
 pub async fn create_token(
@@ -37,7 +37,7 @@ pub async fn create_token(
     if audiences.as_array().is_none_or(Vec::is_empty) {
         *audiences = json!([keys.token_key.issuer()]);
     }
-    let seconds = life(&mut request)?;
+    let seconds = lifetime(&mut request)?;
     // The pod may have just been bound through another member.
     let view = api.storage.fresh_view().await?;
     let bound = &request["spec"]["boundObjectRef"];
@@ -91,21 +91,21 @@ fn check_names(cx: &Cx, request: &Value) -> Result<(), ApiError> {
 }
 
 /// Defaults and validates `expirationSeconds`, and returns it.
-fn life(request: &mut Value) -> Result<i64, ApiError> {
+fn lifetime(request: &mut Value) -> Result<i64, ApiError> {
     let spec = &mut request["spec"]["expirationSeconds"];
-    let seconds = spec.as_i64().unwrap_or(USUAL);
+    let seconds = spec.as_i64().unwrap_or(DEFAULT_SECONDS);
     *spec = seconds.into();
     let detail = match seconds {
-        ..SHORTEST => "may not specify a duration less than 10 minutes",
-        _ if seconds > LONGEST => "may not specify a duration larger than 2^32 seconds",
+        ..MIN_SECONDS => "may not specify a duration less than 10 minutes",
+        _ if seconds > MAX_SECONDS => "may not specify a duration larger than 2^32 seconds",
         _ => return Ok(seconds),
     };
-    let fault = FieldError::Invalid {
+    let error = FieldError::Invalid {
         path: "spec.expirationSeconds".into(),
         value: seconds.into(),
         detail: detail.into(),
     };
-    Err(ApiError::invalid(GROUP, KIND, "", &[fault]))
+    Err(ApiError::invalid(GROUP, KIND, "", &[error]))
 }
 
 fn strings(list: &Value) -> Vec<String> {
@@ -209,7 +209,7 @@ fn check_node(
     if pod["spec"]["nodeName"] != node {
         return Err("node requested token bound to a pod scheduled on a different node".into());
     }
-    let asked = strings(&spec["audiences"]);
+    let requested = strings(&spec["audiences"]);
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let sources = volumes.flat_map(|v| v["projected"]["sources"].as_array().into_iter().flatten());
     let tokens = sources.map(|s| &s["serviceAccountToken"]).filter(|t| t.is_object());
@@ -219,7 +219,7 @@ fn check_node(
     let is_known = |audience: &&String| {
         known.contains(audience) || *audience == issuer && known.iter().any(String::is_empty)
     };
-    match asked.iter().find(|audience| !is_known(audience)) {
+    match requested.iter().find(|audience| !is_known(audience)) {
         None => Ok(()),
         Some(audience) => Err(format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",

@@ -13,7 +13,7 @@ use crate::http::codec;
 use crate::http::request_info::RequestInfo;
 use crate::object::{encode, key_of, packed_of, value_of};
 use crate::rest::scale_object;
-use crate::storage::Settled;
+use crate::storage::Proposed;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use rkube_api::patch::{Writer, ignore_new_times, managed, track_update};
@@ -24,12 +24,12 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// The maximum number of attempts of an update that specifies no resource version.
-const ATTEMPTS: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 
 /// The result of an update.
 pub enum Changed {
     /// The stored object, which is unchanged after a no-op.
-    Kept(Arc<Object>),
+    Stored(Arc<Object>),
     /// The object that a dry run would have stored.
     Dry(Value),
     /// The update removed the last finalizer of a terminating object, which is now deleted.
@@ -97,7 +97,7 @@ async fn create_absent(
     }
     authorize_create(api, cx).await?;
     match create_value(api, cx, kind, value, change.dry, false).await? {
-        Created::Kept(object) => respond(cx, kind, StatusCode::CREATED, &object),
+        Created::Stored(object) => respond(cx, kind, StatusCode::CREATED, &object),
         Created::Dry(value) => respond_value(cx, kind, StatusCode::CREATED, &value),
     }
 }
@@ -113,12 +113,12 @@ pub async fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
 }
 
 fn no_revision(kind: &Kind, name: &str) -> ApiError {
-    let fault = FieldError::Invalid {
+    let error = FieldError::Invalid {
         path: "metadata.resourceVersion".into(),
         value: 0.into(),
         detail: "must be specified for an update".into(),
     };
-    ApiError::invalid(&kind.group, &kind.plural, name, &[fault])
+    ApiError::invalid(&kind.group, &kind.plural, name, &[error])
 }
 
 /// The response to an update.
@@ -128,7 +128,7 @@ fn no_revision(kind: &Kind, name: &str) -> ApiError {
 /// 406 if the object does not support the negotiated format.
 pub fn respond_changed(cx: &Cx, kind: &Kind, changed: Changed) -> Result<Response<Body>, ApiError> {
     match changed {
-        Changed::Kept(object) | Changed::Removed(object) => {
+        Changed::Stored(object) | Changed::Removed(object) => {
             respond(cx, kind, StatusCode::OK, &object)
         }
         Changed::Dry(value) => respond_value(cx, kind, StatusCode::OK, &value),
@@ -147,12 +147,12 @@ pub fn check_names(cx: &Cx, value: &Value) -> Result<(), ApiError> {
             cx.info.name
         ))),
         name if name == cx.info.name => Ok(()),
-        name => Err(other_name(cx, name)),
+        name => Err(name_mismatch(cx, name)),
     }
 }
 
 /// 400 for an object whose name differs from the URL's.
-pub fn other_name(cx: &Cx, name: &str) -> ApiError {
+pub fn name_mismatch(cx: &Cx, name: &str) -> ApiError {
     ApiError::bad_request(format!(
         "the name of the object ({name}) does not match the name on the URL ({})",
         cx.info.name
@@ -160,13 +160,19 @@ pub fn other_name(cx: &Cx, name: &str) -> ApiError {
 }
 
 /// Upstream's storage error for a failed UID or resource version precondition.
-pub fn unmet(kind: &Kind, key: &Key, what: &str, asked: &str, found: &str) -> ApiError {
+pub fn precondition_failed(
+    kind: &Kind,
+    key: &Key,
+    what: &str,
+    expected: &str,
+    found: &str,
+) -> ApiError {
     let place = match key.namespace.is_empty() {
         true => format!("/registry/{}/{}", kind.plural, key.name),
         false => format!("/registry/{}/{}/{}", kind.plural, key.namespace, key.name),
     };
     let why = format!(
-        "StorageError: invalid object, Code: 4, Key: {place}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {what} in precondition: {asked}, {what} in object meta: {found}"
+        "StorageError: invalid object, Code: 4, Key: {place}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {what} in precondition: {expected}, {what} in object meta: {found}"
     );
     ApiError::conflict(&kind.group, &kind.plural, &key.name, why)
 }
@@ -181,32 +187,32 @@ pub async fn modify_value(
     make: impl Fn(&Value) -> Result<Value, ApiError>,
 ) -> Result<Changed, ApiError> {
     let key = key_of(kind, &cx.info.namespace, &cx.info.name);
-    let mut state = State::known(api);
-    for attempt in 1..=ATTEMPTS {
+    let mut state = State::local(api);
+    for attempt in 1..=MAX_ATTEMPTS {
         let seen = (&key, state.view(), attempt);
         match try_modify(api, cx, kind, change, seen, &make).await? {
-            Tried::Done(changed) => return shown(api, kind, changed).await,
-            Tried::Seen(answer) => {
+            Attempt::Done(changed) => return to_served(api, kind, changed).await,
+            Attempt::NoWrite(result) => {
                 let seen = state.revision_of(&key);
                 state.freshen(api).await?;
                 if state.revision_of(&key) == seen {
-                    return shown(api, kind, answer?).await;
+                    return to_served(api, kind, result?).await;
                 }
             }
-            Tried::Changed => state.freshen(api).await?,
+            Attempt::Stale => state.freshen(api).await?,
         }
     }
     Err(ApiError::modified(&kind.group, &kind.plural, &key.name))
 }
 
 /// Converts the result of an update to the requested version.
-async fn shown(api: &Core, kind: &Kind, changed: Changed) -> Result<Changed, ApiError> {
+async fn to_served(api: &Core, kind: &Kind, changed: Changed) -> Result<Changed, ApiError> {
     Ok(match changed {
-        Changed::Kept(object) => {
-            Changed::Kept(versions::shown_one(&api.webhooks, kind, object).await?)
+        Changed::Stored(object) => {
+            Changed::Stored(versions::to_served_one(&api.webhooks, kind, object).await?)
         }
         Changed::Removed(object) => {
-            Changed::Removed(versions::shown_one(&api.webhooks, kind, object).await?)
+            Changed::Removed(versions::to_served_one(&api.webhooks, kind, object).await?)
         }
         dry => dry,
     })
@@ -221,7 +227,7 @@ pub struct State {
 
 impl State {
     /// Starts from this member's applied state.
-    pub fn known(api: &Core) -> Self {
+    pub fn local(api: &Core) -> Self {
         State { view: api.storage.view(), fresh: false }
     }
 
@@ -252,13 +258,13 @@ impl State {
 }
 
 /// The result of one attempt at an update.
-enum Tried {
+enum Attempt {
     /// The update was written.
     Done(Changed),
     /// No write is needed or possible, judging by a state that may be stale.
-    Seen(Result<Changed, ApiError>),
+    NoWrite(Result<Changed, ApiError>),
     /// The state was stale.
-    Changed,
+    Stale,
 }
 
 async fn try_modify(
@@ -268,12 +274,12 @@ async fn try_modify(
     change: &Change<'_>,
     (key, view, attempt): (&Key, &View, usize),
     make: impl Fn(&Value) -> Result<Value, ApiError>,
-) -> Result<Tried, ApiError> {
+) -> Result<Attempt, ApiError> {
     let Some(current) = view.get(key) else {
         let error = ApiError::not_found(&kind.group, &kind.plural, &cx.info.name);
-        return Ok(Tried::Seen(Err(error)));
+        return Ok(Attempt::NoWrite(Err(error)));
     };
-    let seen = versions::shown_one(&api.webhooks, kind, Arc::clone(&current)).await?;
+    let seen = versions::to_served_one(&api.webhooks, kind, Arc::clone(&current)).await?;
     let decide = || {
         let old = packed_of(kind, &seen)?;
         let new = make(&old)?;
@@ -282,27 +288,27 @@ async fn try_modify(
     };
     let (old, new) = match decide() {
         Ok(decided) => decided,
-        Err(error) => return Ok(Tried::Seen(Err(error))),
+        Err(error) => return Ok(Attempt::NoWrite(Err(error))),
     };
     let prepared = match prepare(api, cx, kind, change, new, &old, attempt).await {
         Ok(prepared) => prepared,
-        Err(error) => return Ok(Tried::Seen(Err(error))),
+        Err(error) => return Ok(Attempt::NoWrite(Err(error))),
     };
     if change.dry {
         let mut value = with_revision(prepared.value, current.revision);
         managed::unpack(&mut value);
-        return Ok(Tried::Seen(Ok(Changed::Dry(value))));
+        return Ok(Attempt::NoWrite(Ok(Changed::Dry(value))));
     }
     if is_released(kind, &prepared.value) {
         let removed = remove(api, cx, key, current.revision).await?;
-        return Ok(removed.map_or(Tried::Changed, |o| Tried::Done(Changed::Removed(o))));
+        return Ok(removed.map_or(Attempt::Stale, |o| Attempt::Done(Changed::Removed(o))));
     }
     let new =
         versions::for_store(&api.webhooks, kind, &prepared.value, cx.now, api.config.event_ttl)
             .await?;
     // A new expiry time alone does not count as a change.
     if current.has_json_of(&new) {
-        return Ok(Tried::Seen(Ok(Changed::Kept(current))));
+        return Ok(Attempt::NoWrite(Ok(Changed::Stored(current))));
     }
     let mut preconditions = vec![Precondition::RevisionIs(key.clone(), current.revision)];
     preconditions.extend(prepared.wanted);
@@ -321,14 +327,14 @@ async fn try_modify(
             }
         };
     match settled {
-        Settled::Applied(objects) => {
+        Proposed::Applied(objects) => {
             let object = objects.into_iter().next().flatten();
             let object = object
                 .ok_or_else(|| ApiError::internal("the store returned no object for the write"))?;
-            Ok(Tried::Done(Changed::Kept(object)))
+            Ok(Attempt::Done(Changed::Stored(object)))
         }
         // If the client specified a resource version, the next attempt rejects it.
-        Settled::Refused { .. } => Ok(Tried::Changed),
+        Proposed::PreconditionFailed { .. } => Ok(Attempt::Stale),
     }
 }
 
@@ -337,16 +343,16 @@ async fn try_modify(
 fn check_lock(kind: &Kind, key: &Key, current: &Object, new: &Value) -> Result<(), ApiError> {
     let uid = new["metadata"]["uid"].as_str().unwrap_or("");
     if !uid.is_empty() && uid != &*current.header.uid {
-        return Err(unmet(kind, key, "UID", uid, &current.header.uid));
+        return Err(precondition_failed(kind, key, "UID", uid, &current.header.uid));
     }
-    let asked = new["metadata"]["resourceVersion"].as_str().unwrap_or("");
-    match asked.parse::<u64>() {
-        _ if asked.is_empty() => Ok(()),
+    let expected = new["metadata"]["resourceVersion"].as_str().unwrap_or("");
+    match expected.parse::<u64>() {
+        _ if expected.is_empty() => Ok(()),
         Ok(0) => Ok(()),
         Ok(revision) if revision == current.revision => Ok(()),
         Ok(_) => Err(ApiError::modified(&kind.group, &kind.plural, &key.name)),
         Err(_) => Err(ApiError::bad_request(format!(
-            "metadata.resourceVersion: Invalid value: {asked:?}: must be an unsigned integer"
+            "metadata.resourceVersion: Invalid value: {expected:?}: must be an unsigned integer"
         ))),
     }
 }
@@ -374,7 +380,7 @@ async fn prepare(
     }
     schema::apply_defaults(kind.schema(), id, &mut new);
     kind.strategy.default(&mut new);
-    cx.warn(metadata::drop_twin_owners(&mut new));
+    cx.warn(metadata::dedup_owner_references(&mut new));
     let own = |new: &mut Value| {
         metadata::prepare_update(new, old);
         kind.restore_ignored_metadata(change.target, new, old);
@@ -388,75 +394,75 @@ async fn prepare(
     }
     track(cx, kind, change, &mut new, old)?;
     own(&mut new);
-    let shown = Shown::of(change, kind, old);
-    let object = shown.take(kind, &mut new);
+    let admission_view = AdmissionView::of(change, kind, old);
+    let object = admission_view.take(kind, &mut new);
     let operation = (Operation::Update, change.subresource);
     let mut admitted = Attributes::of(cx, kind, Some(id), operation, object, change.dry);
-    if let Some(kind) = shown.kind() {
+    if let Some(kind) = admission_view.kind() {
         let id = codec::type_named(api.schema, scale_object::TYPE)?;
         admitted = admitted.with_object_kind(kind, Some(id));
     }
-    let mut admitted = admitted.with_old(shown.old());
+    let mut admitted = admitted.with_old(admission_view.old());
     api.admission.mutate(&mut admitted).await?;
-    shown.put(kind, &mut new, &mut admitted.object);
+    admission_view.put(kind, &mut new, &mut admitted.object);
     own(&mut new);
     admission::guard_update(&api.authorizer, cx, kind, change.target, (&new, old))?;
     let view = api.storage.view();
     let wanted = admission::allocate(&api.config, &view, kind, &mut new, Some(old), attempt)?;
-    let faults = kind.validate_update(change.target, &new, old);
-    if !faults.is_empty() {
+    let errors = kind.validate_update(change.target, &new, old);
+    if !errors.is_empty() {
         let name = metadata::name(&new);
-        return Err(ApiError::invalid(&kind.group, &kind.kind, name, &faults));
+        return Err(ApiError::invalid(&kind.group, &kind.kind, name, &errors));
     }
     cx.warn(kind.strategy.warnings(&new));
-    admitted.object = shown.take(kind, &mut new);
+    admitted.object = admission_view.take(kind, &mut new);
     api.admission.validate(&admitted).await?;
-    shown.put(kind, &mut new, &mut admitted.object);
+    admission_view.put(kind, &mut new, &mut admitted.object);
     ignore_new_times(&mut new, old);
     Ok(Prepared { value: new, wanted })
 }
 
 /// The old object as admission sees it: the object itself, or its Scale for a scale update.
-enum Shown<'a> {
+enum AdmissionView<'a> {
     Object(&'a Value),
     Scale(Value),
 }
 
-impl<'a> Shown<'a> {
+impl<'a> AdmissionView<'a> {
     fn of(change: &Change<'_>, kind: &Kind, old: &'a Value) -> Self {
         let of_other_kind = kind.subresource(change.subresource).is_some_and(|s| s.kind.is_some());
         match change.subresource {
-            "scale" if of_other_kind => Shown::Scale(scale_object::scale_of(kind, old)),
-            _ => Shown::Object(old),
+            "scale" if of_other_kind => AdmissionView::Scale(scale_object::scale_of(kind, old)),
+            _ => AdmissionView::Object(old),
         }
     }
 
     fn kind(&self) -> Option<GroupVersionKind> {
-        matches!(self, Shown::Scale(_))
+        matches!(self, AdmissionView::Scale(_))
             .then(|| GroupVersionKind::new(scale_object::API_VERSION, "Scale"))
     }
 
     fn old(&self) -> &Value {
         match self {
-            Shown::Object(old) => old,
-            Shown::Scale(old) => old,
+            AdmissionView::Object(old) => old,
+            AdmissionView::Scale(old) => old,
         }
     }
 
     /// Takes the object to admit from the new value.
     fn take(&self, kind: &Kind, new: &mut Value) -> Value {
         match self {
-            Shown::Object(_) => std::mem::take(new),
-            Shown::Scale(_) => scale_object::scale_of(kind, new),
+            AdmissionView::Object(_) => std::mem::take(new),
+            AdmissionView::Scale(_) => scale_object::scale_of(kind, new),
         }
     }
 
     /// Writes the admitted object back to the new value.
-    fn put(&self, kind: &Kind, new: &mut Value, shown: &mut Value) {
+    fn put(&self, kind: &Kind, new: &mut Value, admitted: &mut Value) {
         match self {
-            Shown::Object(_) => *new = std::mem::take(shown),
-            Shown::Scale(_) => {
-                let replicas = shown["spec"]["replicas"].as_i64().unwrap_or(0);
+            AdmissionView::Object(_) => *new = std::mem::take(admitted),
+            AdmissionView::Scale(_) => {
+                let replicas = admitted["spec"]["replicas"].as_i64().unwrap_or(0);
                 scale_object::set_replicas(kind, new, replicas);
             }
         }
@@ -507,8 +513,8 @@ pub async fn remove(
 ) -> Result<Option<Arc<Object>>, ApiError> {
     let preconditions = vec![Precondition::RevisionIs(key.clone(), revision)];
     match api.storage.propose(cx.term, preconditions, vec![Write::Delete(key.clone())]).await? {
-        Settled::Applied(objects) => Ok(objects.into_iter().next().flatten()),
-        Settled::Refused { .. } => Ok(None),
+        Proposed::Applied(objects) => Ok(objects.into_iter().next().flatten()),
+        Proposed::PreconditionFailed { .. } => Ok(None),
     }
 }
 
@@ -530,12 +536,12 @@ pub async fn finalize(
     let finalizers = sent["spec"]["finalizers"].clone();
     let revision = sent["metadata"]["resourceVersion"].clone();
     let key = key_of(kind, "", &cx.info.name);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_ATTEMPTS {
         let view = api.storage.fresh_view().await?;
         let current =
             view.get(&key).ok_or_else(|| ApiError::not_found("", "namespaces", &cx.info.name))?;
-        let asked = revision.as_str().unwrap_or("");
-        if !asked.is_empty() && asked != current.revision.to_string() {
+        let expected = revision.as_str().unwrap_or("");
+        if !expected.is_empty() && expected != current.revision.to_string() {
             return Err(ApiError::modified("", "namespaces", &cx.info.name));
         }
         let mut value = value_of(kind, &current)?;
@@ -575,7 +581,7 @@ pub async fn store_at(
     let preconditions = vec![Precondition::RevisionIs(key.clone(), revision)];
     let writes = vec![Write::Put(key.clone(), new)];
     match api.storage.propose(cx.term, preconditions, writes).await? {
-        Settled::Applied(objects) => Ok(objects.into_iter().next().flatten()),
-        Settled::Refused { .. } => Ok(None),
+        Proposed::Applied(objects) => Ok(objects.into_iter().next().flatten()),
+        Proposed::PreconditionFailed { .. } => Ok(None),
     }
 }

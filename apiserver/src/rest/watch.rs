@@ -13,12 +13,12 @@ use super::options::{self, ListOptions, Match};
 use super::table::{self, IncludeObject};
 use crate::context::Cx;
 use crate::core::Core;
-use crate::crd::served::Fate;
+use crate::crd::served::KindState;
 use crate::crd::versions;
 use crate::http::body::{Body, BoxError};
 use crate::http::codec;
 use crate::http::negotiate::{self, Accepted, Encoding, Shape};
-use crate::monitoring::metrics::{Flight, KindLabels};
+use crate::monitoring::metrics::{InflightGuard, KindLabels};
 use crate::object::{message_of, partial_of};
 use crate::storage::contact;
 use bytes::Bytes;
@@ -34,15 +34,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The size of a chunk of initial objects.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// A socket write costs about the same for one event as for many. So after a delivery, a watcher batches events for
 /// this long per watcher of the same topic, and many watchers use a fraction of a core at any event rate. The first
 /// event after an idle period is never delayed.
-const GATHER: Duration = Duration::from_micros(50);
-const GATHER_AT_MOST: Duration = Duration::from_millis(50);
+const BATCH_DELAY_PER_WATCHER: Duration = Duration::from_micros(50);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// With fewer watchers, events are never delayed.
-const CROWD: usize = 40;
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+const MIN_WATCHERS_TO_BATCH: usize = 40;
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// The last bookmark comes this long before the end.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// The annotation of the bookmark that ends the initial objects.
@@ -72,10 +72,10 @@ pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Respons
         api.storage.fresh_view().await?;
     }
     let start = match start(api, kind, &options, &scope).await {
-        Err(error) if is_told_as_event(&error) => return refused(accepted, &error),
+        Err(error) if is_reported_as_event(&error) => return error_stream(accepted, &error),
         start => start?,
     };
-    let life = options.timeout.unwrap_or_else(|| default_life(api));
+    let timeout = options.timeout.unwrap_or_else(|| default_timeout(api));
     let labels = KindLabels { group: kind.group.clone(), resource: kind.plural.clone() };
     let definitions = kind.custom.is_some().then(|| api.served.subscribe());
     let stream = Stream {
@@ -91,14 +91,14 @@ pub async fn watch(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Respons
         mark: start.mark.then_some(start.revision),
         watch: start.watch,
         options,
-        deadline: Instant::now() + life,
-        gathers_until: None,
-        out_of_touch: api.contact.subscribe(),
-        bookmark_at: Instant::now() + first_bookmark(life),
+        deadline: Instant::now() + timeout,
+        batch_until: None,
+        leader_lost: api.contact.subscribe(),
+        bookmark_at: Instant::now() + first_bookmark(timeout),
         // The subscription reports later changes; check for an earlier one here.
-        over: api.served.fate(&api.storage, kind) != Fate::Same,
+        done: api.served.kind_state(&api.storage, kind) != KindState::Same,
         definitions,
-        _flight: Flight::start(api.metrics.long_running.get_or_create_owned(&labels)),
+        _flight: InflightGuard::start(api.metrics.long_running.get_or_create_owned(&labels)),
     };
     let body = futures::stream::unfold(stream, |mut stream| async move {
         let piece = stream.next().await?;
@@ -118,25 +118,25 @@ fn respond(accepted: Accepted, body: Body) -> Response<Body> {
 }
 
 /// Whether the error is about an expired or future revision.
-fn is_told_as_event(error: &ApiError) -> bool {
+fn is_reported_as_event(error: &ApiError) -> bool {
     error.reason == Reason::Expired
         || error.causes.iter().any(|cause| cause.reason == options::TOO_LARGE)
 }
 
 /// A watch that sends one ERROR event and ends.
-fn refused(accepted: Accepted, error: &ApiError) -> Result<Response<Body>, ApiError> {
+fn error_stream(accepted: Accepted, error: &ApiError) -> Result<Response<Body>, ApiError> {
     let event = frame(accepted, "ERROR", &error.to_status()).map_err(ApiError::internal)?;
     Ok(respond(accepted, event.into()))
 }
 
 /// Between once and twice the configured time, so that watches do not all end at once.
-fn default_life(api: &Core) -> Duration {
+fn default_timeout(api: &Core) -> Duration {
     api.config.min_request_timeout.mul_f64(1.0 + rand::random::<f64>())
 }
 
-fn first_bookmark(life: Duration) -> Duration {
-    let before_end = life.saturating_sub(BOOKMARK_BEFORE_END);
-    BOOKMARK_EVERY.mul_f64(0.9 + 0.2 * rand::random::<f64>()).min(before_end)
+fn first_bookmark(timeout: Duration) -> Duration {
+    let before_end = timeout.saturating_sub(BOOKMARK_BEFORE_END);
+    BOOKMARK_INTERVAL.mul_f64(0.9 + 0.2 * rand::random::<f64>()).min(before_end)
 }
 
 async fn start(
@@ -153,7 +153,7 @@ async fn start(
             // The client may have seen this revision at another member, so wait for it instead of rejecting it.
             let oldest = match options::reached(api, revision).await {
                 Ok(current) => api.retention.oldest(&current, scope),
-                Err(late) => return Err(never_was(api, revision).await.unwrap_or(late)),
+                Err(late) => return Err(unknown_revision(api, revision).await.unwrap_or(late)),
             };
             reject_expired_events(api, &interest, revision, oldest).await?;
             let watch = begin(api, interest, revision)?;
@@ -177,24 +177,25 @@ async fn initial(
     scope: &Scope,
 ) -> Result<Vec<Arc<Object>>, ApiError> {
     let selection = &options.selection;
-    let meant = |o: &Arc<Object>| selection.is_everything() || selection.matches(kind, o);
+    let is_selected = |o: &Arc<Object>| selection.is_everything() || selection.matches(kind, o);
     if kind.custom.is_some() {
-        let all = versions::shown(&api.webhooks, kind, view.range(scope, None).collect()).await?;
-        return Ok(all.into_iter().filter(meant).collect());
+        let all =
+            versions::to_served(&api.webhooks, kind, view.range(scope, None).collect()).await?;
+        return Ok(all.into_iter().filter(is_selected).collect());
     }
     Ok(match selection.index_term(kind) {
         Some(term) => view
             .indexed(&scope.resource, &term)
             .filter(|o| scope.contains(&o.key))
-            .filter(meant)
+            .filter(is_selected)
             .collect(),
-        None => view.range(scope, None).filter(meant).collect(),
+        None => view.range(scope, None).filter(is_selected).collect(),
     })
 }
 
 /// The error for a revision that this cluster never had. A client that waited for it would see no events until then, so
 /// the 410 makes it relist. `None` if only this member is behind.
-async fn never_was(api: &Core, revision: u64) -> Option<ApiError> {
+async fn unknown_revision(api: &Core, revision: u64) -> Option<ApiError> {
     let current = api.storage.fresh_view().await.ok()?.revision();
     (current < revision).then(|| {
         ApiError::expired(format!(
@@ -248,19 +249,19 @@ struct Stream {
     deadline: Instant,
     bookmark_at: Instant,
     /// See [`BATCH_DELAY_PER_WATCHER`].
-    gathers_until: Option<Instant>,
+    batch_until: Option<Instant>,
     /// Becomes true when this member has lost contact with the leader.
-    out_of_touch: tokio::sync::watch::Receiver<bool>,
+    leader_lost: tokio::sync::watch::Receiver<bool>,
     /// Notified when custom kinds change; `None` for a built-in kind.
     definitions: Option<tokio::sync::watch::Receiver<()>>,
-    over: bool,
-    _flight: Flight,
+    done: bool,
+    _flight: InflightGuard,
 }
 
 impl Stream {
     /// The next chunk, or `None` at the end.
     async fn next(&mut self) -> Option<Result<Bytes, BoxError>> {
-        if self.over {
+        if self.done {
             return None;
         }
         if let Some(piece) = self.initial_piece() {
@@ -268,17 +269,17 @@ impl Stream {
         }
         let api = Arc::clone(&self.writer.api);
         loop {
-            if let Some(until) = self.gathers_until.take() {
+            if let Some(until) = self.batch_until.take() {
                 tokio::time::sleep_until(until).await;
             }
             let batch = tokio::select! {
                 biased;
                 () = api.stopping.cancelled() => return None,
-                () = contact::lost(&mut self.out_of_touch), if !self.options.stale => return None,
+                () = contact::lost(&mut self.leader_lost), if !self.options.stale => return None,
                 batch = self.watch.next_batch() => batch,
-                () = turned(&mut self.definitions) => match self.fate() {
-                    Fate::Same => continue,
-                    Fate::Changed | Fate::Gone => return None,
+                () = kinds_changed(&mut self.definitions) => match self.kind_state() {
+                    KindState::Same => continue,
+                    KindState::Changed | KindState::Gone => return None,
                 },
                 () = tokio::time::sleep_until(self.bookmark_at), if self.options.bookmarks => {
                     self.bookmark_at = self.following_bookmark();
@@ -299,12 +300,12 @@ impl Stream {
                 }
                 // Events written under a new schema are for the next watch. For a deleted kind, the only remaining
                 // events are from its deletion.
-                Ok(_) if self.fate() == Fate::Changed => return None,
-                Ok(events) => match self.seen(events).await {
+                Ok(_) if self.kind_state() == KindState::Changed => return None,
+                Ok(events) => match self.encode_batch(events).await {
                     Ok(piece) if piece.is_empty() => {}
                     Ok(piece) => return Some(Ok(piece)),
                     Err(error) => {
-                        self.over = true;
+                        self.done = true;
                         return Some(self.writer.error(&error));
                     }
                 },
@@ -312,24 +313,24 @@ impl Stream {
         }
     }
 
-    fn fate(&self) -> Fate {
+    fn kind_state(&self) -> KindState {
         let api = &self.writer.api;
-        api.served.fate(&api.storage, &self.writer.kind)
+        api.served.kind_state(&api.storage, &self.writer.kind)
     }
 
     fn following_bookmark(&self) -> Instant {
-        let next = Instant::now() + BOOKMARK_EVERY;
+        let next = Instant::now() + BOOKMARK_INTERVAL;
         let last = self.deadline - BOOKMARK_BEFORE_END;
         // No bookmark follows the last one.
-        if Instant::now() >= last { self.deadline + BOOKMARK_EVERY } else { next.min(last) }
+        if Instant::now() >= last { self.deadline + BOOKMARK_INTERVAL } else { next.min(last) }
     }
 
     fn initial_piece(&mut self) -> Option<Result<Bytes, BoxError>> {
         let mut piece = Vec::new();
-        while piece.len() < PIECE {
+        while piece.len() < CHUNK_BYTES {
             let Some(object) = self.initial.next() else { break };
             if let Err(error) = self.writer.write(&mut piece, WatchType::Added, &object) {
-                self.over = true;
+                self.done = true;
                 return Some(self.writer.error(&error));
             }
         }
@@ -345,12 +346,13 @@ impl Stream {
     }
 
     /// Converts, filters and encodes a batch of events.
-    async fn seen(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
+    async fn encode_batch(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
         let bytes = events.iter().map(|event| event.object.json_len()).sum();
-        let pause = gathering(self.watch.watchers(), bytes);
-        self.gathers_until = pause.map(|pause| Instant::now() + pause);
+        let delay = batch_delay(self.watch.watchers(), bytes);
+        self.batch_until = delay.map(|pause| Instant::now() + pause);
         let events =
-            versions::shown_events(&self.writer.api.webhooks, &self.writer.kind, events).await?;
+            versions::to_served_events(&self.writer.api.webhooks, &self.writer.kind, events)
+                .await?;
         let mut piece = Vec::new();
         for event in &events {
             self.change(&mut piece, event)?;
@@ -360,9 +362,10 @@ impl Stream {
 
     fn change(&mut self, piece: &mut Vec<u8>, event: &Event) -> Result<(), ApiError> {
         let (kind, selection) = (&self.writer.kind, &self.options.selection);
-        let meant = |object: &Object| selection.is_everything() || selection.matches(kind, object);
-        let before = event.previous.as_deref().is_some_and(&meant);
-        let after = event.kind == EventKind::Put && meant(&event.object);
+        let is_selected =
+            |object: &Object| selection.is_everything() || selection.matches(kind, object);
+        let before = event.previous.as_deref().is_some_and(&is_selected);
+        let after = event.kind == EventKind::Put && is_selected(&event.object);
         match (before, after) {
             (false, false) => Ok(()),
             (false, true) => self.writer.write(piece, WatchType::Added, &event.object),
@@ -381,8 +384,9 @@ impl Stream {
 
 /// How long to batch events after a delivery of this size. A watcher that just received a large batch may be behind, so
 /// it does not wait.
-fn gathering(watchers: usize, bytes: usize) -> Option<Duration> {
-    (watchers >= CROWD && bytes < PIECE / 2).then(|| GATHER_AT_MOST.min(GATHER * watchers as u32))
+fn batch_delay(watchers: usize, bytes: usize) -> Option<Duration> {
+    (watchers >= MIN_WATCHERS_TO_BATCH && bytes < CHUNK_BYTES / 2)
+        .then(|| MAX_BATCH_DELAY.min(BATCH_DELAY_PER_WATCHER * watchers as u32))
 }
 
 /// Appends one line of a JSON stream.
@@ -400,7 +404,7 @@ fn json_line_with(piece: &mut Vec<u8>, word: &str, len: usize, write: impl FnOnc
 }
 
 /// Waits until the custom kinds change. Never completes for a built-in kind.
-async fn turned(definitions: &mut Option<tokio::sync::watch::Receiver<()>>) {
+async fn kinds_changed(definitions: &mut Option<tokio::sync::watch::Receiver<()>>) {
     match definitions {
         // The sender lives as long as the server.
         Some(definitions) => drop(definitions.changed().await),
@@ -545,10 +549,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_crowd_that_keeps_up_lets_events_gather() {
-        assert_eq!(gathering(39, 1000), None);
-        assert_eq!(gathering(100, 1000), Some(Duration::from_millis(5)));
-        assert_eq!(gathering(10_000, 1000), Some(Duration::from_millis(50)));
-        assert_eq!(gathering(10_000, 100_000), None);
+    fn events_are_batched_only_for_many_watchers_that_keep_up() {
+        assert_eq!(batch_delay(39, 1000), None);
+        assert_eq!(batch_delay(100, 1000), Some(Duration::from_millis(5)));
+        assert_eq!(batch_delay(10_000, 1000), Some(Duration::from_millis(50)));
+        assert_eq!(batch_delay(10_000, 100_000), None);
     }
 }

@@ -7,7 +7,7 @@ use crate::service_account::claims::{Claims, LEGACY_ISSUER, Named};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use rkube_api::ApiError;
-use rkube_api::authority::{Account, Authority, Due};
+use rkube_api::authority::{Account, Authority, CsrAction};
 use serde_json::Value;
 
 impl Authority for Core {
@@ -36,8 +36,8 @@ impl Authority for Core {
         self.keys.now().token_key.sign(&claims.to_value(0))
     }
 
-    fn look(&self, request: &Value) -> Due {
-        due::look(request)
+    fn next_action(&self, request: &Value) -> CsrAction {
+        due::next_action(request)
     }
 
     fn sign(&self, request: &Value) -> Result<String, ApiError> {

@@ -11,22 +11,24 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 /// How often unused cache entries and connections are evicted.
-const FORGET_EVERY: Duration = Duration::from_secs(60);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the admin certificate is checked, because timers do not notice a clock change or a suspend.
-const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Spawns the tasks on `tasks`. The leader terms are both published to and received from the given channel.
 pub fn spawn(
     api: &Arc<Core>,
     tasks: &TaskTracker,
     leadership: watch::Receiver<Leadership>,
-    (told, terms): (watch::Sender<Option<u64>>, watch::Receiver<Option<u64>>),
+    (term_sender, terms): (watch::Sender<Option<u64>>, watch::Receiver<Option<u64>>),
 ) {
-    let keep = Keeper { api, tasks };
-    keep.task("leadership", move |_| leader::tell(leadership.clone(), told.clone()));
+    let keep = Supervisor { api, tasks };
+    keep.task("leadership", move |_| {
+        leader::publish_terms(leadership.clone(), term_sender.clone())
+    });
     keep.task("leading", move |api| leader::run(api, terms.clone()));
     keep.task("contact", async |api| {
-        let refuses_clients = api.storage.store().refuses_clients();
+        let refuses_clients = api.storage.store().rejects_clients();
         api.contact.follow(|| api.storage.leader_contact(), refuses_clients).await;
     });
     keep.task("retention", async |api| api.retention.follow(&api.storage).await);
@@ -35,16 +37,16 @@ pub fn spawn(
         api.settings.follow(&api.storage, api.config.election_timeout).await;
     });
     keep.task("keys", async |api| rotation::follow(&api).await);
-    keep.task("admin-kubeconfig", async |api| tell_the_admin(&api).await);
+    keep.task("admin-kubeconfig", async |api| update_admin_kubeconfig(&api).await);
     if api.authenticator.users.has_issuers() {
-        keep.task("issuers", async |api| api.authenticator.users.follow_keys(&api.webhooks).await);
+        keep.task("issuers", async |api| api.authenticator.users.refresh_keys(&api.webhooks).await);
     }
     keep.task("forgetting", async |api| {
         loop {
-            tokio::time::sleep(FORGET_EVERY).await;
-            api.openapi.forget_unused();
-            api.aggregation.forget_old();
-            api.usages.forget_old();
+            tokio::time::sleep(EVICTION_INTERVAL).await;
+            api.openapi.evict_unused();
+            api.aggregation.evict_expired();
+            api.usages.evict_idle();
             api.webhooks.close_idle();
         }
     });
@@ -65,12 +67,12 @@ pub fn spawn(
     });
 }
 
-struct Keeper<'a> {
+struct Supervisor<'a> {
     api: &'a Arc<Core>,
     tasks: &'a TaskTracker,
 }
 
-impl Keeper<'_> {
+impl Supervisor<'_> {
     /// Supervises a task until the server stops.
     fn task<F, Fut>(&self, name: &'static str, start: F)
     where
@@ -90,25 +92,25 @@ impl Keeper<'_> {
 }
 
 /// Keeps the member list and the certificate in the admin kubeconfig up to date.
-async fn tell_the_admin(api: &Core) {
-    let mut told = None;
+async fn update_admin_kubeconfig(api: &Core) {
+    let mut written = None;
     loop {
         let members = api.storage.members();
         let own = api.storage.identity().member_id;
         let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
         let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
         let (rotated, keys) = (api.keys.changed(), api.keys.now());
-        let news = Some((others.clone(), keys.generation, keys.pki.admin.pair().certificate));
-        if news != told {
+        let current = Some((others.clone(), keys.generation, keys.pki.admin.pair().certificate));
+        if current != written {
             match keys.pki.write_admin_kubeconfig(&api.config, &others) {
-                Ok(()) => told = news,
+                Ok(()) => written = current,
                 Err(error) => tracing::warn!(%error, "failed to write the admin kubeconfig"),
             }
         }
         tokio::select! {
             () = rotated => {}
             () = api.storage.members_changed(&members) => {}
-            () = tokio::time::sleep(CHECK_CLOCK_EVERY) => {}
+            () = tokio::time::sleep(CLOCK_CHECK_INTERVAL) => {}
         }
     }
 }

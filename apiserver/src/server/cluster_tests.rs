@@ -23,7 +23,7 @@ struct Host {
     _dir: tempfile::TempDir,
 }
 
-struct Answer {
+struct Reply {
     code: u16,
     headers: http::HeaderMap,
     body: Value,
@@ -45,11 +45,11 @@ fn request(method: Method, path: &str, body: &Value) -> Request<Full<Bytes>> {
         .unwrap()
 }
 
-async fn call(mut service: LocalService, request: Request<Full<Bytes>>) -> Answer {
+async fn call(mut service: LocalService, request: Request<Full<Bytes>>) -> Reply {
     let (head, body) = service.call(request).await.unwrap().into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
     let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-    Answer { code: head.status.as_u16(), headers: head.headers, body }
+    Reply { code: head.status.as_u16(), headers: head.headers, body }
 }
 
 impl Host {
@@ -57,7 +57,7 @@ impl Host {
         self.api.local(Identity::component("test"))
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> Reply {
         call(self.admin(), request(Method::GET, path, &Value::Null)).await
     }
 
@@ -84,10 +84,10 @@ async fn a_write_of_an_old_term_changes_nothing() {
     let mut merge = request(Method::PATCH, &one, &patch);
     merge.headers_mut().insert("content-type", "application/merge-patch+json".parse().unwrap());
     let delete = request(Method::DELETE, &one, &Value::Null);
-    for refused in [create("late"), merge, delete] {
-        let answer = call(late.clone(), refused).await;
-        assert_eq!((answer.code, &answer.body["reason"]), (409, &json!("Conflict")));
-        let message = answer.body["message"].as_str().unwrap();
+    for stale in [create("late"), merge, delete] {
+        let reply = call(late.clone(), stale).await;
+        assert_eq!((reply.code, &reply.body["reason"]), (409, &json!("Conflict")));
+        let message = reply.body["message"].as_str().unwrap();
         assert!(message.contains("term") && message.contains("has ended"), "{message}");
     }
     assert_eq!(host.get(&one).await.body, now.body);
@@ -95,7 +95,7 @@ async fn a_write_of_an_old_term_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_header_of_a_term_counts_inside_only() {
+async fn term_header_is_honoured_only_in_process() {
     let host = start().await;
     let with = |name: &str, term: &str| {
         let mut request = request(Method::POST, MAPS, &map(name));
@@ -110,12 +110,12 @@ async fn the_header_of_a_term_counts_inside_only() {
     assert_eq!(call(host.admin().with_term(99), with("d", &good)).await.code, 201);
     // A request from the network.
     let outside = with("e", "0").map(|body| body.map_err(Into::into).boxed_unsync());
-    let answer = filters::handle(&host.api.core, Identity::component("test"), outside).await;
-    assert_eq!(answer.status(), StatusCode::CREATED);
+    let response = filters::handle(&host.api.core, Identity::component("test"), outside).await;
+    assert_eq!(response.status(), StatusCode::CREATED);
 }
 
 #[tokio::test]
-async fn a_stale_read_says_so() {
+async fn stale_read_returns_a_warning() {
     let host = start().await;
     for path in [MAPS.to_owned(), format!("{MAPS}/kube-root-ca.crt")] {
         let fresh = host.get(&path).await;
@@ -193,7 +193,7 @@ impl PeerStatuses for Others {
 #[tokio::test]
 async fn members_are_computed_and_read_only() {
     let host = start().await;
-    host.api.ask_peers_by(Arc::new(Others));
+    host.api.set_peer_statuses(Arc::new(Others));
     let list = host.get(MEMBERS).await;
     assert_eq!((list.code, &list.body["kind"]), (200, &json!("MemberList")));
     let member = &list.body["items"][0];
@@ -215,8 +215,8 @@ async fn members_are_computed_and_read_only() {
         (Method::PATCH, &one),
         (Method::GET, "/apis/rkube.dev/v1/members?watch=1"),
     ] {
-        let answer = call(host.admin(), request(method.clone(), path, &Value::Null)).await;
-        assert_eq!(answer.code, 405, "{method} {path}");
+        let reply = call(host.admin(), request(method.clone(), path, &Value::Null)).await;
+        assert_eq!(reply.code, 405, "{method} {path}");
     }
     let mut table = request(Method::GET, MEMBERS, &Value::Null);
     let accept = "application/json;as=Table;g=meta.k8s.io;v=v1";

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use rkube_process::{Door, Revocable, Visit, revocable};
+use rkube_process::{ConnectionPermit, LimitedListener, Revocable, revocable};
 use rustls::pki_types::UnixTime;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,13 +26,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client whose handshake failed may take to read the alert.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the next request's headers. hyper counts from the end of the last response, so this is also the idle
 /// timeout. It is longer than that of clients (90 s in Go and hyper); otherwise a request would occasionally race with
 /// the close.
-const HEAD_DEADLINE: Duration = Duration::from_secs(120);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
 type Stream = Revocable<TcpStream>;
@@ -40,16 +40,16 @@ type Stream = Revocable<TcpStream>;
 /// Accepts until `shutdown`; each connection is served by a task of `tracker`.
 pub async fn accept(
     api: &Arc<Core>,
-    door: &Door,
+    listener: &LimitedListener,
     shutdown: &CancellationToken,
     tracker: &TaskTracker,
 ) {
-    while let Some((stream, peer, visit)) = shutdown.run_until_cancelled(door.next()).await {
+    while let Some((stream, peer, permit)) = shutdown.run_until_cancelled(listener.next()).await {
         let (api, shutdown) = (Arc::clone(api), shutdown.clone());
         tracker.spawn(async move {
             tokio::select! {
-                () = serve_one(api, stream, peer, &visit, shutdown) => {}
-                () = visit.is_over() => debug!(%peer, "closed unauthenticated connection"),
+                () = serve_one(api, stream, peer, &permit, shutdown) => {}
+                () = permit.should_close() => debug!(%peer, "closed unauthenticated connection"),
             }
         });
     }
@@ -59,7 +59,7 @@ async fn serve_one(
     api: Arc<Core>,
     stream: TcpStream,
     peer: SocketAddr,
-    visit: &Arc<Visit>,
+    permit: &Arc<ConnectionPermit>,
     shutdown: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
@@ -68,21 +68,21 @@ async fn serve_one(
     let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
     // Both are boxed, or the task would reserve space for several copies of the TLS state.
     let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
-    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let mut caller = keys.tls.caller(shown, UnixTime::now());
-    if let Some(Err(refusal)) = caller.node().map(|name| api.settings.check_node(name)) {
-        caller = Caller::Refused(refusal.message);
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let mut caller = keys.tls.caller(chain, UnixTime::now());
+    if let Some(Err(revoked)) = caller.node().map(|name| api.settings.check_node(name)) {
+        caller = Caller::Rejected(revoked.message);
     }
     debug!(%peer, ?caller, "connected");
     if matches!(&caller, Caller::Known { identity, .. } if identity.is_authenticated()) {
-        visit.is_known();
+        permit.mark_authenticated();
     }
-    let visitor = Arc::new(Visitor { peer, caller, told: Once::new() });
+    let client = Arc::new(ClientInfo { peer, caller, logged: Once::new() });
     let service = hyper::service::service_fn(|mut request: Request<Incoming>| {
-        visit.asks();
-        request.extensions_mut().insert(Peer(visitor.peer));
-        request.extensions_mut().insert(Arc::clone(visit));
-        handle(Arc::clone(&api), visitor.identity(UnixTime::now()), request)
+        permit.record_activity();
+        request.extensions_mut().insert(Peer(client.peer));
+        request.extensions_mut().insert(Arc::clone(permit));
+        handle(Arc::clone(&api), client.identity(UnixTime::now()), request)
     });
     let builder = builder(api.config.limits.streams);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
@@ -92,7 +92,7 @@ async fn serve_one(
     let result = tokio::select! {
         result = connection.as_mut() => result,
         // Close the connection of a revoked node, which ends its watches.
-        () = api.settings.revocation(visitor.caller.node()) => Ok(()),
+        () = api.settings.revocation(client.caller.node()) => Ok(()),
         // A key was retired, so the client must authenticate again.
         () = distrusted.cancelled() => {
             connection.as_mut().graceful_shutdown();
@@ -113,11 +113,11 @@ async fn handshake(
     stream: Stream,
     peer: SocketAddr,
 ) -> Option<Box<TlsStream<Stream>>> {
-    match tokio::time::timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream).into_fallible()).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream).into_fallible()).await {
         Ok(Ok(stream)) => return Some(Box::new(stream)),
         Ok(Err((error, stream))) => {
             info!(%peer, %error, "TLS handshake failed");
-            let _ = tokio::time::timeout(LINGER, linger(stream)).await;
+            let _ = tokio::time::timeout(LINGER_TIMEOUT, linger(stream)).await;
         }
         Err(_) => info!(%peer, "TLS handshake timed out"),
     }
@@ -125,22 +125,22 @@ async fn handshake(
 }
 
 /// The client of a connection.
-struct Visitor {
+struct ClientInfo {
     peer: SocketAddr,
     caller: Caller,
     /// Ensures that the reason for a rejection is logged only once.
-    told: Once,
+    logged: Once,
 }
 
-impl Visitor {
+impl ClientInfo {
     /// The identity for a request at `now`.
     fn identity(&self, now: UnixTime) -> Identity {
         match self.caller.at(now) {
             Ok(identity) => identity.clone(),
             Err(why) => {
                 let peer = self.peer;
-                self.told.call_once(|| info!(%peer, %why, "rejected client certificate"));
-                Identity::refused()
+                self.logged.call_once(|| info!(%peer, %why, "rejected client certificate"));
+                Identity::rejected()
             }
         }
     }
@@ -159,7 +159,7 @@ fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_DEADLINE)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .keep_alive(true)
         .http2()
         .timer(TokioTimer::new())
@@ -181,8 +181,8 @@ async fn handle(
         return Ok(filters::handle(&api, identity, request).await);
     }
     let (head, whole) = request.into_parts();
-    let (lent, remainder) = body::lend(whole);
-    let response = filters::handle(&api, identity, Request::from_parts(head, lent)).await;
+    let (shared, remainder) = body::share(whole);
+    let response = filters::handle(&api, identity, Request::from_parts(head, shared)).await;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remainder.drain().await;
     }

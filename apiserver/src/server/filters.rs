@@ -15,7 +15,7 @@ use crate::http::{pretty, response};
 use crate::identity::{Identity, Peer, unauthorized};
 use crate::membership::requests;
 use crate::monitoring::metrics::{
-    Flight, FlightLabels, KindLabels, LatencyLabels, RequestLabels, SliLabels,
+    FlightLabels, InflightGuard, KindLabels, LatencyLabels, RequestLabels, SliLabels,
 };
 use crate::server::routes;
 use crate::{ids, join};
@@ -23,7 +23,7 @@ use futures::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
 use rkube_api::ApiError;
-use rkube_process::door::Visit;
+use rkube_process::listener::ConnectionPermit;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub async fn handle(
         Ok(info) => (info, None),
         Err(error) => (RequestInfo::default(), Some(error)),
     };
-    let _flight = fly(api, &method, &info);
+    let _flight = track_inflight(api, &method, &info);
     let span = tracing::debug_span!(
         "request",
         audit_id,
@@ -59,16 +59,16 @@ pub async fn handle(
     let is_remote = request.extensions().get::<Peer>().is_some();
     let mut record = None;
     let work = async {
-        let recognized = recognize(api, &mut identity, &info, &mut request).await;
-        if recognized.is_err() {
-            identity = Identity::refused();
+        let authenticated = authenticate(api, &mut identity, &info, &mut request).await;
+        if authenticated.is_err() {
+            identity = Identity::rejected();
         }
         if let Some(audit) = &api.audit {
             record = audit.begin((&audit_id, started), &identity, &info, &mut request).await;
         }
-        malformed.map_or(recognized, Err)?;
-        if !joins(&info) {
-            act_as_wished(api, &mut identity, &mut request, record.as_deref_mut()).await?;
+        malformed.map_or(authenticated, Err)?;
+        if !is_join(&info) {
+            apply_impersonation(api, &mut identity, &mut request, record.as_deref_mut()).await?;
         }
         if is_remote
             && identity.is_authenticated()
@@ -77,12 +77,12 @@ pub async fn handle(
         {
             api.heartbeats.gather().await;
         }
-        let answer = pin!(routes::route(api, &identity, info.clone(), query, request));
+        let handler = pin!(routes::route(api, &identity, info.clone(), query, request));
         // Unauthenticated clients are limited by the listener instead. As one user they could starve probes and joining
         // nodes.
         match is_remote && identity.is_authenticated() && !info.is_long_running() {
-            true => api.fairness.serve(&identity.user, answer).await,
-            false => Ok(answer.await),
+            true => api.fairness.serve(&identity.user, handler).await,
+            false => Ok(handler.await),
         }
     };
     let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;
@@ -95,7 +95,7 @@ pub async fn handle(
     });
     let mut response = outcome.unwrap_or_else(|error| response::error(&error, PLAIN));
     if let Some(record) = record {
-        response = record.answered(response);
+        response = record.record_response(response);
     }
     if indents && info.verb != "watch" {
         pretty::indent(&mut response);
@@ -106,26 +106,26 @@ pub async fn handle(
         headers.insert("audit-id", value);
     }
     if is_remote {
-        fairness::announce(headers);
+        fairness::add_flow_control_headers(headers);
     }
     if method == Method::HEAD {
         *response.body_mut() = Body::Empty;
     }
-    account(api, &info, &identity, &audit_id, response.status(), started.elapsed());
+    record_metrics(api, &info, &identity, &audit_id, response.status(), started.elapsed());
     response
 }
 
-fn fly(api: &Core, method: &Method, info: &RequestInfo) -> Flight {
+fn track_inflight(api: &Core, method: &Method, info: &RequestInfo) -> InflightGuard {
     if info.is_long_running() {
         let labels = KindLabels { group: info.group.clone(), resource: info.resource.clone() };
-        return Flight::start(api.metrics.long_running.get_or_create_owned(&labels));
+        return InflightGuard::start(api.metrics.long_running.get_or_create_owned(&labels));
     }
     let reads = matches!(*method, Method::GET | Method::HEAD);
     let labels = FlightLabels { request_kind: if reads { "readOnly" } else { "mutating" } };
-    Flight::start(api.metrics.inflight.get_or_create_owned(&labels))
+    InflightGuard::start(api.metrics.inflight.get_or_create_owned(&labels))
 }
 
-fn account(
+fn record_metrics(
     api: &Core,
     info: &RequestInfo,
     identity: &Identity,
@@ -181,28 +181,28 @@ fn account(
 }
 
 /// Whether this is a join request, whose token the join handler checks itself.
-fn joins(info: &RequestInfo) -> bool {
+fn is_join(info: &RequestInfo) -> bool {
     info.path == join::PATH || info.path == requests::PATH
 }
 
 /// Authenticates a request by its bearer token, unless the connection's certificate has already done so.
-async fn recognize(
+async fn authenticate(
     api: &Core,
     identity: &mut Identity,
     info: &RequestInfo,
     request: &mut Request<RequestBody>,
 ) -> Result<(), ApiError> {
     // As in upstream, an invalid certificate is rejected even on paths that allow anonymous requests.
-    if identity.is_refused() {
+    if identity.is_rejected() {
         return Err(unauthorized());
     }
-    if joins(info) {
+    if is_join(info) {
         return Ok(());
     }
     // Always remove the token: no later handler needs it, least of all a kubelet or another server.
-    let shown = bearer::take_token(request.headers_mut());
+    let presented = bearer::take_token(request.headers_mut());
     if !identity.is_authenticated()
-        && let Some(token) = shown.map_err(|()| unauthorized())?
+        && let Some(token) = presented.map_err(|()| unauthorized())?
     {
         *identity = match api.authenticator.identify(&token, &[]).await? {
             Ok((known, _)) => known,
@@ -211,28 +211,30 @@ async fn recognize(
                 return Err(unauthorized());
             }
         };
-        if let Some(visit) = request.extensions().get::<Arc<Visit>>() {
-            visit.is_known();
+        if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
+            permit.mark_authenticated();
         }
     }
     Ok(())
 }
 
 /// Switches to the impersonated identity, if the request asks for one and is authorized to.
-async fn act_as_wished(
+async fn apply_impersonation(
     api: &Core,
     identity: &mut Identity,
     request: &mut Request<RequestBody>,
     record: Option<&mut Record>,
 ) -> Result<(), ApiError> {
-    let Some(wish) = impersonate::Wish::take(request.headers_mut())? else { return Ok(()) };
+    let Some(impersonation) = impersonate::Impersonation::take(request.headers_mut())? else {
+        return Ok(());
+    };
     if !identity.is_authenticated() {
         return Err(unauthorized());
     }
-    for asked in wish.asked() {
-        api.authorizer.authorize(identity, &asked).await?;
+    for permission in impersonation.required_permissions() {
+        api.authorizer.authorize(identity, &permission).await?;
     }
-    let other = wish.granted();
+    let other = impersonation.into_identity();
     tracing::info!(user = identity.user, acts_as = other.user, "impersonating user");
     if let Some(record) = record {
         record.impersonates(&other);

@@ -51,7 +51,7 @@ use futures::future::BoxFuture;
 use rkube_api::ApiError;
 use rkube_api::authority::Authority;
 use rkube_api::family::{Dual, Family};
-use rkube_process::door::{Door, Room};
+use rkube_process::listener::{ConnectionLimits, LimitedListener};
 use rkube_store::Store;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -148,14 +148,14 @@ impl ApiServer {
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
             // This is most likely the only member, so no other would create them.
-            leader::bootstrap::make_first_objects(&core, term)
+            leader::bootstrap::create_bootstrap_objects(&core, term)
                 .await
                 .map_err(StartError::Bootstrap)?;
             core.caught_up.catch_up(&core.storage, &core.retention).await;
         }
-        let (told, terms) = watch::channel(None);
+        let (term_sender, terms) = watch::channel(None);
         let tasks = TaskTracker::new();
-        background::spawn(&core, &tasks, leadership, (told, terms.clone()));
+        background::spawn(&core, &tasks, leadership, (term_sender, terms.clone()));
         Ok(Arc::new(ApiServer { core, terms, tasks }))
     }
 
@@ -165,12 +165,12 @@ impl ApiServer {
     }
 
     /// Whether this member has lost contact with the leader.
-    pub fn out_of_touch(&self) -> watch::Receiver<bool> {
+    pub fn leader_lost(&self) -> watch::Receiver<bool> {
         self.core.contact.subscribe()
     }
 
     /// Sets the client for the status of other members. Call it once.
-    pub fn ask_peers_by(&self, peers: Arc<dyn PeerStatuses>) {
+    pub fn set_peer_statuses(&self, peers: Arc<dyn PeerStatuses>) {
         if self.core.peers.set(peers).is_err() {
             tracing::warn!("the peer status client is already set, ignoring the new one");
         }
@@ -182,7 +182,7 @@ impl ApiServer {
 
     /// The IP families that the cluster was created with, if this member knows them yet.
     pub fn families(&self) -> Option<Dual<Family>> {
-        crate::leader::first_objects::families(&self.core.storage.view())
+        crate::leader::default_objects::families(&self.core.storage.view())
     }
 
     /// The CA's certificate, PEM.
@@ -237,11 +237,14 @@ impl ApiServer {
             stop.cancelled().await;
             stopping.cancel();
         });
-        let door = Door::new(listener, Room::part(2, self.core.config.max_connections));
+        let limited = LimitedListener::new(
+            listener,
+            ConnectionLimits::share_of_descriptors(2, self.core.config.max_connections),
+        );
         let connections = TaskTracker::new();
-        let accept = || connection::accept(&self.core, &door, &shutdown, &connections);
+        let accept = || connection::accept(&self.core, &limited, &shutdown, &connections);
         self.core.diagnostics.tasks().finish("connections", accept).await;
-        drop(door);
+        drop(limited);
         connections.close();
         let ended = connections.wait();
         if tokio::time::timeout(self.core.config.shutdown_grace, ended).await.is_err() {
@@ -273,8 +276,8 @@ impl ApiServer {
     }
 
     /// Creates a token with which any node can join, including the one in this process.
-    pub async fn create_token(&self, life: Duration) -> Result<String, ApiError> {
-        join::create_token(&self.core, &NewToken::trusted(life)).await
+    pub async fn create_token(&self, ttl: Duration) -> Result<String, ApiError> {
+        join::create_token(&self.core, &NewToken::trusted(ttl)).await
     }
 
     /// The store, for the peer transport that carries its Raft messages.

@@ -1,6 +1,6 @@
 //! Authorizes a request and routes it to its handler.
 
-use crate::audit::Notes;
+use crate::audit::AuditContext;
 use crate::authz::Attributes;
 use crate::context::{Cx, LeaderTerm};
 use crate::core::Core;
@@ -33,7 +33,7 @@ pub async fn route(
     let plain_error = |error: &ApiError| response::error(error, PLAIN);
     let long = info.is_long_running();
     let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
-        Ok(asked) => asked.unwrap_or(Duration::MAX).min(api.config.request_timeout),
+        Ok(requested) => requested.unwrap_or(Duration::MAX).min(api.config.request_timeout),
         Err(error) => return plain_error(&error),
     };
     if let Some(response) = route_anonymous(api, &info, &query, &request) {
@@ -43,7 +43,7 @@ pub async fn route(
         return Box::pin(join::join_node(api, request)).await;
     }
     if info.path == renewal::PATH && request.method() == Method::POST {
-        return Box::pin(renewal::answer(api, request)).await;
+        return Box::pin(renewal::handle(api, request)).await;
     }
     if info.path == requests::PATH {
         return Box::pin(requests::add_member(api, request)).await;
@@ -52,34 +52,34 @@ pub async fn route(
         return plain_error(&unauthorized());
     }
     let selector = query.get("fieldSelector").unwrap_or("");
-    let asked = Attributes::of(&info, selector);
-    let notes: Notes = request.extensions().get().cloned().unwrap_or_default();
-    let authorized = api.authorizer.authorize(identity, &asked).await;
-    if notes.are_kept() {
+    let attributes = Attributes::of(&info, selector);
+    let audit: AuditContext = request.extensions().get().cloned().unwrap_or_default();
+    let authorized = api.authorizer.authorize(identity, &attributes).await;
+    if audit.is_enabled() {
         let decision = if authorized.is_ok() { "allow" } else { "forbid" };
-        let (Ok(reason) | Err(reason)) = api.authorizer.decide(identity, &asked);
-        notes.annotate("authorization.k8s.io/decision", decision);
-        notes.annotate("authorization.k8s.io/reason", &reason);
+        let (Ok(reason) | Err(reason)) = api.authorizer.decide(identity, &attributes);
+        audit.annotate("authorization.k8s.io/decision", decision);
+        audit.annotate("authorization.k8s.io/reason", &reason);
     }
-    if let Err(refusal) = authorized {
-        return plain_error(&refusal);
+    if let Err(denial) = authorized {
+        return plain_error(&denial);
     }
-    if let Some(remote) = aggregation::behind(api, &info.path) {
-        fairness::give_up_seat();
-        return Box::pin(aggregation::hand_on(api, identity, &remote, request)).await;
+    if let Some(remote) = aggregation::remote_for_path(api, &info.path) {
+        fairness::release_seat();
+        return Box::pin(aggregation::proxy_request(api, identity, &remote, request)).await;
     }
     if !info.is_resource {
         return Box::pin(route_path(api, identity, &info, &query, request)).await;
     }
     let (parts, body) = request.into_parts();
     let accepted = accepted_or_plain(&parts.headers);
-    let kind = api.served.resource_anywhere(&api.storage, &info).await;
+    let kind = api.served.resource_linearizable(&api.storage, &info).await;
     let cx = match Cx::new(info, identity.clone(), query, parts.headers.clone(), Timestamp::now()) {
         Ok(cx) => cx.in_term(parts.extensions.get::<LeaderTerm>().map(|term| term.0)),
         Err(error) => return plain_error(&error),
     };
     let cx = match cx.of_kind(kind) {
-        Ok(cx) => cx.audited(notes),
+        Ok(cx) => cx.audited(audit),
         Err(error) => return plain_error(&error),
     };
     // Boxed, because it is moved into the enclosing future, which is moved again.
@@ -138,21 +138,21 @@ fn route_anonymous(
 
 fn checks(api: &Core, root: &str) -> Vec<Check> {
     let mut checks = vec![
-        Check { name: "ping", fault: None },
-        Check { name: "store", fault: api.storage.fault() },
+        Check { name: "ping", failure: None },
+        Check { name: "store", failure: api.storage.failure() },
     ];
     if root == "readyz" {
-        let fault = |is: bool, why: &str| is.then(|| why.to_owned());
-        checks.push(Check { name: CATCH_UP, fault: api.caught_up.fault() });
+        let failure_if = |is: bool, why: &str| is.then(|| why.to_owned());
+        checks.push(Check { name: CATCH_UP, failure: api.caught_up.failure() });
         let full = api.storage.status().disk_full;
         let why = "no disk space for the write-ahead log on this member: writes are blocked until space is freed";
-        checks.push(Check { name: DISK, fault: fault(full, why) });
+        checks.push(Check { name: DISK, failure: failure_if(full, why) });
         let lost = "no contact with a leader: this member rejects writes and most reads";
-        let lost = fault(api.contact.is_lost() && !full, lost);
-        checks.push(Check { name: "leader", fault: lost });
+        let lost = failure_if(api.contact.is_lost() && !full, lost);
+        checks.push(Check { name: "leader", failure: lost });
         checks.push(Check {
             name: "shutdown",
-            fault: fault(api.stopping.is_cancelled(), "stopping"),
+            failure: failure_if(api.stopping.is_cancelled(), "stopping"),
         });
         checks.extend(api.diagnostics.checks());
     }
@@ -180,7 +180,7 @@ async fn route_path(
         "/rkube/v1/tokens" if request.method() == Method::POST => {
             join::create_join_token(api, request).await
         }
-        rotation::PATH => rotation::answer(api, request).await,
+        rotation::PATH => rotation::handle(api, request).await,
         snapshot::PATH if request.method() == Method::GET => snapshot::download(api).await,
         "/" if reads => response::json(
             StatusCode::OK,

@@ -146,26 +146,26 @@ pub fn identify(
     if claims.not_before > now + LEEWAY {
         return Err("service account token is not valid yet".into());
     }
-    let good_for: Vec<String> = match legacy {
+    let valid_for: Vec<String> = match legacy {
         // Legacy tokens predate audiences and are valid only for this cluster's API.
         true => audiences.iter().filter(|a| *a == issuer).cloned().collect(),
         false => audiences.iter().filter(|a| claims.audiences.contains(a)).cloned().collect(),
     };
-    if good_for.is_empty() {
+    if valid_for.is_empty() {
         return Err(format!(
             "token audiences {:?} is invalid for the target audiences {audiences:?}",
             claims.audiences
         ));
     }
-    still_there(claims, view, now)?;
+    check_bound_objects(claims, view, now)?;
     if legacy && !is_in_secret(token, claims, view) {
         return Err("token does not match server's copy".into());
     }
-    Ok((identity(claims), good_for))
+    Ok((identity(claims), valid_for))
 }
 
 /// Checks that all objects that the token is bound to exist with the UIDs in the token.
-fn still_there(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
+fn check_bound_objects(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
     let namespace = claims.namespace.as_str();
     let account = Named { name: claims.account.clone(), uid: claims.account_uid.clone() };
     // For a pod-bound token only the pod is checked, because its node may be recreated with a new UID.
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_are_read_as_they_are_written() {
+    fn claims_round_trip_through_json() {
         let named = |name: &str| Some(Named { name: name.into(), uid: format!("{name}-uid") });
         let claims = Claims {
             issuer: "i".into(),

@@ -53,9 +53,9 @@ static CURVES: [Curve; 2] = [
     },
 ];
 /// The maximum length of a token.
-const LONGEST: usize = 16 * 1024;
+const MAX_TOKEN_BYTES: usize = 16 * 1024;
 /// The maximum number of verified tokens in the cache.
-const REMEMBERED: usize = 4096;
+const MAX_CACHED: usize = 4096;
 
 /// A signing key, with the key ID and issuer that go into tokens.
 pub struct TokenKey {
@@ -66,7 +66,7 @@ pub struct TokenKey {
     id: String,
     issuer: String,
     /// The claims of verified tokens, by digest. A valid signature never becomes invalid.
-    good: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
+    verified: Mutex<HashMap<[u8; 32], Arc<Claims>>>,
 }
 
 fn b64(bytes: impl AsRef<[u8]>) -> String {
@@ -90,7 +90,7 @@ impl TokenKey {
         let point = pair.public_key().as_ref().to_vec();
         let id = b64(Sha256::new().chain_update(curve.prefix).chain_update(&point).finalize());
         let issuer = format!("https://kubernetes.default.svc.{cluster_domain}");
-        Ok(TokenKey { curve, pair, point, id, issuer, good: Mutex::default() })
+        Ok(TokenKey { curve, pair, point, id, issuer, verified: Mutex::default() })
     }
 
     /// The issuer of tokens, which is also their default audience.
@@ -121,19 +121,19 @@ impl TokenKey {
 
     /// The claims of a token, if this key has signed it.
     pub fn verify(&self, token: &str) -> Option<Arc<Claims>> {
-        if token.len() > LONGEST {
+        if token.len() > MAX_TOKEN_BYTES {
             return None;
         }
         let digest: [u8; 32] = Sha256::digest(token).into();
-        if let Some(known) = self.good.lock().get(&digest) {
+        if let Some(known) = self.verified.lock().get(&digest) {
             return Some(Arc::clone(known));
         }
         let claims = Arc::new(self.verify_signature(token)?);
-        let mut good = self.good.lock();
-        if good.len() >= REMEMBERED {
-            good.clear();
+        let mut verified = self.verified.lock();
+        if verified.len() >= MAX_CACHED {
+            verified.clear();
         }
-        good.insert(digest, Arc::clone(&claims));
+        verified.insert(digest, Arc::clone(&claims));
         Some(claims)
     }
 
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_tokens_are_good() {
+    fn forged_and_foreign_tokens_are_rejected() {
         let key = key();
         let claims = json!({"iss": key.issuer(), "sub": "system:serviceaccount:a:b", "aud": ["x"],
             "exp": 5, "kubernetes.io": {"namespace": "a", "serviceaccount": {"name": "b", "uid": "u"}}});
@@ -188,7 +188,7 @@ mod tests {
             format!("{}.{}", parts[0], parts[1]),
             format!("{}.{}.{}", parts[0], parts[1], b64([0; 64])),
             token[..token.len() - 2].to_owned(),
-            "a".repeat(LONGEST + 1),
+            "a".repeat(MAX_TOKEN_BYTES + 1),
             "..".into(),
             String::new(),
         ];
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_public_key_is_told() {
+    fn public_key_is_exported_as_a_jwk() {
         for (rcgen_name, curve, algorithm, length) in [
             (&rcgen::PKCS_ECDSA_P256_SHA256, "P-256", "ES256", 32),
             (&rcgen::PKCS_ECDSA_P384_SHA384, "P-384", "ES384", 48),
@@ -222,9 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_kind_is_refused_in_words() {
+    fn unsupported_key_type_gets_a_clear_error() {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
-        let refused = TokenKey::new(&pair.serialize_pem(), "cluster.local").err().unwrap();
-        assert!(refused.to_string().contains("no P-256 or P-384 private key"), "{refused}");
+        let error = TokenKey::new(&pair.serialize_pem(), "cluster.local").err().unwrap();
+        assert!(error.to_string().contains("no P-256 or P-384 private key"), "{error}");
     }
 }

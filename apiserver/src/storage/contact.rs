@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub struct Contact {
     lost: watch::Sender<bool>,
     /// The longest silence that still counts as contact.
-    most: Duration,
+    timeout: Duration,
 }
 
 impl Default for Contact {
@@ -21,8 +21,8 @@ impl Default for Contact {
 }
 
 impl Contact {
-    fn within(most: Duration) -> Self {
-        Contact { lost: watch::Sender::new(false), most }
+    fn within(timeout: Duration) -> Self {
+        Contact { lost: watch::Sender::new(false), timeout: timeout }
     }
 
     /// Whether contact with the leader is lost.
@@ -46,24 +46,28 @@ impl Contact {
     pub async fn follow(
         &self,
         silence: impl Fn() -> Duration,
-        mut refuses_clients: watch::Receiver<bool>,
+        mut rejects_clients: watch::Receiver<bool>,
     ) {
         // The minimum interval between checks, which also applies while contact is lost.
-        let least = self.most / 40;
+        let min_interval = self.timeout / 40;
         loop {
             let silence = silence();
-            let starved = *refuses_clients.borrow_and_update();
-            let lost = starved || silence >= self.most;
+            let starved = *rejects_clients.borrow_and_update();
+            let lost = starved || silence >= self.timeout;
             let changed = self.lost.send_if_modified(|was| std::mem::replace(was, lost) != lost);
             if changed {
                 tracing::warn!(lost, ?silence, starved, "leader contact lost or regained");
             }
             // Sleep until contact could be lost at the earliest. Any message until then postpones that time, so this is
             // not polling.
-            let pause = if lost { least } else { self.most.saturating_sub(silence).max(least) };
+            let delay = if lost {
+                min_interval
+            } else {
+                self.timeout.saturating_sub(silence).max(min_interval)
+            };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                Ok(()) = refuses_clients.changed() => {}
+                () = tokio::time::sleep(delay) => {}
+                Ok(()) = rejects_clients.changed() => {}
             }
         }
     }
@@ -85,10 +89,10 @@ mod tests {
 
     #[tokio::test]
     async fn contact_is_lost_in_time_and_comes_back() {
-        let most = Duration::from_millis(400);
-        let heard = Arc::new(Mutex::new(Instant::now()));
-        let contact = Arc::new(Contact::within(most));
-        let (kept, last) = (Arc::clone(&contact), Arc::clone(&heard));
+        let timeout = Duration::from_millis(400);
+        let last_contact = Arc::new(Mutex::new(Instant::now()));
+        let contact = Arc::new(Contact::within(timeout));
+        let (kept, last) = (Arc::clone(&contact), Arc::clone(&last_contact));
         let starved = watch::Sender::new(false);
         let refuses_clients = starved.subscribe();
         let keeper = tokio::spawn(async move {
@@ -96,14 +100,14 @@ mod tests {
         });
         let start = Instant::now();
         lost(&mut contact.subscribe()).await;
-        assert!(start.elapsed() >= most);
-        *heard.lock() = Instant::now();
+        assert!(start.elapsed() >= timeout);
+        *last_contact.lock() = Instant::now();
         contact.subscribe().wait_for(|lost| !lost).await.unwrap();
         assert!(!contact.is_lost());
 
         // A full disk counts as lost contact at once, even while the leader is reachable.
-        let most = Duration::from_secs(3600);
-        let kept = Arc::new(Contact::within(most));
+        let long_timeout = Duration::from_secs(3600);
+        let kept = Arc::new(Contact::within(long_timeout));
         let (contact, refuses_clients) = (Arc::clone(&kept), starved.subscribe());
         let other =
             tokio::spawn(async move { kept.follow(|| Duration::ZERO, refuses_clients).await });

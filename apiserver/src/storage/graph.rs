@@ -251,7 +251,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn references() {
+    fn pod_spec_references_are_found_and_decoys_ignored() {
         let spec = json!({
             "serviceAccountName": "sa",
             "imagePullSecrets": [{"name": "pull"}],
@@ -277,14 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn claims_of_pods() {
+    fn claims_include_ephemeral_volumes() {
         let spec = json!({"volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "data"}},
             {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]});
         assert_eq!(claims_of("p", &spec), ["data", "p-scratch"]);
     }
 
     #[test]
-    fn secrets_of_volumes() {
+    fn only_node_secrets_of_a_volume_are_readable() {
         let source = json!({"nodeStageSecretRef": {"name": "key", "namespace": "storage"},
             "controllerExpandSecretRef": {"name": "admin", "namespace": "storage"}});
         assert!(is_for_node(&source, "storage", "key"));

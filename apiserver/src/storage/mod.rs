@@ -93,10 +93,10 @@ impl Storage {
         term: Option<u64>,
         preconditions: Vec<Precondition>,
         writes: Vec<Write>,
-    ) -> Result<Settled, ApiError> {
+    ) -> Result<Proposed, ApiError> {
         if term == Some(0) {
             // Raft terms start at 1, and the store treats 0 as no term.
-            return Err(term_is_over(0, self.store.status().term));
+            return Err(term_ended(0, self.store.status().term));
         }
         let request_id = crate::ids::request_id();
         let command = Command { request_id, term, preconditions, writes };
@@ -105,12 +105,12 @@ impl Storage {
         match self.store.propose(command).await.map_err(|e| store_error(&e))? {
             Outcome::Applied { revision, objects } => {
                 tracing::Span::current().record("revision", revision);
-                Ok(Settled::Applied(objects))
+                Ok(Proposed::Applied(objects))
             }
             Outcome::Refused { precondition, current } => {
-                Ok(Settled::Refused { precondition, current })
+                Ok(Proposed::PreconditionFailed { precondition, current })
             }
-            Outcome::Fenced { term: now } => Err(term_is_over(term.unwrap_or(0), now)),
+            Outcome::Fenced { term: now } => Err(term_ended(term.unwrap_or(0), now)),
         }
     }
 
@@ -176,7 +176,7 @@ impl Storage {
     }
 
     /// Why the store has stopped, if it has.
-    pub fn fault(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         self.store.failure().map(|e| e.to_string())
     }
 
@@ -194,11 +194,11 @@ impl Storage {
 }
 
 /// The outcome of a proposal.
-pub enum Settled {
+pub enum Proposed {
     /// The writes were applied. Has the stored or removed object of each write.
     Applied(Vec<Option<Arc<Object>>>),
     /// A precondition failed, and nothing was written.
-    Refused {
+    PreconditionFailed {
         /// The index of the precondition.
         precondition: usize,
         /// The object at the precondition's key.
@@ -208,12 +208,12 @@ pub enum Settled {
 
 /// 503 with `Retry-After`.
 fn unavailable(why: &str) -> ApiError {
-    let mut refusal = ApiError::new(Reason::ServiceUnavailable, why);
-    refusal.retry_after_seconds = Some(1);
-    refusal
+    let mut error = ApiError::new(Reason::ServiceUnavailable, why);
+    error.retry_after_seconds = Some(1);
+    error
 }
 
-fn term_is_over(term: u64, now: u64) -> ApiError {
+fn term_ended(term: u64, now: u64) -> ApiError {
     ApiError::new(
         Reason::Conflict,
         format!("leader term {term} has ended and the current term is {now}: nothing was written"),

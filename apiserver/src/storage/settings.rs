@@ -50,9 +50,9 @@ impl Settings {
 
     /// Keeps the settings in sync with the store. A `configured` election timeout applies until the stored one changes,
     /// because with the stored one there may never be a leader to store a better one.
-    pub(crate) async fn follow(&self, storage: &Storage, told: Option<Duration>) {
+    pub(crate) async fn follow(&self, storage: &Storage, configured: Option<Duration>) {
         let mut timeout = election_timeout(&storage.view());
-        storage.store().set_election_timeout(told.unwrap_or(timeout));
+        storage.store().set_election_timeout(configured.unwrap_or(timeout));
         loop {
             let view = storage.view();
             let names = revoked(&view);
@@ -86,11 +86,11 @@ fn revoked(view: &View) -> BTreeSet<String> {
 }
 
 fn election_timeout(view: &View) -> Duration {
-    let usual = *ELECTION_TIMEOUTS.start();
-    let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT) else { return usual };
+    let default = *ELECTION_TIMEOUTS.start();
+    let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT) else { return default };
     let timeout = text.parse().ok().map(Duration::from_millis);
     timeout.filter(|timeout| ELECTION_TIMEOUTS.contains(timeout)).unwrap_or_else(|| {
         tracing::warn!("ignoring {ELECTION_TIMEOUT} {text:?}: not within {ELECTION_TIMEOUTS:?}");
-        usual
+        default
     })
 }

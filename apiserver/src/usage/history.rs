@@ -1,15 +1,15 @@
 //! Keeps one kubelet's scrapes of the last 30 seconds and computes usage from them. CPU usage is a rate over a window
 //! that ends at the newest scrape.
 
-use super::figures::{Figures, Name, Reading};
+use super::scrape::{Name, Reading, Scrape};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The target window in milliseconds, if there are enough scrapes.
 const WINDOW: i64 = 10_000;
 /// The shortest window that gives a meaningful rate, in milliseconds.
-const SHORTEST: i64 = 500;
+const MIN_WINDOW: i64 = 500;
 /// The longest window, in milliseconds.
-const LONGEST: i64 = 30_000;
+const MAX_WINDOW: i64 = 30_000;
 
 /// The resource usage of a node or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +48,14 @@ impl NodeUsage {
 
 /// A kubelet's scrapes, newest first.
 #[derive(Default)]
-pub struct History(VecDeque<Figures>);
+pub struct History(VecDeque<Scrape>);
 
 impl History {
     /// Adds a scrape and drops those that are too old for a window.
-    pub fn add(&mut self, new: Figures) {
-        let at = |figures: &Figures| figures.0.get(&Name::default()).map_or(0, |node| node.at);
+    pub fn add(&mut self, new: Scrape) {
+        let at = |scrape: &Scrape| scrape.0.get(&Name::default()).map_or(0, |node| node.at);
         let newest = at(&new);
-        self.0.retain(|old| (0..=LONGEST).contains(&(newest - at(old))));
+        self.0.retain(|old| (0..=MAX_WINDOW).contains(&(newest - at(old))));
         self.0.push_front(new);
     }
 
@@ -68,7 +68,7 @@ impl History {
     pub fn usage(&self) -> NodeUsage {
         let Some(newest) = self.0.front() else { return NodeUsage::default() };
         let amount = |(name, reading): (&Name, &Reading)| {
-            let earlier = self.0.iter().skip(1).filter_map(|figures| figures.0.get(name));
+            let earlier = self.0.iter().skip(1).filter_map(|scrape| scrape.0.get(name));
             Some((name.clone(), amount(reading, earlier)?))
         };
         NodeUsage { amounts: newest.0.iter().filter_map(amount).collect() }
@@ -82,7 +82,8 @@ fn amount<'a>(reading: &Reading, earlier: impl Iterator<Item = &'a Reading>) -> 
     let start = Reading { at: reading.started_at, ..Reading::default() };
     let start = Some(start).filter(|start| start.at > 0);
     let mut base = None;
-    for old in earlier.copied().chain(start).filter(|old| (SHORTEST..=LONGEST).contains(&age(old)))
+    for old in
+        earlier.copied().chain(start).filter(|old| (MIN_WINDOW..=MAX_WINDOW).contains(&age(old)))
     {
         let is_of_another = old.at < reading.started_at || old.cpu_seconds > reading.cpu_seconds;
         if is_of_another || base.as_ref().is_some_and(|base| age(base) >= WINDOW) {
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     /// The node's CPU seconds at a second, and a container's with its start.
-    fn answer(second: i64, node: f64, container: Option<(i64, f64)>) -> Figures {
+    fn scrape(second: i64, node: f64, container: Option<(i64, f64)>) -> Scrape {
         let at = second * 1000;
         let reading = |started: i64, cpu_seconds| Reading {
             at,
@@ -118,7 +119,7 @@ mod tests {
         if let Some((started, cpu)) = container {
             all.insert(("n".into(), "p".into(), "c".into()), reading(started, cpu));
         }
-        Figures(all)
+        Scrape(all)
     }
 
     /// Window in seconds and thousandths of a core.
@@ -127,10 +128,10 @@ mod tests {
     }
 
     #[test]
-    fn windows_grow_to_ten_seconds_and_move_on() {
+    fn window_grows_to_ten_seconds_and_then_slides() {
         let mut history = History::default();
         let mut add = |second, cpu| {
-            history.add(answer(second, cpu, None));
+            history.add(scrape(second, cpu, None));
             short(history.usage().node())
         };
         assert_eq!(add(100, 50.0), None);
@@ -143,10 +144,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_container_began_with_nothing() {
+    fn new_container_is_measured_from_its_start() {
         let mut history = History::default();
         let mut add = |second, container| {
-            history.add(answer(second, 1.0, container));
+            history.add(scrape(second, 1.0, container));
             let usage = history.usage();
             short(usage.containers("n", "p").first().map(|(_, amount)| *amount))
         };

@@ -129,14 +129,14 @@ async fn reads(store: &Store) {
 
 async fn fan_out(store: &Store) {
     let revision = store.view().revision();
-    let (heard, mut hears) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     for _ in 0..1000 {
         let mut watch = store.watch(Scope::all("fan"), revision).expect("watch");
-        let heard = heard.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             while let Ok(events) = watch.next_batch().await {
                 for event in events {
-                    if heard.send(event.object.json_len()).is_err() {
+                    if sender.send(event.object.json_len()).is_err() {
                         return;
                     }
                 }
@@ -148,7 +148,7 @@ async fn fan_out(store: &Store) {
         store.propose(command(&Key::new("fan", "x", "a"), n, 1024)).await.expect("propose");
         let begun = Instant::now();
         for _ in 0..1000 {
-            hears.recv().await.expect("receive");
+            receiver.recv().await.expect("receive");
         }
         times.push(begun.elapsed());
     }

@@ -62,7 +62,7 @@ impl KeySource {
     }
 
     /// Creates the key; on return it is durable.
-    pub(crate) fn make(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<Cipher>, StoreError> {
+    pub(crate) fn create(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<Cipher>, StoreError> {
         let new = self.cipher(&self.random[..KEY_BYTES]);
         self.write(disk, dir, &[&new])?;
         Ok(new)
@@ -230,7 +230,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_with_its_key_and_head_alone() {
+    fn decryption_requires_the_same_key_and_associated_data() {
         let cipher = source(1).cipher(&[1; KEY_BYTES]);
         let mut sealed = b"before".to_vec();
         let head = |_: &mut [u8], _| b"head".to_vec();
@@ -248,10 +248,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_key_is_made_once_and_found_again() {
+    fn a_created_key_is_durable() {
         let (disk, dir) = (SimDisk::default(), Path::new("/store"));
         assert!(source(1).find(&disk, dir).unwrap().cipher.is_none());
-        let made = source(1).make(&disk, dir).unwrap();
+        let made = source(1).create(&disk, dir).unwrap();
         disk.power_loss(0);
         let found = source(2).find(&disk, dir).unwrap().cipher.unwrap();
         assert!(found.is_same_key(&made.check()));
@@ -270,7 +270,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_bad_key_file_is_refused_by_name() {
+    fn a_bad_key_file_is_rejected_with_its_path() {
         let (disk, dir) = (SimDisk::default(), Path::new("/store"));
         let foreign = KeySource { file: Some("/elsewhere/key".into()), ..source(1) };
         let missing = foreign.find(&disk, dir).err().unwrap().to_string();

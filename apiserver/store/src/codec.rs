@@ -541,7 +541,7 @@ pub(crate) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn commands_come_back(commands in prop::collection::vec(command(), 0..4)) {
+        fn commands_round_trip(commands in prop::collection::vec(command(), 0..4)) {
             for command in &commands {
                 let mut item = Vec::new();
                 write_command(&mut item, command);
@@ -566,7 +566,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_change_of_members_comes_back_and_what_is_not_known_is_refused() {
+    fn member_changes_round_trip_and_unknown_items_are_rejected() {
         let info = MemberInfo { name: "a".into(), ..MemberInfo::default() };
         for change in [
             MemberChange::Add { id: 3, info: info.clone() },

@@ -99,7 +99,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
     let (start, identity) = check(&config, &log.recovered, snapshot.as_ref())?;
     let cipher = match key.cipher {
         Some(cipher) => cipher,
-        None => config.key.make(&*disk, config.dir)?,
+        None => config.key.create(&*disk, config.dir)?,
     };
 
     let snapshot_index = snapshot.as_ref().map_or(0, |snapshot| snapshot.state.applied_index);

@@ -148,7 +148,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn frames_come_back() {
+    fn frames_round_trip() {
         let message = Message { from: 1, to: 2, term: 3, ..Message::default() };
         for frame in [
             Frame::Raft(message.clone()),

@@ -109,13 +109,13 @@ impl Storage for MemLog {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let place = |index: u64| (index - self.truncated_index - 1) as usize;
-        let most = max_size.into().unwrap_or(u64::MAX);
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
         // At least one, however large.
         let fits = |entry: &&Entry| {
             let first = bytes == 0;
             bytes += entry.data.len() as u64 + 32;
-            first || bytes <= most
+            first || bytes <= max_bytes
         };
         Ok(self.entries.range(place(low)..place(high)).take_while(fits).cloned().collect())
     }

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn encode_refuses_what_has_no_place_for_a_revision() {
+    fn encode_rejects_values_without_metadata() {
         for value in [
             json!([]),
             json!({"kind": "Pod"}),

@@ -16,8 +16,8 @@ pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &Found) -> Result<(), 
     // An editor may have written the new key a moment ago.
     let synced = disk.open(&key.path).and_then(|file| file.sync());
     synced.map_err(|source| StoreError::io("sync", &key.path, source))?;
-    let folder = key.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    disk::sync_dir(disk, folder.unwrap_or(Path::new(".")))?;
+    let parent = key.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    disk::sync_dir(disk, parent.unwrap_or(Path::new(".")))?;
     for dir in dirs {
         let names = disk.list(dir).map_err(|source| StoreError::io("list", dir, source))?;
         for name in names.iter().filter(|name| name.ends_with(".log") || name.ends_with(".snap")) {
@@ -34,8 +34,8 @@ fn file(disk: &dyn Disk, path: &Path, former: &Cipher, new: &Cipher) -> Result<(
     let mut bytes = read.map_err(|source| StoreError::io("read", path, source))?;
     let (mut at, mut is_changed) = (0, false);
     while let Ok((found, length)) = read_record(&bytes[at..]) {
-        if let Some(anew) = record(&found, former, new) {
-            bytes[at..at + length].copy_from_slice(&anew);
+        if let Some(reencrypted) = record(&found, former, new) {
+            bytes[at..at + length].copy_from_slice(&reencrypted);
             is_changed = true;
         }
         at += length;

@@ -633,7 +633,7 @@ impl<T> Replica<T> {
                 return self.transfer_leadership();
             }
             if let Err(reason) = self.core.check_change(&change) {
-                self.refuse_change(&item, reason);
+                self.reject_change(&item, reason);
                 continue;
             }
             if let Err(reason) = self.check_quorum_after(&change) {
@@ -641,7 +641,7 @@ impl<T> Replica<T> {
                 if self.now - received < ELECTION_TICKS as u64 {
                     return self.queue.changes.push_front((item, change, received));
                 }
-                self.refuse_change(&item, reason);
+                self.reject_change(&item, reason);
                 continue;
             }
             if !self.core.propose_change(item.to_vec(), &change) {
@@ -656,11 +656,11 @@ impl<T> Replica<T> {
         let MemberChange::Remove(removed) = change else { return Ok(()) };
         let voters = &self.core.conf_state().voters;
         let left: Vec<_> = voters.iter().filter(|id| *id != removed).collect();
-        let heard = |id: &u64| {
+        let is_reachable = |id: &u64| {
             let lately = |at: &u64| self.now - at < ELECTION_TICKS as u64;
             *id == self.config.identity.member_id || self.last_heard.get(id).is_some_and(lately)
         };
-        let active = left.iter().filter(|id| heard(id)).count();
+        let active = left.iter().filter(|id| is_reachable(id)).count();
         if !voters.contains(removed) || active > left.len() / 2 {
             return Ok(());
         }
@@ -672,7 +672,7 @@ impl<T> Replica<T> {
     }
 
     /// Rejects a membership change and reports the reason to the requesting member.
-    fn refuse_change(&mut self, item: &[u8], reason: String) {
+    fn reject_change(&mut self, item: &[u8], reason: String) {
         let id = request_id(item).unwrap_or_default();
         self.queue.known.remove(&id);
         self.broadcast(Frame::Refuse { ids: vec![id], reason: Some(reason.clone()) });
@@ -719,8 +719,8 @@ impl<T> Replica<T> {
             let error = if never_sent { self.no_quorum() } else { StoreError::Unknown };
             self.respond(key, Err(error));
         }
-        let most = if leaderless { LEADERLESS_TICKS } else { RESPONSE_TICKS };
-        for caller in self.reads.expire_unconfirmed(self.now, most) {
+        let timeout = if leaderless { LEADERLESS_TICKS } else { RESPONSE_TICKS };
+        for caller in self.reads.expire_unconfirmed(self.now, timeout) {
             self.effects.push_back(Effect::Read(caller, Err(self.no_quorum())));
         }
         // There is a leader, but its entries do not become durable here: the disk may be full.
@@ -744,13 +744,13 @@ impl<T> Replica<T> {
 
 impl Queue {
     /// How many of the items fit into one entry, and its size in bytes.
-    fn batch(&self, most_bytes: usize) -> (usize, usize) {
+    fn batch(&self, max_bytes: usize) -> (usize, usize) {
         // An item's length takes up to five bytes.
         let length = |item: &Bytes| item.len() + 5;
         let mut bytes = 1;
         let fits = |item: &&Bytes| {
             bytes += length(item);
-            bytes <= most_bytes
+            bytes <= max_bytes
         };
         let count = self.items.iter().take_while(fits).count().max(1);
         (count, 1 + self.items.iter().take(count).map(length).sum::<usize>())

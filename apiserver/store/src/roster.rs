@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_changes_are_rejected() {
         let mut roster = Roster::default();
         roster.apply(&MemberChange::Update { id: 1, info: info("a") });
         roster.apply(&MemberChange::Add { id: 2, info: info("b") });

@@ -417,7 +417,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
         #[test]
-        fn apply_is_what_the_model_says(
+        fn apply_matches_the_model(
             commands in prop::collection::vec((command(), 1..3u64), 1..40),
         ) {
             let (mut state, mut model) = (State::default(), Model::default());

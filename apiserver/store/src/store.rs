@@ -124,19 +124,19 @@ impl Store {
         let permit = handle.permits.clone().acquire_many_owned(bytes).await;
         let permit = permit.map_err(|_| StoreError::Closed)?;
         add(&handle.shared.metrics.proposals, 1);
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let proposer = Proposer { reply, permit };
-        self.request(Input::Propose { item: encoded, proposer }, answer).await
+        self.request(Input::Propose { item: encoded, proposer }, response).await
     }
 
     async fn request<T>(
         &self,
         input: Input,
-        answer: oneshot::Receiver<Result<T, StoreError>>,
+        response: oneshot::Receiver<Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let gone = || self.failure().unwrap_or(StoreError::Closed);
         self.handle.inputs.send(input).map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())?
+        response.await.map_err(|_| gone())?
     }
 
     /// All objects as they are now on this member, without waiting. After [`Store::read_barrier`]
@@ -152,8 +152,8 @@ impl Store {
         if shared.local_reads.load(Ordering::SeqCst) {
             return Ok(shared.view.read().revision());
         }
-        let (reply, answer) = oneshot::channel();
-        self.request(Input::Read(reply), answer).await
+        let (reply, response) = oneshot::channel();
+        self.request(Input::Read(reply), response).await
     }
 
     /// Everything in one resource as it was at a revision; other resources are as they are at
@@ -217,13 +217,13 @@ impl Store {
     /// # Errors
     /// [`StoreError::Members`] if the change is invalid, [`StoreError::NoQuorum`] if there is no leader.
     pub async fn change_members(&self, change: MemberChange) -> Result<(), StoreError> {
-        let (reply, answer) = oneshot::channel();
-        self.request(Input::Change { change, reply }, answer).await
+        let (reply, response) = oneshot::channel();
+        self.request(Input::Change { change, reply }, response).await
     }
 
     /// True while clients should use another member, since this one's disk is full.
-    pub fn refuses_clients(&self) -> watch::Receiver<bool> {
-        self.handle.shared.refuses_clients.subscribe()
+    pub fn rejects_clients(&self) -> watch::Receiver<bool> {
+        self.handle.shared.rejects_clients.subscribe()
     }
 
     /// Sets how long a leader may be silent ([`crate::ELECTION_TIMEOUTS`]) by changing this member's tick length. Only
@@ -275,7 +275,7 @@ impl Store {
     }
 
     /// Stops the store because another member has reported that this one was removed.
-    pub fn told_removed(&self) {
+    pub fn notify_removed(&self) {
         let _ = self.handle.inputs.send(Input::Removed);
     }
 
@@ -296,10 +296,10 @@ impl Store {
     }
 
     async fn export(&self) -> Result<ExportedState, StoreError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let gone = || self.failure().unwrap_or(StoreError::Closed);
         self.handle.inputs.send(Input::Export(reply)).map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())
+        response.await.map_err(|_| gone())
     }
 
     /// What the store has done since it was opened.

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_goes_with_the_last_text_that_needs_it() {
+    fn a_base_is_freed_with_its_last_text() {
         let texts = [(); 2].map(|()| Text::new("going", noise(3, 1000).into()));
         let bases = texts.each_ref().map(|text| Arc::downgrade(&text.base));
         drop(texts);
@@ -111,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_text_comes_back_as_it_was(
+        fn every_text_round_trips(
             len in prop_oneof![0..3000usize, 32_000..34_000usize],
             edits in prop::collection::vec((any::<usize>(), 0..300usize, 0..300usize), 1..8),
         ) {

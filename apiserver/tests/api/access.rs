@@ -6,26 +6,26 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 #[tokio::test]
-async fn strangers_see_health_and_version_only() {
+async fn anonymous_clients_see_only_health_and_version() {
     let h = Harness::start().await;
-    let nobody = h.anonymous();
+    let anonymous = h.anonymous();
     for path in ["/healthz", "/livez", "/readyz", "/version", "/rkube/v1/ca"] {
-        assert_eq!(nobody.get(path).await.status, 200, "{path}");
+        assert_eq!(anonymous.get(path).await.status, 200, "{path}");
     }
     for path in ["/api", "/apis", MAPS, "/metrics", "/openapi/v2", "/"] {
-        nobody.get(path).await.refused(401, "Unauthorized");
+        anonymous.get(path).await.rejected(401, "Unauthorized");
     }
     let bearer = [("authorization", "Bearer wrong")];
-    nobody.send(Method::GET, MAPS, &bearer, "").await.refused(401, "Unauthorized");
-    assert!(nobody.get("/readyz?verbose").await.text().contains("[+]store ok"));
+    anonymous.send(Method::GET, MAPS, &bearer, "").await.rejected(401, "Unauthorized");
+    assert!(anonymous.get("/readyz?verbose").await.text().contains("[+]store ok"));
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_user_without_rights_is_told_so() {
+async fn a_user_without_permissions_gets_403() {
     let h = Harness::start().await;
     let jane = h.user("jane", None);
-    let message = jane.get(PODS).await.refused(403, "Forbidden");
+    let message = jane.get(PODS).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         r#"pods is forbidden: User "jane" cannot list resource "pods" in API group "" in the namespace "default""#
@@ -39,17 +39,17 @@ async fn a_user_without_rights_is_told_so() {
     assert_eq!(jane.post(path, &review).await.expect(201)["status"]["allowed"], false);
     assert_eq!(h.admin().post(path, &review).await.expect(201)["status"]["allowed"], true);
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let answer = jane.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &who).await;
-    assert_eq!(answer.expect(201)["status"]["userInfo"]["username"], "jane");
+    let response = jane.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &who).await;
+    assert_eq!(response.expect(201)["status"]["userInfo"]["username"], "jane");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_is_held_to_its_own() {
+async fn a_node_is_restricted_to_its_own_objects() {
     let h = Harness::start().await;
     let admin = h.admin();
     let (n1, n2) = (h.node("n1"), h.node("n2"));
-    n1.post("/api/v1/nodes", &node("n2")).await.refused(403, "Forbidden");
+    n1.post("/api/v1/nodes", &node("n2")).await.rejected(403, "Forbidden");
     n1.post("/api/v1/nodes", &node("n1")).await.expect(201);
     let secret =
         |name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
@@ -61,14 +61,14 @@ async fn a_node_is_held_to_its_own() {
     p["spec"]["volumes"] = json!([{"name": "v", "secret": {"secretName": "mine"}}]);
     admin.post(PODS, &p).await.expect(201);
     n1.get("/api/v1/namespaces/default/secrets/mine").await.expect(200);
-    n1.get("/api/v1/namespaces/default/secrets/other").await.refused(403, "Forbidden");
-    n2.get("/api/v1/namespaces/default/secrets/mine").await.refused(403, "Forbidden");
+    n1.get("/api/v1/namespaces/default/secrets/other").await.rejected(403, "Forbidden");
+    n2.get("/api/v1/namespaces/default/secrets/mine").await.rejected(403, "Forbidden");
     n1.get("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1").await.expect(200);
-    n1.get("/api/v1/pods").await.refused(403, "Forbidden");
-    n2.get(&format!("{PODS}/p")).await.refused(403, "Forbidden");
+    n1.get("/api/v1/pods").await.rejected(403, "Forbidden");
+    n2.get(&format!("{PODS}/p")).await.rejected(403, "Forbidden");
     let status = json!({"status": {"phase": "Running"}});
     let merge = "application/merge-patch+json";
-    n2.patch(&format!("{PODS}/p/status"), merge, &status).await.refused(403, "Forbidden");
+    n2.patch(&format!("{PODS}/p/status"), merge, &status).await.rejected(403, "Forbidden");
     let done = n1.patch(&format!("{PODS}/p/status"), merge, &status).await.expect(200);
     assert_eq!(done["status"]["phase"], "Running");
     for taken in [
@@ -77,10 +77,10 @@ async fn a_node_is_held_to_its_own() {
         {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"}]}),
     ] {
         let patch = json!({"metadata": taken});
-        let answer = n1.patch(&format!("{PODS}/p/status"), merge, &patch).await;
+        let response = n1.patch(&format!("{PODS}/p/status"), merge, &patch).await;
         // The patch is either denied or accepted without the change.
-        if answer.status != 403 {
-            let metadata = answer.expect(200)["metadata"].clone();
+        if response.status != 403 {
+            let metadata = response.expect(200)["metadata"].clone();
             assert_eq!(
                 (&metadata["labels"]["app"], &metadata["ownerReferences"]),
                 (&json!("p"), &Value::Null)
@@ -88,12 +88,12 @@ async fn a_node_is_held_to_its_own() {
         }
     }
     let label = json!({"metadata": {"labels": {"node-restriction.kubernetes.io/x": "y"}}});
-    n1.patch("/api/v1/nodes/n1", merge, &label).await.refused(403, "Forbidden");
+    n1.patch("/api/v1/nodes/n1", merge, &label).await.rejected(403, "Forbidden");
     let taint = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}});
-    n1.patch("/api/v1/nodes/n1", merge, &taint).await.refused(403, "Forbidden");
+    n1.patch("/api/v1/nodes/n1", merge, &taint).await.rejected(403, "Forbidden");
     let fine = json!({"metadata": {"labels": {"mine": "x"}}});
     n1.patch("/api/v1/nodes/n1", merge, &fine).await.expect(200);
-    n2.delete(&format!("{PODS}/p")).await.refused(403, "Forbidden");
+    n2.delete(&format!("{PODS}/p")).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
@@ -122,8 +122,8 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
     };
     let mut old = ingress("old", None);
     old["metadata"]["annotations"] = json!({"kubernetes.io/ingress.class": "rkube"});
-    let made = admin.post(&ingresses, &ingress("web", None)).await.expect(201);
-    assert_eq!(made["spec"]["ingressClassName"], "rkube", "it is the default");
+    let created = admin.post(&ingresses, &ingress("web", None)).await.expect(201);
+    assert_eq!(created["spec"]["ingressClassName"], "rkube", "it is the default");
     let mut implicit = ingress("implicit", Some("traefik"));
     implicit["metadata"]["annotations"] =
         json!({"nginx.ingress.kubernetes.io/auth-secret": "default/users"});
@@ -139,19 +139,19 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
         n1.get(&path).await.expect(200);
     }
     for name in ["theirs", "other", "none", ""] {
-        n1.get(&format!("{secrets}/{name}")).await.refused(403, "Forbidden");
+        n1.get(&format!("{secrets}/{name}")).await.rejected(403, "Forbidden");
     }
     let merge = "application/merge-patch+json";
     let label = json!({"metadata": {"labels":
         {"node.kubernetes.io/exclude-from-external-load-balancers": ""}}});
     admin.patch("/api/v1/nodes/n1", merge, &label).await.expect(200);
-    n1.get(&format!("{secrets}/web")).await.refused(403, "Forbidden");
+    n1.get(&format!("{secrets}/web")).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 /// The permissions that an agent needs for CSI volumes.
 #[tokio::test]
-async fn a_node_reads_and_says_what_its_volumes_need() {
+async fn a_node_accesses_only_the_objects_of_its_volumes() {
     let h = Harness::start().await;
     let admin = h.admin();
     let (n1, n2) = (h.node("n1"), h.node("n2"));
@@ -186,16 +186,16 @@ async fn a_node_reads_and_says_what_its_volumes_need() {
     }
     for path in [format!("{storage}/volumeattachments/a"), format!("{secrets}/key")] {
         n1.get(&path).await.expect(200);
-        n2.get(&path).await.refused(403, "Forbidden");
+        n2.get(&path).await.rejected(403, "Forbidden");
     }
-    n1.get(&format!("{secrets}/other")).await.refused(403, "Forbidden");
+    n1.get(&format!("{secrets}/other")).await.rejected(403, "Forbidden");
 
     let status = format!("{claims}/data/status");
     let grown = json!({"status": {"capacity": {"storage": "2Gi"}}});
     n1.patch(&status, merge, &grown).await.expect(200);
-    n2.patch(&status, merge, &grown).await.refused(403, "Forbidden");
+    n2.patch(&status, merge, &grown).await.rejected(403, "Forbidden");
     let lost = json!({"status": {"phase": "Lost"}});
-    n1.patch(&status, merge, &lost).await.refused(403, "Forbidden");
+    n1.patch(&status, merge, &lost).await.rejected(403, "Forbidden");
 
     // A node gets a token only for the audience that the volume's driver specifies.
     let uid = admin.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["uid"].clone();
@@ -204,30 +204,30 @@ async fn a_node_reads_and_says_what_its_volumes_need() {
         json!({"spec": {"audiences": [audience], "boundObjectRef": bound}})
     };
     let tokens = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    n1.post(tokens, &token("vault")).await.refused(403, "Forbidden");
+    n1.post(tokens, &token("vault")).await.rejected(403, "Forbidden");
     let driver = named("d.example.com", json!({"tokenRequests": [{"audience": "vault"}]}));
     admin.post(&format!("{storage}/csidrivers"), &driver).await.expect(201);
     n1.post(tokens, &token("vault")).await.expect(201);
-    n1.post(tokens, &token("other")).await.refused(403, "Forbidden");
+    n1.post(tokens, &token("other")).await.rejected(403, "Forbidden");
 
     let csi_nodes = format!("{storage}/csinodes");
-    n1.post(&csi_nodes, &named("n2", json!({"drivers": []}))).await.refused(403, "Forbidden");
+    n1.post(&csi_nodes, &named("n2", json!({"drivers": []}))).await.rejected(403, "Forbidden");
     n1.post(&csi_nodes, &named("n1", json!({"drivers": []}))).await.expect(201);
     let driver = json!({"spec": {"drivers": [{"name": "d.example.com", "nodeID": "i-1"}]}});
     n1.patch(&format!("{csi_nodes}/n1"), merge, &driver).await.expect(200);
-    n2.patch(&format!("{csi_nodes}/n1"), merge, &driver).await.refused(403, "Forbidden");
+    n2.patch(&format!("{csi_nodes}/n1"), merge, &driver).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn joining_takes_a_token() {
+async fn joining_requires_a_valid_token() {
     let h = Harness::start().await;
-    let nobody = h.anonymous();
-    let made = h.admin().post("/rkube/v1/tokens", &json!({"ttlSeconds": 60})).await.expect(201);
-    let text = made["token"].as_str().unwrap().to_owned();
+    let anonymous = h.anonymous();
+    let created = h.admin().post("/rkube/v1/tokens", &json!({"ttlSeconds": 60})).await.expect(201);
+    let text = created["token"].as_str().unwrap().to_owned();
     let (token, hash) = text.split_once(":sha256:").unwrap();
     assert_eq!(hash, h.server.pki().ca_hash().unwrap());
-    assert_eq!(nobody.get("/rkube/v1/ca").await.text(), h.server.ca_pem());
+    assert_eq!(anonymous.get("/rkube/v1/ca").await.text(), h.server.ca_pem());
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let body =
@@ -235,34 +235,34 @@ async fn joining_takes_a_token() {
     let join = async |token: &str, name: &str| {
         let bearer = format!("Bearer {token}");
         let headers = [("authorization", bearer.as_str())];
-        nobody.send(Method::POST, "/rkube/v1/join", &headers, body(name)).await
+        anonymous.send(Method::POST, "/rkube/v1/join", &headers, body(name)).await
     };
     let last = if token.ends_with('x') { "y" } else { "x" };
     let wrong = format!("{}{last}", &token[..token.len() - 1]);
-    join(&wrong, "n1").await.refused(401, "Unauthorized");
-    join("", "n1").await.refused(401, "Unauthorized");
-    join("a.b", "n1").await.refused(401, "Unauthorized");
-    join(token, "Bad Name").await.refused(422, "Invalid");
+    join(&wrong, "n1").await.rejected(401, "Unauthorized");
+    join("", "n1").await.rejected(401, "Unauthorized");
+    join("a.b", "n1").await.rejected(401, "Unauthorized");
+    join(token, "Bad Name").await.rejected(422, "Invalid");
     for _ in 0..2 {
-        let answer = join(token, "n1").await.expect(201);
-        assert_eq!(answer["clusterDNS"], "10.43.0.10");
-        assert_eq!(answer["clusterID"].as_str().unwrap().len(), 36);
+        let response = join(token, "n1").await.expect(201);
+        assert_eq!(response["clusterDNS"], "10.43.0.10");
+        assert_eq!(response["clusterID"].as_str().unwrap().len(), 36);
         let pair = rkube_apiserver::pki::Pair {
-            certificate: answer["certificate"].as_str().unwrap().into(),
+            certificate: response["certificate"].as_str().unwrap().into(),
             key: key.serialize_pem(),
         };
         let node = h.client(Some(pair));
-        node.get("/api/v1/nodes/n1").await.refused(404, "NotFound");
-        node.get("/api/v1/pods").await.refused(403, "Forbidden");
+        node.get("/api/v1/nodes/n1").await.rejected(404, "NotFound");
+        node.get("/api/v1/pods").await.rejected(403, "Forbidden");
     }
     let expired = h.server.create_token(Duration::ZERO).await.unwrap();
-    join(expired.split(':').next().unwrap(), "n1").await.refused(401, "Unauthorized");
-    h.node("n1").post("/rkube/v1/tokens", &json!({})).await.refused(403, "Forbidden");
+    join(expired.split(':').next().unwrap(), "n1").await.rejected(401, "Unauthorized");
+    h.node("n1").post("/rkube/v1/tokens", &json!({})).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn paths_mean_one_thing_only() {
+async fn ambiguous_and_unknown_paths_are_rejected() {
     let h = Harness::start().await;
     let admin = h.admin();
     for path in [
@@ -271,11 +271,11 @@ async fn paths_mean_one_thing_only() {
         "/api/v1//pods",
         "/api/v1/namespaces/default%2fsecrets/x",
     ] {
-        admin.get(path).await.refused(400, "BadRequest");
+        admin.get(path).await.rejected(400, "BadRequest");
     }
-    admin.get("/api/v1/foos").await.refused(404, "NotFound");
+    admin.get("/api/v1/foos").await.rejected(404, "NotFound");
     assert_eq!(admin.get("/apis/a.b/v1").await.status, 404);
-    admin.put(MAPS, &config_map("x")).await.refused(405, "MethodNotAllowed");
+    admin.put(MAPS, &config_map("x")).await.rejected(405, "MethodNotAllowed");
     h.stop().await;
 }
 
@@ -292,7 +292,7 @@ async fn a_restart_keeps_everything() {
         .body(http_body_util::Empty::<bytes::Bytes>::new())
         .unwrap();
     let mut local = server.local(rkube_apiserver::Identity::component("test"));
-    let answer = tower::Service::call(&mut local, request).await.unwrap();
-    assert_eq!(answer.status(), 200);
+    let response = tower::Service::call(&mut local, request).await.unwrap();
+    assert_eq!(response.status(), 200);
     server.shutdown().await;
 }

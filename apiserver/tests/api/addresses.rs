@@ -12,29 +12,30 @@ fn service(name: &str, address: Option<&str>) -> Value {
 }
 
 /// Waits until the IPAddress has this parent, or does not exist if `service` is `None`.
-async fn told(admin: &Client, address: &str, service: Option<&str>) {
+async fn wait_for_parent(admin: &Client, address: &str, service: Option<&str>) {
     let name = service.map(Value::from);
-    let until_told = async {
+    let poll = async {
         loop {
-            let answer = admin.get(&format!("{ADDRESSES}/{address}")).await;
-            let parent = (answer.status == 200).then(|| answer.json()["spec"]["parentRef"].clone());
+            let response = admin.get(&format!("{ADDRESSES}/{address}")).await;
+            let parent =
+                (response.status == 200).then(|| response.json()["spec"]["parentRef"].clone());
             if parent.as_ref().map(|parent| &parent["name"]) == name.as_ref() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let told = tokio::time::timeout(Duration::from_secs(60), until_told).await;
-    told.unwrap_or_else(|_| panic!("{address} does not have the parent {service:?}"));
+    let result = tokio::time::timeout(Duration::from_secs(60), poll).await;
+    result.unwrap_or_else(|_| panic!("{address} does not have the parent {service:?}"));
 }
 
 #[tokio::test]
-async fn the_addresses_of_services_are_told() {
+async fn cluster_ips_have_ip_address_objects() {
     let h = Harness::start().await;
     let admin = h.admin();
-    let made = admin.post(SERVICES, &service("web", None)).await.expect(201);
-    let address = made["spec"]["clusterIP"].as_str().unwrap().to_owned();
-    told(&admin, &address, Some("web")).await;
+    let created = admin.post(SERVICES, &service("web", None)).await.expect(201);
+    let address = created["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    wait_for_parent(&admin, &address, Some("web")).await;
     let object = admin.get(&format!("{ADDRESSES}/{address}")).await.expect(200);
     let labels = &object["metadata"]["labels"];
     assert_eq!(labels["ipaddress.kubernetes.io/managed-by"], "ipallocator.k8s.io");
@@ -44,35 +45,35 @@ async fn the_addresses_of_services_are_told() {
 
     // The IPAddress is recreated if deleted, and passes to the next Service that gets the address.
     admin.delete(&format!("{ADDRESSES}/{address}")).await.expect(200);
-    told(&admin, &address, Some("web")).await;
+    wait_for_parent(&admin, &address, Some("web")).await;
     admin.delete(&format!("{SERVICES}/web")).await.expect(200);
     admin.post(SERVICES, &service("next", Some(&address))).await.expect(201);
-    told(&admin, &address, Some("next")).await;
+    wait_for_parent(&admin, &address, Some("next")).await;
     admin.delete(&format!("{SERVICES}/next")).await.expect(200);
-    told(&admin, &address, None).await;
+    wait_for_parent(&admin, &address, None).await;
 }
 
 #[tokio::test]
-async fn an_address_that_somebody_put_aside_is_not_given_out() {
+async fn a_reserved_address_is_not_allocated() {
     let h = Harness::start().await;
     let admin = h.admin();
-    let made = admin.post(SERVICES, &service("web", None)).await.expect(201);
-    let address = made["spec"]["clusterIP"].as_str().unwrap().to_owned();
-    told(&admin, &address, Some("web")).await;
+    let created = admin.post(SERVICES, &service("web", None)).await.expect(201);
+    let address = created["spec"]["clusterIP"].as_str().unwrap().to_owned();
+    wait_for_parent(&admin, &address, Some("web")).await;
     admin.delete(&format!("{SERVICES}/web")).await.expect(200);
-    told(&admin, &address, None).await;
+    wait_for_parent(&admin, &address, None).await;
     let aside = json!({
         "metadata": {"name": address},
         "spec": {"parentRef": {"group": "example.com", "resource": "gateways", "name": "g"}},
     });
     admin.post(ADDRESSES, &aside).await.expect(201);
-    let refused = admin.post(SERVICES, &service("other", Some(&address))).await;
-    let message = refused.refused(422, "Invalid");
+    let rejected = admin.post(SERVICES, &service("other", Some(&address))).await;
+    let message = rejected.rejected(422, "Invalid");
     assert!(message.contains("provided IP is already allocated"), "{message}");
     // The reservation is not deleted either.
-    let made = admin.post(SERVICES, &service("last", None)).await.expect(201);
-    told(&admin, made["spec"]["clusterIP"].as_str().unwrap(), Some("last")).await;
-    told(&admin, &address, Some("g")).await;
+    let created = admin.post(SERVICES, &service("last", None)).await.expect(201);
+    wait_for_parent(&admin, created["spec"]["clusterIP"].as_str().unwrap(), Some("last")).await;
+    wait_for_parent(&admin, &address, Some("g")).await;
 }
 
 #[tokio::test]

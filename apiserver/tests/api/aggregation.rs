@@ -17,7 +17,7 @@ fn sample(request: Request<Bytes>) -> Response<Full<Bytes>> {
         let all = request.headers().get_all(name).iter();
         all.map(|v| String::from_utf8(v.as_bytes().to_vec()).unwrap()).collect()
     };
-    let answer = match request.uri().path() {
+    let response = match request.uri().path() {
         "/apis/sample.rkube.test/v1" => json!({
             "kind": "APIResourceList", "apiVersion": "v1",
             "groupVersion": "sample.rkube.test/v1", "resources": [
@@ -36,7 +36,7 @@ fn sample(request: Request<Bytes>) -> Response<Full<Bytes>> {
             "body": String::from_utf8_lossy(request.body()),
         }),
     };
-    Response::new(Full::new(answer.to_string().into()))
+    Response::new(Full::new(response.to_string().into()))
 }
 
 /// Waits until an APIService's condition has the status and reason.
@@ -85,7 +85,7 @@ async fn built_in_groups_are_local() {
     let wrong = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "x"}, "spec": {"group": "a.b", "version": "v1",
             "groupPriorityMinimum": 1, "versionPriority": 1}});
-    let message = admin.post(SERVICES, &wrong).await.refused(422, "Invalid");
+    let message = admin.post(SERVICES, &wrong).await.rejected(422, "Invalid");
     assert!(message.contains("must be `spec.version+\".\"+spec.group`: \"v1.a.b\""), "{message}");
 }
 
@@ -108,9 +108,9 @@ async fn requests_go_to_the_server_behind_the_service() {
         "service/hook in \"default\" is not present"
     );
     let path = "/apis/sample.rkube.test/v1/namespaces/default/flunders";
-    let refused = admin.get(path).await;
+    let rejected = admin.get(path).await;
     assert_eq!(
-        (refused.status, refused.text().trim()),
+        (rejected.status, rejected.text().trim()),
         (StatusCode::SERVICE_UNAVAILABLE, "service unavailable")
     );
     let stale = admin.send(Method::GET, "/apis", &[("accept", AGGREGATED)], "").await.expect(200);
@@ -131,20 +131,20 @@ async fn requests_go_to_the_server_behind_the_service() {
         ("x-remote-extra-scopes", "all"),
         ("content-type", "application/json"),
     ];
-    let answer = admin
+    let response = admin
         .send(Method::POST, &format!("{path}?a=b%20c"), &headers, "{\"x\":1}")
         .await
         .expect(200);
-    assert_eq!(answer["asked"], format!("POST {path}?a=b%20c"));
-    assert_eq!(answer["user"], json!(["kubernetes-admin"]));
-    assert!(answer["groups"].as_array().unwrap().contains(&json!("system:masters")));
-    assert_eq!((&answer["extra"], &answer["authorization"]), (&json!([]), &json!([])));
-    assert_eq!(answer["body"], "{\"x\":1}");
+    assert_eq!(response["asked"], format!("POST {path}?a=b%20c"));
+    assert_eq!(response["user"], json!(["kubernetes-admin"]));
+    assert!(response["groups"].as_array().unwrap().contains(&json!("system:masters")));
+    assert_eq!((&response["extra"], &response["authorization"]), (&json!([]), &json!([])));
+    assert_eq!(response["body"], "{\"x\":1}");
     let headers = [("impersonate-user", "Jörg"), ("impersonate-group", "system:masters")];
-    let answer = admin.send(Method::GET, path, &headers, "").await.expect(200);
-    assert_eq!(answer["user"], json!(["Jörg"]));
+    let response = admin.send(Method::GET, path, &headers, "").await.expect(200);
+    assert_eq!(response["user"], json!(["Jörg"]));
     // An unauthorized request is not proxied.
-    harness.user("nobody", None).get(path).await.refused(403, "Forbidden");
+    harness.user("nobody", None).get(path).await.rejected(403, "Forbidden");
     // The group appears in discovery and OpenAPI.
     let groups = admin.get("/apis").await.expect(200);
     let groups = groups["groups"].as_array().unwrap().clone();
@@ -153,16 +153,16 @@ async fn requests_go_to_the_server_behind_the_service() {
     assert_eq!(group["preferredVersion"]["groupVersion"], "sample.rkube.test/v1");
     let list = admin.get("/apis/sample.rkube.test/v1").await.expect(200);
     assert_eq!(list["resources"][0]["name"], "flunders");
-    let answer = admin.send(Method::GET, "/apis", &[("accept", AGGREGATED)], "").await;
-    let tag = answer.headers["etag"].to_str().unwrap().to_owned();
-    assert!(answer.headers["content-type"].to_str().unwrap().contains("APIGroupDiscoveryList"));
-    let value = answer.expect(200);
+    let response = admin.send(Method::GET, "/apis", &[("accept", AGGREGATED)], "").await;
+    let tag = response.headers["etag"].to_str().unwrap().to_owned();
+    assert!(response.headers["content-type"].to_str().unwrap().contains("APIGroupDiscoveryList"));
+    let value = response.expect(200);
     let items = value["items"].as_array().unwrap();
     let found = items.iter().find(|g| g["metadata"]["name"] == "sample.rkube.test").unwrap();
     assert_eq!(found["versions"][0]["resources"][0]["resource"], "flunders");
     let again = [("accept", AGGREGATED), ("if-none-match", tag.as_str())];
-    let answer = admin.send(Method::GET, "/apis", &again, "").await;
-    assert_eq!(answer.status, StatusCode::NOT_MODIFIED);
+    let response = admin.send(Method::GET, "/apis", &again, "").await;
+    assert_eq!(response.status, StatusCode::NOT_MODIFIED);
     let index = admin.get("/openapi/v3").await.expect(200);
     assert!(index["paths"]["apis/sample.rkube.test/v1"].is_object());
     assert!(index["paths"]["api/v1"].is_object());

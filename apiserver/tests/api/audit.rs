@@ -46,7 +46,7 @@ async fn events(harness: Harness) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asked_for_what_and_what_came_of_it() {
+async fn events_record_user_request_and_outcome() {
     let policy = "rules:\n- {level: None, nonResourceURLs: [/version]}\n\
         - {level: Metadata, verbs: [watch]}\n- {level: Metadata, omitStages: [RequestReceived]}";
     let harness = audited(policy, None).await;
@@ -54,8 +54,8 @@ async fn who_asked_for_what_and_what_came_of_it() {
     admin.get("/version").await.expect(200);
     let headers = [("user-agent", "test/1"), ("x-forwarded-for", "192.0.2.7")];
     let unnamed = json!({"metadata": {"generateName": "a-"}}).to_string();
-    let made = admin.send(Method::POST, MAPS, &headers, unnamed).await;
-    let refusal = admin.send(Method::GET, MAPS, &[("impersonate-user", "jane")], "").await;
+    let created = admin.send(Method::POST, MAPS, &headers, unnamed).await;
+    let denial = admin.send(Method::GET, MAPS, &[("impersonate-user", "jane")], "").await;
     harness
         .anonymous()
         .send(Method::GET, MAPS, &[("authorization", "Bearer x")], "")
@@ -65,10 +65,10 @@ async fn who_asked_for_what_and_what_came_of_it() {
     admin.get("/api//v1").await.expect(400);
 
     let mut events = events(harness).await;
-    let told = events.iter().map(|e| json!([e["stage"], e["responseStatus"]["code"]]));
+    let stages = events.iter().map(|e| json!([e["stage"], e["responseStatus"]["code"]]));
     let done = "ResponseComplete";
     assert_eq!(
-        told.collect::<Value>(),
+        stages.collect::<Value>(),
         json!([
             [done, 201],
             [done, 403],
@@ -85,11 +85,11 @@ async fn who_asked_for_what_and_what_came_of_it() {
     }
     let expected = json!({
         "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "stage": done,
-        "auditID": made.headers["audit-id"].to_str().unwrap(), "requestURI": MAPS, "verb": "create",
+        "auditID": created.headers["audit-id"].to_str().unwrap(), "requestURI": MAPS, "verb": "create",
         "user": {"username": "kubernetes-admin", "groups": ["system:masters", "system:authenticated"]},
         "sourceIPs": ["192.0.2.7", "127.0.0.1"], "userAgent": "test/1",
         "objectRef": {"apiVersion": "v1", "resource": "configmaps", "namespace": "default",
-            "name": made.json()["metadata"]["name"]},
+            "name": created.json()["metadata"]["name"]},
         "responseStatus": {"metadata": {}, "code": 201},
         "annotations": {"authorization.k8s.io/decision": "allow", "authorization.k8s.io/reason": ""},
     });
@@ -97,12 +97,12 @@ async fn who_asked_for_what_and_what_came_of_it() {
     assert_eq!(events[1]["user"], expected["user"]);
     assert_eq!(events[1]["impersonatedUser"]["username"], "jane");
     assert_eq!(events[1]["annotations"]["authorization.k8s.io/decision"], "forbid");
-    assert_eq!(events[1]["responseStatus"]["message"], refusal.refused(403, "Forbidden"));
+    assert_eq!(events[1]["responseStatus"]["message"], denial.rejected(403, "Forbidden"));
     assert_eq!(events[2]["user"], json!({}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_are_json_however_they_travelled() {
+async fn bodies_are_logged_as_json_for_every_encoding() {
     let policy = "omitStages: [RequestReceived]\nomitManagedFields: true\nrules:\n\
         - {level: Request, verbs: [update], omitManagedFields: false}\n- {level: RequestResponse}";
     let harness = audited(policy, None).await;
@@ -110,8 +110,9 @@ async fn bodies_are_json_however_they_travelled() {
     let yaml =
         format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a}}\ndata: {{a: {large}}}");
     let headers = [("content-type", "application/apply-patch+yaml"), ("accept", PROTOBUF)];
-    let made = admin.send(Method::PATCH, &format!("{path}?fieldManager=m"), &headers, yaml).await;
-    admin.send(Method::PUT, &path, &[("content-type", PROTOBUF)], made.bytes).await.expect(200);
+    let created =
+        admin.send(Method::PATCH, &format!("{path}?fieldManager=m"), &headers, yaml).await;
+    admin.send(Method::PUT, &path, &[("content-type", PROTOBUF)], created.bytes).await.expect(200);
     let list = admin.send(Method::GET, MAPS, &[("accept-encoding", "gzip")], "").await;
     assert_eq!(list.headers["content-encoding"], "gzip");
     admin.send(Method::POST, MAPS, &[], "{broken").await.expect(400);
@@ -137,8 +138,9 @@ async fn no_policy_gets_credentials_into_the_log() {
     let admin = harness.admin();
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     admin.post(accounts, &json!({"metadata": {"name": "a"}})).await.expect(201);
-    let made = admin.post(&format!("{accounts}/a/token"), &json!({"spec": {}})).await.expect(201);
-    let token = made["status"]["token"].as_str().unwrap();
+    let created =
+        admin.post(&format!("{accounts}/a/token"), &json!({"spec": {}})).await.expect(201);
+    let token = created["status"]["token"].as_str().unwrap();
     let review = json!({"spec": {"token": token}});
     admin.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await.expect(201);
     let join = admin.post("/rkube/v1/tokens", &json!({})).await.expect(201);
@@ -156,13 +158,13 @@ async fn no_policy_gets_credentials_into_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn admission_leaves_its_notes() {
+async fn admission_adds_audit_annotations() {
     let harness = audited(ALL, None).await;
     let admin = harness.admin();
     let hook = HookServer::start(|review| {
-        let mut answer = allowed(&review, &[]);
-        answer["response"]["auditAnnotations"] = json!({"seen": "yes"});
-        answer
+        let mut response = allowed(&review, &[]);
+        response["response"]["auditAnnotations"] = json!({"seen": "yes"});
+        response
     })
     .await;
     admin

@@ -35,13 +35,13 @@ impl World {
         let admin = harness.admin();
         let metrics: Arc<Mutex<BTreeMap<String, Value>>> = Arc::default();
         let answers = Arc::clone(&metrics);
-        let answer = move |request: Request<Bytes>| {
+        let response = move |request: Request<Bytes>| {
             let path = request.uri().path();
             let items = answers.lock().get(path).cloned();
             let list = json!({"kind": "List", "apiVersion": "v1", "resources": [], "items": items});
             Response::new(Full::new(list.to_string().into()))
         };
-        let server = HookServer::serving(&front_proxy_ca(&admin).await, answer).await;
+        let server = HookServer::serving(&front_proxy_ca(&admin).await, response).await;
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "hook"},
             "spec": {"type": "ExternalName", "externalName": "localhost",
                 "ports": [{"port": server.port()}]}});
@@ -65,7 +65,7 @@ impl World {
         until_service(&self.admin, &name, "True", "Passed").await;
     }
 
-    fn say(&self, path: &str, items: Value) {
+    fn set_metrics(&self, path: &str, items: Value) {
         self.metrics.lock().insert(path.to_owned(), items);
     }
 
@@ -77,7 +77,7 @@ impl World {
                 "timestamp": "2026-01-01T00:01:00Z",
                 "containers": [{"name": "c", "usage": {"cpu": amount, "memory": "1Mi"}}]})
         };
-        self.say(RESOURCES, pods["items"].as_array().unwrap().iter().map(usage).collect());
+        self.set_metrics(RESOURCES, pods["items"].as_array().unwrap().iter().map(usage).collect());
     }
 
     /// Waits for a Deployment's pods, marks them ready as their kubelet would, and waits until the controllers and the
@@ -120,9 +120,9 @@ impl World {
         }
         let autoscaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "metadata": {"name": name}, "spec": all});
-        let made = self.admin.post(AUTOSCALERS, &autoscaler).await;
-        assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
-        made.expect(201);
+        let created = self.admin.post(AUTOSCALERS, &autoscaler).await;
+        assert_eq!(created.headers.get("warning"), None, "the kind has a controller");
+        created.expect(201);
     }
 
     /// Patches an autoscaler, which triggers an immediate reconcile.
@@ -150,7 +150,7 @@ fn reason<'a>(status: &'a Value, condition: &str) -> &'a str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deployment_follows_what_its_pods_use() {
+async fn a_deployment_scales_with_cpu_usage() {
     let world = World::new().await;
     world.deploy(2).await;
     let cpu = json!([{"type": "Resource", "resource": {"name": "cpu",
@@ -180,7 +180,7 @@ async fn a_deployment_follows_what_its_pods_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_of_pods_and_of_other_objects_count() {
+async fn pod_and_object_metrics_drive_scaling() {
     let world = World::new().await;
     world.deploy(1).await;
     let value = |kind: &str, key: &str| json!({"type": kind, key: "10"});
@@ -205,9 +205,9 @@ async fn metrics_of_pods_and_of_other_objects_count() {
             "value": value}])
     };
     let pod = &pods["items"][0]["metadata"]["name"];
-    world.say(&format!("{CUSTOM}/pods/*/requests"), measured(pod, "19500m"));
+    world.set_metrics(&format!("{CUSTOM}/pods/*/requests"), measured(pod, "19500m"));
     let hits = format!("{CUSTOM}/ingresses.networking.k8s.io/i/hits");
-    world.say(&hits, measured(&json!("i"), "30"));
+    world.set_metrics(&hits, measured(&json!("i"), "30"));
     world.change("web", json!({"maxReplicas": 9})).await;
     let status = world.until_status("web", |s| s["desiredReplicas"] == 3).await;
     let now = &status["currentMetrics"];
@@ -217,11 +217,11 @@ async fn metrics_of_pods_and_of_other_objects_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_autoscalers_of_the_same_pods_stand_still() {
+async fn two_autoscalers_of_the_same_pods_do_not_scale() {
     let world = World::new().await;
     world.deploy(1).await;
     world.serve("external.metrics.k8s.io").await;
-    world.say(&format!("{EXTERNAL}/queue"), json!([{"value": "10"}]));
+    world.set_metrics(&format!("{EXTERNAL}/queue"), json!([{"value": "10"}]));
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let queue = json!([{"type": "External", "external": {"metric": {"name": "queue"},
         "target": target}}]);
@@ -263,7 +263,7 @@ async fn define_workers(admin: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_custom_kind_sleeps_without_work_and_wakes_with_it() {
+async fn a_custom_resource_scales_to_zero_and_back() {
     let world = World::new().await;
     define_workers(&world.admin).await;
     let workers = "/apis/rkube.test/v1/namespaces/default/workers";
@@ -272,7 +272,7 @@ async fn a_custom_kind_sleeps_without_work_and_wakes_with_it() {
     world.admin.post(workers, &worker).await.expect(201);
     world.serve("external.metrics.k8s.io").await;
     let queue = format!("{EXTERNAL}/queue");
-    world.say(&queue, json!([{"value": "0"}]));
+    world.set_metrics(&queue, json!([{"value": "0"}]));
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let metrics = json!([{"type": "External", "external": {"metric": {"name": "queue"},
         "target": target}}]);
@@ -284,7 +284,7 @@ async fn a_custom_kind_sleeps_without_work_and_wakes_with_it() {
         async || world.admin.get(&format!("{workers}/w")).await.expect(200)["spec"]["size"].clone();
     assert_eq!(size().await, 0);
 
-    world.say(&queue, json!([{"value": "15"}, {"value": "10"}]));
+    world.set_metrics(&queue, json!([{"value": "15"}, {"value": "10"}]));
     world.change("w", json!({"maxReplicas": 9})).await;
     world.until_status("w", |s| s["desiredReplicas"] == 3).await;
     assert_eq!(size().await, 3);

@@ -59,17 +59,17 @@ async fn nodes_serve_load_balancers_one_service_a_port() {
 }
 
 #[tokio::test]
-async fn a_local_balancer_has_a_port_to_ask_for_endpoints() {
+async fn local_traffic_policy_allocates_a_health_check_node_port() {
     let h = Harness::start().await;
     let admin = h.admin();
     let local = json!({"externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false});
-    let made = admin.post(SERVICES, &balancer("web", local.clone())).await.expect(201);
-    let port = made["spec"]["healthCheckNodePort"].as_u64().expect("a port");
-    assert!((30_000..=32_767).contains(&port), "{made}");
-    assert!(made["spec"]["ports"][0]["nodePort"].is_null(), "{made}");
+    let created = admin.post(SERVICES, &balancer("web", local.clone())).await.expect(201);
+    let port = created["spec"]["healthCheckNodePort"].as_u64().expect("a port");
+    assert!((30_000..=32_767).contains(&port), "{created}");
+    assert!(created["spec"]["ports"][0]["nodePort"].is_null(), "{created}");
     let mut same = balancer("other", local);
     same["spec"]["healthCheckNodePort"] = port.into();
-    let message = admin.post(SERVICES, &same).await.refused(422, "Invalid");
+    let message = admin.post(SERVICES, &same).await.rejected(422, "Invalid");
     assert!(message.contains("spec.healthCheckNodePort"), "{message}");
     let cluster = json!({"spec": {"externalTrafficPolicy": "Cluster"}});
     let path = format!("{SERVICES}/web");
@@ -88,7 +88,7 @@ async fn a_balancer_that_allocates_no_node_ports_keeps_and_checks_those_it_has()
     assert_eq!(changed["spec"]["ports"][0]["nodePort"], port);
     for invalid in [port, 22] {
         let spec = json!({"allocateLoadBalancerNodePorts": false, "ports": [{"port": 80, "nodePort": invalid}]});
-        let message = admin.post(SERVICES, &balancer("other", spec)).await.refused(422, "Invalid");
+        let message = admin.post(SERVICES, &balancer("other", spec)).await.rejected(422, "Invalid");
         assert!(message.contains("spec.ports[0].nodePort"), "{message}");
     }
     let plain =

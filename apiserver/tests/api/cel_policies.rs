@@ -59,31 +59,31 @@ async fn a_validating_policy_denies_and_warns() {
     admin.post(MAPS, &data("before", "bad")).await.expect(201);
     bind(&admin, "Validating", "data", json!({})).await;
     admin.post(MAPS, &data("fine", "1")).await.expect(201);
-    let refused = admin.post(MAPS, &data("no", "bad")).await.refused(422, "Invalid");
+    let rejected = admin.post(MAPS, &data("no", "bad")).await.rejected(422, "Invalid");
     assert_eq!(
-        refused,
+        rejected,
         "configmaps \"no\" is forbidden: ValidatingAdmissionPolicy 'data' with binding 'data-binding' denied request: no is bad in default"
     );
     let patch = json!({"data": {"a": "secret"}});
     let merge = "application/merge-patch+json";
-    let refused = admin.patch(&format!("{MAPS}/fine"), merge, &patch).await;
-    let refused = refused.refused(403, "Forbidden");
-    assert!(refused.contains("denied request: failed expression: variables.a != 'secret'"));
+    let rejected = admin.patch(&format!("{MAPS}/fine"), merge, &patch).await;
+    let rejected = rejected.rejected(403, "Forbidden");
+    assert!(rejected.contains("denied request: failed expression: variables.a != 'secret'"));
     // A binding that only warns.
     let path = format!("{GROUP}/validatingadmissionpolicybindings/data-binding");
     let warn = json!({"spec": {"validationActions": ["Warn", "Audit"]}});
     admin.patch(&path, merge, &warn).await.expect(200);
-    let made = admin.post(MAPS, &data("warned", "bad")).await;
+    let created = admin.post(MAPS, &data("warned", "bad")).await;
     assert_eq!(
-        made.headers["warning"],
+        created.headers["warning"],
         "299 - \"Validation failed for ValidatingAdmissionPolicy 'data' with binding 'data-binding': warned is bad in default\""
     );
-    made.expect(201);
+    created.expect(201);
     harness.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parameters_and_failures_decide() {
+async fn policies_honor_params_and_failure_policy() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let spec = json!({
@@ -97,20 +97,20 @@ async fn parameters_and_failures_decide() {
     let secret =
         |name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
     let secrets = "/api/v1/namespaces/default/secrets";
-    let refused = admin.post(secrets, &secret("abc")).await.refused(422, "Invalid");
-    assert!(refused.ends_with("denied request: failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction"), "{refused}");
+    let rejected = admin.post(secrets, &secret("abc")).await.rejected(422, "Invalid");
+    assert!(rejected.ends_with("denied request: failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction"), "{rejected}");
     let mut limits = config_map("limits");
     limits["data"] = json!({"most": "3"});
     admin.post(MAPS, &limits).await.expect(201);
     admin.post(secrets, &secret("abc")).await.expect(201);
-    let refused = admin.post(secrets, &secret("abcd")).await.refused(422, "Invalid");
-    assert!(refused.contains("failed expression: int(params.data.most)"), "{refused}");
+    let rejected = admin.post(secrets, &secret("abcd")).await.rejected(422, "Invalid");
+    assert!(rejected.contains("failed expression: int(params.data.most)"), "{rejected}");
     // An evaluation error denies the request unless `failurePolicy` is `Ignore`.
     let merge = "application/merge-patch+json";
     let broken = json!({"data": {"most": "many"}});
     admin.patch(&format!("{MAPS}/limits"), merge, &broken).await.expect(200);
-    let refused = admin.post(secrets, &secret("x")).await.refused(422, "Invalid");
-    assert!(refused.contains("resulted in error: type conversion error"), "{refused}");
+    let rejected = admin.post(secrets, &secret("x")).await.rejected(422, "Invalid");
+    assert!(rejected.contains("resulted in error: type conversion error"), "{rejected}");
     let path = format!("{GROUP}/validatingadmissionpolicies/short");
     let ignore = json!({"spec": {"failurePolicy": "Ignore"}});
     admin.patch(&path, merge, &ignore).await.expect(200);
@@ -119,7 +119,7 @@ async fn parameters_and_failures_decide() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mutating_policies_change_what_is_made() {
+async fn mutating_policies_change_created_objects() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let spec = json!({
@@ -139,10 +139,10 @@ async fn mutating_policies_change_what_is_made() {
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"},
         "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
             "spec": {"containers": [{"name": "main", "image": "main:1"}]}}}});
-    let made = admin.post(deployments, &deployment).await.expect(201);
-    assert_eq!(made["metadata"]["labels"], json!({"team": "blue", "a/b": "3"}));
-    assert_eq!(made["spec"]["replicas"], 3);
-    let containers = made["spec"]["template"]["spec"]["containers"].as_array().unwrap();
+    let created = admin.post(deployments, &deployment).await.expect(201);
+    assert_eq!(created["metadata"]["labels"], json!({"team": "blue", "a/b": "3"}));
+    assert_eq!(created["spec"]["replicas"], 3);
+    let containers = created["spec"]["template"]["spec"]["containers"].as_array().unwrap();
     let names: Vec<&str> = containers.iter().map(|c| c["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["main", "side"]);
     assert_eq!(containers[1]["imagePullPolicy"], "IfNotPresent", "defaults come after");
@@ -150,7 +150,7 @@ async fn mutating_policies_change_what_is_made() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_of_webhooks_are_checked_and_hold() {
+async fn webhook_match_conditions_are_validated_and_applied() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let hook = |expression: &str| {
@@ -161,14 +161,14 @@ async fn conditions_of_webhooks_are_checked_and_hold() {
                 "matchConditions": [{"name": "c", "expression": expression}]}]})
     };
     let path = format!("{GROUP}/validatingwebhookconfigurations");
-    let refused = admin.post(&path, &hook("... [] bad expression")).await.refused(422, "Invalid");
+    let rejected = admin.post(&path, &hook("... [] bad expression")).await.rejected(422, "Invalid");
     assert!(
-        refused.contains("webhooks[0].matchConditions[0].expression: Invalid value")
-            && refused.contains("compilation failed"),
-        "{refused}"
+        rejected.contains("webhooks[0].matchConditions[0].expression: Invalid value")
+            && rejected.contains("compilation failed"),
+        "{rejected}"
     );
     admin.post(&path, &hook("object.metadata.name != 'skip-me'")).await.expect(201);
     admin.post(MAPS, &config_map("skip-me")).await.expect(201);
-    admin.post(MAPS, &config_map("other")).await.refused(500, "InternalError");
+    admin.post(MAPS, &config_map("other")).await.rejected(500, "InternalError");
     harness.stop().await;
 }

@@ -50,18 +50,18 @@ fn other_authority() -> Pair {
 
 /// Presents one pair's certificate and signs with another pair's key.
 #[derive(Debug)]
-struct Shows(Arc<CertifiedKey>);
+struct CertResolver(Arc<CertifiedKey>);
 
-impl Shows {
+impl CertResolver {
     fn new(certificate: &Pair, key: &Pair) -> Self {
         let (chain, _) = certificate.der().unwrap();
         let (_, key) = key.der().unwrap();
         let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
-        Shows(Arc::new(CertifiedKey::new(chain, key)))
+        CertResolver(Arc::new(CertifiedKey::new(chain, key)))
     }
 }
 
-impl ResolvesClientCert for Shows {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -75,23 +75,27 @@ impl ResolvesClientCert for Shows {
 fn config(
     h: &Harness,
     version: &'static SupportedProtocolVersion,
-    shows: Shows,
+    resolver: CertResolver,
 ) -> Arc<rustls::ClientConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .unwrap()
         .with_root_certificates(common::roots(&h.server.ca_pem()))
-        .with_client_cert_resolver(Arc::new(shows));
+        .with_client_cert_resolver(Arc::new(resolver));
     Arc::new(config)
 }
 
-fn client(h: &Harness, version: &'static SupportedProtocolVersion, shows: Shows) -> Client {
-    Client::with(h.address, config(h, version, shows))
+fn client(
+    h: &Harness,
+    version: &'static SupportedProtocolVersion,
+    resolver: CertResolver,
+) -> Client {
+    Client::with(h.address, config(h, version, resolver))
 }
 
 /// Writes a long request, finishes it once the failed handshake is logged, and reads the response.
-async fn insist(
+async fn write_past_failed_handshake(
     h: &Harness,
     config: Arc<rustls::ClientConfig>,
     log: &Log,
@@ -148,7 +152,7 @@ impl Write for Log {
 }
 
 #[tokio::test]
-async fn the_clusters_certificates_are_believed() {
+async fn certificates_of_the_cluster_ca_are_accepted() {
     let h = Harness::start().await;
     let ca = &h.server.pki().ca_pair();
     let tomorrow = SystemTime::now() + DAY;
@@ -157,14 +161,14 @@ async fn the_clusters_certificates_are_believed() {
     for pair in [client_use, issue(ca, tomorrow, Vec::new())] {
         h.client(Some(pair.clone())).get(PODS).await.expect(200);
         for version in [&TLS12, &TLS13] {
-            client(&h, version, Shows::new(&pair, &pair)).get(PODS).await.expect(200);
+            client(&h, version, CertResolver::new(&pair, &pair)).get(PODS).await.expect(200);
         }
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn others_get_401_everywhere() {
+async fn invalid_certificates_get_401_on_every_path() {
     let h = Harness::start().await;
     let namesake = Harness::start().await;
     let (pki, now) = (h.server.pki(), SystemTime::now());
@@ -180,14 +184,18 @@ async fn others_get_401_everywhere() {
     ];
     for (what, pair) in cases {
         for version in [&TLS12, &TLS13] {
-            let client = client(&h, version, Shows::new(&pair, &pair));
+            let client = client(&h, version, CertResolver::new(&pair, &pair));
             for path in [PODS, "/api", "/healthz", "/readyz", "/version", "/rkube/v1/ca"] {
-                let answer = client.get(path).await;
-                assert_eq!(answer.status, 401, "{what}, {path}: {}", answer.text());
-                assert_eq!(answer.refused(401, "Unauthorized"), "Unauthorized", "{what}, {path}");
+                let response = client.get(path).await;
+                assert_eq!(response.status, 401, "{what}, {path}: {}", response.text());
+                assert_eq!(
+                    response.rejected(401, "Unauthorized"),
+                    "Unauthorized",
+                    "{what}, {path}"
+                );
             }
             let join = client.send(Method::POST, "/rkube/v1/join", &[], "{}").await;
-            join.refused(401, "Unauthorized");
+            join.rejected(401, "Unauthorized");
         }
     }
     h.admin().get(PODS).await.expect(200);
@@ -199,18 +207,19 @@ async fn others_get_401_everywhere() {
 }
 
 #[tokio::test]
-async fn a_certificate_without_its_key_is_worth_nothing() {
+async fn a_certificate_without_its_key_fails_the_handshake() {
     let h = Harness::start().await;
     let thief = h.server.pki().issue_client("thief", None, SystemTime::now()).unwrap();
     for version in [&TLS12, &TLS13] {
-        client(&h, version, Shows::new(&thief, &thief)).get("/version").await.expect(200);
+        client(&h, version, CertResolver::new(&thief, &thief)).get("/version").await.expect(200);
         let (log, _guard) = Log::start();
-        let stolen = Shows::new(&h.server.pki().admin.pair(), &thief);
-        let attempt = insist(&h, config(&h, version, stolen), &log);
-        let answer = tokio::time::timeout(Duration::from_secs(20), attempt).await.expect("an end");
-        let told = answer.expect_err("the handshake fails").to_string();
+        let stolen = CertResolver::new(&h.server.pki().admin.pair(), &thief);
+        let attempt = write_past_failed_handshake(&h, config(&h, version, stolen), &log);
+        let response =
+            tokio::time::timeout(Duration::from_secs(20), attempt).await.expect("an end");
+        let error = response.expect_err("the handshake fails").to_string();
         // The client receives the TLS alert even though it kept writing.
-        assert!(told.contains("DecryptError"), "{version:?}: {told}");
+        assert!(error.contains("DecryptError"), "{version:?}: {error}");
         let lines = log.lines("TLS handshake failed");
         assert!(lines.len() == 1 && lines[0].contains("BadSignature"), "{lines:?}");
     }
@@ -218,7 +227,7 @@ async fn a_certificate_without_its_key_is_worth_nothing() {
 }
 
 #[tokio::test]
-async fn the_log_says_why_once_a_connection() {
+async fn a_rejected_certificate_is_logged_once_per_connection() {
     let h = Harness::start().await;
     let (log, _guard) = Log::start();
     let hour_ago = SystemTime::now() - Duration::from_secs(3600);
@@ -235,7 +244,7 @@ async fn the_log_says_why_once_a_connection() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_expires_takes_its_connection_along() {
+async fn an_open_connection_gets_401_once_its_certificate_expires() {
     let h = Harness::start().await;
     let (log, _guard) = Log::start();
     // Long enough for the first request to succeed on a busy machine.

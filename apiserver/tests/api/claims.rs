@@ -1,7 +1,7 @@
 //! PersistentVolumeClaims and PersistentVolumes with the real binder. The tests simulate users, the scheduler and
 //! nodes.
 
-use crate::common::kubelet::played;
+use crate::common::kubelet::fake_kubelet;
 use crate::common::{Client, Harness, PODS, node, pod};
 use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -47,7 +47,7 @@ async fn until_phase(admin: &Client, path: &str, name: &str, phase: &str) -> Val
     until(admin, path, name, |object| object["status"]["phase"] == phase).await
 }
 
-async fn until_told(admin: &Client, reason: &str) -> String {
+async fn until_event(admin: &Client, reason: &str) -> String {
     let events = admin.until(EVENTS, |events| events.iter().any(|e| e["reason"] == reason)).await;
     let event = events.iter().find(|event| event["reason"] == reason).unwrap();
     event["message"].as_str().unwrap().to_owned()
@@ -61,9 +61,9 @@ async fn volumes_are_bound_released_and_lost() {
         admin.post(VOLUMES, &volume(name, size)).await.expect(201);
         until_phase(&admin, VOLUMES, name, "Available").await;
     }
-    let made = admin.post(CLAIMS, &claim("data", json!({}))).await;
-    assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
-    made.expect(201);
+    let created = admin.post(CLAIMS, &claim("data", json!({}))).await;
+    assert_eq!(created.headers.get("warning"), None, "the kind has a controller");
+    created.expect(201);
     let bound = until_phase(&admin, CLAIMS, "data", "Bound").await;
     assert_eq!(bound["spec"]["volumeName"], "right");
     assert_eq!(bound["status"]["capacity"]["storage"], "6Gi");
@@ -84,12 +84,12 @@ async fn volumes_are_bound_released_and_lost() {
     admin.delete(&format!("{VOLUMES}/large")).await.expect(200);
     admin.patch(&format!("{VOLUMES}/large"), MERGE, &forced).await.expect(200);
     until_phase(&admin, CLAIMS, "data", "Lost").await;
-    let message = until_told(&admin, "ClaimLost").await;
+    let message = until_event(&admin, "ClaimLost").await;
     assert_eq!(message, "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_class_is_there_and_reaches_older_claims() {
+async fn the_default_class_exists_and_is_assigned_retroactively() {
     let h = Harness::with_controllers(&CONTROLLERS).await;
     let admin = h.admin();
     let mark = "storageclass.kubernetes.io/is-default-class";
@@ -99,22 +99,22 @@ async fn the_default_class_is_there_and_reaches_older_claims() {
     let marked = |value: &str| json!({"metadata": {"annotations": {mark: value}}});
     let local = format!("{CLASSES}/local");
     admin.patch(&local, MERGE, &marked("false")).await.expect(200);
-    let made = admin.post(CLAIMS, &claim("data", json!({"storageClassName": null}))).await;
-    assert_eq!(made.expect(201)["spec"]["storageClassName"], Value::Null);
-    until_told(&admin, "FailedBinding").await;
+    let created = admin.post(CLAIMS, &claim("data", json!({"storageClassName": null}))).await;
+    assert_eq!(created.expect(201)["spec"]["storageClassName"], Value::Null);
+    until_event(&admin, "FailedBinding").await;
     admin.patch(&local, MERGE, &marked("true")).await.expect(200);
     until(&admin, CLAIMS, "data", |claim| claim["spec"]["storageClassName"] == "local").await;
-    until_told(&admin, "WaitForFirstConsumer").await;
+    until_event(&admin, "WaitForFirstConsumer").await;
 }
 
 /// The sizes of a node's volume directories, by volume name.
-type Folders = Arc<Mutex<BTreeMap<String, i64>>>;
+type VolumeDirs = Arc<Mutex<BTreeMap<String, i64>>>;
 
 /// Creates a fake node that accepts volumes of up to 10 GiB.
-async fn node_with_folders(h: &Harness) -> Folders {
-    let folders = Folders::default();
-    let kept = Arc::clone(&folders);
-    let port = played(h, "n1", move |request| {
+async fn node_with_storage(h: &Harness) -> VolumeDirs {
+    let dirs = VolumeDirs::default();
+    let kept = Arc::clone(&dirs);
+    let port = fake_kubelet(h, "n1", move |request| {
         let kept = Arc::clone(&kept);
         async move {
             let name = request.uri().path().strip_prefix("/volumes/").unwrap().to_owned();
@@ -124,23 +124,23 @@ async fn node_with_folders(h: &Harness) -> Folders {
                 kept.lock().unwrap().remove(&name);
                 return Ok(Response::new(Full::default()));
             }
-            let asked: Value = serde_json::from_slice(&body).unwrap();
-            let bytes = asked["bytes"].as_i64().unwrap();
+            let requested: Value = serde_json::from_slice(&body).unwrap();
+            let bytes = requested["bytes"].as_i64().unwrap();
             if bytes > 10 * GIB {
                 let mut full = Response::new(Full::from("10 GiB are free"));
                 *full.status_mut() = StatusCode::INSUFFICIENT_STORAGE;
                 return Ok(full);
             }
-            let folder = json!({"path": format!("/v/{name}"), "bytes": bytes, "enforced": true});
+            let dir = json!({"path": format!("/v/{name}"), "bytes": bytes, "enforced": true});
             kept.lock().unwrap().insert(name, bytes);
-            Ok(Response::new(Full::from(folder.to_string())))
+            Ok(Response::new(Full::from(dir.to_string())))
         }
     });
     let mut node = node("n1");
     node["metadata"]["labels"] = json!({"kubernetes.io/hostname": "host-1"});
     node["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port.await}});
     h.admin().post("/api/v1/nodes", &node).await.expect(201);
-    folders
+    dirs
 }
 
 /// Selects the node for a claim, as the scheduler would.
@@ -149,18 +149,18 @@ async fn select_node(admin: &Client, claim: &str) {
     admin.patch(&format!("{CLAIMS}/{claim}"), MERGE, &chosen).await.expect(200);
 }
 
-fn asks_for(size: &str) -> Value {
+fn storage_request(size: &str) -> Value {
     json!({"spec": {"resources": {"requests": {"storage": size}}}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_is_made_on_the_chosen_node_grows_and_goes() {
+async fn a_volume_is_provisioned_expanded_and_deleted() {
     let h = Harness::with_controllers(&CONTROLLERS).await;
     let admin = h.admin();
-    let folders = node_with_folders(&h).await;
+    let dirs = node_with_storage(&h).await;
     let wanted = claim("data", json!({"storageClassName": "local"}));
     admin.post(CLAIMS, &wanted).await.expect(201);
-    until_told(&admin, "WaitForFirstConsumer").await;
+    until_event(&admin, "WaitForFirstConsumer").await;
     select_node(&admin, "data").await;
     let bound = until_phase(&admin, CLAIMS, "data", "Bound").await;
     let name = format!("pvc-{}", bound["metadata"]["uid"].as_str().unwrap());
@@ -169,48 +169,49 @@ async fn a_volume_is_made_on_the_chosen_node_grows_and_goes() {
     assert_eq!(volume["spec"]["local"]["path"], format!("/v/{name}"));
     let terms = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"];
     assert_eq!(terms[0]["matchExpressions"][0]["values"], json!(["host-1"]));
-    assert_eq!(folders.lock().unwrap().get(&name), Some(&(5 * GIB)));
+    assert_eq!(dirs.lock().unwrap().get(&name), Some(&(5 * GIB)));
     let is_free =
         |claim: &Value| claim["metadata"]["finalizers"] == json!(["kubernetes.io/pvc-protection"]);
     until(&admin, CLAIMS, "data", is_free).await;
 
     let path = format!("{CLAIMS}/data");
     let has = |size: &'static str| move |c: &Value| c["status"]["capacity"]["storage"] == size;
-    admin.patch(&path, MERGE, &asks_for("7Gi")).await.expect(200);
+    admin.patch(&path, MERGE, &storage_request("7Gi")).await.expect(200);
     until(&admin, CLAIMS, "data", has("7Gi")).await;
-    assert_eq!(folders.lock().unwrap().get(&name), Some(&(7 * GIB)));
-    until_told(&admin, "VolumeResizeSuccessful").await;
+    assert_eq!(dirs.lock().unwrap().get(&name), Some(&(7 * GIB)));
+    until_event(&admin, "VolumeResizeSuccessful").await;
     // After a failed expansion the user may lower the request again, but not below the current capacity.
-    admin.patch(&path, MERGE, &asks_for("20Gi")).await.expect(200);
-    assert!(until_told(&admin, "VolumeResizeFailed").await.ends_with("10 GiB are free"));
-    let refused = admin.patch(&path, MERGE, &asks_for("6Gi")).await.refused(422, "Invalid");
-    assert!(refused.ends_with("field can not be less than status.capacity"), "{refused}");
-    admin.patch(&path, MERGE, &asks_for("8Gi")).await.expect(200);
+    admin.patch(&path, MERGE, &storage_request("20Gi")).await.expect(200);
+    assert!(until_event(&admin, "VolumeResizeFailed").await.ends_with("10 GiB are free"));
+    let rejected =
+        admin.patch(&path, MERGE, &storage_request("6Gi")).await.rejected(422, "Invalid");
+    assert!(rejected.ends_with("field can not be less than status.capacity"), "{rejected}");
+    admin.patch(&path, MERGE, &storage_request("8Gi")).await.expect(200);
     let grown = until(&admin, CLAIMS, "data", has("8Gi")).await;
     assert_eq!(grown["status"].get("conditions").unwrap_or(&json!([])), &json!([]));
 
     admin.delete(&path).await.expect(200);
     admin.until(VOLUMES, <[Value]>::is_empty).await;
-    assert!(folders.lock().unwrap().is_empty());
+    assert!(dirs.lock().unwrap().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_room_sends_the_claim_back() {
+async fn a_claim_is_rescheduled_if_its_node_lacks_capacity() {
     let h = Harness::with_controllers(&CONTROLLERS).await;
     let admin = h.admin();
-    node_with_folders(&h).await;
+    node_with_storage(&h).await;
     let mut pod = pod("p");
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local",
         "resources": {"requests": {"storage": "50Gi"}}});
     pod["spec"]["volumes"] =
         json!([{"name": "tmp", "ephemeral": {"volumeClaimTemplate": {"spec": spec}}}]);
     admin.post(PODS, &pod).await.expect(201);
-    let made = until(&admin, CLAIMS, "p-tmp", |_| true).await;
-    assert_eq!(made["metadata"]["ownerReferences"][0]["name"], "p");
-    let message = until_told(&admin, "WaitForPodScheduled").await;
+    let created = until(&admin, CLAIMS, "p-tmp", |_| true).await;
+    assert_eq!(created["metadata"]["ownerReferences"][0]["name"], "p");
+    let message = until_event(&admin, "WaitForPodScheduled").await;
     assert_eq!(message, "waiting for pod p to be scheduled");
     select_node(&admin, "p-tmp").await;
-    let message = until_told(&admin, "ProvisioningFailed").await;
+    let message = until_event(&admin, "ProvisioningFailed").await;
     assert!(message.ends_with("node n1: 10 GiB are free"), "{message}");
     let is_back = |claim: &Value| {
         let annotations = &claim["metadata"]["annotations"];
@@ -221,17 +222,17 @@ async fn a_node_without_room_sends_the_claim_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_gone_for_good_holds_nothing() {
+async fn a_deleted_node_does_not_block_volume_deletion() {
     let h = Harness::with_controllers(&CONTROLLERS).await;
     let admin = h.admin();
-    node_with_folders(&h).await;
+    node_with_storage(&h).await;
     let wanted = claim("data", json!({"storageClassName": "local"}));
     admin.post(CLAIMS, &wanted).await.expect(201);
     select_node(&admin, "data").await;
     until_phase(&admin, CLAIMS, "data", "Bound").await;
     admin.until(VOLUMES, |volumes| volumes[0]["status"]["phase"] == "Bound").await;
     admin.delete("/api/v1/nodes/n1").await.expect(200);
-    let message = until_told(&admin, "NodeGone").await;
+    let message = until_event(&admin, "NodeGone").await;
     assert!(message.contains("kubectl delete pvc data -n default"), "{message}");
     admin.delete(&format!("{CLAIMS}/data")).await.expect(200);
     admin.until(VOLUMES, <[Value]>::is_empty).await;

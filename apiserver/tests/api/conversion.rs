@@ -75,8 +75,11 @@ async fn a_webhook_converts_what_is_read_and_written() {
     assert_eq!(seen["metadata"]["labels"], json!({"x": "y"}));
     let second = json!({"apiVersion": "net.example.com/v2", "kind": "End",
         "metadata": {"name": "b"}, "host": "b", "port": "2"});
-    let made = admin.post(two, &second).await.expect(201);
-    assert_eq!((&made["apiVersion"], &made["port"]), (&json!("net.example.com/v2"), &json!("2")));
+    let created = admin.post(two, &second).await.expect(201);
+    assert_eq!(
+        (&created["apiVersion"], &created["port"]),
+        (&json!("net.example.com/v2"), &json!("2"))
+    );
     assert_eq!(admin.get(&format!("{one}/b")).await.expect(200)["host"], "b:2");
     // Lists objects that were created in different versions.
     let list = admin.get(two).await.expect(200);
@@ -90,7 +93,7 @@ async fn a_webhook_converts_what_is_read_and_written() {
     assert_eq!(admin.get(&format!("{one}/a")).await.expect(200)["host"], "a:3");
     // The error names the unreachable webhook.
     drop(hook);
-    let message = admin.get(&format!("{two}/a")).await.refused(500, "InternalError");
+    let message = admin.get(&format!("{two}/a")).await.rejected(500, "InternalError");
     assert!(
         message.contains("conversion webhook for net.example.com/v1, Kind=End failed: "),
         "{message}"
@@ -125,16 +128,25 @@ async fn a_webhook_sees_objects_in_the_version_that_it_knows() {
     let one = "/apis/net.example.com/v1/ends";
     let first = json!({"apiVersion": "net.example.com/v1", "kind": "End",
         "metadata": {"name": "a"}, "host": "a:1"});
-    let made = admin.post(one, &first).await.expect(201);
-    assert_eq!((&made["host"], &made["apiVersion"]), (&json!("a:2"), &json!("net.example.com/v1")));
-    let asked = hook.last_where(|review| review["kind"] == "AdmissionReview")["request"].take();
-    assert_eq!((&asked["object"]["host"], &asked["object"]["port"]), (&json!("a"), &json!("1")));
+    let created = admin.post(one, &first).await.expect(201);
     assert_eq!(
-        (&asked["kind"]["version"], &asked["requestKind"]["version"]),
+        (&created["host"], &created["apiVersion"]),
+        (&json!("a:2"), &json!("net.example.com/v1"))
+    );
+    let request = hook.last_where(|review| review["kind"] == "AdmissionReview")["request"].take();
+    assert_eq!(
+        (&request["object"]["host"], &request["object"]["port"]),
+        (&json!("a"), &json!("1"))
+    );
+    assert_eq!(
+        (&request["kind"]["version"], &request["requestKind"]["version"]),
         (&json!("v2"), &json!("v1"))
     );
     let patch = json!({"host": "b:3"});
     admin.patch(&format!("{one}/a"), "application/merge-patch+json", &patch).await.expect(200);
-    let asked = hook.last_where(|review| review["kind"] == "AdmissionReview")["request"].take();
-    assert_eq!((&asked["oldObject"]["port"], &asked["object"]["port"]), (&json!("2"), &json!("3")));
+    let request = hook.last_where(|review| review["kind"] == "AdmissionReview")["request"].take();
+    assert_eq!(
+        (&request["oldObject"]["port"], &request["object"]["port"]),
+        (&json!("2"), &json!("3"))
+    );
 }

@@ -41,13 +41,13 @@ async fn join(admin: &Client, name: &str) {
     admin.patch(&format!("{NODES}/{name}"), merge, &untainted).await.expect(200);
 }
 
-async fn told(admin: &Client, pod: &Value, phase: &str, ready: &str) {
+async fn set_pod_status(admin: &Client, pod: &Value, phase: &str, ready: &str) {
     let path = format!("{PODS}/{}/status", pod["metadata"]["name"].as_str().unwrap());
     let status = json!({"status": {"phase": phase, "conditions": [
         {"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
-    let answer = admin.patch(&path, STRATEGIC, &status).await;
+    let response = admin.patch(&path, STRATEGIC, &status).await;
     // The pod may have been deleted in the meantime.
-    assert!(matches!(answer.status.as_u16(), 200 | 404), "{}", answer.text());
+    assert!(matches!(response.status.as_u16(), 200 | 404), "{}", response.text());
 }
 
 /// Marks pending pods ready until the DaemonSet's status satisfies `holds`.
@@ -58,7 +58,7 @@ async fn serve_until(admin: &Client, holds: impl Fn(&Value) -> bool) -> Value {
         let pods = admin.get(PODS).await.expect(200);
         for pod in pods["items"].as_array().unwrap() {
             if pod["status"]["phase"] == "Pending" {
-                told(admin, pod, "Running", "True").await;
+                set_pod_status(admin, pod, "Running", "True").await;
             }
         }
         let set = admin.get(&format!("{SETS}/agent")).await.expect(200);
@@ -94,7 +94,7 @@ async fn every_node_has_its_pod() {
     assert_eq!(set["status"]["numberReady"], 2);
     assert_eq!(set["status"]["numberUnavailable"], Value::Null);
     // A failed pod is reported in an event and replaced.
-    told(&admin, &pods[0], "Failed", "False").await;
+    set_pod_status(&admin, &pods[0], "Failed", "False").await;
     let failed = pods[0]["metadata"]["uid"].clone();
     let replaced =
         |now: &[Value]| now.len() == 2 && now.iter().all(|pod| pod["metadata"]["uid"] != failed);

@@ -4,7 +4,7 @@
 //! conversion, audit, OIDC and token webhooks, which use the same client.
 
 use crate::common::hooks::HookServer;
-use crate::common::{Answer, Client, Harness, MAPS, config_map, soon};
+use crate::common::{ApiResponse, Client, Harness, MAPS, config_map, soon};
 use crate::webhooks::{VALIDATING, validating};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
@@ -24,13 +24,13 @@ fn shell(script: &str) -> String {
 }
 
 /// An API server with a webhook behind a Service whose endpoint is `FIRST`, and a pooled connection to it.
-struct Scene {
+struct Fixture {
     harness: Harness,
     admin: Client,
     hook: HookServer,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(protocol: &str, timeout_seconds: u32) -> Self {
         unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
         shell(
@@ -49,13 +49,13 @@ impl Scene {
         let settings = json!({"timeoutSeconds": timeout_seconds,
             "clientConfig": {"caBundle": hook.ca_bundle(), "service": service}});
         admin.post(VALIDATING, &validating("hook", &hook, settings)).await.expect(201);
-        let scene = Scene { harness, admin, hook };
+        let scene = Fixture { harness, admin, hook };
         scene.write().await.expect(201);
         assert_eq!(scene.hook.calls(), 1);
         scene
     }
 
-    async fn write(&self) -> Answer {
+    async fn write(&self) -> ApiResponse {
         self.admin.post(&format!("{MAPS}?dryRun=All"), &config_map("m")).await
     }
 
@@ -81,7 +81,7 @@ fn drop_packets(matching: &str) {
 #[tokio::test]
 async fn replaced_endpoint_is_not_called_again() {
     for protocol in PROTOCOLS {
-        let scene = Scene::start(protocol, 5).await;
+        let scene = Fixture::start(protocol, 5).await;
         drop_packets(&format!("ip daddr {FIRST}"));
         scene.set_endpoints(&[SECOND]).await;
         for _ in 0..3 {
@@ -95,13 +95,13 @@ async fn replaced_endpoint_is_not_called_again() {
 #[tokio::test]
 async fn one_timeout_evicts_all_connections_to_a_dead_endpoint_that_is_still_ready() {
     for protocol in PROTOCOLS {
-        let scene = Scene::start(protocol, 4).await;
+        let scene = Fixture::start(protocol, 4).await;
         for response in futures::future::join_all((0..8).map(|_| scene.write())).await {
             response.expect(201);
         }
         drop_packets(&format!("ip daddr {FIRST}"));
         scene.set_endpoints(&[FIRST, SECOND]).await;
-        let message = scene.write().await.refused(500, "InternalError");
+        let message = scene.write().await.rejected(500, "InternalError");
         assert!(message.ends_with("context deadline exceeded"), "{protocol}: {message}");
         for _ in 0..8 {
             scene.write().await.expect(201);
@@ -112,7 +112,7 @@ async fn one_timeout_evicts_all_connections_to_a_dead_endpoint_that_is_still_rea
 
 #[tokio::test]
 async fn new_connection_does_not_wait_for_dead_endpoints() {
-    let scene = Scene::start("h2", 4).await;
+    let scene = Fixture::start("h2", 4).await;
     drop_packets(&format!("ip daddr 192.0.2.0/24 ip daddr != {SECOND}"));
     scene.set_endpoints(&["192.0.2.21", "192.0.2.22", "192.0.2.23", "192.0.2.24", SECOND]).await;
     scene.write().await.expect(201);
@@ -121,7 +121,7 @@ async fn new_connection_does_not_wait_for_dead_endpoints() {
 
 /// Pings close an idle HTTP/2 connection after 20 s, and keepalive probes any other one after 30 s.
 async fn idle_connection_to_a_dead_peer_is_closed(protocol: &str) {
-    let scene = Scene::start(protocol, 5).await;
+    let scene = Fixture::start(protocol, 5).await;
     let [port] = &scene.connections()[..] else { panic!("expected one connection") };
     drop_packets(&format!("tcp sport {port}"));
     soon(async {

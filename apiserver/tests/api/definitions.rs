@@ -101,7 +101,7 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_definition_comes_and_goes() {
+async fn a_definition_is_served_until_it_is_deleted() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let found = admin.get(&format!("{DEFINITIONS}/crontabs.stable.example.com")).await.expect(200);
     assert_eq!(found["spec"]["names"]["listKind"], "CronTabList");
@@ -131,9 +131,9 @@ async fn a_definition_comes_and_goes() {
         deleted["metadata"]["finalizers"],
         json!(["customresourcecleanup.apiextensions.k8s.io"])
     );
-    let refused = admin.post(TABS, &tab("v1", "late", json!({}))).await;
+    let rejected = admin.post(TABS, &tab("v1", "late", json!({}))).await;
     assert_eq!(
-        refused.refused(405, "MethodNotAllowed"),
+        rejected.rejected(405, "MethodNotAllowed"),
         "create not allowed while custom resource definition is terminating"
     );
     let mut events = admin.watch(&format!("{TABS}?watch=1"), "application/json").await;
@@ -149,7 +149,7 @@ async fn a_definition_comes_and_goes() {
     let release = json!({"metadata": {"finalizers": null}});
     admin.patch(&format!("{TABS}/held"), MERGE, &release).await.expect(200);
     gone(&admin, "crontabs.stable.example.com").await;
-    admin.get(TABS).await.refused(404, "NotFound");
+    admin.get(TABS).await.rejected(404, "NotFound");
     // A recreated definition has none of the old objects.
     let again = definition(json!([version("v1", true, spec())]));
     admin.post(DEFINITIONS, &again).await.expect(201);
@@ -158,7 +158,7 @@ async fn a_definition_comes_and_goes() {
 }
 
 #[tokio::test]
-async fn bad_definitions_are_refused_in_upstreams_words() {
+async fn invalid_definitions_get_upstream_messages() {
     let h = Harness::start().await;
     let admin = h.admin();
     let good = definition(json!([version("v1", true, spec())]));
@@ -237,7 +237,7 @@ async fn bad_definitions_are_refused_in_upstreams_words() {
         let mut bad = good.clone();
         let (parent, key) = pointer.rsplit_once('/').unwrap();
         bad.pointer_mut(parent).unwrap()[key] = value;
-        let message = admin.post(DEFINITIONS, &bad).await.refused(422, "Invalid");
+        let message = admin.post(DEFINITIONS, &bad).await.rejected(422, "Invalid");
         assert!(message.contains(want), "{pointer}: {message}");
     }
 }
@@ -246,15 +246,18 @@ async fn bad_definitions_are_refused_in_upstreams_words() {
 async fn objects_are_pruned_defaulted_and_checked() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let sent = tab("v1", "a", json!({"cron": "x", "foo": 1, "free": {"any": {"thing": 1}}}));
-    let answer = admin.post(TABS, &sent).await;
-    let warned = answer.headers.get_all("warning").iter().map(|w| w.to_str().unwrap().to_owned());
+    let response = admin.post(TABS, &sent).await;
+    let warned = response.headers.get_all("warning").iter().map(|w| w.to_str().unwrap().to_owned());
     assert_eq!(warned.collect::<Vec<_>>(), ["299 - \"unknown field \\\"spec.foo\\\"\""]);
-    let made = answer.expect(201);
-    assert_eq!(made["spec"], json!({"cron": "x", "color": "grey", "free": {"any": {"thing": 1}}}));
-    assert_eq!(made["metadata"]["generation"], 1);
+    let created = response.expect(201);
+    assert_eq!(
+        created["spec"],
+        json!({"cron": "x", "color": "grey", "free": {"any": {"thing": 1}}})
+    );
+    assert_eq!(created["metadata"]["generation"], 1);
     let strict = admin.post(&format!("{TABS}?fieldValidation=Strict"), &sent).await;
     assert_eq!(
-        strict.refused(400, "BadRequest"),
+        strict.rejected(400, "BadRequest"),
         "CronTab in version \"v1\" cannot be handled as a CronTab: strict decoding error: unknown field \"spec.foo\""
     );
     let bad = tab(
@@ -262,7 +265,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
         "b",
         json!({"cron": "y", "replicas": 11, "color": 5, "ports": [{"port": 1}, {"port": 1}]}),
     );
-    let message = admin.post(TABS, &bad).await.refused(422, "Invalid");
+    let message = admin.post(TABS, &bad).await.rejected(422, "Invalid");
     for want in [
         "spec.cron: Invalid value: \"y\": spec.cron in body should match '^x'",
         "spec.replicas: Invalid value: 11: spec.replicas in body should be less than or equal to 10",
@@ -273,15 +276,18 @@ async fn objects_are_pruned_defaulted_and_checked() {
     }
     let path = format!("{TABS}/a");
     let strategic = "application/strategic-merge-patch+json";
-    admin.patch(&path, strategic, &json!({})).await.refused(415, "UnsupportedMediaType");
+    admin.patch(&path, strategic, &json!({})).await.rejected(415, "UnsupportedMediaType");
     let protobuf = "application/vnd.kubernetes.protobuf";
-    admin.send(Method::GET, &path, &[("accept", protobuf)], "").await.refused(406, "NotAcceptable");
+    admin
+        .send(Method::GET, &path, &[("accept", protobuf)], "")
+        .await
+        .rejected(406, "NotAcceptable");
     let json = admin
         .send(Method::GET, &path, &[("accept", &format!("{protobuf},application/json"))], "")
         .await;
     assert_eq!(json.expect(200)["kind"], "CronTab");
     let sent = admin.send(Method::POST, TABS, &[("content-type", protobuf)], "k8s\0").await;
-    sent.refused(415, "UnsupportedMediaType");
+    sent.rejected(415, "UnsupportedMediaType");
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     let table = admin.send(Method::GET, TABS, &[("accept", table)], "").await.expect(200);
     let headings: Vec<&Value> =
@@ -305,8 +311,8 @@ async fn status_and_scale_have_their_own_writers() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let mut sent = tab("v1", "a", json!({"replicas": 1}));
     sent["status"] = json!({"replicas": 9});
-    let made = admin.post(TABS, &sent).await.expect(201);
-    assert!(made["status"].is_null());
+    let created = admin.post(TABS, &sent).await.expect(201);
+    assert!(created["status"].is_null());
     let path = format!("{TABS}/a");
     let status = json!({"spec": {"replicas": 5}, "status": {"replicas": 3, "selector": "a=b"}});
     let changed = admin.patch(&format!("{path}/status"), MERGE, &status).await.expect(200);
@@ -328,7 +334,7 @@ async fn status_and_scale_have_their_own_writers() {
     admin.patch(&format!("{path}/scale"), MERGE, &four).await.expect(200);
     assert_eq!(admin.get(&path).await.expect(200)["spec"]["replicas"], 4);
     let eleven = json!({"spec": {"replicas": 11}});
-    admin.patch(&format!("{path}/scale"), MERGE, &eleven).await.refused(422, "Invalid");
+    admin.patch(&format!("{path}/scale"), MERGE, &eleven).await.rejected(422, "Invalid");
 }
 
 #[tokio::test]
@@ -346,15 +352,15 @@ async fn versions_are_views_of_one_object() {
         (&event["type"], &event["object"]["apiVersion"]),
         (&json!("ADDED"), &json!("stable.example.com/v1beta1"))
     );
-    let answer = admin.post(beta, &tab("v1beta1", "b", json!({"color": "blue"}))).await;
-    let warning = answer.headers["warning"].to_str().unwrap().to_owned();
+    let response = admin.post(beta, &tab("v1beta1", "b", json!({"color": "blue"}))).await;
+    let warning = response.headers["warning"].to_str().unwrap().to_owned();
     assert_eq!(warning, "299 - \"stable.example.com/v1beta1 CronTab is deprecated\"");
-    assert_eq!(answer.expect(201)["apiVersion"], "stable.example.com/v1beta1");
+    assert_eq!(response.expect(201)["apiVersion"], "stable.example.com/v1beta1");
     let list = admin.get(TABS).await.expect(200);
     assert_eq!(list["items"][1]["apiVersion"], "stable.example.com/v1");
     let red = admin.get(&format!("{TABS}?fieldSelector=spec.color%3Dred")).await.expect(200);
     assert_eq!(names(&red), ["a"]);
-    admin.get(&format!("{TABS}?fieldSelector=spec.cron%3Dred")).await.refused(400, "BadRequest");
+    admin.get(&format!("{TABS}?fieldSelector=spec.cron%3Dred")).await.rejected(400, "BadRequest");
     admin.patch(&format!("{TABS}/a"), MERGE, &json!({"spec": {"color": "blue"}})).await.expect(200);
     assert_eq!(events.next().await.unwrap()["type"], "DELETED");
     let groups = admin.get("/apis/stable.example.com").await.expect(200);
@@ -369,7 +375,7 @@ async fn versions_are_views_of_one_object() {
         "stable.example.com/v1"
     );
     let one = json!({"spec": {"versions": [version("v1beta1", true, spec())]}});
-    let message = admin.patch(&definition, MERGE, &one).await.refused(422, "Invalid");
+    let message = admin.patch(&definition, MERGE, &one).await.rejected(422, "Invalid");
     assert!(
         message.contains(
             "status.storedVersions[0]: Invalid value: \"v1\": missing from spec.versions"
@@ -381,12 +387,12 @@ async fn versions_are_views_of_one_object() {
     hidden["served"] = false.into();
     let swap = json!({"spec": {"versions": [hidden, version("v1beta1", true, spec())]}});
     admin.patch(&definition, MERGE, &swap).await.expect(200);
-    admin.get(TABS).await.refused(404, "NotFound");
+    admin.get(TABS).await.rejected(404, "NotFound");
     admin.get(&format!("{beta}/a")).await.expect(200);
 }
 
 #[tokio::test]
-async fn apply_knows_list_maps_and_who_owns_what() {
+async fn apply_tracks_ownership_of_list_map_entries() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let apply = "application/apply-patch+yaml";
     let path = |manager: &str| format!("{TABS}/a?fieldManager={manager}");
@@ -399,14 +405,14 @@ async fn apply_knows_list_maps_and_who_owns_what() {
         json!([{"port": 1, "name": "one"}, {"port": 2, "name": "two"}])
     );
     let clash = tab("v1", "a", json!({"ports": [{"port": 1, "name": "uno"}]}));
-    let message = admin.patch(&path("third"), apply, &clash).await.refused(409, "Conflict");
+    let message = admin.patch(&path("third"), apply, &clash).await.rejected(409, "Conflict");
     assert!(message.contains(".spec.ports[port=1].name"), "{message}");
     let left = admin.patch(&path("first"), apply, &tab("v1", "a", json!({}))).await.expect(200);
     assert_eq!(left["spec"]["ports"], json!([{"port": 2, "name": "two"}]));
 }
 
 #[tokio::test]
-async fn names_that_are_taken_are_not_given_again() {
+async fn conflicting_names_are_not_accepted() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let mut other = definition(json!([version("v1", true, spec())]));
     other["metadata"]["name"] = "tabs.stable.example.com".into();
@@ -428,7 +434,7 @@ async fn names_that_are_taken_are_not_given_again() {
         (&conditions[1]["type"], &conditions[1]["status"]),
         (&json!("Established"), &json!("False"))
     );
-    admin.get("/apis/stable.example.com/v1/tabs").await.refused(404, "NotFound");
+    admin.get("/apis/stable.example.com/v1/tabs").await.rejected(404, "NotFound");
     // Once the first definition is deleted, the second gets the names.
     admin.delete(&format!("{DEFINITIONS}/crontabs.stable.example.com")).await.expect(200);
     established(&admin, "tabs.stable.example.com").await;
@@ -436,7 +442,7 @@ async fn names_that_are_taken_are_not_given_again() {
 }
 
 #[tokio::test]
-async fn what_was_wrong_before_may_stay_and_rules_are_asked() {
+async fn validation_ratchets_and_evaluates_cel_rules() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     admin.post(TABS, &tab("v1", "a", json!({"cron": "x", "replicas": 9}))).await.expect(201);
     let mut new = spec();
@@ -451,15 +457,15 @@ async fn what_was_wrong_before_may_stay_and_rules_are_asked() {
     let color = json!({"spec": {"color": "red"}});
     admin.patch(&path, MERGE, &color).await.expect(200);
     let eight = json!({"spec": {"replicas": 8}});
-    admin.patch(&path, MERGE, &eight).await.refused(422, "Invalid");
+    admin.patch(&path, MERGE, &eight).await.rejected(422, "Invalid");
     let double = json!({"spec": {"cron": "xx"}});
-    let message = admin.patch(&path, MERGE, &double).await.refused(422, "Invalid");
+    let message = admin.patch(&path, MERGE, &double).await.rejected(422, "Invalid");
     assert!(message.contains("spec: Invalid value"), "{message}");
     assert!(message.contains("no double x"), "{message}");
     let broken = json!({"spec": {"versions": [{"name": "v1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": {"type": "object",
             "x-kubernetes-validations": [{"rule": "self.nope == 1"}]}}}]}});
-    admin.patch(&definition, MERGE, &broken).await.refused(422, "Invalid");
+    admin.patch(&definition, MERGE, &broken).await.rejected(422, "Invalid");
 }
 
 #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
@@ -489,7 +495,7 @@ struct GardenStatus {
 }
 
 #[tokio::test]
-async fn what_kube_derive_makes_works_with_kube() {
+async fn a_kube_derive_definition_works_with_the_kube_client() {
     let h = Harness::start().await;
     let admin = h.admin();
     let client = kube::Client::new(h.server.local(Identity::component("test")), "default");
@@ -510,8 +516,8 @@ async fn what_kube_derive_makes_works_with_kube() {
     let kew = gardens.get("kew").await.unwrap();
     assert!(kew.status.is_some_and(|s| s.watered));
     let wrong = json!({"spec": {"plants": "many"}});
-    let refused = gardens.patch("kew", &PatchParams::default(), &Patch::Merge(&wrong)).await;
-    assert!(refused.unwrap_err().to_string().contains("must be of type integer"));
+    let rejected = gardens.patch("kew", &PatchParams::default(), &Patch::Merge(&wrong)).await;
+    assert!(rejected.unwrap_err().to_string().contains("must be of type integer"));
     let found = gardens.list(&ListParams::default()).await.unwrap();
     assert_eq!(found.items.iter().map(ResourceExt::name_any).collect::<Vec<_>>(), ["kew"]);
 }
@@ -525,15 +531,15 @@ async fn watch_from_now(client: &Client) -> common::Events {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_kind_is_defined_anew() {
+async fn a_watch_ends_when_its_definition_changes() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let mut events = watch_from_now(&admin).await;
     admin.post(TABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
     assert_eq!(events.next().await.expect("an event")["type"], "ADDED");
     // A metadata change to the definition does not end the watch.
-    let told = json!({"metadata": {"labels": {"told": "yes"}}});
-    admin.patch(&path, MERGE, &told).await.expect(200);
+    let labels = json!({"metadata": {"labels": {"told": "yes"}}});
+    admin.patch(&path, MERGE, &labels).await.expect(200);
     admin.post(TABS, &tab("v1", "b", json!({}))).await.expect(201);
     assert_eq!(events.next().await.expect("an event")["object"]["metadata"]["name"], "b");
 
@@ -553,7 +559,7 @@ async fn a_watch_ends_when_its_kind_is_defined_anew() {
 }
 
 #[tokio::test]
-async fn a_watch_sees_the_end_of_its_kind() {
+async fn a_watch_sees_all_deletions_when_its_definition_is_deleted() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     for name in ["a", "b"] {
         admin.post(TABS, &tab("v1", name, json!({}))).await.expect(201);
@@ -576,15 +582,15 @@ async fn versions_that_are_defined_have_api_services() {
     let watch = "/apis/apiregistration.k8s.io/v1/apiservices?watch=1\
                  &fieldSelector=metadata.name=v1.stable.example.com";
     let mut events = admin.watch(watch, "application/json").await;
-    let made = events.next().await.expect("an event")["object"].take();
+    let created = events.next().await.expect("an event")["object"].take();
     assert_eq!(
-        made["spec"],
+        created["spec"],
         json!({"group": "stable.example.com", "version": "v1", "groupPriorityMinimum": 1000,
             "versionPriority": 100})
     );
-    let label = &made["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"];
+    let label = &created["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"];
     assert_eq!(label, "true");
-    assert_eq!(made["status"]["conditions"][0]["reason"], "Local");
+    assert_eq!(created["status"]["conditions"][0]["reason"], "Local");
     // The APIService is restored after an update or a deletion.
     let patch = json!({"spec": {"versionPriority": 7}});
     admin.patch(SERVICE, MERGE, &patch).await.expect(200);
@@ -614,9 +620,9 @@ async fn quotas_count_custom_objects() {
     };
     used("0").await;
     admin.post(TABS, &tab("v1", "a", json!({}))).await.expect(201);
-    let refused = admin.post(TABS, &tab("v1", "b", json!({}))).await;
+    let rejected = admin.post(TABS, &tab("v1", "b", json!({}))).await;
     assert_eq!(
-        refused.refused(403, "Forbidden"),
+        rejected.rejected(403, "Forbidden"),
         format!(
             "crontabs.stable.example.com \"b\" is forbidden: exceeded quota: q, requested: \
              {name}=1, used: {name}=1, limited: {name}=1"
@@ -628,7 +634,7 @@ async fn quotas_count_custom_objects() {
 }
 
 #[tokio::test]
-async fn definitions_go_as_protobuf() {
+async fn definitions_round_trip_as_protobuf() {
     let h = Harness::start().await;
     let admin = h.admin();
     let types = schema::builtin();
@@ -650,8 +656,8 @@ async fn definitions_go_as_protobuf() {
     assert_eq!(kept["color"]["default"], "grey");
     assert_eq!(plain["spec"]["versions"][0]["subresources"]["status"], json!({}));
     let accept = [("accept", protobuf::MEDIA_TYPE)];
-    let answer = admin.send(Method::GET, &path, &accept, "").await;
-    let read = protobuf::decode(types, id, &answer.bytes).unwrap().value;
+    let response = admin.send(Method::GET, &path, &accept, "").await;
+    let read = protobuf::decode(types, id, &response.bytes).unwrap().value;
     assert_eq!(read["spec"], plain["spec"]);
-    admin.post(TABS, &tab("v1", "a", json!({"anything": {"x": 8}}))).await.refused(422, "Invalid");
+    admin.post(TABS, &tab("v1", "a", json!({"anything": {"x": 8}}))).await.rejected(422, "Invalid");
 }

@@ -72,7 +72,7 @@ async fn a_service_that_selects_pods_has_endpoints() {
     assert_eq!(empty["subsets"], Value::Null);
     let labels = json!({"team": "x", "endpoints.kubernetes.io/managed-by": "endpoint-controller"});
     assert_eq!(empty["metadata"]["labels"], labels);
-    let made = admin.post(PODS, &pod("web")).await.expect(201);
+    let created = admin.post(PODS, &pod("web")).await.expect(201);
     let serves = |ready: &str| {
         json!({"status": {"phase": "Running", "podIP": "10.42.0.5", "podIPs": [{"ip": "10.42.0.5"}],
             "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}]}})
@@ -80,7 +80,7 @@ async fn a_service_that_selects_pods_has_endpoints() {
     let status = format!("{PODS}/web/status");
     admin.patch(&status, MERGE, &serves("True")).await.expect(200);
     let full = until(&admin, "web", |o| o["subsets"][0]["addresses"].is_array()).await;
-    let target = json!({"kind": "Pod", "namespace": "default", "name": "web", "uid": made["metadata"]["uid"]});
+    let target = json!({"kind": "Pod", "namespace": "default", "name": "web", "uid": created["metadata"]["uid"]});
     let subset = json!([{"addresses": [{"ip": "10.42.0.5", "targetRef": target}],
         "ports": [{"port": 8080, "protocol": "TCP"}]}]);
     assert_eq!(full["subsets"], subset);
@@ -100,7 +100,7 @@ async fn a_service_that_selects_pods_has_endpoints() {
 }
 
 #[tokio::test]
-async fn endpoints_made_by_hand_are_mirrored() {
+async fn manual_endpoints_are_mirrored() {
     let h = Harness::with_controllers(&["endpoints", "endpointslice-mirroring"]).await;
     let admin = h.admin();
     admin.post(SERVICES, &service("db", Value::Null)).await.expect(201);

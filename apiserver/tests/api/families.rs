@@ -1,6 +1,6 @@
 //! Services in IPv4, IPv6 and dual-stack clusters.
 
-use crate::common::{Answer, Client, Harness};
+use crate::common::{ApiResponse, Client, Harness};
 use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
@@ -18,9 +18,9 @@ fn service(name: &str, mut spec: Value) -> Value {
 }
 
 /// Formats a Service's IP families and the prefixes of its cluster IPs, or returns the validation error.
-fn outcome(answer: Answer) -> String {
+fn outcome(answer: ApiResponse) -> String {
     if answer.status == 422 {
-        return answer.refused(422, "Invalid");
+        return answer.rejected(422, "Invalid");
     }
     let spec = &answer.json()["spec"];
     assert_eq!(spec["clusterIP"], spec["clusterIPs"][0]);
@@ -43,7 +43,7 @@ fn policy(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_cluster_of_one_family_gives_no_other() {
+async fn a_single_stack_cluster_allocates_only_its_ip_family() {
     let of_v4 = [
         (json!({}), "[IPv4 10.4]"),
         (policy("PreferDualStack"), "[IPv4 10.4]"),
@@ -68,7 +68,7 @@ async fn a_cluster_of_one_family_gives_no_other() {
 }
 
 #[tokio::test]
-async fn a_service_chooses_among_two_families() {
+async fn a_dual_stack_cluster_honors_the_requested_ip_families() {
     let dual = |key: &str, list: Value| json!({"ipFamilyPolicy": "RequireDualStack", key: list});
     let cases = [
         (json!({}), "[IPv4 10.4]"),
@@ -100,7 +100,7 @@ async fn change(admin: &Client, spec: Value, wanted: &str) {
 }
 
 #[tokio::test]
-async fn the_second_family_comes_and_goes_with_the_policy() {
+async fn ip_family_policy_adds_and_removes_the_secondary_ip() {
     let h = cluster(BOTH).await;
     let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
     let plain = service("web", json!({"clusterIP": "10.43.0.5"}));
@@ -126,7 +126,7 @@ async fn a_further_service_cidr_stays_while_a_service_uses_it() {
     let ready = |all: &[Value]| {
         Vec::from_iter(all.iter().map(|cidr| cidr["status"]["conditions"][0]["status"].clone()))
     };
-    create("a", "10.77.0.9").await.refused(422, "Invalid");
+    create("a", "10.77.0.9").await.rejected(422, "Invalid");
     let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/24"]}});
     admin.post(cidrs, &more).await.expect(201);
     admin.until(cidrs, |all| ready(all) == ["True", "True"]).await;
@@ -134,7 +134,7 @@ async fn a_further_service_cidr_stays_while_a_service_uses_it() {
 
     admin.delete(&format!("{cidrs}/more")).await.expect(200);
     admin.until(cidrs, |all| ready(all) == ["True", "False"]).await;
-    create("b", "10.77.0.10").await.refused(422, "Invalid");
+    create("b", "10.77.0.10").await.rejected(422, "Invalid");
     admin.get(&format!("{cidrs}/more")).await.expect(200);
     admin.delete(&format!("{SERVICES}/a")).await.expect(200);
     admin.until(cidrs, |all| all.len() == 1).await;

@@ -33,7 +33,7 @@ fn gateway(name: &str, class: &str, namespace: &str) -> Value {
 }
 
 #[tokio::test]
-async fn kinds_are_followed_whenever_they_come_and_go() {
+async fn the_controller_follows_crd_installation_and_removal() {
     let h = Harness::with_controllers(&["gateway"]).await;
     let admin = h.admin();
     for _ in 0..2 {

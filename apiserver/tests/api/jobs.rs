@@ -79,7 +79,7 @@ fn has(job: &Value, condition: &str) -> bool {
         .is_some_and(|all| all.iter().any(|c| c["type"] == condition && c["status"] == "True"))
 }
 
-async fn end(admin: &Client, pod: &Value, phase: &str) {
+async fn finish_pod(admin: &Client, pod: &Value, phase: &str) {
     let status = json!({"status": {"phase": phase}});
     let path = format!("{PODS}/{}/status", name_of(pod));
     admin.patch(&path, MERGE, &status).await.expect(200);
@@ -94,10 +94,10 @@ async fn a_job_completes_with_its_pods() {
     assert_eq!(first[0]["metadata"]["finalizers"], json!([TRACKING]));
     let running = until(&admin, JOBS, "sum", |job| job["status"]["active"] == 2).await;
     assert!(running["status"]["startTime"].is_string(), "{running}");
-    end(&admin, &first[0], "Succeeded").await;
-    end(&admin, &first[1], "Succeeded").await;
+    finish_pod(&admin, &first[0], "Succeeded").await;
+    finish_pod(&admin, &first[1], "Succeeded").await;
     let last = pods(&admin, "sum", 1, is_new).await;
-    end(&admin, &last[0], "Succeeded").await;
+    finish_pod(&admin, &last[0], "Succeeded").await;
     let done = until(&admin, JOBS, "sum", |job| has(job, "Complete")).await;
     let status = &done["status"];
     assert!(has(&done, "SuccessCriteriaMet"), "{status}");
@@ -111,7 +111,7 @@ async fn a_job_completes_with_its_pods() {
 }
 
 #[tokio::test]
-async fn a_job_fails_with_its_limit() {
+async fn a_job_fails_at_its_backoff_limit() {
     let h = Harness::with_controllers(&["job"]).await;
     let admin = h.admin();
     let spec = json!({"completions": 2, "parallelism": 2, "backoffLimit": 0,
@@ -121,13 +121,13 @@ async fn a_job_fails_with_its_limit() {
     assert!(name_of(&both[1]).starts_with("bad-1-"), "{}", both[1]);
     assert_eq!(both[1]["spec"]["hostname"], "bad-1");
     assert_eq!(both[1]["metadata"]["labels"]["batch.kubernetes.io/job-completion-index"], "1");
-    end(&admin, &both[0], "Failed").await;
+    finish_pod(&admin, &both[0], "Failed").await;
     let failed = until(&admin, JOBS, "bad", |job| has(job, "Failed")).await;
     let status = &failed["status"];
     assert_eq!((&status["failed"], &status["active"]), (&json!(2), &Value::Null), "{status}");
     assert_eq!(status["conditions"][0]["type"], "FailureTarget");
     assert_eq!(status["conditions"][1]["reason"], "BackoffLimitExceeded");
-    admin.get(&format!("{PODS}/{}", name_of(&both[1]))).await.refused(404, "NotFound");
+    admin.get(&format!("{PODS}/{}", name_of(&both[1]))).await.rejected(404, "NotFound");
     h.stop().await;
 }
 
@@ -136,24 +136,24 @@ async fn a_suspended_job_has_no_pods() {
     let h = Harness::with_controllers(&["job"]).await;
     let admin = h.admin();
     admin.post(JOBS, &job("nap", json!({"suspend": true}))).await.expect(201);
-    let rests = until(&admin, JOBS, "nap", |job| has(job, "Suspended")).await;
-    assert!(rests["status"]["startTime"].is_null(), "{rests}");
+    let suspended = until(&admin, JOBS, "nap", |job| has(job, "Suspended")).await;
+    assert!(suspended["status"]["startTime"].is_null(), "{suspended}");
     let path = format!("{JOBS}/nap");
     admin.patch(&path, MERGE, &json!({"spec": {"suspend": false}})).await.expect(200);
     let pod = pods(&admin, "nap", 1, is_new).await.remove(0);
     admin.patch(&path, MERGE, &json!({"spec": {"suspend": true}})).await.expect(200);
     until(&admin, PODS, name_of(&pod), Value::is_null).await;
-    let rests = until(&admin, JOBS, "nap", |job| {
+    let suspended = until(&admin, JOBS, "nap", |job| {
         has(job, "Suspended") && job["status"]["active"].is_null()
     });
-    let status = &rests.await["status"];
+    let status = &suspended.await["status"];
     assert!(status["failed"].is_null(), "a pod that was stopped has not failed: {status}");
     assert!(status["startTime"].is_null(), "{status}");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_job_that_is_gone_holds_no_pods() {
+async fn a_deleted_job_releases_its_pods() {
     let h = Harness::with_controllers(&["job", "garbage-collector"]).await;
     let admin = h.admin();
     admin.post(JOBS, &job("gone", json!({}))).await.expect(201);
@@ -173,20 +173,20 @@ async fn a_job_that_is_gone_holds_no_pods() {
 }
 
 #[tokio::test]
-async fn an_old_job_is_deleted_when_its_time_is_up() {
+async fn a_finished_job_is_deleted_after_its_ttl() {
     let names = ["job", "ttl-after-finished", "garbage-collector"];
     let h = Harness::with_controllers(&names).await;
     let admin = h.admin();
     admin.post(JOBS, &job("brief", json!({"ttlSecondsAfterFinished": 0}))).await.expect(201);
     let pod = pods(&admin, "brief", 1, is_new).await.remove(0);
-    end(&admin, &pod, "Succeeded").await;
+    finish_pod(&admin, &pod, "Succeeded").await;
     until(&admin, JOBS, "brief", Value::is_null).await;
     until(&admin, PODS, name_of(&pod), Value::is_null).await;
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_cron_job_starts_jobs_and_learns_of_their_end() {
+async fn a_cron_job_starts_jobs_and_records_their_completion() {
     let h = Harness::with_controllers(&["cronjob", "job"]).await;
     let admin = h.admin();
     let template = job("", json!({}))["spec"].clone();
@@ -208,7 +208,7 @@ async fn a_cron_job_starts_jobs_and_learns_of_their_end() {
     let path = format!("{CRONS}/tick");
     admin.patch(&path, MERGE, &json!({"spec": {"suspend": true}})).await.expect(200);
     let pod = pods(&admin, name, 1, is_new).await.remove(0);
-    end(&admin, &pod, "Succeeded").await;
+    finish_pod(&admin, &pod, "Succeeded").await;
     let done = |cron: &Value| cron["status"]["lastSuccessfulTime"].is_string();
     let ended = until(&admin, CRONS, "tick", done).await;
     assert!(ended["status"]["active"].is_null(), "{ended}");

@@ -62,7 +62,7 @@ impl Kubectl<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kubectl_finds_what_it_expects() {
+async fn common_commands_work_with_every_kubectl() {
     let binaries = kubectls();
     let h = Harness::start().await;
     let manifest = h.dir.path().join("manifest.yaml");

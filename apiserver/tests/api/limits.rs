@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tower::ServiceExt;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_with_too_many_requests_is_refused_and_nobody_else() {
+async fn only_the_user_with_too_many_requests_gets_429() {
     let harness = Harness::with(|config| {
         config.limits.requests_in_flight = 1;
         config.limits.requests_per_user = 2;
@@ -32,10 +32,10 @@ async fn a_user_with_too_many_requests_is_refused_and_nobody_else() {
         held.spawn(async move { jane.post(MAPS, &config_map(name)).await });
         soon(called.recv()).await;
     }
-    let refused = jane.get(MAPS).await;
-    assert_eq!(refused.headers["retry-after"], "1");
-    assert!(refused.headers.contains_key("x-kubernetes-pf-flowschema-uid"));
-    refused.refused(429, "TooManyRequests");
+    let rejected = jane.get(MAPS).await;
+    assert_eq!(rejected.headers["retry-after"], "1");
+    assert!(rejected.headers.contains_key("x-kubernetes-pf-flowschema-uid"));
+    rejected.rejected(429, "TooManyRequests");
 
     let counted = "apiserver_flowcontrol_rejected_requests_total{reason=\"queue-full\"} 1";
     assert!(admin.get("/metrics").await.text().contains(counted));
@@ -50,16 +50,18 @@ async fn a_user_with_too_many_requests_is_refused_and_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_may_be_as_large_as_the_server_was_told() {
+async fn the_body_size_limit_is_configurable() {
     let limit = config_map("a").to_string().len();
     let harness = Harness::with(|config| config.limits.body_bytes = limit).await;
     harness.admin().post(MAPS, &config_map("a")).await.expect(201);
-    let refused = harness.admin().post(MAPS, &config_map("ab")).await;
-    assert!(refused.refused(413, "RequestEntityTooLarge").ends_with(&format!("limit is {limit}")));
+    let rejected = harness.admin().post(MAPS, &config_map("ab")).await;
+    assert!(
+        rejected.rejected(413, "RequestEntityTooLarge").ends_with(&format!("limit is {limit}"))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heartbeats_wait_for_each_other_only_in_a_crowd_and_never_when_late() {
+async fn heartbeats_are_batched_only_in_large_clusters_and_never_when_late() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let harness = Harness::start().await;
     let (admin, own) = (harness.admin(), harness.node("n0"));

@@ -26,19 +26,19 @@ async fn kube_works_without_a_socket() {
     maps.delete("k", &DeleteParams::default()).await.unwrap();
     let stream = maps.watch(&WatchParams::default(), &revision).await.unwrap();
     let mut stream = std::pin::pin!(stream);
-    let mut words = Vec::new();
-    while words.len() < 3 {
-        words.push(match stream.try_next().await.unwrap().unwrap() {
+    let mut types = Vec::new();
+    while types.len() < 3 {
+        types.push(match stream.try_next().await.unwrap().unwrap() {
             WatchEvent::Added(_) => "added",
             WatchEvent::Modified(_) => "modified",
             WatchEvent::Deleted(_) => "deleted",
             other => panic!("{other:?}"),
         });
     }
-    assert_eq!(words, ["added", "modified", "deleted"]);
+    assert_eq!(types, ["added", "modified", "deleted"]);
     let node = kube::Client::new(h.server.local(Identity::node("n1")), "default");
-    let refused =
+    let rejected =
         Api::<Namespace>::all(node.clone()).delete("default", &DeleteParams::default()).await;
-    assert!(matches!(refused, Err(kube::Error::Api(status)) if status.code == 403));
+    assert!(matches!(rejected, Err(kube::Error::Api(status)) if status.code == 403));
     h.stop().await;
 }

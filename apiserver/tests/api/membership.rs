@@ -6,8 +6,8 @@ use rkube_apiserver::membership::requests::{ClusterSettings, MemberRequest, PATH
 use serde_json::{Value, json};
 
 async fn token(h: &Harness, request: &Value) -> String {
-    let made = h.admin().post("/rkube/v1/tokens", request).await.expect(201);
-    let text = made["token"].as_str().unwrap().to_owned();
+    let created = h.admin().post("/rkube/v1/tokens", request).await.expect(201);
+    let text = created["token"].as_str().unwrap().to_owned();
     text.split_once(':').unwrap().0.to_owned()
 }
 
@@ -21,38 +21,38 @@ fn request(h: &Harness) -> MemberRequest {
     }
 }
 
-async fn ask(client: &Client, token: &str, request: &MemberRequest) -> common::Answer {
+async fn join(client: &Client, token: &str, request: &MemberRequest) -> common::ApiResponse {
     let bearer = format!("Bearer {token}");
     let body = serde_json::to_string(request).unwrap();
     client.send(Method::POST, PATH, &[("authorization", &bearer)], body).await
 }
 
 #[tokio::test]
-async fn joining_takes_a_token_for_members() {
+async fn joining_requires_a_member_token() {
     let h = Harness::start().await;
-    let (nobody, good) = (h.anonymous(), request(&h));
+    let (anonymous, good) = (h.anonymous(), request(&h));
     for wrong in ["", "a.b", "abcdef.0123"] {
-        ask(&nobody, wrong, &good).await.refused(401, "Unauthorized");
+        join(&anonymous, wrong, &good).await.rejected(401, "Unauthorized");
     }
     let node = token(&h, &json!({"role": "node"})).await;
-    let said = ask(&nobody, &node, &good).await.refused(403, "Forbidden");
-    assert!(said.contains("for nodes only"), "{said}");
+    let message = join(&anonymous, &node, &good).await.rejected(403, "Forbidden");
+    assert!(message.contains("for nodes only"), "{message}");
     let own = h.server.create_token(std::time::Duration::from_secs(60)).await.unwrap();
-    ask(&nobody, own.split(':').next().unwrap(), &good).await.refused(403, "Forbidden");
+    join(&anonymous, own.split(':').next().unwrap(), &good).await.rejected(403, "Forbidden");
 
     let any = token(&h, &json!({})).await;
     let mut other = good.clone();
     other.settings.service_cidr = "10.9.0.0/16".into();
-    let said = ask(&nobody, &any, &other).await.refused(400, "BadRequest");
-    assert!(said.contains("10.9.0.0/16") && said.contains("10.43.0.0/16"), "{said}");
+    let message = join(&anonymous, &any, &other).await.rejected(400, "BadRequest");
+    assert!(message.contains("10.9.0.0/16") && message.contains("10.43.0.0/16"), "{message}");
     // This server has no peer port, so no member could reach it.
-    let said = ask(&nobody, &any, &good).await.refused(503, "ServiceUnavailable");
-    assert!(said.contains("peer port"), "{said}");
-    nobody.get(PATH).await.refused(405, "MethodNotAllowed");
+    let message = join(&anonymous, &any, &good).await.rejected(503, "ServiceUnavailable");
+    assert!(message.contains("peer port"), "{message}");
+    anonymous.get(PATH).await.rejected(405, "MethodNotAllowed");
     let bearer = format!("Bearer {any}");
     let headers = [("authorization", bearer.as_str())];
-    nobody.send(Method::POST, PATH, &headers, "{").await.refused(400, "BadRequest");
-    h.admin().post("/rkube/v1/tokens", &json!({"role": "king"})).await.refused(400, "BadRequest");
+    anonymous.send(Method::POST, PATH, &headers, "{").await.rejected(400, "BadRequest");
+    h.admin().post("/rkube/v1/tokens", &json!({"role": "king"})).await.rejected(400, "BadRequest");
     h.stop().await;
 }
 
@@ -60,17 +60,17 @@ async fn joining_takes_a_token_for_members() {
 async fn removals_and_snapshots_are_for_administrators() {
     let h = Harness::start().await;
     let path = format!("{PATH}/m2");
-    for stranger in [h.node("n1"), h.user("jane", None)] {
-        stranger.delete(&path).await.refused(403, "Forbidden");
-        stranger.get("/rkube/v1/snapshot").await.refused(403, "Forbidden");
+    for non_admin in [h.node("n1"), h.user("jane", None)] {
+        non_admin.delete(&path).await.rejected(403, "Forbidden");
+        non_admin.get("/rkube/v1/snapshot").await.rejected(403, "Forbidden");
     }
-    h.anonymous().delete(&path).await.refused(401, "Unauthorized");
-    h.anonymous().get("/rkube/v1/snapshot").await.refused(401, "Unauthorized");
-    let said = h.admin().delete(&path).await.refused(404, "NotFound");
-    assert!(said.contains("\"m2\""), "{said}");
+    h.anonymous().delete(&path).await.rejected(401, "Unauthorized");
+    h.anonymous().get("/rkube/v1/snapshot").await.rejected(401, "Unauthorized");
+    let message = h.admin().delete(&path).await.rejected(404, "NotFound");
+    assert!(message.contains("\"m2\""), "{message}");
     let own = format!("{PATH}/{:x}?force=true", h.server.store().identity().member_id);
-    let said = h.admin().delete(&own).await.refused(409, "Conflict");
-    assert!(said.contains("last voting member"), "{said}");
+    let message = h.admin().delete(&own).await.rejected(409, "Conflict");
+    assert!(message.contains("last voting member"), "{message}");
     h.stop().await;
 }
 

@@ -1,13 +1,13 @@
 //! Admission of ResourceQuotas, LimitRanges, PriorityClasses and Pod Security.
 
-use crate::common::{self, Answer, Client, Harness, MAPS, PODS, config_map, pod};
+use crate::common::{self, ApiResponse, Client, Harness, MAPS, PODS, config_map, pod};
 use serde_json::{Value, json};
 
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
 
 /// Sets the CPU in the `requests` or `limits` of container `c` of pod `p`.
-async fn resize_cpu(client: &Client, list: &str, cpu: &str) -> Answer {
+async fn resize_cpu(client: &Client, list: &str, cpu: &str) -> ApiResponse {
     let container = json!({"name": "c", "resources": {(list): {"cpu": cpu}}});
     let patch = json!({"spec": {"containers": [container]}});
     client
@@ -51,7 +51,7 @@ fn pod_with(name: &str, resources: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_counts_what_lives() {
+async fn a_quota_tracks_and_limits_usage() {
     let harness = Harness::with_controllers(&["resourcequota"]).await;
     let admin = harness.admin();
     admin.post(MAPS, &config_map("before")).await.expect(201);
@@ -61,22 +61,23 @@ async fn a_quota_counts_what_lives() {
     // `kube-root-ca.crt` counts too, as upstream.
     let status = until_used(&admin, "q", |s| s["used"]["configmaps"] == "2").await;
     assert_eq!(status["used"]["pods"], "0");
-    let message = admin.post(PODS, &pod("silent")).await.refused(403, "Forbidden");
+    let message = admin.post(PODS, &pod("silent")).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         "pods \"silent\" is forbidden: failed quota: q: must specify requests.cpu for: c"
     );
-    let asks = |cpu: &str| json!({"requests": {"cpu": cpu}});
-    admin.post(PODS, &pod_with("a", asks("600m"))).await.expect(201);
-    let message = admin.post(PODS, &pod_with("b", asks("500m"))).await.refused(403, "Forbidden");
+    let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    admin.post(PODS, &pod_with("a", requests("600m"))).await.expect(201);
+    let message =
+        admin.post(PODS, &pod_with("b", requests("500m"))).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         "pods \"b\" is forbidden: exceeded quota: q, requested: requests.cpu=500m, used: requests.cpu=600m, limited: requests.cpu=1"
     );
     let dry = format!("{PODS}?dryRun=All");
-    admin.post(&dry, &pod_with("b", asks("500m"))).await.refused(403, "Forbidden");
-    admin.post(PODS, &pod_with("b", asks("400m"))).await.expect(201);
-    let message = admin.post(PODS, &pod_with("c", asks("0"))).await.refused(403, "Forbidden");
+    admin.post(&dry, &pod_with("b", requests("500m"))).await.rejected(403, "Forbidden");
+    admin.post(PODS, &pod_with("b", requests("400m"))).await.expect(201);
+    let message = admin.post(PODS, &pod_with("c", requests("0"))).await.rejected(403, "Forbidden");
     assert!(message.contains("requested: pods=1, used: pods=2, limited: pods=2"), "{message}");
     // Usage appears in the status immediately, and a deletion releases it.
     let used = admin.get(&format!("{QUOTAS}/q")).await.expect(200)["status"]["used"].clone();
@@ -87,7 +88,7 @@ async fn a_quota_counts_what_lives() {
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     admin.post(deployments, &common::deployment("one")).await.expect(201);
     let message =
-        admin.post(deployments, &common::deployment("two")).await.refused(403, "Forbidden");
+        admin.post(deployments, &common::deployment("two")).await.rejected(403, "Forbidden");
     assert!(
         message.contains("exceeded quota: q, requested: count/deployments.apps=1"),
         "{message}"
@@ -96,7 +97,7 @@ async fn a_quota_counts_what_lives() {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
         "spec": {"type": "NodePort", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}]}});
     // The `default` namespace already has the `kubernetes` Service.
-    let message = admin.post(services, &service).await.refused(403, "Forbidden");
+    let message = admin.post(services, &service).await.rejected(403, "Forbidden");
     assert!(
         message.contains("services=1, services.nodeports=2")
             || message.contains("services=1,services.nodeports=2"),
@@ -105,7 +106,7 @@ async fn a_quota_counts_what_lives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn creates_side_by_side_never_exceed_a_quota() {
+async fn concurrent_creates_never_exceed_a_quota() {
     let harness = Harness::with_controllers(&["resourcequota"]).await;
     let admin = harness.admin();
     with_quota(&admin, "q", json!({"hard": {"configmaps": "11"}})).await;
@@ -116,8 +117,8 @@ async fn creates_side_by_side_never_exceed_a_quota() {
     let creates: Vec<_> = creates.collect();
     let mut codes = Vec::new();
     for create in creates {
-        let answer: Answer = create.await.unwrap();
-        codes.push(answer.status.as_u16());
+        let response: ApiResponse = create.await.unwrap();
+        codes.push(response.status.as_u16());
     }
     // Ten in addition to `kube-root-ca.crt`.
     assert_eq!(codes.iter().filter(|code| **code == 201).count(), 10, "{codes:?}");
@@ -129,7 +130,7 @@ async fn creates_side_by_side_never_exceed_a_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scopes_choose_what_a_quota_is_about() {
+async fn scopes_select_the_pods_that_a_quota_counts() {
     let harness = Harness::with_controllers(&["resourcequota"]).await;
     let admin = harness.admin();
     let scoped = |scope: &str| json!({"hard": {"pods": "1"}, "scopes": [scope]});
@@ -142,7 +143,7 @@ async fn scopes_choose_what_a_quota_is_about() {
     let used = |s: &Value| s["used"]["pods"].clone();
     assert_eq!(used(&until_used(&admin, "terminating", |s| s["used"]["pods"] == "1").await), "1");
     assert_eq!(used(&until_used(&admin, "best-effort", |s| s["used"]["pods"] == "1").await), "1");
-    let message = admin.post(PODS, &pod("more")).await.refused(403, "Forbidden");
+    let message = admin.post(PODS, &pod("more")).await.rejected(403, "Forbidden");
     assert!(message.contains("exceeded quota: best-effort"), "{message}");
     admin.delete(&format!("{PODS}/plain")).await.expect(200);
     until_used(&admin, "best-effort", |s| s["used"]["pods"] == "0").await;
@@ -165,7 +166,7 @@ async fn scopes_choose_what_a_quota_is_about() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_range_fills_and_bounds() {
+async fn a_limit_range_sets_defaults_and_enforces_bounds() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "l"},
@@ -174,32 +175,32 @@ async fn a_limit_range_fills_and_bounds() {
             "max": {"cpu": "500m", "memory": "500Mi"}}]}});
     let ranges = "/api/v1/namespaces/default/limitranges";
     admin.post(ranges, &range).await.expect(201);
-    let made = admin.post(PODS, &pod("p")).await.expect(201);
+    let created = admin.post(PODS, &pod("p")).await.expect(201);
     assert_eq!(
-        made["spec"]["containers"][0]["resources"],
+        created["spec"]["containers"][0]["resources"],
         json!({"limits": {"cpu": "500m", "memory": "500Mi"},
             "requests": {"cpu": "100m", "memory": "200Mi"}})
     );
-    assert_eq!(made["status"]["qosClass"], "Burstable");
+    assert_eq!(created["status"]["qosClass"], "Burstable");
     assert_eq!(
-        made["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
+        created["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
         "LimitRanger plugin set: cpu, memory request for container c; cpu, memory limit for container c"
     );
     let big = pod_with("big", json!({"limits": {"cpu": "600m"}}));
-    let message = admin.post(PODS, &big).await.refused(403, "Forbidden");
+    let message = admin.post(PODS, &big).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         "pods \"big\" is forbidden: maximum cpu usage per Container is 500m, but limit is 600m"
     );
     let small = pod_with("small", json!({"requests": {"cpu": "10m"}}));
-    let message = admin.post(PODS, &small).await.refused(403, "Forbidden");
+    let message = admin.post(PODS, &small).await.rejected(403, "Forbidden");
     assert!(
         message.ends_with("minimum cpu usage per Container is 50m, but request is 10m"),
         "{message}"
     );
     let resize = async |cpu: &str| resize_cpu(&admin, "limits", cpu).await;
     resize("400m").await.expect(200);
-    assert!(resize("64").await.refused(403, "Forbidden").ends_with("is 500m, but limit is 64"));
+    assert!(resize("64").await.rejected(403, "Forbidden").ends_with("is 500m, but limit is 64"));
     admin.send(http::Method::DELETE, ranges, &[], "").await.expect(200);
     admin.post(PODS, &big).await.expect(201);
 }
@@ -231,50 +232,50 @@ async fn priorities_come_from_classes() {
     };
     let system = admin.get(&format!("{CLASSES}/system-node-critical")).await.expect(200);
     assert_eq!(system["value"], 2_000_001_000);
-    admin.delete(&format!("{CLASSES}/system-node-critical")).await.refused(403, "Forbidden");
+    admin.delete(&format!("{CLASSES}/system-node-critical")).await.rejected(403, "Forbidden");
     admin.post(CLASSES, &class("high", 1000)).await.expect(201);
     let mut named = pod("named");
     named["spec"]["priorityClassName"] = "high".into();
-    let made = admin.post(PODS, &named).await.expect(201);
+    let created = admin.post(PODS, &named).await.expect(201);
     assert_eq!(
-        (&made["spec"]["priority"], &made["spec"]["preemptionPolicy"]),
+        (&created["spec"]["priority"], &created["spec"]["preemptionPolicy"]),
         (&json!(1000), &json!("PreemptLowerPriority"))
     );
     named["metadata"]["name"] = "missing".into();
     named["spec"]["priorityClassName"] = "none".into();
-    let message = admin.post(PODS, &named).await.refused(403, "Forbidden");
+    let message = admin.post(PODS, &named).await.rejected(403, "Forbidden");
     assert_eq!(message, "pods \"missing\" is forbidden: no PriorityClass with name none was found");
     let merge = "application/merge-patch+json";
     let message = admin
         .patch(&format!("{CLASSES}/high"), merge, &json!({"value": 5}))
         .await
-        .refused(422, "Invalid");
+        .rejected(422, "Invalid");
     assert!(message.ends_with("value: Forbidden: may not be changed in an update."), "{message}");
     let mut default = class("usual", 10);
     default["globalDefault"] = true.into();
     admin.post(CLASSES, &default).await.expect(201);
     default["metadata"]["name"] = "usual-too".into();
-    let message = admin.post(CLASSES, &default).await.refused(403, "Forbidden");
+    let message = admin.post(CLASSES, &default).await.rejected(403, "Forbidden");
     assert!(
         message.ends_with(
             "PriorityClass usual is already marked as default. Only one default can exist"
         ),
         "{message}"
     );
-    let made = admin.post(PODS, &pod("plain")).await.expect(201);
+    let created = admin.post(PODS, &pod("plain")).await.expect(201);
     assert_eq!(
-        (&made["spec"]["priority"], &made["spec"]["priorityClassName"]),
+        (&created["spec"]["priority"], &created["spec"]["priorityClassName"]),
         (&json!(10), &json!("usual"))
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespaces_labels_bound_its_pods() {
+async fn namespace_labels_enforce_pod_security() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let namespace = |labels: Value| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "safe", "labels": labels}});
     let wrong = namespace(json!({"pod-security.kubernetes.io/enforce": "some"}));
-    let message = admin.post("/api/v1/namespaces", &wrong).await.refused(422, "Invalid");
+    let message = admin.post("/api/v1/namespaces", &wrong).await.rejected(422, "Invalid");
     assert!(message.contains("must be one of privileged, baseline, restricted"), "{message}");
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline",
         "pod-security.kubernetes.io/warn": "restricted"});
@@ -282,7 +283,7 @@ async fn a_namespaces_labels_bound_its_pods() {
     let pods = "/api/v1/namespaces/safe/pods";
     let mut host = pod("host");
     host["spec"]["hostNetwork"] = true.into();
-    let message = admin.post(pods, &host).await.refused(403, "Forbidden");
+    let message = admin.post(pods, &host).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         "pods \"host\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)"
@@ -297,9 +298,9 @@ async fn a_namespaces_labels_bound_its_pods() {
     );
     fine.expect(201);
     let deployments = "/apis/apps/v1/namespaces/safe/deployments";
-    let made = admin.post(deployments, &common::deployment("d")).await;
-    assert!(made.headers["warning"].to_str().unwrap().contains("would violate PodSecurity"));
-    made.expect(201);
+    let created = admin.post(deployments, &common::deployment("d")).await;
+    assert!(created.headers["warning"].to_str().unwrap().contains("would violate PodSecurity"));
+    created.expect(201);
     let label = |value: &str| json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": value}}});
     let relabel = |value: &str| {
         let (admin, label) = (admin.clone(), label(value));
@@ -322,7 +323,7 @@ async fn a_namespaces_labels_bound_its_pods() {
     let image = json!({"spec": {"containers": [{"name": "c", "image": "other"}]}});
     let path = format!("{pods}/fine");
     let strategic = "application/strategic-merge-patch+json";
-    admin.patch(&path, strategic, &image).await.refused(403, "Forbidden");
+    admin.patch(&path, strategic, &image).await.rejected(403, "Forbidden");
     let mark = json!({"metadata": {"labels": {"a": "b"}}});
     admin.patch(&path, strategic, &mark).await.expect(200);
     assert!(relabel("baseline").await.is_empty());
@@ -349,12 +350,12 @@ async fn a_claim_in_use_outlives_its_deletion() {
     let hard = json!({"requests.storage": "3Gi",
         "gold.storageclass.storage.k8s.io/persistentvolumeclaims": "1"});
     with_quota(&admin, "q", json!({"hard": hard})).await;
-    let made = admin.post(claims, &claim).await.expect(201);
-    assert_eq!(made["spec"]["storageClassName"], "gold");
-    assert_eq!(made["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
+    let created = admin.post(claims, &claim).await.expect(201);
+    assert_eq!(created["spec"]["storageClassName"], "gold");
+    assert_eq!(created["metadata"]["finalizers"], json!(["kubernetes.io/pvc-protection"]));
     let mut second = claim.clone();
     second["metadata"]["name"] = "d".into();
-    let message = admin.post(claims, &second).await.refused(403, "Forbidden");
+    let message = admin.post(claims, &second).await.rejected(403, "Forbidden");
     assert!(
         message.contains("gold.storageclass.storage.k8s.io/persistentvolumeclaims=1"),
         "{message}"
@@ -363,9 +364,9 @@ async fn a_claim_in_use_outlives_its_deletion() {
     user["spec"]["nodeName"] = "n1".into();
     user["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     admin.post(PODS, &user).await.expect(201);
-    let going = admin.delete(&format!("{claims}/c")).await.expect(200);
-    assert!(going["metadata"]["deletionTimestamp"].is_string(), "{going}");
-    let from = going["metadata"]["resourceVersion"].as_str().unwrap();
+    let terminating = admin.delete(&format!("{claims}/c")).await.expect(200);
+    assert!(terminating["metadata"]["deletionTimestamp"].is_string(), "{terminating}");
+    let from = terminating["metadata"]["resourceVersion"].as_str().unwrap();
     let path = format!("{claims}?watch=true&resourceVersion={from}");
     let mut events = admin.watch(&path, "application/json").await;
     // The claim still exists: its next event is an unrelated update.

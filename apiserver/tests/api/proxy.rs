@@ -10,38 +10,38 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
-async fn logs_are_passed_on() {
+async fn logs_are_proxied() {
     let h = Harness::start().await;
     let port = kubelet(&h, "n1").await;
     with_pod(&h, port).await;
     let admin = h.admin();
     let logs = admin.get(&format!("{PODS}/p/log?tailLines=5&follow=true&junk=1")).await;
     assert_eq!(logs.text(), "GET /containerLogs/default/p/c?follow=true&tailLines=5");
-    admin.get(&format!("{PODS}/p/log?container=x")).await.refused(400, "BadRequest");
-    admin.get(&format!("{PODS}/none/log")).await.refused(404, "NotFound");
+    admin.get(&format!("{PODS}/p/log?container=x")).await.rejected(400, "BadRequest");
+    admin.get(&format!("{PODS}/none/log")).await.rejected(404, "NotFound");
     admin.post(PODS, &pod("unbound")).await.expect(201);
     let none = admin.get(&format!("{PODS}/unbound/log")).await;
     assert_eq!((none.status.as_u16(), none.text()), (200, String::new()));
     let exec = format!("{PODS}/unbound/exec?command=id");
-    let message = admin.post(&exec, &json!({})).await.refused(400, "BadRequest");
+    let message = admin.post(&exec, &json!({})).await.rejected(400, "BadRequest");
     assert!(message.contains("does not have a host assigned"), "{message}");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_path_at_a_node_stays_a_path() {
+async fn node_proxy_keeps_escapes_and_rejects_traversal() {
     let h = Harness::start().await;
     let port = kubelet(&h, "n1").await;
     with_pod(&h, port).await;
     let root = "/api/v1/nodes/n1/proxy";
-    let answer = h.admin().get(&format!("{root}/pods%3Fa=b/x%20y%23z?c=d%20e")).await;
-    assert_eq!(answer.text(), "GET /pods%3Fa=b/x%20y%23z?c=d%20e");
+    let response = h.admin().get(&format!("{root}/pods%3Fa=b/x%20y%23z?c=d%20e")).await;
+    assert_eq!(response.text(), "GET /pods%3Fa=b/x%20y%23z?c=d%20e");
     for path in ["/../exec", "/%2e%2e/exec", "/exec%2F..%2Fpods", "/exec%2F%2e%2e/pods"] {
-        h.admin().get(&format!("{root}{path}")).await.refused(400, "BadRequest");
+        h.admin().get(&format!("{root}{path}")).await.rejected(400, "BadRequest");
     }
     // An encoded slash reaches the node as it was sent, as part of a segment.
-    let answer = h.admin().get(&format!("{root}/exec%2Fdefault/p/c")).await;
-    assert_eq!(answer.text(), "GET /exec%2Fdefault/p/c");
+    let response = h.admin().get(&format!("{root}/exec%2Fdefault/p/c")).await;
+    assert_eq!(response.text(), "GET /exec%2Fdefault/p/c");
     h.stop().await;
 }
 
@@ -75,7 +75,7 @@ async fn upgrades_are_passed_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn a_refused_upgrade_comes_back_as_it_is() {
+async fn a_rejected_upgrade_is_returned_unchanged() {
     let h = Harness::start().await;
     let port = kubelet(&h, "n1").await;
     with_pod(&h, port).await;
@@ -89,11 +89,11 @@ async fn a_refused_upgrade_comes_back_as_it_is() {
 }
 
 #[tokio::test]
-async fn only_the_node_itself_is_talked_to() {
+async fn a_kubelet_with_another_nodes_certificate_is_rejected() {
     let h = Harness::start().await;
     let port = kubelet(&h, "other").await;
     with_pod(&h, port).await;
-    let message = h.admin().get(&format!("{PODS}/p/log")).await.refused(500, "InternalError");
+    let message = h.admin().get(&format!("{PODS}/p/log")).await.rejected(500, "InternalError");
     assert!(message.contains("error dialing backend"), "{message}");
     h.stop().await;
 }
@@ -102,7 +102,7 @@ async fn only_the_node_itself_is_talked_to() {
 async fn a_node_that_claims_the_servers_address_gets_nothing() {
     let h = Harness::start().await;
     with_pod(&h, h.address.port()).await;
-    let message = h.admin().get(&format!("{PODS}/p/log")).await.refused(500, "InternalError");
+    let message = h.admin().get(&format!("{PODS}/p/log")).await.rejected(500, "InternalError");
     assert!(message.contains("error dialing backend"), "{message}");
     h.stop().await;
 }
@@ -138,9 +138,9 @@ async fn a_webhook_in_a_pod_is_reached_through_its_node() {
                 "resources": ["configmaps"]}]}]});
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     admin.post(path, &config).await.expect(201);
-    let answer = admin.post(common::MAPS, &common::config_map("m")).await.expect(400);
+    let response = admin.post(common::MAPS, &common::config_map("m")).await.expect(400);
     assert_eq!(
-        answer["message"],
+        response["message"],
         "admission webhook \"pod.rkube.test\" denied the request: from the pod"
     );
 }

@@ -28,59 +28,59 @@ fn in_default(plural: &str) -> String {
 }
 
 /// Binds a user to a default ClusterRole in the namespace `default`.
-async fn give(admin: &Client, user: &str, role: &str) {
+async fn grant(admin: &Client, user: &str, role: &str) {
     let object = binding("RoleBinding", &format!("{user}-{role}"), ("ClusterRole", role), user);
     admin.post(&in_default("rolebindings"), &object).await.expect(201);
 }
 
 #[tokio::test]
-async fn a_binding_gives_and_its_deletion_takes() {
+async fn a_binding_grants_access_until_it_is_deleted() {
     let h = Harness::start().await;
     let (admin, jane) = (h.admin(), h.user("jane", None));
-    let refused = |what: &str| {
+    let denial = |what: &str| {
         format!(
             r#"configmaps is forbidden: User "jane" cannot {what} resource "configmaps" in API group "" in the namespace "default""#
         )
     };
-    assert_eq!(jane.get(MAPS).await.refused(403, "Forbidden"), refused("list"));
+    assert_eq!(jane.get(MAPS).await.rejected(403, "Forbidden"), denial("list"));
     let readers = role("Role", "readers", json!([rule("configmaps", &["get", "list"])]));
     admin.post(&in_default("roles"), &readers).await.expect(201);
     let object = binding("RoleBinding", "jane", ("Role", "readers"), "jane");
     admin.post(&in_default("rolebindings"), &object).await.expect(201);
     jane.get(MAPS).await.expect(200);
     assert_eq!(
-        jane.post(MAPS, &config_map("x")).await.refused(403, "Forbidden"),
-        refused("create")
+        jane.post(MAPS, &config_map("x")).await.rejected(403, "Forbidden"),
+        denial("create")
     );
-    jane.get("/api/v1/namespaces/kube-system/configmaps").await.refused(403, "Forbidden");
-    jane.get("/api/v1/configmaps").await.refused(403, "Forbidden");
+    jane.get("/api/v1/namespaces/kube-system/configmaps").await.rejected(403, "Forbidden");
+    jane.get("/api/v1/configmaps").await.rejected(403, "Forbidden");
     // The denial names the binding's missing role.
     admin.delete(&format!("{}/readers", in_default("roles"))).await.expect(200);
-    let why = jane.get(MAPS).await.refused(403, "Forbidden");
+    let why = jane.get(MAPS).await.rejected(403, "Forbidden");
     assert_eq!(
         why,
-        refused("list") + r#": RBAC: role.rbac.authorization.k8s.io "readers" not found"#
+        denial("list") + r#": RBAC: role.rbac.authorization.k8s.io "readers" not found"#
     );
     admin.post(&in_default("roles"), &readers).await.expect(201);
     jane.get(MAPS).await.expect(200);
     admin.delete(&format!("{}/jane", in_default("rolebindings"))).await.expect(200);
-    jane.get(MAPS).await.refused(403, "Forbidden");
+    jane.get(MAPS).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn the_default_roles_are_there_whole_and_kept() {
+async fn default_roles_exist_and_are_aggregated() {
     let h = Harness::with_controllers(&["clusterrole-aggregation"]).await;
     let admin = h.admin();
-    give(&admin, "vera", "view").await;
-    give(&admin, "edda", "edit").await;
+    grant(&admin, "vera", "view").await;
+    grant(&admin, "edda", "edit").await;
     let (vera, edda) = (h.user("vera", None), h.user("edda", None));
     vera.get(PODS).await.expect(200);
-    vera.get("/api/v1/namespaces/default/secrets").await.refused(403, "Forbidden");
-    vera.post(PODS, &pod("p")).await.refused(403, "Forbidden");
+    vera.get("/api/v1/namespaces/default/secrets").await.rejected(403, "Forbidden");
+    vera.post(PODS, &pod("p")).await.rejected(403, "Forbidden");
     edda.post(PODS, &pod("p")).await.expect(201);
     edda.get("/api/v1/namespaces/default/secrets").await.expect(200);
-    edda.get(&in_default("roles")).await.refused(403, "Forbidden");
+    edda.get(&in_default("roles")).await.rejected(403, "Forbidden");
     let admins = admin.get(&format!("{RBAC}/clusterroles/admin")).await.expect(200);
     let rules = admins["rules"].as_array().unwrap();
     // The rules of `view` are aggregated into `admin` through `edit`.
@@ -128,8 +128,9 @@ async fn default_roles_are_repaired_at_the_next_start() {
             .body(http_body_util::Empty::<bytes::Bytes>::new())
             .unwrap();
         let mut local = server.local(rkube_apiserver::Identity::component("test"));
-        let answer = tower::Service::call(&mut local, request).await.unwrap();
-        let bytes = http_body_util::BodyExt::collect(answer.into_body()).await.unwrap().to_bytes();
+        let response = tower::Service::call(&mut local, request).await.unwrap();
+        let bytes =
+            http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
         serde_json::from_slice::<Value>(&bytes).unwrap()
     };
     assert_eq!(read("system:discovery").await["rules"].as_array().unwrap().len(), 1);
@@ -140,38 +141,38 @@ async fn default_roles_are_repaired_at_the_next_start() {
 }
 
 #[tokio::test]
-async fn nobody_gives_away_more_than_he_has() {
+async fn users_cannot_grant_permissions_they_lack() {
     let h = Harness::start().await;
     let (admin, mallory) = (h.admin(), h.user("mallory", None));
-    give(&admin, "mallory", "admin").await;
+    grant(&admin, "mallory", "admin").await;
     let roles = in_default("roles");
     // A user may grant permissions that they hold.
     let fine = role("Role", "fine", json!([rule("pods", &["get", "list"])]));
     mallory.post(&roles, &fine).await.expect(201);
     let more = role("Role", "more", json!([rule("nodes", &["get", "list"])]));
-    let why = mallory.post(&roles, &more).await.refused(403, "Forbidden");
+    let why = mallory.post(&roles, &more).await.rejected(403, "Forbidden");
     assert_eq!(
         why,
         "roles.rbac.authorization.k8s.io \"more\" is forbidden: user \"mallory\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n{APIGroups:[\"\"], Resources:[\"nodes\"], Verbs:[\"get\" \"list\"]}"
     );
     let json = "application/json-patch+json";
     let widen = json!([{"op": "add", "path": "/rules/-", "value": rule("*", &["*"])}]);
-    mallory.patch(&format!("{roles}/fine"), json, &widen).await.refused(403, "Forbidden");
+    mallory.patch(&format!("{roles}/fine"), json, &widen).await.rejected(403, "Forbidden");
     // A server-side apply that creates the role is denied too.
     let apply = "application/apply-patch+yaml";
     mallory
         .patch(&format!("{roles}/more?fieldManager=m"), apply, &more)
         .await
-        .refused(403, "Forbidden");
+        .rejected(403, "Forbidden");
     let bindings = in_default("rolebindings");
     let to =
         |name: &str, role: &str| binding("RoleBinding", name, ("ClusterRole", role), "mallory");
-    let why = mallory.post(&bindings, &to("top", "cluster-admin")).await.refused(403, "Forbidden");
+    let why = mallory.post(&bindings, &to("top", "cluster-admin")).await.rejected(403, "Forbidden");
     assert!(why.contains("is attempting to grant RBAC permissions not currently held"), "{why}");
-    mallory.post(&bindings, &to("none", "nowhere")).await.refused(404, "NotFound");
+    mallory.post(&bindings, &to("none", "nowhere")).await.rejected(404, "NotFound");
     mallory.post(&bindings, &to("same", "edit")).await.expect(201);
     let cluster = binding("ClusterRoleBinding", "top", ("ClusterRole", "view"), "mallory");
-    mallory.post(&format!("{RBAC}/clusterrolebindings"), &cluster).await.refused(403, "Forbidden");
+    mallory.post(&format!("{RBAC}/clusterrolebindings"), &cluster).await.rejected(403, "Forbidden");
     // The `bind` and `escalate` verbs allow it.
     let verbs = json!([
         {"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["bind"], "resourceNames": ["cluster-admin"]},
@@ -186,7 +187,7 @@ async fn nobody_gives_away_more_than_he_has() {
 }
 
 #[tokio::test]
-async fn aggregation_takes_everything() {
+async fn an_aggregation_rule_requires_cluster_admin() {
     let h = Harness::start().await;
     let (admin, carl) = (h.admin(), h.user("carl", None));
     let roles = json!([{"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["create", "get", "update", "patch"]}]);
@@ -198,20 +199,20 @@ async fn aggregation_takes_everything() {
     admin.post(&format!("{RBAC}/clusterrolebindings"), &object).await.expect(201);
     let mut all = role("ClusterRole", "all", json!([]));
     all["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"kubernetes.io/bootstrapping": "rbac-defaults"}}]});
-    let why = carl.post(&format!("{RBAC}/clusterroles"), &all).await.refused(403, "Forbidden");
+    let why = carl.post(&format!("{RBAC}/clusterroles"), &all).await.rejected(403, "Forbidden");
     assert!(why.ends_with("must have cluster-admin privileges to use an aggregationRule"), "{why}");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn acting_as_somebody_else() {
+async fn impersonation_requires_permission() {
     let h = Harness::start().await;
     let (admin, jane) = (h.admin(), h.user("jane", None));
     let who =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let json = ("content-type", "application/json");
-    let ask = async |client: &Client, headers: &[(&str, &str)]| {
+    let review = async |client: &Client, headers: &[(&str, &str)]| {
         let headers: Vec<(&str, &str)> = headers.iter().copied().chain([json]).collect();
         client.send(Method::POST, path, &headers, who.clone()).await
     };
@@ -221,16 +222,16 @@ async fn acting_as_somebody_else() {
         ("impersonate-uid", "7"),
         ("impersonate-extra-Why", "b"),
     ];
-    let info = ask(&admin, &as_joe).await.expect(201)["status"]["userInfo"].clone();
+    let info = review(&admin, &as_joe).await.expect(201)["status"]["userInfo"].clone();
     assert_eq!(
         info,
         json!({"username": "joe", "uid": "7", "groups": ["a", "system:authenticated"], "extra": {"why": ["b"]}})
     );
     // The admin's permissions do not apply while impersonating joe.
     let as_joe = [("impersonate-user", "joe")];
-    let why = admin.send(Method::GET, PODS, &as_joe, "").await.refused(403, "Forbidden");
+    let why = admin.send(Method::GET, PODS, &as_joe, "").await.rejected(403, "Forbidden");
     assert!(why.contains("User \"joe\" cannot list"), "{why}");
-    let why = ask(&jane, &as_joe).await.refused(403, "Forbidden");
+    let why = review(&jane, &as_joe).await.rejected(403, "Forbidden");
     assert_eq!(
         why,
         r#"users "joe" is forbidden: User "jane" cannot impersonate resource "users" in API group "" at the cluster scope"#
@@ -242,26 +243,26 @@ async fn acting_as_somebody_else() {
         .expect(201);
     let object = binding("ClusterRoleBinding", "as-joe", ("ClusterRole", "as-joe"), "jane");
     admin.post(&format!("{RBAC}/clusterrolebindings"), &object).await.expect(201);
-    ask(&jane, &as_joe).await.expect(201);
+    review(&jane, &as_joe).await.expect(201);
     // Each impersonated attribute needs its own permission.
     for more in [
         ("impersonate-group", "system:masters"),
         ("impersonate-uid", "7"),
         ("impersonate-extra-a", "b"),
     ] {
-        ask(&jane, &[as_joe[0], more]).await.refused(403, "Forbidden");
+        review(&jane, &[as_joe[0], more]).await.rejected(403, "Forbidden");
     }
-    ask(&jane, &[("impersonate-user", "kubernetes-admin")]).await.refused(403, "Forbidden");
-    ask(&jane, &[("impersonate-group", "system:masters")]).await.refused(500, "InternalError");
-    ask(&h.anonymous(), &as_joe).await.refused(401, "Unauthorized");
+    review(&jane, &[("impersonate-user", "kubernetes-admin")]).await.rejected(403, "Forbidden");
+    review(&jane, &[("impersonate-group", "system:masters")]).await.rejected(500, "InternalError");
+    review(&h.anonymous(), &as_joe).await.rejected(401, "Unauthorized");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn reviews_of_access() {
+async fn access_reviews_report_permissions() {
     let h = Harness::start().await;
     let (admin, vera) = (h.admin(), h.user("vera", None));
-    give(&admin, "vera", "view").await;
+    grant(&admin, "vera", "view").await;
     let version = "authorization.k8s.io/v1";
     let post = async |client: &Client, place: &str, kind: &str, spec: Value| {
         let review = json!({"apiVersion": version, "kind": kind, "spec": spec});
@@ -288,15 +289,15 @@ async fn reviews_of_access() {
     let of = |user: &str| json!({"user": user, "resourceAttributes": list});
     let about = post(&admin, "", "SubjectAccessReview", of("vera")).await.expect(201);
     assert_eq!(about["status"]["allowed"], true);
-    post(&vera, "", "SubjectAccessReview", of("admin")).await.refused(403, "Forbidden");
+    post(&vera, "", "SubjectAccessReview", of("admin")).await.rejected(403, "Forbidden");
     let there = "namespaces/default/";
     let about = post(&admin, there, "LocalSubjectAccessReview", of("joe")).await.expect(201);
     assert_eq!(about["status"]["allowed"], false);
     let why = post(&admin, "namespaces/kube-system/", "LocalSubjectAccessReview", of("joe")).await;
-    assert!(why.refused(422, "Invalid").contains("must match metadata.namespace"));
+    assert!(why.rejected(422, "Invalid").contains("must match metadata.namespace"));
     let why = post(&admin, "", "SubjectAccessReview", json!({"user": "x"})).await;
     assert!(
-        why.refused(422, "Invalid").contains(
+        why.rejected(422, "Invalid").contains(
             "exactly one of nonResourceAttributes or resourceAttributes must be specified"
         )
     );
@@ -304,7 +305,7 @@ async fn reviews_of_access() {
 }
 
 #[tokio::test]
-async fn only_who_may_attest_speaks_for_a_signer() {
+async fn a_signers_trust_bundle_requires_the_attest_verb() {
     let h = Harness::start().await;
     let (admin, jane) = (h.admin(), h.user("jane", None));
     let bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles";
@@ -324,7 +325,7 @@ async fn only_who_may_attest_speaks_for_a_signer() {
     jane.post(bundles, &bundle("own", "", &certificate)).await.expect(201);
     let theirs = bundle("a.b:c:x", "a.b/c", &certificate);
     assert_eq!(
-        jane.post(bundles, &theirs).await.refused(403, "Forbidden"),
+        jane.post(bundles, &theirs).await.rejected(403, "Forbidden"),
         r#"clustertrustbundles.certificates.k8s.io "a.b:c:x" is forbidden: user not permitted to attest for signerName "a.b/c""#
     );
     let attest = json!([{"apiGroups": ["certificates.k8s.io"], "resources": ["signers"],
@@ -336,6 +337,6 @@ async fn only_who_may_attest_speaks_for_a_signer() {
     let object = binding("ClusterRoleBinding", "a", ("ClusterRole", "a"), "jane");
     admin.post(&format!("{RBAC}/clusterrolebindings"), &object).await.expect(201);
     jane.post(bundles, &theirs).await.expect(201);
-    let told = jane.post(bundles, &bundle("none", "", "x")).await.refused(422, "Invalid");
-    assert!(told.ends_with("at least one trust anchor must be provided"), "{told}");
+    let message = jane.post(bundles, &bundle("none", "", "x")).await.rejected(422, "Invalid");
+    assert!(message.ends_with("at least one trust anchor must be provided"), "{message}");
 }

@@ -43,13 +43,13 @@ async fn pages_are_one_consistent_list() {
     }
     assert_eq!(all.len(), 11);
     assert!(all.contains(&"m09".to_owned()) && !all.contains(&"m05x".to_owned()));
-    admin.get(&format!("{MAPS}?continue=zzz")).await.refused(400, "BadRequest");
-    admin.get(&format!("{MAPS}?limit=x")).await.refused(400, "BadRequest");
+    admin.get(&format!("{MAPS}?continue=zzz")).await.rejected(400, "BadRequest");
+    admin.get(&format!("{MAPS}?limit=x")).await.rejected(400, "BadRequest");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn revisions_of_lists() {
+async fn lists_honor_resource_version_options() {
     let h = Harness::start().await;
     let admin = h.admin();
     fill(&h, 2).await;
@@ -61,9 +61,9 @@ async fn revisions_of_lists() {
     let not_older = format!("{MAPS}?resourceVersion={revision}&resourceVersionMatch=NotOlderThan");
     assert_eq!(names(&admin.get(&not_older).await.expect(200)).len(), 2);
     let future = format!("{MAPS}?resourceVersion=999999&resourceVersionMatch=NotOlderThan");
-    let answer = admin.get(&future).await;
-    assert_eq!(answer.headers["retry-after"], "1");
-    let status = answer.expect(504);
+    let response = admin.get(&future).await;
+    assert_eq!(response.headers["retry-after"], "1");
+    let status = response.expect(504);
     assert_eq!(status["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
     for (query, code) in [
         ("resourceVersion=abc", 400),
@@ -81,7 +81,7 @@ async fn revisions_of_lists() {
 }
 
 #[tokio::test]
-async fn selectors() {
+async fn lists_honor_field_and_label_selectors() {
     let h = Harness::start().await;
     let admin = h.admin();
     for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n1")] {
@@ -101,7 +101,7 @@ async fn selectors() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_every_change_in_order() {
+async fn a_watch_reports_every_change_in_order() {
     let h = Harness::start().await;
     let admin = h.admin();
     let list = admin.get(MAPS).await.expect(200);
@@ -124,13 +124,13 @@ async fn a_watch_tells_every_change_in_order() {
 }
 
 #[tokio::test]
-async fn each_of_a_crowd_that_watches_a_node_is_told_of_all_its_pods_and_of_no_other() {
+async fn many_watchers_of_a_node_each_receive_exactly_its_pods() {
     let h = Harness::start().await;
     let admin = h.admin();
     let path = format!("{PODS}?watch=1&fieldSelector=spec.nodeName%3Dn0");
-    let mut crowd = Vec::new();
+    let mut watches = Vec::new();
     for _ in 0..60 {
-        crowd.push(admin.watch(&path, "*/*").await);
+        watches.push(admin.watch(&path, "*/*").await);
     }
     for i in 0..10 {
         admin.post(PODS, &pod(&format!("p{i}"))).await.expect(201);
@@ -138,7 +138,7 @@ async fn each_of_a_crowd_that_watches_a_node_is_told_of_all_its_pods_and_of_no_o
         admin.post(&format!("{PODS}/p{i}/binding"), &binding).await.expect(201);
         admin.delete(&format!("{PODS}/p{i}?gracePeriodSeconds=0")).await.expect(200);
     }
-    for mut events in crowd {
+    for mut events in watches {
         for name in ["p0", "p2", "p4", "p6", "p8"] {
             assert_eq!(events.step().await, ("ADDED".into(), name.into()));
             assert_eq!(events.step().await, ("DELETED".into(), name.into()));
@@ -148,7 +148,7 @@ async fn each_of_a_crowd_that_watches_a_node_is_told_of_all_its_pods_and_of_no_o
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_is_there_and_marks_its_end() {
+async fn a_watch_sends_initial_events_and_a_bookmark() {
     let h = Harness::start().await;
     let admin = h.admin();
     fill(&h, 2).await;
@@ -198,7 +198,7 @@ async fn a_watch_with_a_selector_sees_objects_come_and_go() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_told_and_at_shutdown() {
+async fn a_watch_ends_at_its_timeout_and_at_shutdown() {
     let h = Harness::start().await;
     let admin = h.admin();
     let path = format!("{MAPS}?watch=1&timeoutSeconds=1&allowWatchBookmarks=true");
@@ -215,7 +215,7 @@ async fn a_watch_ends_when_told_and_at_shutdown() {
 }
 
 #[tokio::test]
-async fn tables_and_metadata() {
+async fn tables_and_partial_metadata_are_served() {
     let h = Harness::start().await;
     let admin = h.admin();
     admin.post(PODS, &pod("p")).await.expect(201);
@@ -249,7 +249,7 @@ async fn tables_and_metadata() {
 }
 
 #[tokio::test]
-async fn protobuf_goes_in_and_out() {
+async fn protobuf_is_accepted_and_served() {
     let h = Harness::start().await;
     let admin = h.admin();
     let protobuf = "application/vnd.kubernetes.protobuf";
@@ -298,7 +298,7 @@ async fn large_lists_are_compressed_on_demand() {
 }
 
 #[tokio::test]
-async fn discovery_in_all_its_forms() {
+async fn discovery_and_openapi_are_served_in_all_formats() {
     let h = Harness::start().await;
     let admin = h.admin();
     assert_eq!(admin.get("/api").await.expect(200)["kind"], "APIVersions");
@@ -329,32 +329,32 @@ async fn discovery_in_all_its_forms() {
     }
     let accept =
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-    let answer = admin.send(Method::GET, "/apis", &[("accept", accept)], "").await;
-    let content_type = answer.headers["content-type"].to_str().unwrap();
+    let response = admin.send(Method::GET, "/apis", &[("accept", accept)], "").await;
+    let content_type = response.headers["content-type"].to_str().unwrap();
     assert!(content_type.contains("as=APIGroupDiscoveryList"), "{content_type}");
-    let tag = answer.headers["etag"].to_str().unwrap().to_owned();
-    assert_eq!(answer.expect(200)["kind"], "APIGroupDiscoveryList");
+    let tag = response.headers["etag"].to_str().unwrap().to_owned();
+    assert_eq!(response.expect(200)["kind"], "APIGroupDiscoveryList");
     let known = [("accept", accept), ("if-none-match", tag.as_str())];
     assert_eq!(admin.send(Method::GET, "/apis", &known, "").await.status, 304);
     let index = admin.get("/openapi/v3").await.expect(200);
     let url = index["paths"]["api/v1"]["serverRelativeURL"].as_str().unwrap();
-    let answer = admin.get(url).await;
-    assert_eq!(answer.headers["cache-control"], "public, immutable");
-    assert!(answer.expect(200)["paths"].as_object().unwrap().len() > 10);
+    let response = admin.get(url).await;
+    assert_eq!(response.headers["cache-control"], "public, immutable");
+    assert!(response.expect(200)["paths"].as_object().unwrap().len() > 10);
     assert_eq!(admin.get("/openapi/v3/api/v1?hash=0").await.status, 301);
     let gnostic = |version: &str, mark: char| {
         format!("application/com.github.proto-openapi.spec.{version}{mark}v1.0+protobuf")
     };
     for (version, path) in [("v2", "/openapi/v2"), ("v3", url)] {
         let accept = gnostic(version, '@');
-        let answer = admin.send(Method::GET, path, &[("accept", &accept)], "").await;
-        assert_eq!(answer.headers["content-type"], gnostic(version, '.'));
-        assert!(answer.bytes.len() > 10_000);
+        let response = admin.send(Method::GET, path, &[("accept", &accept)], "").await;
+        assert_eq!(response.headers["content-type"], gnostic(version, '.'));
+        assert!(response.bytes.len() > 10_000);
     }
     for (path, version) in [("/openapi/v2", "v3"), (url, "v2"), ("/openapi/v3", "v3")] {
         let accept = gnostic(version, '@');
-        let answer = admin.send(Method::GET, path, &[("accept", &accept)], "").await;
-        assert_eq!(answer.status, 406, "{path}");
+        let response = admin.send(Method::GET, path, &[("accept", &accept)], "").await;
+        assert_eq!(response.status, 406, "{path}");
     }
     let metrics = admin.get("/metrics").await.text();
     for name in ["apiserver_request_total{", "apiserver_storage_objects{", "process_open_fds"] {

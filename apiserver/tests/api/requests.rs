@@ -12,7 +12,7 @@ const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
 /// Generates a key and returns it with a CertificateSigningRequest for it.
-fn ask(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
+fn new_csr(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -54,10 +54,10 @@ fn approved(mut csr: Value) -> Value {
 async fn an_approved_request_becomes_a_user() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let admin = h.admin();
-    let (key, object) = ask("jane", CLIENT, "jane", "team");
-    let made = admin.post(PATH, &object).await.expect(201);
-    assert_eq!(made["spec"]["username"], "kubernetes-admin");
-    admin.put(&format!("{PATH}/jane/approval"), &approved(made)).await.expect(200);
+    let (key, object) = new_csr("jane", CLIENT, "jane", "team");
+    let created = admin.post(PATH, &object).await.expect(201);
+    assert_eq!(created["spec"]["username"], "kubernetes-admin");
+    admin.put(&format!("{PATH}/jane/approval"), &approved(created)).await.expect(200);
     let csr = until(&admin, "jane", |csr| csr["status"]["certificate"].is_string()).await;
     let jane = h.client(Some(pair(&csr, &key)));
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
@@ -72,16 +72,16 @@ async fn an_approved_request_becomes_a_user() {
     let mut later = csr.clone();
     later["status"]["conditions"] = json!([]);
     later["metadata"].as_object_mut().unwrap().remove("resourceVersion");
-    admin.put(&format!("{PATH}/jane/approval"), &later).await.refused(422, "Invalid");
+    admin.put(&format!("{PATH}/jane/approval"), &later).await.rejected(422, "Invalid");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn nobody_gets_what_nobody_gave() {
+async fn certificates_require_authorized_approval_and_signing() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let admin = h.admin();
-    let (_, master) = ask("master", CLIENT, "jane", "system:masters");
-    let why = admin.post(PATH, &master).await.refused(403, "Forbidden");
+    let (_, master) = new_csr("master", CLIENT, "jane", "system:masters");
+    let why = admin.post(PATH, &master).await.rejected(403, "Forbidden");
     assert!(why.contains("signer with system:masters group is not allowed"), "{why}");
     // Permission to write requests does not allow approving or signing them.
     let group = "rbac.authorization.k8s.io";
@@ -94,50 +94,50 @@ async fn nobody_gets_what_nobody_gave() {
         "subjects": [{"kind": "User", "name": "jane", "apiGroup": group}]});
     admin.post(&format!("/apis/{group}/v1/clusterrolebindings"), &object).await.expect(201);
     let jane = h.user("jane", None);
-    let (_, object) = ask("own", CLIENT, "boss", "team");
-    let made = jane.post(PATH, &object).await.expect(201);
+    let (_, object) = new_csr("own", CLIENT, "boss", "team");
+    let created = jane.post(PATH, &object).await.expect(201);
     assert_eq!(
-        (&made["spec"]["username"], &made["spec"]["groups"]),
+        (&created["spec"]["username"], &created["spec"]["groups"]),
         (&json!("jane"), &json!(["system:authenticated"]))
     );
     let why = jane
-        .put(&format!("{PATH}/own/approval"), &approved(made.clone()))
+        .put(&format!("{PATH}/own/approval"), &approved(created.clone()))
         .await
-        .refused(403, "Forbidden");
+        .rejected(403, "Forbidden");
     assert!(why.ends_with(r#"user not permitted to approve requests with signerName "kubernetes.io/kube-apiserver-client""#), "{why}");
-    let mut signed = made.clone();
+    let mut signed = created.clone();
     signed["status"] = json!({"certificate": "eA=="});
-    let why = jane.put(&format!("{PATH}/own/status"), &signed).await.refused(403, "Forbidden");
+    let why = jane.put(&format!("{PATH}/own/status"), &signed).await.rejected(403, "Forbidden");
     assert!(why.contains("user not permitted to sign requests"), "{why}");
     // An approval that is written to the main resource is ignored.
-    let same = jane.put(&format!("{PATH}/own"), &approved(made)).await.expect(200);
+    let same = jane.put(&format!("{PATH}/own"), &approved(created)).await.expect(200);
     assert!(same["status"]["conditions"].is_null(), "{same}");
-    let (_, mut rubbish) = ask("rubbish", CLIENT, "x", "y");
+    let (_, mut rubbish) = new_csr("rubbish", CLIENT, "x", "y");
     rubbish["spec"]["request"] = STANDARD.encode("rubbish").into();
-    jane.post(PATH, &rubbish).await.refused(422, "Invalid");
+    jane.post(PATH, &rubbish).await.rejected(422, "Invalid");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn nodes_renew_their_certificates_alone() {
+async fn node_certificate_renewals_are_auto_approved() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let (admin, node) = (h.admin(), h.node("n1"));
-    let (key, object) = ask("own", KUBELET, "system:node:n1", "system:nodes");
+    let (key, object) = new_csr("own", KUBELET, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     let csr = until(&admin, "own", |csr| csr["status"]["certificate"].is_string()).await;
     assert_eq!(csr["status"]["conditions"][0]["reason"], "AutoApproved");
     let renewed = h.client(Some(pair(&csr, &key)));
-    renewed.get("/api/v1/nodes/n1").await.refused(404, "NotFound");
+    renewed.get("/api/v1/nodes/n1").await.rejected(404, "NotFound");
     // A request for another node's name is not approved.
-    let (_, object) = ask("other", KUBELET, "system:node:n2", "system:nodes");
+    let (_, object) = new_csr("other", KUBELET, "system:node:n2", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     // Requests are processed in name order in one pass, so once this one is signed, the other has been skipped.
-    let (_, object) = ask("zlast", KUBELET, "system:node:n1", "system:nodes");
+    let (_, object) = new_csr("zlast", KUBELET, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     until(&admin, "zlast", |csr| csr["status"]["certificate"].is_string()).await;
     let other = admin.get(&format!("{PATH}/other")).await.expect(200);
     assert!(other["status"]["conditions"].is_null(), "{other}");
-    node.delete(&format!("{PATH}/other")).await.refused(403, "Forbidden");
+    node.delete(&format!("{PATH}/other")).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 

@@ -39,7 +39,7 @@ async fn until_reserved(admin: &Client, count: usize) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_from_a_template_is_its_pods_and_its_nodes_until_the_pod_ends() {
+async fn a_generated_claim_is_readable_by_its_node_and_deleted_when_its_pod_ends() {
     let h = Harness::with_controllers(&["resourceclaim"]).await;
     let (admin, n1) = (h.admin(), h.node("n1"));
     run(&admin, "p", json!({"name": "g", "resourceClaimTemplateName": "t"})).await;
@@ -88,7 +88,7 @@ async fn a_shared_claim_is_deallocated_after_its_last_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_deletes_its_own_slices_alone() {
+async fn a_node_deletes_only_its_own_slices() {
     let h = Harness::start().await;
     for (node, driver) in [("n1", "gone"), ("n1", "here"), ("n2", "gone")] {
         let spec = json!({"driver": driver, "nodeName": node,
@@ -133,11 +133,11 @@ async fn a_driver_writes_only_the_status_of_its_own_devices() {
     grant("other-driver", "driver", "arbitrary-node:patch", &["b.example"]).await;
     grant("own-node", "driver", "associated-node:patch", &[]).await;
     let denial = r#"is forbidden: User "driver" cannot arbitrary-node:patch resource "resourceclaims/driver""#;
-    assert!(write(devices.clone()).await.refused(422, "Invalid").contains(denial));
+    assert!(write(devices.clone()).await.rejected(422, "Invalid").contains(denial));
     grant("own-driver", "driver", "arbitrary-node:patch", &["a.example"]).await;
     write(devices).await.expect(200);
     let deallocated = json!({"allocation": null, "devices": null});
-    assert!(write(deallocated).await.refused(422, "Invalid").contains("resourceclaims/binding"));
+    assert!(write(deallocated).await.rejected(422, "Invalid").contains("resourceclaims/binding"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,13 +159,13 @@ async fn a_quota_limits_the_devices_of_a_class() {
             .await
     };
     let all = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}});
-    assert!(create("all", all).await.refused(403, "Forbidden").contains("devices=32"));
+    assert!(create("all", all).await.rejected(403, "Forbidden").contains("devices=32"));
     let alternatives = [("a", 4), ("b", 2)]
         .map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
     create("four", json!({"name": "r", "firstAvailable": alternatives})).await.expect(201);
     let one = one_device()["devices"]["requests"][0].take();
     create("fifth", one.clone()).await.expect(201);
-    create("sixth", one.clone()).await.refused(403, "Forbidden");
+    create("sixth", one.clone()).await.rejected(403, "Forbidden");
     // After a deletion, the controller counts the devices of the remaining claims.
     admin.delete(&format!("{CLAIMS}/fifth")).await.expect(200);
     let used = json!({"gpu.deviceclass.resource.k8s.io/devices": "4"});

@@ -26,14 +26,15 @@ async fn backend(tls: bool) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let acceptor = tls.then(|| {
-        let made = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+        let created = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
+        let key =
+            PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(created.signing_key.serialize_der()));
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
+            .with_single_cert(vec![created.cert.der().clone()], key)
             .unwrap();
         TlsAcceptor::from(Arc::new(config))
     });
@@ -53,11 +54,11 @@ async fn backend(tls: bool) -> u16 {
 
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let http = hyper::server::conn::http1::Builder::new();
-    let served = http.serve_connection(TokioIo::new(stream), service_fn(answer));
+    let served = http.serve_connection(TokioIo::new(stream), service_fn(respond));
     let _ = served.with_upgrades().await;
 }
 
-async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let page = "<a href=\"/rewriteme\">test</a>";
     let response = Response::builder();
     let response = match request.uri().path() {
@@ -87,9 +88,9 @@ async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>,
                 .collect();
             let (method, uri) = (request.method().to_string(), request.uri().to_string());
             let length = request.collect().await.unwrap().to_bytes().len();
-            let told = json!({"method": method, "uri": uri, "headers": headers, "length": length});
+            let echo = json!({"method": method, "uri": uri, "headers": headers, "length": length});
             let response = response.header("content-type", "application/json");
-            response.body(Full::from(told.to_string()))
+            response.body(Full::from(echo.to_string()))
         }
     };
     Ok(response.unwrap())
@@ -120,7 +121,7 @@ async fn service(admin: &Client, name: &str, port: u16, target: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_reaches_the_pod_without_what_is_secret() {
+async fn a_request_reaches_the_pod_without_credentials() {
     let h = cluster().await;
     let port = backend(false).await;
     let admin = h.admin();
@@ -135,12 +136,12 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
         ("x-forwarded-for", "10.9.8.7"),
     ];
     let path = format!("{proxy}/a%2Fb//c/?x=1&y=%20");
-    let answer = admin.send(Method::PUT, &path, &headers, "body").await;
-    assert!(!answer.text().contains('\n'), "a backend's response is not pretty-printed");
-    let told = answer.expect(200);
-    assert_eq!((&told["method"], &told["uri"]), (&json!("PUT"), &json!("/a%2Fb/c/?x=1&y=%20")));
-    assert_eq!(told["length"], 4);
-    let got = &told["headers"];
+    let response = admin.send(Method::PUT, &path, &headers, "body").await;
+    assert!(!response.text().contains('\n'), "a backend's response is not pretty-printed");
+    let echo = response.expect(200);
+    assert_eq!((&echo["method"], &echo["uri"]), (&json!("PUT"), &json!("/a%2Fb/c/?x=1&y=%20")));
+    assert_eq!(echo["length"], 4);
+    let got = &echo["headers"];
     assert_eq!((&got["host"], &got["cookie"]), (&json!("localhost"), &json!("a=b")));
     assert_eq!(got["x-forwarded-for"], "10.9.8.7, 127.0.0.1");
     assert_eq!(got["x-forwarded-uri"], format!("{proxy}/a%2Fb//c/"));
@@ -148,8 +149,8 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
         assert!(got[name].is_null(), "{name} in {got}");
     }
     for method in [Method::GET, Method::DELETE, Method::OPTIONS, Method::PATCH, Method::POST] {
-        let told = admin.send(method.clone(), &format!("{proxy}/"), &[], "").await.expect(200);
-        assert_eq!((&told["method"], &told["uri"]), (&json!(method.as_str()), &json!("/")));
+        let echo = admin.send(method.clone(), &format!("{proxy}/"), &[], "").await.expect(200);
+        assert_eq!((&echo["method"], &echo["uri"]), (&json!(method.as_str()), &json!("/")));
     }
     let head = admin.send(Method::HEAD, &format!("{proxy}/"), &[], "").await;
     assert_eq!((head.status, head.bytes.len()), (StatusCode::OK, 0));
@@ -157,13 +158,13 @@ async fn a_request_reaches_the_pod_without_what_is_secret() {
     assert_eq!(trace.status, StatusCode::METHOD_NOT_ALLOWED);
     // Bodies of any size are streamed through.
     let large = vec![b'x'; 8 * 1024 * 1024];
-    let told = admin.send(Method::POST, &format!("{proxy}/"), &[], large).await.expect(200);
-    assert_eq!(told["length"], 8 * 1024 * 1024);
+    let echo = admin.send(Method::POST, &format!("{proxy}/"), &[], large).await.expect(200);
+    assert_eq!(echo["length"], 8 * 1024 * 1024);
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redirects_and_links_come_this_way_again() {
+async fn redirects_and_links_are_rewritten() {
     let h = cluster().await;
     let port = backend(false).await;
     let admin = h.admin();
@@ -171,8 +172,8 @@ async fn redirects_and_links_come_this_way_again() {
     let root = admin.get(&format!("{proxy}?a=b")).await;
     assert_eq!(root.status, StatusCode::MOVED_PERMANENTLY);
     assert_eq!(root.headers["location"], format!("{proxy}/?a=b"));
-    let told = admin.send(Method::POST, &format!("{proxy}?a=b"), &[], "").await.expect(200);
-    assert_eq!(told["uri"], "/?a=b");
+    let echo = admin.send(Method::POST, &format!("{proxy}?a=b"), &[], "").await.expect(200);
+    assert_eq!(echo["uri"], "/?a=b");
     let moved = admin.get(&format!("{proxy}/moved")).await;
     assert_eq!(moved.status, StatusCode::FOUND);
     assert_eq!(moved.headers["location"], format!("{proxy}/else/?a=b"));
@@ -183,7 +184,7 @@ async fn redirects_and_links_come_this_way_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_lead_to_their_pods() {
+async fn services_are_proxied_to_their_pods() {
     let h = cluster().await;
     let (port, tls) = (backend(false).await, backend(true).await);
     let admin = h.admin();
@@ -191,8 +192,8 @@ async fn services_lead_to_their_pods() {
     service(&admin, "web", port, target.clone()).await;
     service(&admin, "tls", tls, target).await;
     for name in ["web:main", "web:80", "http:web:main", "https:tls:main", "https:tls:80"] {
-        let told = admin.get(&format!("{SERVICES}/{name}/proxy/x")).await.expect(200);
-        assert_eq!(told["uri"], "/x", "{name}");
+        let echo = admin.get(&format!("{SERVICES}/{name}/proxy/x")).await.expect(200);
+        assert_eq!(echo["uri"], "/x", "{name}");
     }
     // The same address, but with a `targetRef` to a pod that does not own it.
     service(&admin, "stray", port, json!({"kind": "Pod", "namespace": "other", "name": "p"})).await;
@@ -203,20 +204,20 @@ async fn services_lead_to_their_pods() {
         format!("no endpoints available for service {name:?}")
     };
     for name in ["web", "web:other", "web:none", "stray:80", "gone:80"] {
-        let answer = admin.get(&format!("{SERVICES}/{name}/proxy/")).await;
-        assert_eq!(answer.refused(503, "ServiceUnavailable"), unavailable(name));
+        let response = admin.get(&format!("{SERVICES}/{name}/proxy/")).await;
+        assert_eq!(response.rejected(503, "ServiceUnavailable"), unavailable(name));
     }
-    let answer = admin.get(&format!("{SERVICES}/web:82/proxy/")).await;
-    let message = answer.refused(503, "ServiceUnavailable");
+    let response = admin.get(&format!("{SERVICES}/web:82/proxy/")).await;
+    let message = response.rejected(503, "ServiceUnavailable");
     assert_eq!(message, "no service port 82 found for service \"web\"");
-    admin.get(&format!("{SERVICES}/none/proxy/")).await.refused(404, "NotFound");
-    let answer = admin.get(&format!("{SERVICES}/ftp:web:80/proxy/")).await;
-    assert_eq!(answer.refused(400, "BadRequest"), "invalid service request \"ftp:web:80\"");
+    admin.get(&format!("{SERVICES}/none/proxy/")).await.rejected(404, "NotFound");
+    let response = admin.get(&format!("{SERVICES}/ftp:web:80/proxy/")).await;
+    assert_eq!(response.rejected(400, "BadRequest"), "invalid service request \"ftp:web:80\"");
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn some_addresses_are_nobodys_to_reach() {
+async fn loopback_and_link_local_addresses_are_rejected() {
     let h = cluster().await;
     let port = backend(false).await;
     let admin = h.admin();
@@ -224,23 +225,23 @@ async fn some_addresses_are_nobodys_to_reach() {
     for ip in ["127.0.0.1", "169.254.169.254", "::1"] {
         let status = json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}});
         admin.patch(&format!("{PODS}/p/status"), merge, &status).await.expect(200);
-        let answer = admin.get(&format!("{PODS}/p:{port}/proxy/")).await;
-        assert_eq!(answer.refused(400, "BadRequest"), "address not allowed", "{ip}");
+        let response = admin.get(&format!("{PODS}/p:{port}/proxy/")).await;
+        assert_eq!(response.rejected(400, "BadRequest"), "address not allowed", "{ip}");
     }
     admin.post(PODS, &pod("new")).await.expect(201);
-    let answer = admin.get(&format!("{PODS}/new/proxy/")).await;
-    assert_eq!(answer.refused(400, "BadRequest"), "address not allowed");
-    admin.get(&format!("{PODS}/none/proxy/")).await.refused(404, "NotFound");
-    admin.get(&format!("{PODS}/p:name/proxy/")).await.refused(400, "BadRequest");
-    let answer = admin.get(&format!("/api/v1/nodes/n1:{port}/proxy/")).await;
-    assert_eq!(answer.refused(400, "BadRequest"), "address not allowed");
+    let response = admin.get(&format!("{PODS}/new/proxy/")).await;
+    assert_eq!(response.rejected(400, "BadRequest"), "address not allowed");
+    admin.get(&format!("{PODS}/none/proxy/")).await.rejected(404, "NotFound");
+    admin.get(&format!("{PODS}/p:name/proxy/")).await.rejected(400, "BadRequest");
+    let response = admin.get(&format!("/api/v1/nodes/n1:{port}/proxy/")).await;
+    assert_eq!(response.rejected(400, "BadRequest"), "address not allowed");
     // Nothing listens on this port.
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
     let status = json!({"status": {"podIP": POD_IP, "podIPs": [{"ip": POD_IP}]}});
     admin.patch(&format!("{PODS}/p/status"), merge, &status).await.expect(200);
     // The fake agent has no error handling and just closes the connection.
-    let answer = admin.get(&format!("{PODS}/p:{free}/proxy/")).await;
-    let message = answer.refused(503, "ServiceUnavailable");
+    let response = admin.get(&format!("{PODS}/p:{free}/proxy/")).await;
+    let message = response.rejected(503, "ServiceUnavailable");
     assert!(message.starts_with("error trying to reach service: "), "{message}");
     h.stop().await;
 }
@@ -261,27 +262,27 @@ async fn upgrades_go_through() {
     stream.read_exact(&mut echoed).await.unwrap();
     assert_eq!(&echoed, b"hello");
     drop(stream);
-    let refused = admin.send(Method::GET, &format!("{proxy}/refused"), &upgrade, "").await;
-    assert_eq!((refused.status, refused.text()), (StatusCode::FORBIDDEN, "not here".into()));
-    let answer = admin.send(Method::GET, &format!("{proxy}/x"), &upgrade, "").await;
-    let status = answer.expect(500);
+    let rejected = admin.send(Method::GET, &format!("{proxy}/refused"), &upgrade, "").await;
+    assert_eq!((rejected.status, rejected.text()), (StatusCode::FORBIDDEN, "not here".into()));
+    let reply = admin.send(Method::GET, &format!("{proxy}/x"), &upgrade, "").await;
+    let status = reply.expect(500);
     assert_eq!(status["message"], "invalid upgrade response: status code 200");
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_nodes_agent_is_asked_by_its_own_name() {
+async fn node_proxy_reaches_the_nodes_agent() {
     let h = cluster().await;
     let admin = h.admin();
     let at = |tail: &str| format!("/api/v1/nodes/n1/proxy{tail}");
-    let told = admin.get(&at("/stats/summary?only_cpu=true")).await;
-    assert_eq!(told.text(), "GET /stats/summary?only_cpu=true");
-    let told = admin.send(Method::POST, &at("/run/a/b"), &[], "x").await;
-    assert_eq!(told.text(), "POST /run/a/b");
+    let echo = admin.get(&at("/stats/summary?only_cpu=true")).await;
+    assert_eq!(echo.text(), "GET /stats/summary?only_cpu=true");
+    let echo = admin.send(Method::POST, &at("/run/a/b"), &[], "x").await;
+    assert_eq!(echo.text(), "POST /run/a/b");
     let node = admin.get("/api/v1/nodes/n1").await.expect(200);
     let port = &node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"];
-    let told = admin.get(&format!("/api/v1/nodes/https:n1:{port}/proxy/pods")).await;
-    assert_eq!(told.text(), "GET /pods");
+    let echo = admin.get(&format!("/api/v1/nodes/https:n1:{port}/proxy/pods")).await;
+    assert_eq!(echo.text(), "GET /pods");
     // A read-only user cannot run commands through an upgrade.
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "reader"},
@@ -297,28 +298,28 @@ async fn a_nodes_agent_is_asked_by_its_own_name() {
     let jane = h.user("jane", None);
     assert_eq!(jane.get(&at("/pods")).await.text(), "GET /pods");
     let upgrade = [("connection", "Upgrade"), ("upgrade", "websocket")];
-    let answer = jane.send(Method::GET, &at("/exec/default/p/c?command=id"), &upgrade, "").await;
-    answer.refused(403, "Forbidden");
-    jane.post(&at("/pods"), &json!({})).await.refused(403, "Forbidden");
+    let response = jane.send(Method::GET, &at("/exec/default/p/c?command=id"), &upgrade, "").await;
+    response.rejected(403, "Forbidden");
+    jane.post(&at("/pods"), &json!({})).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_is_away_is_said_to_be() {
+async fn an_unreachable_agent_returns_503() {
     let h = Harness::start().await;
     let admin = h.admin();
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-    let mut away = node("n1");
-    away["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": free}});
-    admin.post("/api/v1/nodes", &away).await.expect(201);
-    let answer = admin.get("/api/v1/nodes/n1/proxy/pods").await;
-    let message = answer.refused(503, "ServiceUnavailable");
+    let mut unreachable = node("n1");
+    unreachable["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": free}});
+    admin.post("/api/v1/nodes", &unreachable).await.expect(201);
+    let response = admin.get("/api/v1/nodes/n1/proxy/pods").await;
+    let message = response.rejected(503, "ServiceUnavailable");
     assert!(message.starts_with("error trying to reach service: "), "{message}");
     // A node that claims the API server's port is not proxied to.
     let mut claims = node("n2");
     claims["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": h.address.port()}});
     admin.post("/api/v1/nodes", &claims).await.expect(201);
-    let answer = admin.get("/api/v1/nodes/n2/proxy/api").await;
-    answer.refused(503, "ServiceUnavailable");
+    let response = admin.get("/api/v1/nodes/n2/proxy/api").await;
+    response.rejected(503, "ServiceUnavailable");
     h.stop().await;
 }

@@ -108,7 +108,7 @@ async fn recreated_namespace_shows_nothing_of_its_predecessor() {
     assert_eq!(read_at(&admin, revision).await, [410; 3]);
     let selected =
         exact("/api/v1/secrets", revision) + "&fieldSelector=metadata.namespace%3Dtenant";
-    admin.get(&selected).await.refused(410, "Expired");
+    admin.get(&selected).await.rejected(410, "Expired");
     // A watch that began before the namespace was created has missed nothing.
     assert_eq!(read_at(&admin, between).await, [json!(410), json!(410), json!("new")]);
     admin.delete(&format!("{SECRETS}/new")).await.expect(200);

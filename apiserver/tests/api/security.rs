@@ -64,7 +64,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens a raw TLS connection as the administrator.
 async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
@@ -83,23 +83,23 @@ async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
 }
 
 /// Sends the bytes and returns everything received until the server closes the connection.
-async fn say(mut stream: TlsStream<TcpStream>, bytes: Vec<u8>) -> Vec<u8> {
+async fn exchange(mut stream: TlsStream<TcpStream>, bytes: Vec<u8>) -> Vec<u8> {
     let (mut reader, mut writer) = tokio::io::split(&mut stream);
     let work = async {
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         // The server may close before it has read everything.
         let write =
             async { writer.write_all(&bytes).await.is_ok() && writer.flush().await.is_ok() };
-        let read = reader.read_to_end(&mut heard);
+        let read = reader.read_to_end(&mut received);
         let _ = tokio::join!(write, read);
-        heard
+        received
     };
-    tokio::time::timeout(PATIENCE, work).await.expect("the server closes the connection")
+    tokio::time::timeout(TIMEOUT, work).await.expect("the server closes the connection")
 }
 
 async fn http1(h: &Harness, text: impl Into<Vec<u8>>) -> String {
-    let heard = say(raw(h, b"http/1.1").await, text.into()).await;
-    String::from_utf8_lossy(&heard).into_owned()
+    let received = exchange(raw(h, b"http/1.1").await, text.into()).await;
+    String::from_utf8_lossy(&received).into_owned()
 }
 
 /// Builds an HTTP/2 frame.
@@ -121,15 +121,15 @@ fn preface() -> Vec<u8> {
 }
 
 /// The error codes of the GOAWAY frames that the server sent.
-fn goodbyes(mut heard: &[u8]) -> Vec<u32> {
+fn goaway_codes(mut received: &[u8]) -> Vec<u32> {
     let mut found = Vec::new();
-    while let Some((head, rest)) = heard.split_first_chunk::<9>() {
+    while let Some((head, rest)) = received.split_first_chunk::<9>() {
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
         let Some((payload, rest)) = rest.split_at_checked(length) else { break };
         if head[3] == 7 {
             found.push(u32::from_be_bytes(payload[4..8].try_into().unwrap()));
         }
-        heard = rest;
+        received = rest;
     }
     found
 }
@@ -145,35 +145,40 @@ async fn floods_of_frames_end_the_connection() {
         let head = frame(HEADERS, END_STREAM | END_HEADERS, stream, &request);
         [head, frame(RESET, 0, stream, &8u32.to_be_bytes())].concat()
     });
-    let heard =
-        say(raw(&h, b"h2").await, preface().into_iter().chain(reset_at_once).collect()).await;
-    assert_eq!(goodbyes(&heard).last(), Some(&ENHANCE_YOUR_CALM), "{} bytes", heard.len());
+    let received =
+        exchange(raw(&h, b"h2").await, preface().into_iter().chain(reset_at_once).collect()).await;
+    assert_eq!(
+        goaway_codes(&received).last(),
+        Some(&ENHANCE_YOUR_CALM),
+        "{} bytes",
+        received.len()
+    );
     // An endless header block, in empty and in large CONTINUATION frames.
     for piece in [Vec::new(), [0x40, 1, b'x', 1, b'y'].repeat(3000)] {
         let mut flood = preface();
         flood.extend(frame(HEADERS, END_STREAM, 1, &request));
         (0..500).for_each(|_| flood.extend(frame(CONTINUATION, 0, 1, &piece)));
-        let heard = say(raw(&h, b"h2").await, flood).await;
-        assert!(!goodbyes(&heard).is_empty(), "{} bytes received", heard.len());
+        let received = exchange(raw(&h, b"h2").await, flood).await;
+        assert!(!goaway_codes(&received).is_empty(), "{} bytes received", received.len());
     }
     h.admin().get("/version").await.expect(200);
     h.stop().await;
 }
 
 #[tokio::test]
-async fn heads_have_an_end() {
+async fn oversized_headers_get_431() {
     let h = Harness::start().await;
     let long = format!("GET /version HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "y".repeat(1 << 20));
     let many = format!("GET /version HTTP/1.1\r\nhost: a\r\n{}\r\n", "x: y\r\n".repeat(1000));
     for text in [long, many] {
-        let heard = http1(&h, text).await;
-        assert!(heard.starts_with("HTTP/1.1 431 "), "{heard:?}");
+        let received = http1(&h, text).await;
+        assert!(received.starts_with("HTTP/1.1 431 "), "{received:?}");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn headers_that_come_twice() {
+async fn duplicate_headers_are_unambiguous() {
     let h = Harness::start().await;
     // Two content lengths: a proxy in front of this server might use the other one.
     let body = config_map("a").to_string();
@@ -181,33 +186,33 @@ async fn headers_that_come_twice() {
         "POST {MAPS} HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\ncontent-length: 5\r\n\r\n{body}",
         body.len()
     );
-    let heard = http1(&h, text).await;
-    assert!(heard.starts_with("HTTP/1.1 400 "), "{heard:?}");
+    let received = http1(&h, text).await;
+    assert!(received.starts_with("HTTP/1.1 400 "), "{received:?}");
     // With two tokens or two impersonated users, only the first is used.
-    let nobody = h.anonymous();
+    let anonymous = h.anonymous();
     let token = h.server.create_token(Duration::from_secs(60)).await.unwrap();
     let good = format!("Bearer {}", token.split(':').next().unwrap());
     for (tokens, code) in [([&*good, "Bearer x"], 403), (["Bearer x", &*good], 401)] {
         let headers = tokens.map(|t| ("authorization", t));
-        let answer = nobody.send(Method::GET, MAPS, &headers, "").await;
-        assert_eq!(answer.status.as_u16(), code, "{tokens:?}");
+        let response = anonymous.send(Method::GET, MAPS, &headers, "").await;
+        assert_eq!(response.status.as_u16(), code, "{tokens:?}");
     }
     let users = [("impersonate-user", "jane"), ("impersonate-user", "kubernetes-admin")];
-    let why = h.admin().send(Method::GET, MAPS, &users, "").await.refused(403, "Forbidden");
+    let why = h.admin().send(Method::GET, MAPS, &users, "").await.rejected(403, "Forbidden");
     assert!(why.contains("User \"jane\""), "{why}");
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_connections_give_up_their_place() {
+async fn silent_connections_are_closed() {
     let h = Harness::with(|config| config.max_connections = 2).await;
     let _silent = [
         TcpStream::connect(h.address).await.unwrap(),
         TcpStream::connect(h.address).await.unwrap(),
     ];
     let admin = h.admin();
-    let answer = tokio::time::timeout(PATIENCE, admin.get("/version")).await;
-    answer.expect("the silent connections are closed").expect(200);
+    let response = tokio::time::timeout(TIMEOUT, admin.get("/version")).await;
+    response.expect("the silent connections are closed").expect(200);
     h.stop().await;
 }
 
@@ -219,13 +224,13 @@ async fn connections_have_a_limit() {
     let waits = tokio::time::timeout(Duration::from_millis(500), admin.open()).await;
     assert!(waits.is_err(), "a second connection waits");
     drop(first);
-    let second = tokio::time::timeout(PATIENCE, admin.open()).await;
+    let second = tokio::time::timeout(TIMEOUT, admin.open()).await;
     second.expect("the second connection is accepted").unwrap();
     h.stop().await;
 }
 
 #[tokio::test]
-async fn old_tls_is_refused() {
+async fn old_tls_is_rejected() {
     let h = Harness::start().await;
     for minor in [0, 1, 2] {
         let version = [3, minor];
@@ -236,22 +241,22 @@ async fn old_tls_is_refused() {
         let record = [&[22, 3, 0, 0, length + 4][..], &hello].concat();
         let mut stream = TcpStream::connect(h.address).await.unwrap();
         stream.write_all(&record).await.unwrap();
-        let mut heard = [0; 7];
-        tokio::time::timeout(PATIENCE, stream.read_exact(&mut heard)).await.unwrap().unwrap();
+        let mut received = [0; 7];
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut received)).await.unwrap().unwrap();
         // A fatal alert: `protocol_version` or `handshake_failure`.
-        assert_eq!((heard[0], heard[5]), (21, 2), "{heard:?}");
+        assert_eq!((received[0], received[5]), (21, 2), "{received:?}");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_slow_body_is_given_up() {
+async fn a_slow_body_times_out() {
     let h = Harness::with(|config| config.request_timeout = Duration::from_millis(300)).await;
     let text = format!(
         "POST {MAPS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: 1000\r\n\r\n{{"
     );
-    let heard = http1(&h, text).await;
-    assert!(heard.starts_with("HTTP/1.1 504 "), "{heard:?}");
+    let received = http1(&h, text).await;
+    assert!(received.starts_with("HTTP/1.1 504 "), "{received:?}");
     h.stop().await;
 }
 
@@ -262,8 +267,8 @@ async fn compressed_bodies_are_not_unpacked() {
     std::io::Write::write_all(&mut encoder, &vec![b' '; 64 << 20]).unwrap();
     let headers = [("content-encoding", "gzip"), ("content-type", "application/json")];
     let bomb = encoder.finish().unwrap();
-    let answer = h.admin().send(Method::POST, MAPS, &headers, bomb).await;
-    assert!(matches!(answer.status.as_u16(), 400 | 415), "{}", answer.text());
+    let response = h.admin().send(Method::POST, MAPS, &headers, bomb).await;
+    assert!(matches!(response.status.as_u16(), 400 | 415), "{}", response.text());
     h.stop().await;
 }
 
@@ -287,7 +292,7 @@ async fn user_who_may(h: &Harness, verbs: &[&str], resources: &[&str]) -> Client
 }
 
 #[tokio::test]
-async fn reading_is_not_running() {
+async fn get_permission_does_not_allow_exec() {
     let h = Harness::start().await;
     with_pod(&h, 1).await;
     let reads = ["pods/exec", "pods/attach", "pods/portforward", "nodes/proxy"];
@@ -296,32 +301,32 @@ async fn reading_is_not_running() {
     let of_pod = ["exec?command=sh", "attach", "portforward"].map(|sub| format!("{PODS}/p/{sub}"));
     let of_node = "/api/v1/nodes/n1/proxy/exec/default/p/c?command=sh".to_owned();
     for path in of_pod.into_iter().chain([of_node]) {
-        let why = mallory.send(Method::GET, &path, &upgrade, "").await.refused(403, "Forbidden");
+        let why = mallory.send(Method::GET, &path, &upgrade, "").await.rejected(403, "Forbidden");
         assert!(why.contains("cannot create resource"), "{path}: {why}");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn endpoints_are_elsewhere() {
+async fn endpoints_with_local_addresses_are_rejected() {
     let h = Harness::start().await;
     let admin = h.admin();
     for ip in ["127.0.0.1", "169.254.169.254", "::1", "0.0.0.0", "224.0.0.1"] {
         let endpoints = json!({"metadata": {"name": "e"}, "subsets": [
             {"addresses": [{"ip": ip}], "ports": [{"port": 6443}]}]});
         let path = "/api/v1/namespaces/default/endpoints";
-        admin.post(path, &endpoints).await.refused(422, "Invalid");
+        admin.post(path, &endpoints).await.rejected(422, "Invalid");
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
         let slice = json!({"metadata": {"name": "e"}, "addressType": family,
             "endpoints": [{"addresses": [ip]}], "ports": [{"port": 6443}]});
         let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-        admin.post(path, &slice).await.refused(422, "Invalid");
+        admin.post(path, &slice).await.rejected(422, "Invalid");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn names_are_no_paths() {
+async fn names_that_are_paths_are_rejected() {
     let h = Harness::start().await;
     let admin = h.admin();
     for name in [".", "..", "a/b", "a%2fb", "a%b", "../../secrets/x"] {
@@ -336,39 +341,39 @@ async fn names_are_no_paths() {
             (PODS, pod(name)),
         ];
         for (path, object) in kinds {
-            admin.post(path, &object).await.refused(422, "Invalid");
+            admin.post(path, &object).await.rejected(422, "Invalid");
         }
     }
     // The same goes for ConfigMap keys, which become file names.
     for key in ["..", ".", "a/b", "..data", "x\0y"] {
         let mut map = config_map("m");
         map["data"] = json!({key: "x"});
-        let answer = admin.post(MAPS, &map).await;
+        let response = admin.post(MAPS, &map).await;
         // Upstream rejects keys that begin with two dots.
-        assert_eq!(answer.status, 422, "{key:?}: {}", answer.text());
+        assert_eq!(response.status, 422, "{key:?}: {}", response.text());
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_makes_no_pods() {
+async fn a_node_cannot_create_pods() {
     let h = Harness::start().await;
     let n1 = h.node("n1");
     n1.post("/api/v1/nodes", &node("n1")).await.expect(201);
     let mut mirror = pod("mirror");
     mirror["spec"]["nodeName"] = "n1".into();
     mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
-    n1.post(PODS, &mirror).await.refused(403, "Forbidden");
+    n1.post(PODS, &mirror).await.rejected(403, "Forbidden");
     // Owner references would let the node delete objects through the garbage collector.
     let merge = "application/merge-patch+json";
     let owner = json!({"metadata": {"ownerReferences": [
         {"apiVersion": "v1", "kind": "ConfigMap", "name": "x", "uid": "u"}]}});
-    n1.patch("/api/v1/nodes/n1", merge, &owner).await.refused(403, "Forbidden");
+    n1.patch("/api/v1/nodes/n1", merge, &owner).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn expensive_patterns_are_refused() {
+async fn expensive_patterns_are_rejected() {
     let h = Harness::start().await;
     let definition = |check: Value| {
         json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -384,9 +389,9 @@ async fn expensive_patterns_are_refused() {
         json!({"type": "array", "items": {"type": "array", "items": {"type": "string",
             "x-kubernetes-validations": [{"rule": "self.matches('(a+)+$')"}]}}}),
     ] {
-        h.admin().post(path, &definition(check)).await.refused(422, "Invalid");
+        h.admin().post(path, &definition(check)).await.rejected(422, "Invalid");
     }
-    assert!(started.elapsed() < PATIENCE, "{:?}", started.elapsed());
+    assert!(started.elapsed() < TIMEOUT, "{:?}", started.elapsed());
     h.stop().await;
 }
 
@@ -395,7 +400,7 @@ async fn available(admin: &Client, name: &str) {
     let path = format!("/apis/apiregistration.k8s.io/v1/apiservices/{name}");
     let started = Instant::now();
     while admin.get(&path).await.expect(200)["status"]["conditions"][0]["status"] != "True" {
-        assert!(started.elapsed() < PATIENCE, "not available");
+        assert!(started.elapsed() < TIMEOUT, "not available");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -437,19 +442,19 @@ async fn aggregated(h: &Harness) -> HookServer {
 const SAMPLE: &str = "/apis/sample.rkube.test/v1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backends_do_not_send_clients_elsewhere() {
+async fn backend_redirects_are_blocked() {
     let h = Harness::start().await;
     let _server = aggregated(&h).await;
-    let answer = h.admin().get(&format!("{SAMPLE}/away")).await;
-    assert_eq!(answer.status, 502, "{}", answer.text());
-    assert!(!answer.headers.contains_key("location"));
+    let response = h.admin().get(&format!("{SAMPLE}/away")).await;
+    assert_eq!(response.status, 502, "{}", response.text());
+    assert!(!response.headers.contains_key("location"));
     let why = "the backend attempted to redirect this request, which is not permitted";
-    assert_eq!(answer.text(), why);
+    assert_eq!(response.text(), why);
     h.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_stay_here() {
+async fn credentials_are_not_forwarded() {
     let h = Harness::start().await;
     let _server = aggregated(&h).await;
     let headers = [
@@ -478,12 +483,12 @@ async fn credentials_stay_here() {
 }
 
 #[tokio::test]
-async fn webhooks_are_not_asked_about_webhooks() {
+async fn webhook_configurations_bypass_webhooks() {
     let h = Harness::start().await;
     let server = HookServer::start(|review| {
-        let refused = json!({"code": 403, "message": "nothing is allowed"});
+        let denial = json!({"code": 403, "message": "nothing is allowed"});
         match review["request"]["kind"]["kind"] == "ConfigMap" {
-            true => common::hooks::denied(&review, refused),
+            true => common::hooks::denied(&review, denial),
             false => allowed(&review, &[]),
         }
     })
@@ -498,7 +503,7 @@ async fn webhooks_are_not_asked_about_webhooks() {
     h.admin().post(MAPS, &config_map("a")).await.expect(403);
     // Recovery: a webhook that denies everything or is unreachable can still be removed.
     drop(server);
-    h.admin().post(MAPS, &config_map("a")).await.refused(500, "InternalError");
+    h.admin().post(MAPS, &config_map("a")).await.rejected(500, "InternalError");
     h.admin().delete(&format!("{path}/all")).await.expect(200);
     h.admin().post(MAPS, &config_map("a")).await.expect(201);
     h.stop().await;

@@ -62,13 +62,13 @@ async fn run_until(admin: &Client, fits: impl Fn(&Value) -> bool) {
 }
 
 async fn run_pods(admin: &Client) {
-    let is_going = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
-    let needs_word = |pod: &Value| is_going(pod) || pod["status"]["phase"] == "Pending";
+    let is_terminating = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
+    let needs_kubelet = |pod: &Value| is_terminating(pod) || pod["status"]["phase"] == "Pending";
     loop {
-        let pods = admin.until(PODS, |pods| pods.iter().any(needs_word)).await;
-        for pod in pods.iter().filter(|pod| needs_word(pod)) {
+        let pods = admin.until(PODS, |pods| pods.iter().any(needs_kubelet)).await;
+        for pod in pods.iter().filter(|pod| needs_kubelet(pod)) {
             let name = pod["metadata"]["name"].as_str().unwrap();
-            match is_going(pod) {
+            match is_terminating(pod) {
                 true => ended(admin, name).await,
                 false => ready(admin, name).await,
             }
@@ -80,9 +80,9 @@ async fn run_pods(admin: &Client) {
 async fn pods_come_in_order_with_their_claims_and_never_twice() {
     let h = Harness::with_controllers(&["statefulset"]).await;
     let admin = h.admin();
-    let made = admin.post(SETS, &set(2)).await;
-    assert_eq!(made.headers.get("warning"), None, "the kind has a controller");
-    made.expect(201);
+    let created = admin.post(SETS, &set(2)).await;
+    assert_eq!(created.headers.get("warning"), None, "the kind has a controller");
+    created.expect(201);
     until_status(&admin, |status| status["replicas"] == 1).await;
     let pods = admin.until(PODS, |pods| !pods.is_empty()).await;
     assert_eq!(names(&pods), ["web-0"]);
@@ -154,7 +154,7 @@ async fn a_template_rolls_out_and_its_revision_brings_it_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claims_go_with_the_pod_or_the_set_as_the_policy_says() {
+async fn claims_are_deleted_according_to_the_retention_policy() {
     let h = Harness::with_controllers(&["statefulset", "garbage-collector"]).await;
     let admin = h.admin();
     let mut set = set(2);
@@ -166,17 +166,17 @@ async fn claims_go_with_the_pod_or_the_set_as_the_policy_says() {
     admin.patch(&path, MERGE, &json!({"spec": {"replicas": 1}})).await.expect(200);
     run_until(&admin, |status| status["replicas"] == 1).await;
     // The claim's finalizer belongs to another controller, which the test simulates.
-    let let_go = json!({"metadata": {"finalizers": null}});
-    let is_going = |claim: &Value| claim["metadata"]["deletionTimestamp"].is_string();
-    let claims = admin.until(CLAIMS, |claims| claims.iter().any(is_going)).await;
-    assert_eq!(claims.iter().map(is_going).collect::<Vec<_>>(), [false, true]);
-    admin.patch(&format!("{CLAIMS}/data-web-1"), MERGE, &let_go).await.expect(200);
+    let no_finalizers = json!({"metadata": {"finalizers": null}});
+    let is_terminating = |claim: &Value| claim["metadata"]["deletionTimestamp"].is_string();
+    let claims = admin.until(CLAIMS, |claims| claims.iter().any(is_terminating)).await;
+    assert_eq!(claims.iter().map(is_terminating).collect::<Vec<_>>(), [false, true]);
+    admin.patch(&format!("{CLAIMS}/data-web-1"), MERGE, &no_finalizers).await.expect(200);
     admin.delete(&path).await.expect(200);
-    admin.until(CLAIMS, |claims| claims.iter().all(is_going)).await;
+    admin.until(CLAIMS, |claims| claims.iter().all(is_terminating)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_set_that_is_made_again_keeps_the_pods_that_were_left() {
+async fn a_recreated_set_adopts_orphaned_pods() {
     let h = Harness::with_controllers(&["statefulset", "garbage-collector"]).await;
     let admin = h.admin();
     admin.post(SETS, &set(1)).await.expect(201);
@@ -195,7 +195,7 @@ async fn a_set_that_is_made_again_keeps_the_pods_that_were_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_that_is_refused_is_told_about() {
+async fn a_rejected_pod_is_reported_in_an_event() {
     let h = Harness::with_controllers(&["statefulset"]).await;
     let admin = h.admin();
     let mut set = set(1);

@@ -1,6 +1,6 @@
 //! Service account tokens and bootstrap tokens: what they authenticate as, and when they become invalid.
 
-use crate::common::{Answer, Client, Harness, PODS, pod};
+use crate::common::{ApiResponse, Client, Harness, PODS, pod};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http::Method;
@@ -11,19 +11,19 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const WHO: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-async fn request(client: &Client, account: &str, spec: Value) -> Answer {
+async fn request(client: &Client, account: &str, spec: Value) -> ApiResponse {
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     client.post(&format!("{ACCOUNTS}/{account}/token"), &request).await
 }
 
 async fn token(client: &Client, account: &str, spec: Value) -> String {
-    let answer = request(client, account, spec).await.expect(201);
-    answer["status"]["token"].as_str().unwrap().to_owned()
+    let response = request(client, account, spec).await.expect(201);
+    response["status"]["token"].as_str().unwrap().to_owned()
 }
 
 /// Sends a SelfSubjectReview with the token.
-async fn show(h: &Harness, token: &str) -> Answer {
+async fn whoami(h: &Harness, token: &str) -> ApiResponse {
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
@@ -46,36 +46,36 @@ fn bound(object: &Value, kind: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_token_is_its_account() {
+async fn a_token_authenticates_as_its_account() {
     let h = Harness::start().await;
     let admin = h.admin();
     let robot = account(&admin, "robot").await;
-    let answer = request(&admin, "robot", json!({"expirationSeconds": 700})).await.expect(201);
-    assert_eq!(answer["spec"]["audiences"], json!([ISSUER]));
-    let token = answer["status"]["token"].as_str().unwrap();
-    let said = claims(token);
-    assert_eq!((&said["iss"], &said["aud"]), (&json!(ISSUER), &json!([ISSUER])));
-    assert_eq!(said["sub"], "system:serviceaccount:default:robot");
-    assert_eq!(said["exp"].as_i64().unwrap() - said["iat"].as_i64().unwrap(), 700);
+    let response = request(&admin, "robot", json!({"expirationSeconds": 700})).await.expect(201);
+    assert_eq!(response["spec"]["audiences"], json!([ISSUER]));
+    let token = response["status"]["token"].as_str().unwrap();
+    let payload = claims(token);
+    assert_eq!((&payload["iss"], &payload["aud"]), (&json!(ISSUER), &json!([ISSUER])));
+    assert_eq!(payload["sub"], "system:serviceaccount:default:robot");
+    assert_eq!(payload["exp"].as_i64().unwrap() - payload["iat"].as_i64().unwrap(), 700);
     let uid = robot["metadata"]["uid"].clone();
     assert_eq!(
-        said["kubernetes.io"],
+        payload["kubernetes.io"],
         json!({"namespace": "default", "serviceaccount": {"name": "robot", "uid": uid}})
     );
-    let info = show(&h, token).await.expect(201)["status"]["userInfo"].clone();
+    let info = whoami(&h, token).await.expect(201)["status"]["userInfo"].clone();
     assert_eq!(info["username"], "system:serviceaccount:default:robot");
     assert_eq!(info["uid"], uid);
     assert_eq!(
         info["groups"],
         json!(["system:serviceaccounts", "system:serviceaccounts:default", "system:authenticated"])
     );
-    let id = format!("JTI={}", said["jti"].as_str().unwrap());
+    let id = format!("JTI={}", payload["jti"].as_str().unwrap());
     assert_eq!(info["extra"]["authentication.kubernetes.io/credential-id"], json!([id]));
     // The token has only the permissions that are bound to its account.
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str())];
     let list = async || h.anonymous().send(Method::GET, PODS, &headers, "").await;
-    list().await.refused(403, "Forbidden");
+    list().await.rejected(403, "Forbidden");
     let group = "rbac.authorization.k8s.io";
     let object = json!({"apiVersion": format!("{group}/v1"), "kind": "RoleBinding", "metadata": {"name": "robot"},
         "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "view"},
@@ -87,17 +87,17 @@ async fn a_token_is_its_account() {
     list().await.expect(200);
     // The token is invalid once the account is deleted, even if the account is recreated.
     admin.delete(&format!("{ACCOUNTS}/robot")).await.expect(200);
-    list().await.refused(401, "Unauthorized");
+    list().await.rejected(401, "Unauthorized");
     account(&admin, "robot").await;
-    list().await.refused(401, "Unauthorized");
+    list().await.rejected(401, "Unauthorized");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_no_token_opens_nothing() {
+async fn invalid_tokens_are_rejected() {
     let h = Harness::start().await;
     let good = token(&h.admin(), "default", json!({})).await;
-    show(&h, &good).await.expect(201);
+    whoami(&h, &good).await.expect(201);
     let parts: Vec<&str> = good.split('.').collect();
     let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none"}).to_string());
     let mut master = claims(&good);
@@ -113,17 +113,17 @@ async fn what_is_no_token_opens_nothing() {
         "é".into(),
         elsewhere.clone(),
     ] {
-        show(&h, &bad).await.refused(401, "Unauthorized");
+        whoami(&h, &bad).await.rejected(401, "Unauthorized");
         // Even on paths that allow anonymous requests.
         let bearer = format!("Bearer {bad}");
         let headers = [("authorization", bearer.as_str())];
-        let answer = h.anonymous().send(Method::GET, "/version", &headers, "").await;
-        assert_eq!(answer.status, 401, "{bad}");
+        let response = h.anonymous().send(Method::GET, "/version", &headers, "").await;
+        assert_eq!(response.status, 401, "{bad}");
     }
     let review = async |token: &str, audiences: Value| {
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token, "audiences": audiences}});
-        let answer = h.admin().post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await;
-        answer.expect(201)["status"].clone()
+        let response = h.admin().post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await;
+        response.expect(201)["status"].clone()
     };
     assert_eq!(
         review(&good, json!([])).await["user"]["username"],
@@ -140,7 +140,7 @@ async fn what_is_no_token_opens_nothing() {
 }
 
 #[tokio::test]
-async fn a_bound_token_dies_with_what_it_is_bound_to() {
+async fn a_bound_token_is_invalid_once_its_object_is_deleted() {
     let h = Harness::start().await;
     let admin = h.admin();
     let mut p = pod("p");
@@ -148,42 +148,43 @@ async fn a_bound_token_dies_with_what_it_is_bound_to() {
     p["spec"]["terminationGracePeriodSeconds"] = 0.into();
     let p = admin.post(PODS, &p).await.expect(201);
     let of_pod = token(&admin, "default", bound(&p, "Pod")).await;
-    let info = show(&h, &of_pod).await.expect(201)["status"]["userInfo"]["extra"].clone();
+    let info = whoami(&h, &of_pod).await.expect(201)["status"]["userInfo"]["extra"].clone();
     assert_eq!(info["authentication.kubernetes.io/pod-name"], json!(["p"]));
     assert_eq!(info["authentication.kubernetes.io/pod-uid"], json!([p["metadata"]["uid"]]));
     assert_eq!(info["authentication.kubernetes.io/node-name"], json!(["n1"]));
     let object = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
     let secret = admin.post(SECRETS, &object).await.expect(201);
     let of_secret = token(&admin, "default", bound(&secret, "Secret")).await;
-    show(&h, &of_secret).await.expect(201);
+    whoami(&h, &of_secret).await.expect(201);
     admin.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(200);
     admin.delete(&format!("{SECRETS}/s")).await.expect(200);
     for token in [of_pod, of_secret] {
-        show(&h, &token).await.refused(401, "Unauthorized");
+        whoami(&h, &token).await.rejected(401, "Unauthorized");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn what_may_be_asked_for() {
+async fn invalid_token_requests_are_rejected() {
     let h = Harness::start().await;
     let admin = h.admin();
-    let why =
-        request(&admin, "default", json!({"expirationSeconds": 599})).await.refused(422, "Invalid");
+    let why = request(&admin, "default", json!({"expirationSeconds": 599}))
+        .await
+        .rejected(422, "Invalid");
     assert!(why.contains("may not specify a duration less than 10 minutes"), "{why}");
-    request(&admin, "nobody", json!({})).await.refused(404, "NotFound");
+    request(&admin, "nobody", json!({})).await.rejected(404, "NotFound");
     let node =
         json!({"boundObjectRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}});
-    let why = request(&admin, "default", node).await.refused(400, "BadRequest");
+    let why = request(&admin, "default", node).await.rejected(400, "BadRequest");
     assert_eq!(why, "cannot bind token to object of type apps/v1, Kind=Deployment");
     let p = admin.post(PODS, &pod("p")).await.expect(201);
     account(&admin, "other").await;
-    let why = request(&admin, "other", bound(&p, "Pod")).await.refused(400, "BadRequest");
+    let why = request(&admin, "other", bound(&p, "Pod")).await.rejected(400, "BadRequest");
     assert!(why.contains("pod running with different serviceaccount name"), "{why}");
     let mut wrong = p.clone();
     wrong["metadata"]["uid"] = "1".into();
-    request(&admin, "default", bound(&wrong, "Pod")).await.refused(409, "Conflict");
-    request(&h.user("jane", None), "default", json!({})).await.refused(403, "Forbidden");
+    request(&admin, "default", bound(&wrong, "Pod")).await.rejected(409, "Conflict");
+    request(&h.user("jane", None), "default", json!({})).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
@@ -197,19 +198,19 @@ async fn a_node_gets_tokens_for_its_own_pods_only() {
     account(&admin, "powerful").await;
     let (n1, n2) = (h.node("n1"), h.node("n2"));
     request(&n1, "default", bound(&p, "Pod")).await.expect(201);
-    request(&n2, "default", bound(&p, "Pod")).await.refused(403, "Forbidden");
-    let why = request(&n1, "default", json!({})).await.refused(403, "Forbidden");
+    request(&n2, "default", bound(&p, "Pod")).await.rejected(403, "Forbidden");
+    let why = request(&n1, "default", json!({})).await.rejected(403, "Forbidden");
     assert!(why.contains("node requested token not bound to a pod"), "{why}");
-    request(&n1, "powerful", bound(&p, "Pod")).await.refused(403, "Forbidden");
+    request(&n1, "powerful", bound(&p, "Pod")).await.rejected(403, "Forbidden");
     let mut spec = bound(&p, "Pod");
     spec["audiences"] = json!(["vault"]);
-    let why = request(&n1, "default", spec).await.refused(403, "Forbidden");
+    let why = request(&n1, "default", spec).await.rejected(403, "Forbidden");
     assert!(why.contains("audience \"vault\" not found in pod spec volume"), "{why}");
     // A pod of another node.
     let mut q = pod("q");
     q["spec"]["nodeName"] = "n2".into();
     let q = admin.post(PODS, &q).await.expect(201);
-    let why = request(&n1, "default", bound(&q, "Pod")).await.refused(403, "Forbidden");
+    let why = request(&n1, "default", bound(&q, "Pod")).await.rejected(403, "Forbidden");
     assert!(why.contains("pod scheduled on a different node"), "{why}");
     h.stop().await;
 }
@@ -237,7 +238,7 @@ async fn pods_get_their_token() {
 }
 
 #[tokio::test]
-async fn a_secret_asks_for_a_token_without_an_end() {
+async fn a_token_secret_gets_a_non_expiring_token() {
     let h = Harness::with_controllers(&["serviceaccount-token"]).await;
     let admin = h.admin();
     let object = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
@@ -255,10 +256,10 @@ async fn a_secret_asks_for_a_token_without_an_end() {
             break String::from_utf8(STANDARD.decode(token).unwrap()).unwrap();
         }
     };
-    let info = show(&h, &token).await.expect(201)["status"]["userInfo"].clone();
+    let info = whoami(&h, &token).await.expect(201)["status"]["userInfo"].clone();
     assert_eq!(info["username"], "system:serviceaccount:default:default");
     admin.delete(&format!("{SECRETS}/s")).await.expect(200);
-    show(&h, &token).await.refused(401, "Unauthorized");
+    whoami(&h, &token).await.rejected(401, "Unauthorized");
     let mut orphan = object;
     orphan["metadata"]["annotations"]["kubernetes.io/service-account.name"] = "nobody".into();
     admin.post(SECRETS, &orphan).await.expect(201);
@@ -275,7 +276,7 @@ async fn a_secret_asks_for_a_token_without_an_end() {
 }
 
 #[tokio::test]
-async fn a_secret_of_an_account_that_has_just_been_made_stays() {
+async fn a_token_secret_of_a_new_account_is_not_deleted() {
     let h = Harness::with_controllers(&["serviceaccount-token"]).await;
     let admin = h.admin();
     let names: Vec<String> = (0..20).map(|number| format!("account-{number}")).collect();
@@ -297,7 +298,7 @@ async fn a_secret_of_an_account_that_has_just_been_made_stays() {
 }
 
 #[tokio::test]
-async fn bootstrap_tokens_are_bearers() {
+async fn bootstrap_tokens_authenticate_as_bearer_tokens() {
     let h = Harness::start().await;
     let admin = h.admin();
     let b64 = |text: &str| STANDARD.encode(text);
@@ -317,20 +318,21 @@ async fn bootstrap_tokens_are_bearers() {
     ] {
         admin.post(path, &secret(id, groups, usage)).await.expect(201);
     }
-    let info = show(&h, "aaaaaa.0123456789abcdef").await.expect(201)["status"]["userInfo"].clone();
+    let info =
+        whoami(&h, "aaaaaa.0123456789abcdef").await.expect(201)["status"]["userInfo"].clone();
     assert_eq!(
         info,
         json!({"username": "system:bootstrap:aaaaaa",
         "groups": ["system:bootstrappers", "system:bootstrappers:team", "system:authenticated"]})
     );
     for bad in ["aaaaaa.0123456789abcdee", "bbbbbb.0123456789abcdef", "cccccc.0123456789abcdef"] {
-        show(&h, bad).await.refused(401, "Unauthorized");
+        whoami(&h, bad).await.rejected(401, "Unauthorized");
     }
     h.stop().await;
 }
 
 #[tokio::test]
-async fn others_can_verify_tokens() {
+async fn tokens_can_be_verified_with_the_published_keys() {
     let h = Harness::start().await;
     let token = token(&h.admin(), "default", json!({})).await;
     let bearer = format!("Bearer {token}");
@@ -348,7 +350,7 @@ async fn others_can_verify_tokens() {
     ring::signature::UnparsedPublicKey::new(algorithm, point)
         .verify(text.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).unwrap())
         .unwrap();
-    h.anonymous().get("/openid/v1/jwks").await.refused(401, "Unauthorized");
-    h.user("jane", None).get("/openid/v1/jwks").await.refused(403, "Forbidden");
+    h.anonymous().get("/openid/v1/jwks").await.rejected(401, "Unauthorized");
+    h.user("jane", None).get("/openid/v1/jwks").await.rejected(403, "Forbidden");
     h.stop().await;
 }

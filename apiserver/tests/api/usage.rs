@@ -1,6 +1,6 @@
 //! The `metrics.k8s.io` API, served from the agents' metrics or by an installed metrics server.
 
-use crate::common::kubelet::{played, with_pod};
+use crate::common::kubelet::{fake_kubelet, with_pod};
 use crate::common::{Client, Harness, PODS, node};
 use http::{Method, Response};
 use http_body_util::Full;
@@ -17,9 +17,9 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/js
 /// advances ten seconds with each.
 async fn cluster() -> (Harness, Arc<AtomicI64>) {
     let h = Harness::start().await;
-    let asked = Arc::new(AtomicI64::new(0));
-    let count = Arc::clone(&asked);
-    let port = played(&h, "n1", move |request| {
+    let scrapes = Arc::new(AtomicI64::new(0));
+    let count = Arc::clone(&scrapes);
+    let port = fake_kubelet(&h, "n1", move |request| {
         assert_eq!(request.uri().path(), "/metrics/resource");
         let time = (count.fetch_add(1, Ordering::SeqCst) + 1) * 10;
         let (at, node, container) = (time * 1000, time * 500, time * 250);
@@ -35,7 +35,7 @@ async fn cluster() -> (Harness, Arc<AtomicI64>) {
     with_pod(&h, port.await).await;
     // This node has no agent.
     h.admin().post("/api/v1/nodes", &node("n2")).await.expect(201);
-    (h, asked)
+    (h, scrapes)
 }
 
 fn names(list: &Value) -> Vec<&str> {
@@ -44,15 +44,15 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agents_are_asked_once_for_all_who_want_to_know() {
-    let (h, asked) = cluster().await;
+async fn concurrent_requests_share_scrapes() {
+    let (h, scrapes) = cluster().await;
     let admin = h.admin();
     let [nodes, pods] = ["nodes", "pods"].map(|all| format!("{GROUP}/{all}"));
     let one = format!("{POD_METRICS}/p");
-    assert_eq!(asked.load(Ordering::SeqCst), 0, "no scrape without a request");
+    assert_eq!(scrapes.load(Ordering::SeqCst), 0, "no scrape without a request");
     let (nodes, pods, one) = tokio::join!(admin.get(&nodes), admin.get(&pods), admin.get(&one));
     let (nodes, pods, one) = (nodes.expect(200), pods.expect(200), one.expect(200));
-    assert_eq!(asked.load(Ordering::SeqCst), 2, "a rate needs two samples");
+    assert_eq!(scrapes.load(Ordering::SeqCst), 2, "a rate needs two samples");
     assert_eq!((names(&nodes), &nodes["kind"]), (vec!["n1"], &json!("NodeMetricsList")));
     let n1 = &nodes["items"][0];
     assert_eq!(n1["usage"], json!({"cpu": "500m", "memory": "3Mi"}));
@@ -68,7 +68,7 @@ async fn agents_are_asked_once_for_all_who_want_to_know() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_are_objects_like_others() {
+async fn metrics_support_selectors_tables_and_protobuf() {
     let (h, _) = cluster().await;
     let admin = h.admin();
     for (query, expected) in [
@@ -87,9 +87,9 @@ async fn they_are_objects_like_others() {
     let protobuf = [("accept", "application/vnd.kubernetes.protobuf")];
     let list = admin.send(Method::GET, POD_METRICS, &protobuf, "").await;
     assert!(list.status == 200 && list.bytes.starts_with(b"k8s\0"), "{}", list.text());
-    admin.get(&format!("{POD_METRICS}?watch=1")).await.refused(405, "MethodNotAllowed");
+    admin.get(&format!("{POD_METRICS}?watch=1")).await.rejected(405, "MethodNotAllowed");
     let missing =
-        async |path: &str| admin.get(&format!("{GROUP}/{path}")).await.refused(404, "NotFound");
+        async |path: &str| admin.get(&format!("{GROUP}/{path}")).await.rejected(404, "NotFound");
     assert_eq!(missing("nodes/n2").await, "nodes.metrics.k8s.io \"n2\" not found");
     assert_eq!(missing("nodes/n3").await, "nodes \"n3\" not found");
     let pods = "namespaces/default/pods";
@@ -103,10 +103,10 @@ async fn they_are_objects_like_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_view_pods_may_see_what_they_use() {
+async fn the_view_role_allows_reading_pod_metrics() {
     let (h, _) = cluster().await;
     let jane = h.user("jane", None);
-    jane.get(POD_METRICS).await.refused(403, "Forbidden");
+    jane.get(POD_METRICS).await.rejected(403, "Forbidden");
     let rbac = "rbac.authorization.k8s.io";
     let binding = json!({"apiVersion": format!("{rbac}/v1"), "kind": "RoleBinding",
         "metadata": {"name": "jane"},
@@ -115,7 +115,7 @@ async fn who_may_view_pods_may_see_what_they_use() {
     let bindings = format!("/apis/{rbac}/v1/namespaces/default/rolebindings");
     h.admin().post(&bindings, &binding).await.expect(201);
     assert_eq!(names(&jane.get(POD_METRICS).await.expect(200)), ["p"]);
-    jane.get(&format!("{GROUP}/nodes")).await.refused(403, "Forbidden");
+    jane.get(&format!("{GROUP}/nodes")).await.rejected(403, "Forbidden");
     h.stop().await;
 }
 
@@ -145,8 +145,8 @@ async fn a_server_that_is_installed_takes_precedence() {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     // The APIService name is unused, so installers need not take over an existing object.
     admin.post(services, &service).await.expect(201);
-    let answer = admin.get(&format!("{GROUP}/nodes")).await;
-    assert_eq!((answer.status.as_u16(), answer.text().trim()), (503, "service unavailable"));
+    let response = admin.get(&format!("{GROUP}/nodes")).await;
+    assert_eq!((response.status.as_u16(), response.text().trim()), (503, "service unavailable"));
     assert_eq!(versions(&admin).await, own, "the version is listed once");
     admin.delete(&format!("{services}/v1beta1.metrics.k8s.io")).await.expect(200);
     assert!(names(&admin.get(&format!("{GROUP}/nodes")).await.expect(200)).is_empty());

@@ -1,7 +1,7 @@
 //! Authentication through an OpenID Connect issuer and a token webhook, both served by the tests.
 
 use crate::common::hooks::HookServer;
-use crate::common::{Answer, Harness};
+use crate::common::{ApiResponse, Harness};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use http::{Method, Response};
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 const GROUP: &str = "/apis/authentication.k8s.io/v1";
 
-async fn who(harness: &Harness, token: &str) -> Answer {
+async fn whoami(harness: &Harness, token: &str) -> ApiResponse {
     let (path, bearer) = (format!("{GROUP}/selfsubjectreviews"), format!("Bearer {token}"));
     harness.anonymous().send(Method::POST, &path, &[("authorization", &bearer)], "{}").await
 }
 
 /// Returns the error of a TokenReview for the token.
-async fn fault(harness: &Harness, token: &str, audiences: &[&str]) -> String {
+async fn review_error(harness: &Harness, token: &str, audiences: &[&str]) -> String {
     let review = json!({"spec": {"token": token, "audiences": audiences}});
     let review = harness.admin().post(&format!("{GROUP}/tokenreviews"), &review).await.expect(201);
     review["status"]["error"].as_str().unwrap_or_else(|| panic!("{review}")).into()
@@ -84,7 +84,7 @@ impl Issuer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_of_an_issuer_count_as_long_as_their_key() {
+async fn issuer_tokens_are_valid_while_their_key_is_published() {
     let (issuer, harness) = Issuer::start(json!({
         "claimValidationRules": [{"claim": "org", "requiredValue": "ours"}],
         "claimMappings": {"username": {"claim": "email", "prefix": "oidc:"},
@@ -94,8 +94,8 @@ async fn tokens_of_an_issuer_count_as_long_as_their_key() {
     let good = issuer.token("ES256", json!({"groups": "dev"}));
     let jane = json!({"username": "oidc:jane@example.org", "uid": "17",
         "groups": ["oidc:dev", "system:authenticated"]});
-    assert_eq!(who(&harness, &good).await.expect(201)["status"]["userInfo"], jane);
-    assert!(fault(&harness, &good, &["vault"]).await.contains("other audiences"));
+    assert_eq!(whoami(&harness, &good).await.expect(201)["status"]["userInfo"], jane);
+    assert!(review_error(&harness, &good, &["vault"]).await.contains("other audiences"));
     for (algorithm, change, why) in [
         ("none", json!({}), "\"none\" is not supported"),
         ("HS256", json!({}), "\"HS256\" is not supported"),
@@ -110,20 +110,20 @@ async fn tokens_of_an_issuer_count_as_long_as_their_key() {
         ("ES256", json!({"groups": [1]}), "groups: expected a string"),
         ("ES256", json!({"_claim_names": {"groups": "a"}}), "distributed"),
     ] {
-        let fault = fault(&harness, &issuer.token(algorithm, change), &[]).await;
-        assert!(fault.contains(why), "{why}: {fault}");
+        let error = review_error(&harness, &issuer.token(algorithm, change), &[]).await;
+        assert!(error.contains(why), "{why}: {error}");
     }
     *issuer.key.lock() = new_key();
     let new = issuer.token("ES256", json!({}));
-    who(&harness, &new).await.expect(201);
+    whoami(&harness, &new).await.expect(201);
     // The old token triggers a key refresh, which fails. The cached keys remain.
     drop(issuer);
-    who(&harness, &good).await.expect(401);
-    who(&harness, &new).await.expect(201);
+    whoami(&harness, &good).await.expect(401);
+    whoami(&harness, &new).await.expect(201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expressions_make_and_refuse_users() {
+async fn cel_expressions_map_and_reject_users() {
     let (issuer, harness) = Issuer::start(json!({
         "claimValidationRules": [{"expression": "claims.org == 'ours'", "message": "wrong org"}],
         "claimMappings": {"username": {"expression": "claims.sub + '@' + claims.org"},
@@ -137,14 +137,14 @@ async fn expressions_make_and_refuse_users() {
     let good = issuer.token("ES256", json!({"roles": "a,b", "jti": "1"}));
     let user = json!({"username": "17@ours", "groups": ["a", "b", "system:authenticated"], "extra": {
         "example.org/org": ["ours"], "authentication.kubernetes.io/credential-id": ["JTI=1"]}});
-    assert_eq!(who(&harness, &good).await.expect(201)["status"]["userInfo"], user);
+    assert_eq!(whoami(&harness, &good).await.expect(201)["status"]["userInfo"], user);
     for (change, why) in [
         (json!({"org": "theirs"}), "wrong org"),
         (json!({"roles": "a,system:masters"}), "reserved"),
         (json!({}), "no such key: roles"),
     ] {
-        let fault = fault(&harness, &issuer.token("ES256", change), &[]).await;
-        assert!(fault.contains(why), "{why}: {fault}");
+        let error = review_error(&harness, &issuer.token("ES256", change), &[]).await;
+        assert!(error.contains(why), "{why}: {error}");
     }
 }
 
@@ -174,7 +174,7 @@ async fn with_webhook(cache_ttl: Duration) -> (HookServer, Harness) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_is_asked_once_about_tokens_that_are_not_ours() {
+async fn the_webhook_is_called_once_per_external_token() {
     let (hook, harness) = with_webhook(Duration::from_secs(3600)).await;
     let join = harness.server.create_token(Duration::from_secs(3600)).await.unwrap();
     for (token, code, calls) in [
@@ -185,20 +185,20 @@ async fn a_webhook_is_asked_once_about_tokens_that_are_not_ours() {
         (&join, 401, 0),
     ] {
         let before = hook.calls();
-        let (first, second) = tokio::join!(who(&harness, token), who(&harness, token));
+        let (first, second) = tokio::join!(whoami(&harness, token), whoami(&harness, token));
         assert_eq!([first.status, second.status], [code; 2], "{token}");
         assert_eq!(hook.calls() - before, calls, "{token}");
     }
     let joe = json!({"username": "joe", "groups": ["ops", "system:authenticated"]});
-    assert_eq!(who(&harness, "good").await.expect(201)["status"]["userInfo"], joe);
-    assert!(fault(&harness, "bad", &[]).await.contains("[token] is unknown"));
-    assert!(fault(&harness, "good", &["vault"]).await.contains("other audiences"));
+    assert_eq!(whoami(&harness, "good").await.expect(201)["status"]["userInfo"], joe);
+    assert!(review_error(&harness, "bad", &[]).await.contains("[token] is unknown"));
+    assert!(review_error(&harness, "good", &["vault"]).await.contains("other audiences"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_of_the_webhook_is_forgotten_after_its_time() {
+async fn a_cached_webhook_response_expires() {
     let (hook, harness) = with_webhook(Duration::ZERO).await;
-    who(&harness, "good").await.expect(201);
-    who(&harness, "good").await.expect(201);
+    whoami(&harness, "good").await.expect(201);
+    whoami(&harness, "good").await.expect(201);
     assert_eq!(hook.calls(), 2);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// A server that compacts its watch history immediately.
-async fn forgetful() -> Harness {
+async fn without_history() -> Harness {
     Harness::with(|config| config.watch_history = Duration::from_millis(1)).await
 }
 
@@ -18,7 +18,7 @@ async fn in_time<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Returns a ConfigMap revision that is too old to watch from.
-async fn gone(admin: &Client) -> String {
+async fn expired_revision(admin: &Client) -> String {
     admin.post(MAPS, &config_map("busy")).await.expect(201);
     let list = admin.get(MAPS).await.expect(200);
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
@@ -48,10 +48,10 @@ async fn only_event(admin: &Client, query: &str, accept: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_revision_that_is_gone_is_told_in_the_clients_encoding() {
-    let h = forgetful().await;
+async fn an_expired_revision_is_reported_in_the_clients_encoding() {
+    let h = without_history().await;
     let admin = h.admin();
-    let revision = gone(&admin).await;
+    let revision = expired_revision(&admin).await;
     let from = format!("resourceVersion={revision}");
     for accept in [
         "application/json",
@@ -59,38 +59,38 @@ async fn a_revision_that_is_gone_is_told_in_the_clients_encoding() {
         "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
     ] {
         let status = only_event(&admin, &from, accept).await;
-        let told = ["kind", "status", "reason", "code"].map(|field| &status[field]);
-        assert_eq!(json!(told), json!(["Status", "Failure", "Expired", 410]), "{accept}");
+        let fields = ["kind", "status", "reason", "code"].map(|field| &status[field]);
+        assert_eq!(json!(fields), json!(["Status", "Failure", "Expired", 410]), "{accept}");
         let message = status["message"].as_str().unwrap();
         assert!(message.starts_with(&format!("too old resource version: {revision} (")));
     }
 
     let path = format!("{MAPS}?watch=1&{from}");
     let accept = [("accept", "application/vnd.kubernetes.protobuf;stream=watch")];
-    let answer = admin.send(Method::GET, &path, &accept, "").await;
-    assert_eq!(answer.status, 200);
-    let length = u32::from_be_bytes(answer.bytes[..4].try_into().unwrap());
-    assert_eq!(length as usize, answer.bytes.len() - 4, "one frame");
-    let text = String::from_utf8_lossy(&answer.bytes).into_owned();
+    let response = admin.send(Method::GET, &path, &accept, "").await;
+    assert_eq!(response.status, 200);
+    let length = u32::from_be_bytes(response.bytes[..4].try_into().unwrap());
+    assert_eq!(length as usize, response.bytes.len() - 4, "one frame");
+    let text = String::from_utf8_lossy(&response.bytes).into_owned();
     assert!(text.contains("ERROR") && text.contains("Expired"), "{text}");
-    assert!(answer.bytes.windows(4).any(|four| four == b"k8s\0"), "an enveloped Status");
+    assert!(response.bytes.windows(4).any(|four| four == b"k8s\0"), "an enveloped Status");
     h.stop().await;
 }
 
 #[tokio::test]
-async fn a_revision_that_is_gone_is_told_over_a_websocket() {
-    let h = forgetful().await;
+async fn an_expired_revision_is_reported_over_a_websocket() {
+    let h = without_history().await;
     let admin = h.admin();
-    let path = format!("{MAPS}?watch=1&resourceVersion={}", gone(&admin).await);
+    let path = format!("{MAPS}?watch=1&resourceVersion={}", expired_revision(&admin).await);
     let upgrade = [
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
-    let answer = admin.try_send(Method::GET, &path, &upgrade, "").await.unwrap();
-    assert_eq!(answer.status(), StatusCode::SWITCHING_PROTOCOLS);
-    let mut socket = TokioIo::new(hyper::upgrade::on(answer).await.unwrap());
+    let response = admin.try_send(Method::GET, &path, &upgrade, "").await.unwrap();
+    assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
+    let mut socket = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     let mut text = Vec::new();
     while !String::from_utf8_lossy(&text).contains("\"code\":410") {
         let read = in_time(socket.read_buf(&mut text)).await.unwrap();

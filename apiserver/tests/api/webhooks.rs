@@ -1,7 +1,7 @@
 //! Admission webhooks on real HTTPS servers: the reviews that they receive, and the effect of their responses.
 
 use crate::common::hooks::{HookServer, allowed, denied, patched};
-use crate::common::{self, Answer, Client, Harness, MAPS, config_map};
+use crate::common::{self, ApiResponse, Client, Harness, MAPS, config_map};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ fn rule(operations: &[&str], resource: &str) -> Value {
 }
 
 /// Replaces a configuration, which requires its current `resourceVersion`.
-async fn replace(admin: &Client, name: &str, config: &Value) -> Answer {
+async fn replace(admin: &Client, name: &str, config: &Value) -> ApiResponse {
     let path = format!("{VALIDATING}/{name}");
     let mut config = config.clone();
     let known = admin.get(&path).await.expect(200);
@@ -66,19 +66,19 @@ async fn a_validating_webhook_allows_and_denies() {
     .await;
     let change = json!({"rules": [rule(&["CREATE", "UPDATE", "DELETE"], "configmaps")]});
     admin.post(VALIDATING, &validating("deny", &server, change)).await.expect(201);
-    let made = admin.post(MAPS, &config_map("fine")).await;
-    assert_eq!(made.headers["warning"], "299 - \"think about it\"");
-    made.expect(201);
+    let created = admin.post(MAPS, &config_map("fine")).await;
+    assert_eq!(created.headers["warning"], "299 - \"think about it\"");
+    created.expect(201);
     let mut bad = config_map("bad");
     bad["data"]["a"] = "bad".into();
-    let message = admin.post(MAPS, &bad).await.refused(403, "Forbidden");
+    let message = admin.post(MAPS, &bad).await.rejected(403, "Forbidden");
     assert_eq!(
         message,
         "admission webhook \"deny.rkube.test\" denied the request: the data is bad"
     );
     let patch = json!({"data": {"a": "bad"}});
     let merge = "application/merge-patch+json";
-    admin.patch(&format!("{MAPS}/fine"), merge, &patch).await.refused(403, "Forbidden");
+    admin.patch(&format!("{MAPS}/fine"), merge, &patch).await.rejected(403, "Forbidden");
     let review = server.last();
     let request = &review["request"];
     assert_eq!(request["operation"], "UPDATE");
@@ -121,12 +121,12 @@ async fn a_pod_is_mutated_and_defaulted_afterwards() {
     })
     .await;
     admin.post(MUTATING, &mutating("spoil", &server, json!({}))).await.expect(201);
-    let message = admin.post(MAPS, &config_map("m")).await.refused(422, "Invalid");
+    let message = admin.post(MAPS, &config_map("m")).await.rejected(422, "Invalid");
     assert!(message.contains("data[not ok]"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn webhooks_see_each_others_changes_again_if_they_want() {
+async fn a_webhook_is_reinvoked_if_needed() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     // The first webhook records how many keys it saw. The second one then adds a key.
@@ -142,13 +142,13 @@ async fn webhooks_see_each_others_changes_again_if_they_want() {
     let again = json!({"reinvocationPolicy": "IfNeeded"});
     admin.post(MUTATING, &mutating("a-count", &count, again)).await.expect(201);
     admin.post(MUTATING, &mutating("b-add", &add, json!({}))).await.expect(201);
-    let made = admin.post(MAPS, &config_map("m")).await.expect(201);
-    assert_eq!(made["metadata"]["labels"]["keys"], "2");
+    let created = admin.post(MAPS, &config_map("m")).await.expect(201);
+    assert_eq!(created["metadata"]["labels"]["keys"], "2");
     assert_eq!((count.calls(), add.calls()), (2, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failures_and_slowness_are_met_as_the_policy_says() {
+async fn errors_and_timeouts_follow_the_failure_policy() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let server = HookServer::slow().await;
@@ -157,7 +157,7 @@ async fn failures_and_slowness_are_met_as_the_policy_says() {
         validating("slow", &server, change)
     };
     admin.post(VALIDATING, &slow("Fail")).await.expect(201);
-    let message = admin.post(MAPS, &config_map("m")).await.refused(500, "InternalError");
+    let message = admin.post(MAPS, &config_map("m")).await.rejected(500, "InternalError");
     assert!(
         message.starts_with("Internal error occurred: failed calling webhook \"slow.rkube.test\": failed to call webhook: Post \"https://localhost:"),
         "{message}"
@@ -170,26 +170,26 @@ async fn failures_and_slowness_are_met_as_the_policy_says() {
     let mut closed = validating("closed", &server, json!({}));
     closed["webhooks"][0]["clientConfig"]["url"] = "https://localhost:1/".into();
     admin.post(VALIDATING, &closed).await.expect(201);
-    let message = admin.post(MAPS, &config_map("n")).await.refused(500, "InternalError");
+    let message = admin.post(MAPS, &config_map("n")).await.rejected(500, "InternalError");
     assert!(message.contains("connection refused"), "{message}");
     let other = HookServer::slow().await;
     closed["webhooks"][0]["clientConfig"] = server.by_url("/");
     closed["webhooks"][0]["clientConfig"]["caBundle"] = other.ca_bundle().into();
     replace(&admin, "closed", &closed).await.expect(200);
-    let message = admin.post(MAPS, &config_map("n")).await.refused(500, "InternalError");
+    let message = admin.post(MAPS, &config_map("n")).await.rejected(500, "InternalError");
     assert!(message.contains("x509: certificate signed by unknown authority"), "{message}");
     // A configuration that blocks everything can still be removed.
     let mut all = closed.clone();
     all["webhooks"][0]["rules"] = json!([rule(&["*"], "*/*")]);
     all["webhooks"][0]["namespaceSelector"] = json!({});
     replace(&admin, "closed", &all).await.expect(200);
-    admin.delete(&format!("{MAPS}/m")).await.refused(500, "InternalError");
+    admin.delete(&format!("{MAPS}/m")).await.rejected(500, "InternalError");
     admin.delete(&format!("{VALIDATING}/closed")).await.expect(200);
     admin.delete(&format!("{MAPS}/m")).await.expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn selectors_scopes_and_dry_run_choose_what_is_asked() {
+async fn selectors_scopes_and_dry_run_decide_which_webhooks_are_called() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let server = HookServer::start(|review| denied(&review, Value::Null)).await;
@@ -221,7 +221,7 @@ async fn selectors_scopes_and_dry_run_choose_what_is_asked() {
     // A webhook with side effects is invalid.
     let mut unsafe_hook = config.clone();
     unsafe_hook["webhooks"][0]["sideEffects"] = "Some".into();
-    let message = replace(&admin, "held", &unsafe_hook).await.refused(422, "Invalid");
+    let message = replace(&admin, "held", &unsafe_hook).await.rejected(422, "Invalid");
     assert!(message.contains("webhooks[0].sideEffects: Unsupported value: \"Some\""), "{message}");
 }
 
@@ -236,18 +236,18 @@ async fn a_service_is_dialled_by_the_server_itself() {
     let change = json!({"clientConfig": {"caBundle": server.ca_bundle(), "service": {
         "name": "hook", "namespace": "default", "path": "/here", "port": server.port()}}});
     admin.post(VALIDATING, &validating("service", &server, change)).await.expect(201);
-    let message = admin.post(MAPS, &config_map("m")).await.refused(500, "InternalError");
+    let message = admin.post(MAPS, &config_map("m")).await.rejected(500, "InternalError");
     assert!(message.ends_with("service \"hook\" not found"), "{message}");
     admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
-    let answer = admin.post(MAPS, &config_map("m")).await.expect(400);
+    let response = admin.post(MAPS, &config_map("m")).await.expect(400);
     assert_eq!(
-        answer["message"],
+        response["message"],
         "admission webhook \"service.rkube.test\" denied the request: no"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subresources_are_admitted_as_what_is_sent_to_them() {
+async fn subresources_are_admitted_with_their_own_kind() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let server = HookServer::start(|review| allowed(&review, &[])).await;

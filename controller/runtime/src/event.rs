@@ -19,17 +19,17 @@ use tokio::sync::mpsc;
 
 /// Capacity of the write queue: enough for a burst from a thousand pods. Further events are dropped and counted, since
 /// events are best effort and must not slow their source.
-const WAITING: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Similar events within this time are combined.
 const WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// How many distinct messages of one kind are recorded within the window before they are combined.
-const SIMILAR: usize = 10;
+const MAX_SIMILAR: usize = 10;
 /// An object may have this many events at once …
 const BURST: f64 = 25.0;
 /// … and gains one more every five minutes.
 const REFILL_SECONDS: f64 = 300.0;
 /// How many event sources are remembered.
-const REMEMBERED: usize = 4096;
+const MAX_SOURCES: usize = 4096;
 
 /// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -91,7 +91,7 @@ impl Recorder {
 
     /// A recorder whose occurrences the caller reads.
     pub fn channel(metrics: Metrics) -> (Self, mpsc::Receiver<Occurrence>) {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         (Recorder { sender, metrics, component: None }, receiver)
     }
 
@@ -212,7 +212,7 @@ pub struct Correlator {
     host: String,
     similar: HashMap<Kind, Similar>,
     known: HashMap<(Kind, String), Known>,
-    shares: HashMap<String, Share>,
+    buckets: HashMap<String, TokenBucket>,
 }
 
 /// What similar events have in common.
@@ -236,7 +236,7 @@ struct Known {
     last: Timestamp,
 }
 
-struct Share {
+struct TokenBucket {
     tokens: f64,
     last: Timestamp,
 }
@@ -249,7 +249,7 @@ impl Correlator {
             host: host.into(),
             similar: HashMap::new(),
             known: HashMap::new(),
-            shares: HashMap::new(),
+            buckets: HashMap::new(),
         }
     }
 
@@ -281,8 +281,8 @@ impl Correlator {
 
     /// Takes a token from the object's bucket.
     fn spend(&mut self, object: &str, at: Timestamp) -> bool {
-        let full = Share { tokens: BURST, last: at };
-        let share = self.shares.entry(object.to_owned()).or_insert(full);
+        let full = TokenBucket { tokens: BURST, last: at };
+        let share = self.buckets.entry(object.to_owned()).or_insert(full);
         let gained = at.duration_since(share.last).as_secs_f64().max(0.0) / REFILL_SECONDS;
         share.tokens = (share.tokens + gained).min(BURST);
         share.last = at;
@@ -301,7 +301,7 @@ impl Correlator {
         }
         similar.last = at;
         let message = &occurrence.message;
-        if similar.messages.contains(message) || similar.messages.len() < SIMILAR {
+        if similar.messages.contains(message) || similar.messages.len() < MAX_SIMILAR {
             similar.messages.insert(message.clone());
             return (message.clone(), message.clone());
         }
@@ -309,23 +309,23 @@ impl Correlator {
     }
 
     fn remembered(&self) -> usize {
-        self.known.len().max(self.similar.len()).max(self.shares.len())
+        self.known.len().max(self.similar.len()).max(self.buckets.len())
     }
 
     /// Bounds memory: drops entries older than the window, then everything if that is not enough.
     fn forget_old(&mut self, now: Timestamp) {
         // Only done at twice the limit, because it scans all entries.
-        if self.remembered() < 2 * REMEMBERED {
+        if self.remembered() < 2 * MAX_SOURCES {
             return;
         }
         let fresh = |last: Timestamp| now.duration_since(last) <= WINDOW;
         self.known.retain(|_, k| fresh(k.last));
         self.similar.retain(|_, s| fresh(s.last));
-        self.shares.retain(|_, s| fresh(s.last));
-        if self.remembered() > REMEMBERED {
+        self.buckets.retain(|_, s| fresh(s.last));
+        if self.remembered() > MAX_SOURCES {
             self.known.clear();
             self.similar.clear();
-            self.shares.clear();
+            self.buckets.clear();
         }
     }
 }
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn an_objects_share_is_used_up_and_refills() {
+    fn events_are_rate_limited_per_object() {
         let mut correlator = Correlator::new("kubelet", "n1");
         let mut dropped = |second| correlator.record(occurrence("x", second)) == Record::Drop;
         assert!((0..25).all(|_| !dropped(0)));

@@ -37,7 +37,7 @@ struct KindWatch {
     is_complete: bool,
 }
 
-enum News {
+enum KindEvent {
     Definition(Event<DynamicObject>),
     Objects(Event<DynamicObject>),
 }
@@ -84,7 +84,7 @@ impl GatewayWatch {
         tokio::select! {
             (news, at) = news.map(|(news, at, _)| (news, at)) => {
                 let watch = &mut self.kinds[at];
-                if let Err(error) = watch.take(news, &self.client, &mut self.objects) {
+                if let Err(error) = watch.handle_event(news, &self.client, &mut self.objects) {
                     tracing::warn!(%error, "failed to watch {}, will retry", watch.kind.definition());
                 }
             }
@@ -122,32 +122,37 @@ impl KindWatch {
         KindWatch { kind, definition, served: None, is_complete: false }
     }
 
-    async fn next(&mut self) -> News {
-        let definition = self.definition.next().map(News::Definition);
+    async fn next(&mut self) -> KindEvent {
+        let definition = self.definition.next().map(KindEvent::Definition);
         let Some((_, objects)) = &mut self.served else { return definition.await };
         tokio::select! {
             news = definition => news,
-            event = objects.next() => News::Objects(event),
+            event = objects.next() => KindEvent::Objects(event),
         }
     }
 
-    fn take(&mut self, news: News, client: &Client, objects: &mut Objects) -> kube::Result<()> {
-        match news {
-            News::Definition(event) => {
+    fn handle_event(
+        &mut self,
+        kind_event: KindEvent,
+        client: &Client,
+        objects: &mut Objects,
+    ) -> kube::Result<()> {
+        match kind_event {
+            KindEvent::Definition(event) => {
                 self.define(event.applied()?.first().and_then(served_version), client, objects);
             }
-            News::Objects(Event::Listed { items, skipped, .. }) => {
+            KindEvent::Objects(Event::Listed { items, skipped, .. }) => {
                 let known = objects.kinds.entry(self.kind).or_default();
                 known.retain(|(namespace, name), _| skipped.contains(namespace, name));
                 items.into_iter().for_each(|item| objects.insert(self.read(item)));
                 self.is_complete = true;
             }
-            News::Objects(Event::Applied(object)) => objects.insert(self.read(object)),
-            News::Objects(Event::Deleted(object)) => {
+            KindEvent::Objects(Event::Applied(object)) => objects.insert(self.read(object)),
+            KindEvent::Objects(Event::Deleted(object)) => {
                 objects.kinds.entry(self.kind).or_default().remove(&self.read(object).name());
             }
-            News::Objects(Event::Undecodable(_)) => {}
-            News::Objects(Event::Failed(error)) => return Err(error),
+            KindEvent::Objects(Event::Undecodable(_)) => {}
+            KindEvent::Objects(Event::Failed(error)) => return Err(error),
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How long releasing a term may delay process exit.
-const GIVE_UP: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A period of leadership.
 pub struct Term {
@@ -27,18 +27,18 @@ pub struct Term {
     /// Cancelled when this process loses leadership.
     pub lost: CancellationToken,
     /// Dropped with the term; signals `keeper` to release it.
-    given_up: Option<DropGuard>,
+    release_on_drop: Option<DropGuard>,
     /// The task that maintains the term; it ends once the term is released.
     keeper: Option<JoinHandle<()>>,
 }
 
 impl Term {
     /// Releases the term and waits briefly until another process can acquire it.
-    pub async fn give_up(mut self) {
+    pub async fn release(mut self) {
         self.lost.cancel();
-        drop(self.given_up.take());
+        drop(self.release_on_drop.take());
         if let Some(keeper) = self.keeper.take()
-            && tokio::time::timeout(GIVE_UP, keeper).await.is_err()
+            && tokio::time::timeout(RELEASE_TIMEOUT, keeper).await.is_err()
         {
             tracing::warn!(term = self.number, "timed out releasing leadership");
         }
@@ -77,7 +77,7 @@ pub async fn lead<F, Fut>(
         }
         metrics.leads(name, false);
         tracing::info!(scope = name, term = term.number, "stopped leading");
-        term.give_up().await;
+        term.release().await;
     }
 }
 
@@ -91,7 +91,12 @@ pub struct AlwaysLeader {
 #[async_trait]
 impl LeaderScope for AlwaysLeader {
     async fn acquire(&self) -> Term {
-        Term { number: self.term, lost: CancellationToken::new(), given_up: None, keeper: None }
+        Term {
+            number: self.term,
+            lost: CancellationToken::new(),
+            release_on_drop: None,
+            keeper: None,
+        }
     }
 }
 
@@ -111,7 +116,7 @@ impl LeaderScope for HeldTerm {
             std::future::pending::<()>().await;
         }
         let lost = self.lost.child_token();
-        Term { number: self.number, lost, given_up: None, keeper: None }
+        Term { number: self.number, lost, release_on_drop: None, keeper: None }
     }
 }
 
@@ -142,7 +147,7 @@ impl LeaderScope for TermScope {
                 () = dropped.cancelled() => {}
             }
         });
-        Term { number, lost, given_up: Some(given_up.drop_guard()), keeper: Some(keeper) }
+        Term { number, lost, release_on_drop: Some(given_up.drop_guard()), keeper: Some(keeper) }
     }
 }
 
@@ -183,7 +188,7 @@ impl LeaseScope {
     }
 
     /// Tries once to create, acquire or renew the lease; returns the lease that was written.
-    async fn attempt(&self, seen: &mut Seen) -> Option<Lease> {
+    async fn attempt(&self, seen: &mut LastObserved) -> Option<Lease> {
         let live = match self.client.get_live::<Lease>(&self.key).await {
             Ok(live) => live,
             Err(error) => {
@@ -246,11 +251,11 @@ impl LeaseScope {
         Patch::Merge(json!({ "metadata": { "resourceVersion": version }, "spec": spec }))
     }
 
-    async fn keep(self, lost: CancellationToken, given_up: CancellationToken) {
-        let (mut seen, mut renewed) = (Seen::default(), Instant::now());
+    async fn keep_renewing(self, lost: CancellationToken, released: CancellationToken) {
+        let (mut seen, mut renewed) = (LastObserved::default(), Instant::now());
         loop {
             tokio::select! {
-                () = given_up.cancelled() => return self.release().await,
+                () = released.cancelled() => return self.release().await,
                 () = tokio::time::sleep(self.times.retry_period) => {}
             }
             let left = self.times.renew_deadline.saturating_sub(renewed.elapsed());
@@ -283,15 +288,16 @@ fn json_patch_of(operations: serde_json::Value) -> Option<Patch<serde_json::Valu
 #[async_trait]
 impl LeaderScope for LeaseScope {
     async fn acquire(&self) -> Term {
-        let mut seen = Seen::default();
+        let mut seen = LastObserved::default();
         loop {
             if let Some(lease) = self.attempt(&mut seen).await {
                 let transitions = lease.spec.and_then(|s| s.lease_transitions).unwrap_or(0);
                 let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
-                let keeper = tokio::spawn(self.clone().keep(lost.clone(), given_up.clone()));
+                let keeper =
+                    tokio::spawn(self.clone().keep_renewing(lost.clone(), given_up.clone()));
                 let number = u64::try_from(transitions).unwrap_or(0) + 1;
-                let given_up = Some(given_up.drop_guard());
-                return Term { number, lost, given_up, keeper: Some(keeper) };
+                let release_on_drop = Some(given_up.drop_guard());
+                return Term { number, lost, release_on_drop, keeper: Some(keeper) };
             }
             tokio::time::sleep(self.times.retry_period).await;
         }
@@ -300,12 +306,12 @@ impl LeaderScope for LeaseScope {
 
 /// When a lease was last observed to change, by the local clock; other machines' clocks are not trusted.
 #[derive(Default)]
-struct Seen {
+struct LastObserved {
     version: Option<String>,
     at: Option<Instant>,
 }
 
-impl Seen {
+impl LastObserved {
     fn expired(&mut self, lease: &Lease, now: Instant) -> bool {
         if self.version != lease.metadata.resource_version || self.at.is_none() {
             self.version = lease.metadata.resource_version.clone();
@@ -368,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_lease_expires_by_the_observers_clock() {
-        let (mut seen, start) = (Seen::default(), Instant::now());
+        let (mut seen, start) = (LastObserved::default(), Instant::now());
         let at = |s| start + Duration::from_secs(s);
         assert!(!seen.expired(&lease("you", "1"), at(0)));
         assert!(!seen.expired(&lease("you", "1"), at(14)));
@@ -382,7 +388,7 @@ mod tests {
         let held = HeldTerm { number: 7, lost: CancellationToken::new() };
         let (one, other) = (held.acquire().await, held.acquire().await);
         assert_eq!((one.number, other.number), (7, 7));
-        one.give_up().await;
+        one.release().await;
         assert!(!other.lost.is_cancelled(), "one component released the shared term");
         held.lost.cancel();
         assert!(other.lost.is_cancelled());

@@ -22,7 +22,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 /// Objects per page of a list.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 
 /// What happened to the objects of a kind.
 #[derive(Debug)]
@@ -159,7 +159,7 @@ enum State<K> {
     Connecting(BoxFuture<'static, kube::Result<Lines>>),
     Watching(Lines),
     /// Backing off until the next request.
-    Resting(Instant),
+    BackingOff(Instant),
 }
 
 /// Lists and watches the objects of a kind.
@@ -176,7 +176,7 @@ pub struct ListWatch<K> {
 impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     /// Covers all objects of `api`.
     pub fn new(api: Api<K>) -> Self {
-        let state = State::Resting(Instant::now());
+        let state = State::BackingOff(Instant::now());
         let requests = Request::new(api.resource_url());
         let (client, metadata_only) = (api.into_client(), K::metadata_api());
         ListWatch {
@@ -205,9 +205,9 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     pub async fn next(&mut self) -> Event<K> {
         loop {
             let event = match &mut self.state {
-                State::Resting(until) => {
+                State::BackingOff(until) => {
                     tokio::time::sleep_until(*until).await;
-                    self.ask();
+                    self.start_request();
                     None
                 }
                 State::Listing(list) => {
@@ -222,7 +222,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
                     Some(Ok(line)) => self.watched(&line),
                     // Connections end; the next one continues from the last revision.
                     Some(Err(_)) | None => {
-                        self.rest();
+                        self.back_off();
                         None
                     }
                 },
@@ -234,7 +234,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     }
 
     /// Resumes the watch from the last revision, or lists.
-    fn ask(&mut self) {
+    fn start_request(&mut self) {
         let collection = self.collection.clone();
         let (field_selector, label_selector) = (self.fields.clone(), self.labels.clone());
         self.state = match self.revision.clone() {
@@ -245,7 +245,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
             }
             None => {
                 let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-                State::Listing(collection.list(params.limit(PAGE)).boxed())
+                State::Listing(collection.list(params.limit(PAGE_SIZE)).boxed())
             }
         };
     }
@@ -255,7 +255,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
             Ok((items, skipped, revision)) => {
                 self.backoff.reset();
                 self.revision = Some(revision.clone());
-                self.ask();
+                self.start_request();
                 Event::Listed { items, skipped, revision }
             }
             Err(error) => self.fail(error),
@@ -266,7 +266,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
         match events {
             Ok(events) => self.state = State::Watching(events),
             // The revision has been compacted.
-            Err(kube::Error::Api(status)) if status.code == 410 => self.start_over(),
+            Err(kube::Error::Api(status)) if status.code == 410 => self.relist(),
             Err(error) => {
                 if matches!(error, kube::Error::Api(_)) {
                     self.revision = None;
@@ -302,7 +302,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
             }
             // An ERROR event, or a deletion that only a new list can report.
             _ => {
-                self.start_over();
+                self.relist();
                 return None;
             }
         };
@@ -311,20 +311,20 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
         event
     }
 
-    fn start_over(&mut self) {
+    fn relist(&mut self) {
         self.revision = None;
-        self.rest();
+        self.back_off();
     }
 
     fn fail(&mut self, error: kube::Error) -> Event<K> {
-        self.rest();
+        self.back_off();
         Event::Failed(error)
     }
 
     /// Waits before the next request, longer after each failure in a row.
-    fn rest(&mut self) {
-        let delay = self.backoff.pause(rand::random());
-        self.state = State::Resting(Instant::now() + delay);
+    fn back_off(&mut self) {
+        let delay = self.backoff.next_delay(rand::random());
+        self.state = State::BackingOff(Instant::now() + delay);
     }
 }
 
@@ -337,13 +337,13 @@ mod tests {
     use serde_json::{Value, json};
     use std::sync::Arc;
 
-    type Answer = http::Response<Vec<u8>>;
+    type MockResponse = http::Response<Vec<u8>>;
 
     /// A mock API that responds with `respond`, and the queries that it received.
     fn api(
-        answer: impl Fn(&str) -> Answer + Send + Sync + 'static,
+        respond: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
     ) -> (ListWatch<ConfigMap>, Arc<Mutex<Vec<String>>>) {
-        let (answer, queries) = (Arc::new(answer), Arc::<Mutex<Vec<String>>>::default());
+        let (answer, queries) = (Arc::new(respond), Arc::<Mutex<Vec<String>>>::default());
         let asked = queries.clone();
         let send = move |request: http::Request<Body>| {
             let query = request.uri().query().unwrap_or_default().to_owned();
@@ -355,7 +355,7 @@ mod tests {
         (ListWatch::new(Api::all(client)), queries)
     }
 
-    fn list(revision: &str, names: &[&str], token: &str) -> Answer {
+    fn list(revision: &str, names: &[&str], token: &str) -> MockResponse {
         let items: Vec<Value> =
             names.iter().map(|name| json!({"metadata": {"name": name}})).collect();
         let metadata = json!({"resourceVersion": revision, "continue": token});
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_revision_that_is_gone_means_a_new_list_in_whatever_form_it_is_told() {
+    async fn relists_after_410_response_or_error_event() {
         let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {},
             "status": "Failure", "message": "too old", "reason": "Expired", "code": 410});
         let refused = http::Response::builder().status(410);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_list_is_read_to_its_end_and_a_broken_watch_goes_on_where_it_was() {
+    async fn list_is_paginated_and_watch_resumes_from_last_revision() {
         let changed = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": "c", "resourceVersion": "8"}});
         let (mut watch, queries) = api(move |query| {
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_told_and_asked_again() {
+    async fn rejected_request_is_reported_and_retried() {
         let status =
             json!({"status": "Failure", "message": "no", "reason": "Forbidden", "code": 403});
         let (mut watch, _) = api(move |_| {

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn specs_of_one_text_are_one_until_either_is_changed() {
+    fn equal_specs_are_shared_until_modified() {
         let whole = |node: &str, priority| PodSpec {
             node_name: Some(node.into()),
             priority: Some(priority),

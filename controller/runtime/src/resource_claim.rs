@@ -36,7 +36,7 @@ fn status_of<'a>(
 }
 
 /// Whether the pod controls the claim, as it does those from its templates.
-pub fn is_made_for(claim: &ResourceClaim, pod: &ObjectMeta) -> bool {
+pub fn is_controlled_by_pod(claim: &ResourceClaim, pod: &ObjectMeta) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.any(|o| o.controller == Some(true) && pod.uid.as_ref() == Some(&o.uid))
 }

@@ -19,22 +19,22 @@ pub trait Controller: Send + Sync + 'static {
     /// The key of a unit of work, usually an [`ObjectKey`](crate::ObjectKey).
     type Key: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// The pure decision logic.
-    type Rule: Reconcile<View: Send + Sync, Action: Debug + Send> + Send + Sync;
+    type Reconciler: Reconcile<View: Send + Sync, Action: Debug + Send> + Send + Sync;
 
     /// Labels logs and metrics.
     fn name(&self) -> &'static str;
 
-    fn rule(&self) -> &Self::Rule;
+    fn reconciler(&self) -> &Self::Reconciler;
 
     /// Builds the key's view from the caches; `None` if there is nothing to reconcile.
-    fn view(&self, key: &Self::Key) -> Option<<Self::Rule as Reconcile>::View>;
+    fn view(&self, key: &Self::Key) -> Option<<Self::Reconciler as Reconcile>::View>;
 
     /// Executes one action.
     async fn act(
         &self,
         key: &Self::Key,
-        view: &<Self::Rule as Reconcile>::View,
-        action: <Self::Rule as Reconcile>::Action,
+        view: &<Self::Reconciler as Reconcile>::View,
+        action: <Self::Reconciler as Reconcile>::Action,
     ) -> Result<(), ActError>;
 }
 
@@ -101,7 +101,7 @@ async fn reconcile<C: Controller>(
     clock: &dyn Clock,
 ) -> Result<Option<std::time::Duration>, ActError> {
     let Some(view) = controller.view(key) else { return Ok(None) };
-    let Plan { actions, recheck_after } = controller.rule().reconcile(&view, clock.now());
+    let Plan { actions, recheck_after } = controller.reconciler().reconcile(&view, clock.now());
     for action in actions {
         tracing::debug!(action = %Brief(&action), "acting");
         controller.act(key, &view, action).await?;
@@ -127,11 +127,11 @@ fn report(
     error: &(dyn Error + Send + Sync + 'static),
     again_after: std::time::Duration,
 ) {
-    let everyday = |e: &ClientError| {
-        let overtaken = e.is_conflict() || e.is_not_found() || e.is_already_exists();
-        overtaken || e.is_namespace_terminating()
+    let is_routine = |e: &ClientError| {
+        let lost_race = e.is_conflict() || e.is_not_found() || e.is_already_exists();
+        lost_race || e.is_namespace_terminating()
     };
-    if error.downcast_ref::<ClientError>().is_some_and(everyday) {
+    if error.downcast_ref::<ClientError>().is_some_and(is_routine) {
         tracing::debug!(controller, ?key, %error, ?again_after, "reconcile hit a concurrent change, will retry");
     } else {
         tracing::warn!(controller, ?key, %error, ?again_after, "failed to reconcile, will retry");
@@ -146,9 +146,9 @@ mod tests {
     use parking_lot::Mutex;
     use std::time::Duration;
 
-    struct Rule;
+    struct Reconciler;
 
-    impl Reconcile for Rule {
+    impl Reconcile for Reconciler {
         type View = u32;
         type Action = String;
 
@@ -168,14 +168,14 @@ mod tests {
     #[async_trait]
     impl Controller for Fake {
         type Key = u32;
-        type Rule = Rule;
+        type Reconciler = Reconciler;
 
         fn name(&self) -> &'static str {
             "fake"
         }
 
-        fn rule(&self) -> &Rule {
-            &Rule
+        fn reconciler(&self) -> &Reconciler {
+            &Reconciler
         }
 
         fn view(&self, key: &u32) -> Option<u32> {

@@ -18,9 +18,9 @@ type Requests = Arc<Mutex<Vec<(Method, String, Option<String>)>>>;
 /// A client whose requests are logged and served by `respond`; if it returns `None`, the request hangs.
 fn client(
     log: Requests,
-    answer: impl Fn(&Method, &str, &Requests) -> Option<(u16, String)> + Send + Sync + 'static,
+    respond: impl Fn(&Method, &str, &Requests) -> Option<(u16, String)> + Send + Sync + 'static,
 ) -> kube::Client {
-    let answer = Arc::new(answer);
+    let answer = Arc::new(respond);
     let serve = move |request: Request<Body>| {
         let (log, answer) = (log.clone(), answer.clone());
         async move {
@@ -147,6 +147,6 @@ async fn a_lease_is_created_kept_and_released() {
     until(|| writes() >= 3).await;
     assert!(!term.lost.is_cancelled());
     let before = writes();
-    term.give_up().await;
+    term.release().await;
     assert!(writes() > before, "the lease is released before `release` returns");
 }

@@ -5,11 +5,11 @@
 //! may mount. Each writes its list before it reads the other's, so a volume is never detached while a reachable node
 //! starts to use it.
 
-mod rule;
-mod shell;
+mod controller;
+mod plan;
 #[cfg(test)]
 mod sim;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use shell::start;
+pub(crate) use controller::start;

@@ -2,9 +2,9 @@
 //! caches, lost responses, crashes between any two writes and unreachable nodes. A single-node volume is never attached
 //! to two nodes, and no volume is detached from a node that uses it.
 
-use super::shell::Attacher;
+use super::controller::Attacher;
 use crate::{
-    model::{Dice, Model, look, tell},
+    model::{Dice, Model, deliver, reconcile_once},
     testing::at,
 };
 use jiff::SignedDuration;
@@ -27,7 +27,7 @@ fn name_of(volume: &str) -> String {
 }
 
 /// One run of the controller, with each cache's position in the history.
-struct Life {
+struct Instance {
     attacher: Attacher,
     seen: [usize; 3],
 }
@@ -48,12 +48,12 @@ struct Sim {
     model: Model,
     clock: Arc<ManualClock>,
     dice: Dice,
-    life: Life,
+    life: Instance,
     storage: Storage,
     pods: usize,
 }
 
-impl Life {
+impl Instance {
     fn new(model: &Model, clock: &Arc<ManualClock>) -> Self {
         let caches = Caches::offline();
         let attacher = Attacher {
@@ -69,19 +69,19 @@ impl Life {
             unused: Arc::default(),
             reports: Arc::default(),
         };
-        let news = model.0.lock().history.clone();
-        tell(&attacher.volumes, "persistentvolumes", &news);
-        tell(&attacher.claims, "persistentvolumeclaims", &news);
-        Life { attacher, seen: [0; 3] }
+        let history = model.0.lock().history.clone();
+        deliver(&attacher.volumes, "persistentvolumes", &history);
+        deliver(&attacher.claims, "persistentvolumeclaims", &history);
+        Instance { attacher, seen: [0; 3] }
     }
 
     /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 3]) {
         let state = model.0.lock();
-        let news = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
-        tell(&self.attacher.pods, "pods", news(0));
-        tell(&self.attacher.nodes, "nodes", news(1));
-        tell(&self.attacher.attachments, ATTACHMENTS, news(2));
+        let changes = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
+        deliver(&self.attacher.pods, "pods", changes(0));
+        deliver(&self.attacher.nodes, "nodes", changes(1));
+        deliver(&self.attacher.attachments, ATTACHMENTS, changes(2));
         self.seen = std::array::from_fn(|at| self.seen[at].max(to[at]));
     }
 }
@@ -109,7 +109,7 @@ impl Sim {
                 state.create("persistentvolumes", volume).unwrap();
             }
         }
-        let life = Life::new(&model, &clock);
+        let life = Instance::new(&model, &clock);
         let storage = Storage::default();
         Sim { model, clock, dice: Dice(seed), life, storage, pods: 0 }
     }
@@ -152,7 +152,7 @@ impl Sim {
         let name = name_of(volume);
         let mut in_use: Vec<Value> =
             object["status"]["volumesInUse"].as_array().cloned().unwrap_or_default();
-        let is_said = in_use.contains(&json!(name));
+        let is_reported = in_use.contains(&json!(name));
         let of_volume = |pod: &&Value| {
             pod["spec"]["nodeName"] == node
                 && pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] == volume
@@ -164,12 +164,12 @@ impl Sim {
             .partition(|pod| !pod["metadata"]["deletionTimestamp"].is_null());
         if staying.is_empty() {
             self.storage.about_to.remove(&here);
-            if !self.storage.mounted.remove(&here) && is_said {
+            if !self.storage.mounted.remove(&here) && is_reported {
                 in_use.retain(|other| *other != name);
                 object["status"]["volumesInUse"] = in_use.into();
                 self.write("nodes", object);
             }
-        } else if !is_said {
+        } else if !is_reported {
             in_use.push(name.into());
             object["status"]["volumesInUse"] = in_use.into();
             self.write("nodes", object);
@@ -177,7 +177,7 @@ impl Sim {
             assert!(
                 self.storage.attached.contains(&here),
                 "{here:?} was detached before it was mounted: {}",
-                self.story()
+                self.dump_history()
             );
             self.storage.mounted.insert(here);
         } else if !self.storage.mounted.contains(&here) {
@@ -209,14 +209,18 @@ impl Sim {
             let is_used =
                 self.storage.mounted.contains(&here) || self.storage.about_to.contains(&here);
             let is_off = self.storage.off.contains(node.as_str());
-            assert!(!is_used || is_off, "{here:?} was detached while in use: {}", self.story());
+            assert!(
+                !is_used || is_off,
+                "{here:?} was detached while in use: {}",
+                self.dump_history()
+            );
             object["metadata"]["finalizers"] = Value::Null;
         } else if object["metadata"]["finalizers"].is_null() {
             object["metadata"]["finalizers"] = json!(["external-attacher/d"]);
         } else if object["status"]["attached"] != true {
             let elsewhere = self.storage.attached.iter().any(|(v, n)| *v == volume && *n != node);
             let is_shared = volume == "v1";
-            assert!(!elsewhere || is_shared, "{volume} is on two nodes: {}", self.story());
+            assert!(!elsewhere || is_shared, "{volume} is on two nodes: {}", self.dump_history());
             self.storage.attached.insert(here);
             object["status"] = json!({"attached": true});
         } else {
@@ -241,16 +245,16 @@ impl Sim {
         self.write("nodes", object);
     }
 
-    async fn look_at_all(&mut self) {
+    async fn reconcile_all(&mut self) {
         for (volume, _) in VOLUMES {
-            look(&self.life.attacher, self.clock.now(), &name_of(volume)).await;
+            reconcile_once(&self.life.attacher, self.clock.now(), &name_of(volume)).await;
         }
     }
 
     async fn step(&mut self) {
         let (volume, node) = (VOLUMES[self.dice.roll(3)].0, NODES[self.dice.roll(3)]);
         match self.dice.roll(16) {
-            0..=2 => look(&self.life.attacher, self.clock.now(), &name_of(volume)).await,
+            0..=2 => reconcile_once(&self.life.attacher, self.clock.now(), &name_of(volume)).await,
             3..=5 => {
                 let length = self.model.0.lock().history.len();
                 let to = self.life.seen.map(|seen| seen + self.dice.roll(length - seen + 1));
@@ -267,10 +271,10 @@ impl Sim {
         if self.model.0.lock().life == 0 {
             self.model.0.lock().life = usize::MAX;
             let length = self.model.0.lock().history.len();
-            self.life = Life::new(&self.model, &self.clock);
+            self.life = Instance::new(&self.model, &self.clock);
             let back = [0; 3].map(|_| length - self.dice.roll(length.min(20) + 1));
             self.life.see(&self.model, back);
-            self.look_at_all().await;
+            self.reconcile_all().await;
         }
     }
 
@@ -284,7 +288,7 @@ impl Sim {
         for _ in 0..500 {
             let length = self.model.0.lock().history.len();
             self.life.see(&self.model, [length; 3]);
-            self.look_at_all().await;
+            self.reconcile_all().await;
             for (node, (volume, _)) in NODES.iter().flat_map(|n| VOLUMES.map(|v| (*n, v))) {
                 self.mount(node, volume);
             }
@@ -294,11 +298,11 @@ impl Sim {
                 return;
             }
         }
-        panic!("the simulation does not converge: {}", self.story());
+        panic!("the simulation does not converge: {}", self.dump_history());
     }
 
     /// The history of writes, for debugging a failing seed.
-    fn story(&self) -> String {
+    fn dump_history(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
             let (meta, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
@@ -317,7 +321,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[tokio::test]
-async fn no_volume_is_on_two_nodes_or_taken_in_use() {
+async fn volume_is_never_multi_attached_or_detached_in_use() {
     let mut mounted = 0;
     for seed in seeds() {
         let mut sim = Sim::new(seed);
@@ -336,12 +340,12 @@ async fn no_volume_is_on_two_nodes_or_taken_in_use() {
         for (volume, nodes) in &wanted {
             let has = sim.storage.mounted.iter().filter(|(v, _)| v == volume).count();
             let expected = if volume == "v1" { nodes.len() } else { 1 };
-            assert_eq!(has, expected, "seed {seed}, {volume}: {}", sim.story());
+            assert_eq!(has, expected, "seed {seed}, {volume}: {}", sim.dump_history());
             mounted += has;
         }
         let attached = sim.model.all(ATTACHMENTS).len();
-        assert_eq!(attached, sim.storage.mounted.len(), "seed {seed}: {}", sim.story());
-        assert_eq!(attached, sim.storage.attached.len(), "seed {seed}: {}", sim.story());
+        assert_eq!(attached, sim.storage.mounted.len(), "seed {seed}: {}", sim.dump_history());
+        assert_eq!(attached, sim.storage.attached.len(), "seed {seed}: {}", sim.dump_history());
     }
     assert!(mounted > 0, "nothing was ever mounted");
 }

@@ -1,6 +1,6 @@
 //! Tests of the attach/detach reconciler, asserting complete action lists.
 
-use super::rule::{Action, Rule, View, needs_volumes};
+use super::plan::{Action, Reconciler, View, needs_volumes};
 use crate::testing::at;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume},
@@ -49,23 +49,23 @@ fn view(mode: &str) -> View {
 }
 
 fn actions(view: &View) -> Vec<Action> {
-    Rule.reconcile(view, at(1000)).actions
+    Reconciler.reconcile(view, at(1000)).actions
 }
 
 fn warning(pod: &Arc<Pod>, message: &str) -> Action {
-    Action::Tell(pod.clone(), EventType::Warning, "FailedAttachVolume", message.into())
+    Action::RecordEvent(pod.clone(), EventType::Warning, "FailedAttachVolume", message.into())
 }
 
 #[test]
-fn a_volume_of_one_node_goes_to_the_oldest_pod_and_then_to_nobody_else() {
+fn single_node_volume_attaches_only_to_node_of_oldest_pod() {
     let (old, new) = (pod("old", "a", 1), pod("new", "a", 2));
     let mut view = view("ReadWriteOnce");
     view.users = [("n1".into(), vec![new.clone()]), ("n2".into(), vec![old])].into();
     let message = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) old";
-    let refused = warning(&new, message);
-    assert_eq!(actions(&view), [Action::Attach("n2".into(), true), refused.clone()]);
+    let multi_attach = warning(&new, message);
+    assert_eq!(actions(&view), [Action::Attach("n2".into(), true), multi_attach.clone()]);
     view.attachments = vec![attachment("n2", json!({"attached": false}))];
-    assert_eq!(actions(&view), [refused]);
+    assert_eq!(actions(&view), [multi_attach]);
 
     view.users = [("n1".into(), vec![new.clone()]), ("n2".into(), vec![pod("far", "b", 1)])].into();
     let message = "Multi-Attach error for volume \"pv\" Volume is already used by 1 pod(s) in different \
@@ -81,7 +81,7 @@ fn a_volume_of_one_node_goes_to_the_oldest_pod_and_then_to_nobody_else() {
 }
 
 #[test]
-fn a_shared_volume_goes_to_all_nodes_that_are_there() {
+fn shared_volume_attaches_to_all_existing_nodes() {
     let mut view = view("ReadWriteMany");
     let nodes = ["n1", "n2", "gone"];
     view.users = nodes.map(|node| (node.to_owned(), vec![pod(node, "a", 1)])).into();
@@ -90,14 +90,15 @@ fn a_shared_volume_goes_to_all_nodes_that_are_there() {
 }
 
 #[test]
-fn a_node_is_told_once_what_it_may_mount() {
+fn volumes_attached_is_updated_once() {
     let user = pod("p", "a", 1);
     let mut view = view("ReadWriteOnce");
     view.users = [("n1".into(), vec![user.clone()])].into();
     view.attachments = vec![attachment("n1", json!({"attached": true}))];
     let message = "AttachVolume.Attach succeeded for volume \"pv\"".to_owned();
-    let told = Action::Tell(user.clone(), EventType::Normal, "SuccessfulAttachVolume", message);
-    assert_eq!(actions(&view), [Action::Report("n1".into(), true), told]);
+    let event =
+        Action::RecordEvent(user.clone(), EventType::Normal, "SuccessfulAttachVolume", message);
+    assert_eq!(actions(&view), [Action::Report("n1".into(), true), event]);
     view.nodes.insert("n1".into(), node("True", &[], &[NAME]));
     assert_eq!(actions(&view), []);
 
@@ -108,11 +109,11 @@ fn a_node_is_told_once_what_it_may_mount() {
 }
 
 #[test]
-fn what_a_node_has_mounted_is_seized_only_from_one_that_is_lost() {
+fn mounted_volume_is_force_detached_only_from_lost_node() {
     let mut view = view("ReadWriteOnce");
     view.attachments = vec![attachment("n1", json!({"attached": true}))];
     view.unused = [("n1".into(), at(900))].into();
-    let plan = |view: &View, now: i64| Rule.reconcile(view, at(now));
+    let plan = |view: &View, now: i64| Reconciler.reconcile(view, at(now));
     let none = |recheck: Option<u64>| Plan {
         actions: Vec::new(),
         recheck_after: recheck.map(Duration::from_secs),
@@ -122,14 +123,14 @@ fn what_a_node_has_mounted_is_seized_only_from_one_that_is_lost() {
 
     view.nodes.insert("n1".into(), node("Unknown", &[NAME], &[NAME]));
     assert_eq!(plan(&view, 1200), none(Some(60)));
-    let seize = Action::Seize(view.attachments[0].clone());
+    let seize = Action::ForceDetach(view.attachments[0].clone());
     assert_eq!(plan(&view, 1260).actions, std::slice::from_ref(&seize));
 
-    let mut given_up = Node::clone(&view.nodes["n1"]);
+    let mut out_of_service = Node::clone(&view.nodes["n1"]);
     let taint =
         json!({"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]});
-    given_up.spec = serde_json::from_value(taint).unwrap();
-    view.nodes.insert("n1".into(), given_up.into());
+    out_of_service.spec = serde_json::from_value(taint).unwrap();
+    view.nodes.insert("n1".into(), out_of_service.into());
     assert_eq!(plan(&view, 1000).actions, [seize]);
 
     view.nodes.remove("n1");
@@ -137,7 +138,7 @@ fn what_a_node_has_mounted_is_seized_only_from_one_that_is_lost() {
 }
 
 #[test]
-fn a_pod_needs_its_volumes_until_nothing_of_it_runs() {
+fn pod_needs_volumes_until_its_containers_have_stopped() {
     let needs = |deleted: bool, phase: &str, state: Value| {
         let deleted = deleted.then_some("2020-01-01T00:00:00Z");
         let containers = json!([{"name": "c", "image": "i", "imageID": "", "ready": false,

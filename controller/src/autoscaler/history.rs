@@ -16,10 +16,10 @@ pub struct History {
 impl History {
     /// The history of a target first seen with `current` replicas. If the status `reported` another number, a former
     /// leader may have scaled it and crashed before updating the status; that counts as a change made now.
-    pub fn new(current: i32, told: Option<i32>, now: Timestamp) -> Self {
+    pub fn new(current: i32, reported: Option<i32>, now: Timestamp) -> Self {
         let mut history = History { recommended: vec![(now, current)], changes: Vec::new() };
-        if let Some(told) = told.filter(|told| *told != current) {
-            history.scaled(told, current, now);
+        if let Some(reported) = reported.filter(|told| *told != current) {
+            history.scaled(reported, current, now);
         }
         history
     }

@@ -9,30 +9,31 @@ use k8s_openapi::api::autoscaling::v2::{
 /// Default stabilization window for scaling down.
 const DOWN_WINDOW_SECONDS: i32 = 300;
 /// Without a behavior, a target at most doubles in one step, …
-const MOST_GROWTH: i32 = 2;
+const SCALE_UP_LIMIT_FACTOR: i32 = 2;
 /// … but may always grow to this many pods.
-const ALWAYS_ALLOWED: i32 = 4;
+const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
 /// A reason with its message, as conditions carry them.
-pub(super) type Why = (&'static str, &'static str);
+pub(super) type ReasonMessage = (&'static str, &'static str);
 
-const WITHIN: Why = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_MANY: Why =
+const WITHIN: ReasonMessage =
+    ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_MANY: ReasonMessage =
     ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: Why =
+const TOO_FEW: ReasonMessage =
     ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const UP_TOO_FAST: Why =
+const UP_TOO_FAST: ReasonMessage =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const DOWN_TOO_FAST: Why = (
+const DOWN_TOO_FAST: ReasonMessage = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const UP_STABILIZED: Why = (
+const READY: ReasonMessage = ("ReadyForNewScale", "recommended size matches current size");
+const UP_STABILIZED: ReasonMessage = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Why = (
+const DOWN_STABILIZED: ReasonMessage = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent \
      recommendation",
@@ -42,8 +43,8 @@ const DOWN_STABILIZED: Why = (
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub current: i32,
-    pub least: i32,
-    pub most: i32,
+    pub min: i32,
+    pub max: i32,
 }
 
 /// A recommendation after stabilization and limits.
@@ -51,9 +52,9 @@ pub(super) struct Bounds {
 pub(super) struct Limited {
     pub replicas: i32,
     /// Whether recent recommendations held it back.
-    pub stabilized: Why,
+    pub stabilized: ReasonMessage,
     /// Whether a bound or a policy changed it, and which.
-    pub limited: (bool, Why),
+    pub limited: (bool, ReasonMessage),
 }
 
 /// Limits the latest recommendation.
@@ -68,7 +69,7 @@ pub(super) fn limit(
         None => {
             let recent = history.recommended(DOWN_WINDOW_SECONDS, now);
             let stable = recent.fold(recommended, i32::max);
-            (stable, DOWN_STABILIZED, simply(bounds, stable))
+            (stable, DOWN_STABILIZED, by_default_limits(bounds, stable))
         }
         Some(behavior) => {
             let stable = stabilize(behavior, bounds.current, recommended, history, now);
@@ -101,12 +102,12 @@ fn stabilize(
 }
 
 /// Applies the limits for an autoscaler without `behavior`.
-fn simply(bounds: Bounds, wanted: i32) -> (i32, Why) {
-    let fastest = bounds.current.saturating_mul(MOST_GROWTH).max(ALWAYS_ALLOWED);
+fn by_default_limits(bounds: Bounds, wanted: i32) -> (i32, ReasonMessage) {
+    let fastest = bounds.current.saturating_mul(SCALE_UP_LIMIT_FACTOR).max(SCALE_UP_LIMIT_MINIMUM);
     let (most, why) =
-        if bounds.most > fastest { (fastest, UP_TOO_FAST) } else { (bounds.most, TOO_MANY) };
-    if wanted < bounds.least {
-        (bounds.least, TOO_FEW)
+        if bounds.max > fastest { (fastest, UP_TOO_FAST) } else { (bounds.max, TOO_MANY) };
+    if wanted < bounds.min {
+        (bounds.min, TOO_FEW)
     } else if wanted > most {
         (most, why)
     } else {
@@ -120,7 +121,7 @@ fn by_policies(
     wanted: i32,
     history: &History,
     now: Timestamp,
-) -> (i32, Why) {
+) -> (i32, ReasonMessage) {
     let reach = |rules: &Option<HPAScalingRules>, up| match rules {
         Some(rules) => reach(rules, up, bounds.current, history, now),
         None if up => i32::MAX,
@@ -129,12 +130,12 @@ fn by_policies(
     if wanted > bounds.current {
         let fastest = reach(&behavior.scale_up, true).max(bounds.current);
         let (most, why) =
-            if bounds.most > fastest { (fastest, UP_TOO_FAST) } else { (bounds.most, TOO_MANY) };
+            if bounds.max > fastest { (fastest, UP_TOO_FAST) } else { (bounds.max, TOO_MANY) };
         if wanted > most { (most, why) } else { (wanted, WITHIN) }
     } else if wanted < bounds.current {
         let fastest = reach(&behavior.scale_down, false).min(bounds.current);
         let (least, why) =
-            if bounds.least < fastest { (fastest, DOWN_TOO_FAST) } else { (bounds.least, TOO_FEW) };
+            if bounds.min < fastest { (fastest, DOWN_TOO_FAST) } else { (bounds.min, TOO_FEW) };
         if wanted < least { (least, why) } else { (wanted, WITHIN) }
     } else {
         (wanted, WITHIN)

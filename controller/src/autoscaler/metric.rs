@@ -37,7 +37,7 @@ pub enum Reading {
 
 /// The state of the target against which a metric is evaluated.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Around<'a> {
+pub(super) struct TargetState<'a> {
     pub namespace: &'a str,
     pub pods: &'a [Arc<Pod>],
     /// The target's `spec.replicas`.
@@ -58,7 +58,7 @@ pub(super) struct Proposal {
 
 /// Why a metric yields no proposal.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct MetricError {
     pub reason: &'static str,
     pub message: String,
     /// The prefix of the message in the summary of all metrics.
@@ -72,8 +72,8 @@ type Found = Result<(i32, MetricValueStatus, String), String>;
 pub(super) fn propose(
     metric: &MetricSpec,
     reading: Read<'_>,
-    around: Around<'_>,
-) -> Result<Proposal, Fault> {
+    around: TargetState<'_>,
+) -> Result<Proposal, MetricError> {
     let found = if let Some(r) = &metric.resource {
         resource(&r.name, None, &r.target, reading, around)
     } else if let Some(r) = &metric.container_resource {
@@ -92,8 +92,8 @@ pub(super) fn propose(
             Ok(Proposal { replicas, metric: name, status: status(metric, &current) })
         }
         Err(message) => {
-            let (reason, prefix) = blamed(metric);
-            Err(Fault { reason, message, prefix })
+            let (reason, prefix) = failure_reason(metric);
+            Err(MetricError { reason, message, prefix })
         }
     }
 }
@@ -127,7 +127,7 @@ fn status(metric: &MetricSpec, current: &MetricValueStatus) -> MetricStatus {
 }
 
 /// The reason for a metric's failure, and the prefix for the summary of all metrics.
-fn blamed(metric: &MetricSpec) -> (&'static str, String) {
+fn failure_reason(metric: &MetricSpec) -> (&'static str, String) {
     if let Some(r) = &metric.resource {
         let prefix = format!("failed to get {} resource metric value: ", r.name);
         ("FailedGetResourceMetric", prefix)
@@ -174,7 +174,7 @@ fn resource(
     container: Option<&str>,
     target: &MetricTarget,
     reading: Read<'_>,
-    around: Around<'_>,
+    around: TargetState<'_>,
 ) -> Found {
     let what = if target.average_value.is_some() { "usage" } else { "utilization" };
     let failed = |why| format!("failed to get {name} {what}: {why}");
@@ -208,7 +208,7 @@ fn resource(
     Ok((replicas, current, metric))
 }
 
-fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: Around<'_>) -> Found {
+fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
     let name = &source.metric.name;
     let samples = samples(reading).map_err(|why| format!("unable to get metric {name}: {why}"))?;
     let counted = Counted::new(around.pods, samples, false, around.now)?;
@@ -217,7 +217,7 @@ fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: Around<'_>) -> 
     Ok((replicas, average(usage.average), format!("pods metric {name}")))
 }
 
-fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: Around<'_>) -> Found {
+fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
     let (name, object) = (&source.metric.name, &source.described_object);
     // The odd argument order is upstream's, so that searches for the message match.
     let unread = |why| {
@@ -242,8 +242,8 @@ fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: Around<'_>)
     }
 }
 
-fn external(source: &ExternalMetricSource, reading: Read<'_>, around: Around<'_>) -> Found {
-    let (name, selector) = (&source.metric.name, shown(source.metric.selector.as_ref()));
+fn external(source: &ExternalMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
+    let (name, selector) = (&source.metric.name, format_selector(source.metric.selector.as_ref()));
     let unread = |why| {
         format!("unable to get external metric {}/{name}/{selector}: {why}", around.namespace)
     };
@@ -264,7 +264,7 @@ fn external(source: &ExternalMetricSource, reading: Read<'_>, around: Around<'_>
 }
 
 /// The ready pods multiplied by the usage ratio; when scaled to zero, the ratio itself.
-fn by_value(total: i64, target: i64, around: Around<'_>) -> Result<i32, String> {
+fn by_value(total: i64, target: i64, around: TargetState<'_>) -> Result<i32, String> {
     let ratio = total as f64 / target as f64;
     if around.wanted == 0 {
         return Ok(whole(ratio));
@@ -282,7 +282,7 @@ fn by_value(total: i64, target: i64, around: Around<'_>) -> Result<i32, String> 
 }
 
 /// The replicas needed to bring the per-pod average to the target.
-fn by_average(total: i64, target: i64, around: Around<'_>) -> (i32, MetricValueStatus) {
+fn by_average(total: i64, target: i64, around: TargetState<'_>) -> (i32, MetricValueStatus) {
     let needed = total as f64 / target as f64;
     let is_covered = around.tolerance.covers(needed / f64::from(around.present));
     let share = (total as f64 / f64::from(around.present.max(1))).ceil() as i64;
@@ -308,11 +308,11 @@ fn value(milli: i64) -> MetricValueStatus {
 }
 
 fn identified(metric: &MetricIdentifier) -> String {
-    format!("external metric {}({})", metric.name, shown(metric.selector.as_ref()))
+    format!("external metric {}({})", metric.name, format_selector(metric.selector.as_ref()))
 }
 
 /// Formats a selector as upstream's messages do.
-fn shown(selector: Option<&LabelSelector>) -> String {
+fn format_selector(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".into() };
     let labels = selector.match_labels.iter().flatten();
     let labels: String = labels.map(|(key, value)| format!("{key}: {value},")).collect();

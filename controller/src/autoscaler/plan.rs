@@ -2,8 +2,8 @@
 
 use super::history::History;
 use super::limit::{Bounds, limit};
-use super::metric::{Around, Fault, Reading, propose};
-use super::status::{ABLE, ACTIVE, Draft, EMPTIED, LIMITED};
+use super::metric::{MetricError, Reading, TargetState, propose};
+use super::status::{ABLE, ACTIVE, Draft, LIMITED, SCALED_TO_ZERO};
 use super::target::Target;
 use super::usage::Tolerance;
 use crate::common::{after, namespace};
@@ -17,7 +17,7 @@ use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
 /// How often each autoscaler is synced.
-const PERIOD: Duration = Duration::from_secs(15);
+const SYNC_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
 pub struct View {
@@ -28,39 +28,39 @@ pub struct View {
 
 /// Read scale and metrics, and [`decide`].
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Look;
+pub struct Evaluate;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Record an event.
-    Tell { warning: bool, reason: &'static str, message: String },
+    RecordEvent { warning: bool, reason: &'static str, message: String },
     /// Merge this into the status.
     PatchStatus(Value),
 }
 
 fn warn(reason: &'static str, message: String) -> Action {
-    Action::Tell { warning: true, reason, message }
+    Action::RecordEvent { warning: true, reason, message }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
-    type Action = Look;
+    type Action = Evaluate;
 
     /// If a former leader has just scaled the target, waits one interval before the next step.
-    fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Look> {
+    fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Evaluate> {
         let mut plan = Plan::none();
         let status = view.autoscaler.status.as_ref();
         let scaled = status.and_then(|status| status.last_scale_time.as_ref()).map(|at| at.0);
-        let period = SignedDuration::try_from(PERIOD).unwrap_or_default();
+        let period = SignedDuration::try_from(SYNC_INTERVAL).unwrap_or_default();
         let due = scaled.filter(|at| *at <= now && !view.is_known).map(|at| after(at, period));
         match due.filter(|due| *due > now) {
             Some(due) => plan.recheck_at(due, now),
             None => {
-                plan.push(Look);
-                plan.recheck(PERIOD);
+                plan.push(Evaluate);
+                plan.recheck(SYNC_INTERVAL);
             }
         }
         plan
@@ -69,13 +69,13 @@ impl Reconcile for Rule {
 
 /// What one sync has read.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct Observation {
     pub autoscaler: Arc<HorizontalPodAutoscaler>,
     pub target: Target,
     /// The target's pods.
     pub pods: Vec<Arc<Pod>>,
     /// The autoscalers of these pods, if there are several.
-    pub rivals: Vec<ObjectKey>,
+    pub competitors: Vec<ObjectKey>,
     /// The reading of each metric in the spec.
     pub readings: Vec<Result<Reading, String>>,
 }
@@ -97,7 +97,7 @@ pub struct Rescale {
     pub to: i32,
     why: String,
     /// Whether this scales to zero, from where only the autoscaler will scale the target up again.
-    empties: bool,
+    scales_to_zero: bool,
     status: Draft,
 }
 
@@ -110,15 +110,15 @@ pub fn without_scale(
     let mut status = Draft::new(autoscaler, now);
     let message = format!("the HPA controller was unable to get the target's current scale: {why}");
     status.set(ABLE, false, ("FailedGetScale", &message));
-    let told = warn("FailedGetScale", why.into());
-    [told].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
+    let event = warn("FailedGetScale", why.into());
+    [event].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
 }
 
 /// What determines the replica count.
 #[derive(Debug, PartialEq)]
 pub(super) enum By {
     /// Nothing: scaling is disabled because the target has zero replicas.
-    Nobody,
+    Disabled,
     /// `minReplicas` or `maxReplicas`, which the current count violates.
     Bound(i32, &'static str),
     Metrics,
@@ -126,10 +126,14 @@ pub(super) enum By {
 
 /// What determines the replica count of a target with `current` replicas.
 pub(super) fn decided_by(autoscaler: &HorizontalPodAutoscaler, current: i32) -> By {
-    let (spec, least) = (&autoscaler.spec, least(&autoscaler.spec));
+    let (spec, least) = (&autoscaler.spec, min_replicas(&autoscaler.spec));
     if current == 0 {
-        let emptied = Draft::new(autoscaler, Timestamp::MIN).is(EMPTIED);
-        return if emptied && (least != 0 || can_wake(spec)) { By::Metrics } else { By::Nobody };
+        let emptied = Draft::new(autoscaler, Timestamp::MIN).is(SCALED_TO_ZERO);
+        return if emptied && (least != 0 || can_scale_from_zero(spec)) {
+            By::Metrics
+        } else {
+            By::Disabled
+        };
     }
     if current > spec.max_replicas {
         By::Bound(spec.max_replicas, "Current number of replicas above Spec.MaxReplicas")
@@ -142,26 +146,26 @@ pub(super) fn decided_by(autoscaler: &HorizontalPodAutoscaler, current: i32) -> 
 
 const BELOW: &str = "Current number of replicas below Spec.MinReplicas";
 
-fn least(spec: &HorizontalPodAutoscalerSpec) -> i32 {
+fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
 /// Whether the spec has an object or external metric, which exists even without pods.
-fn can_wake(spec: &HorizontalPodAutoscalerSpec) -> bool {
+fn can_scale_from_zero(spec: &HorizontalPodAutoscalerSpec) -> bool {
     spec.metrics.iter().flatten().any(|m| m.object.is_some() || m.external.is_some())
 }
 
 /// Computes the outcome of a sync and records the recommendation in `history`.
-pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
+pub fn decide(seen: &Observation, history: &mut History, now: Timestamp) -> Decision {
     let (current, mut status) = (seen.target.wanted, Draft::new(&seen.autoscaler, now));
     let able = "the HPA controller was able to get the target's current scale";
     status.set(ABLE, true, ("SucceededGetScale", able));
-    if current > 0 && status.is(EMPTIED) {
-        status.emptied(false);
+    if current > 0 && status.is(SCALED_TO_ZERO) {
+        status.set_scaled_to_zero(false);
     }
     let (mut actions, mut metrics) = (Vec::new(), Vec::new());
     let (to, why) = match decided_by(&seen.autoscaler, current) {
-        By::Nobody => {
+        By::Disabled => {
             let why = "scaling is disabled since the replica count of the target is zero";
             status.set(ACTIVE, false, ("ScalingDisabled", why));
             (current, String::new())
@@ -184,23 +188,26 @@ pub fn decide(seen: &Seen, history: &mut History, now: Timestamp) -> Decision {
         return Decision { actions, rescale: None };
     }
     let spec = &seen.autoscaler.spec;
-    let empties = to == 0 && least(spec) == 0 && can_wake(spec);
+    let empties = to == 0 && min_replicas(spec) == 0 && can_scale_from_zero(spec);
     if empties {
-        status.emptied(true);
+        status.set_scaled_to_zero(true);
     }
-    Decision { actions, rescale: Some(Rescale { from: current, to, why, empties, status }) }
+    Decision {
+        actions,
+        rescale: Some(Rescale { from: current, to, why, scales_to_zero: empties, status }),
+    }
 }
 
 /// Returns the highest proposal and its metric. Failed metrics are reported as events, and prevent scaling down.
 fn measure(
-    seen: &Seen,
+    seen: &Observation,
     status: &mut Draft,
     metrics: &mut Vec<MetricStatus>,
     actions: &mut Vec<Action>,
     now: Timestamp,
 ) -> Result<(i32, String), String> {
     check_selector(seen, status, actions)?;
-    let around = Around {
+    let around = TargetState {
         namespace: namespace(&seen.autoscaler.metadata),
         pods: &seen.pods,
         wanted: seen.target.wanted,
@@ -209,7 +216,7 @@ fn measure(
         now,
     };
     let specs = seen.autoscaler.spec.metrics.as_deref().unwrap_or_default();
-    let (mut most, mut faults): (Option<(i32, String)>, _) = (None, Vec::new());
+    let (mut most, mut errors): (Option<(i32, String)>, _) = (None, Vec::new());
     for (spec, reading) in specs.iter().zip(&seen.readings) {
         match propose(spec, reading.as_ref(), around) {
             Ok(found) => {
@@ -218,34 +225,34 @@ fn measure(
                 }
                 metrics.push(found.status);
             }
-            Err(fault) => {
-                actions.push(warn(fault.reason, fault.message.clone()));
-                faults.push(fault);
+            Err(error) => {
+                actions.push(warn(error.reason, error.message.clone()));
+                errors.push(error);
                 // Keep an empty entry, since clients match metrics by index.
                 metrics.push(MetricStatus::default());
             }
         }
     }
-    let safe = most.filter(|most| faults.is_empty() || most.0 >= seen.target.wanted);
-    safe.ok_or_else(|| invalid(&faults, specs.len(), status)).inspect(|(_, metric)| {
+    let safe = most.filter(|most| errors.is_empty() || most.0 >= seen.target.wanted);
+    safe.ok_or_else(|| invalid(&errors, specs.len(), status)).inspect(|(_, metric)| {
         let what = "the HPA was able to successfully calculate a replica count from";
         status.set(ACTIVE, true, ("ValidMetricFound", &format!("{what} {metric}")));
     })
 }
 
 /// Sets the condition and returns the message for too many failed metrics, using the first failure.
-fn invalid(faults: &[Fault], all: usize, status: &mut Draft) -> String {
-    let Some(first) = faults.first() else { return "no metrics are specified".into() };
+fn invalid(errors: &[MetricError], all: usize, status: &mut Draft) -> String {
+    let Some(first) = errors.first() else { return "no metrics are specified".into() };
     let message = format!("the HPA was unable to compute the replica count: {}", first.message);
     status.set(ACTIVE, false, (first.reason, &message));
-    let count = format!("{} invalid out of {all}", faults.len());
+    let count = format!("{} invalid out of {all}", errors.len());
     let first = format!("{}{}", first.prefix, first.message);
     format!("invalid metrics ({count}), first error is: {first}")
 }
 
 /// The target must have a valid selector, and no other autoscaler may select its pods.
 fn check_selector(
-    seen: &Seen,
+    seen: &Observation,
     status: &mut Draft,
     actions: &mut Vec<Action>,
 ) -> Result<(), String> {
@@ -259,7 +266,7 @@ fn check_selector(
     let (reason, message) = if let Err(error) = LabelSelector::parse(selector) {
         let what = "couldn't convert selector into a corresponding internal selector object";
         ("InvalidSelector", format!("{what}: {}", error.0))
-    } else if let [one, other, ..] = seen.rivals.as_slice() {
+    } else if let [one, other, ..] = seen.competitors.as_slice() {
         let who = format!("controlled by more than one HPA (e.g. [{one} {other}])");
         ("AmbiguousSelector", format!("pods by selector {selector} are {who}"))
     } else {
@@ -272,14 +279,14 @@ fn check_selector(
 
 /// Applies bounds, windows and policies to a metric's proposal; returns the replica count and the reason.
 fn limited(
-    seen: &Seen,
+    seen: &Observation,
     (wanted, metric): (i32, &str),
     status: &mut Draft,
     history: &mut History,
     now: Timestamp,
 ) -> (i32, String) {
     let (spec, current) = (&seen.autoscaler.spec, seen.target.wanted);
-    let bounds = Bounds { current, least: least(spec), most: spec.max_replicas };
+    let bounds = Bounds { current, min: min_replicas(spec), max: spec.max_replicas };
     let left = limit(spec.behavior.as_ref(), bounds, wanted, history, now);
     history.recommend(wanted, now);
     status.set(ABLE, true, left.stabilized);
@@ -290,8 +297,8 @@ fn limited(
         std::cmp::Ordering::Equal => String::new(),
     };
     // A target at zero is scaled up once `minReplicas` no longer allows zero.
-    if current == 0 && left.replicas < bounds.least {
-        return (bounds.least, if why.is_empty() { BELOW.into() } else { why });
+    if current == 0 && left.replicas < bounds.min {
+        return (bounds.min, if why.is_empty() { BELOW.into() } else { why });
     }
     (left.replicas, why)
 }
@@ -300,22 +307,22 @@ impl Rescale {
     /// The status to write before the scale. If the leader crashed between scaling to zero and recording that, the next
     /// leader would consider scaling disabled and never scale the target up.
     pub fn announcement(&self) -> Option<Value> {
-        self.empties.then(|| self.status.conditions())
+        self.scales_to_zero.then(|| self.status.conditions())
     }
 
     /// The actions that report the result of writing the scale.
     pub fn done(self, result: Result<(), String>) -> Vec<Action> {
-        let Rescale { to, why, empties, mut status, .. } = self;
-        let told = match result {
+        let Rescale { to, why, scales_to_zero: empties, mut status, .. } = self;
+        let event = match result {
             Ok(()) => {
                 let message =
                     format!("the HPA controller was able to update the target scale to {to}");
                 status.set(ABLE, true, ("SucceededRescale", &message));
-                status.emptied(empties);
+                status.set_scaled_to_zero(empties);
                 status.desire(to);
                 status.scaled();
                 let message = format!("New size: {to}; reason: {why}");
-                Action::Tell { warning: false, reason: "SuccessfulRescale", message }
+                Action::RecordEvent { warning: false, reason: "SuccessfulRescale", message }
             }
             Err(error) => {
                 let message =
@@ -324,6 +331,6 @@ impl Rescale {
                 warn("FailedRescale", format!("New size: {to}; reason: {why}; error: {error}"))
             }
         };
-        [told].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
+        [event].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
     }
 }

@@ -115,7 +115,8 @@ fn whole_request(pod: &Pod, whole: &ResourceRequirements, resource: &str) -> Res
     if let Some(request) = request(Some(whole), resource) {
         return Ok(request);
     }
-    let each = working(pod).filter_map(|container| request(container.resources.as_ref(), resource));
+    let each =
+        long_running(pod).filter_map(|container| request(container.resources.as_ref(), resource));
     each.reduce(i64::saturating_add).ok_or_else(|| {
         format!("missing pod-level request for {resource} in Pod {}", name(&pod.metadata))
     })
@@ -125,7 +126,7 @@ fn containers_request(pod: &Pod, container: Option<&str>, resource: &str) -> Res
     let pod_name = name(&pod.metadata);
     let wanted = |c: &&Container| container.is_none_or(|wanted| wanted == c.name);
     let mut sum = None;
-    for found in working(pod).filter(wanted) {
+    for found in long_running(pod).filter(wanted) {
         let request = request(found.resources.as_ref(), resource).ok_or_else(|| {
             format!("missing request for {resource} in container {} of Pod {pod_name}", found.name)
         })?;
@@ -138,7 +139,7 @@ fn containers_request(pod: &Pod, container: Option<&str>, resource: &str) -> Res
 }
 
 /// The regular and sidecar containers.
-fn working(pod: &Pod) -> impl Iterator<Item = &Container> {
+fn long_running(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();
     let sidecars = init.filter(|c| c.restart_policy.as_deref() == Some("Always"));

@@ -15,7 +15,7 @@ const CUSTOM: &str = "custom.metrics.k8s.io";
 /// The supported versions of the custom metrics API.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
 /// The sample window if the response specifies none.
-const WINDOW: SignedDuration = SignedDuration::from_mins(1);
+const DEFAULT_WINDOW: SignedDuration = SignedDuration::from_mins(1);
 
 /// Reads metrics for the pods of one target.
 #[derive(Clone, Copy)]
@@ -144,8 +144,9 @@ impl Reader<'_> {
         query: &[(&str, &str)],
         what: &str,
     ) -> Result<Vec<Value>, String> {
-        let said = query.iter().filter(|(_, value)| !value.is_empty());
-        let query: Vec<_> = said.map(|(key, value)| format!("{key}={}", escape(value))).collect();
+        let non_empty = query.iter().filter(|(_, value)| !value.is_empty());
+        let query: Vec<_> =
+            non_empty.map(|(key, value)| format!("{key}={}", escape(value))).collect();
         let request = http::Request::get(format!("{path}?{}", query.join("&"))).body(Vec::new());
         let request = request.map_err(|error| error.to_string())?;
         match self.client.request::<Value>(request).await {
@@ -153,13 +154,13 @@ impl Reader<'_> {
                 Value::Array(items) => Ok(items),
                 _ => Ok(Vec::new()),
             },
-            Err(error) => Err(told(error, what)),
+            Err(error) => Err(describe_error(error, what)),
         }
     }
 }
 
 /// Formats an error as upstream does, including when a proxy responds without a `Status`.
-fn told(error: Error, what: &str) -> String {
+fn describe_error(error: Error, what: &str) -> String {
     let code = match &error {
         Error::Api(status) if status.reason == "Failed to parse error data" => status.code,
         _ => 0,
@@ -179,13 +180,13 @@ fn selector_of(metric: &MetricIdentifier) -> Result<String, String> {
 /// A pod's usage of a resource; `None` unless every selected container reports it.
 fn usage(pod: &Value, resource: &str, container: Option<&str>) -> Option<i64> {
     let all = pod["containers"].as_array()?;
-    let asked = all.iter().filter(|c| container.is_none_or(|name| c["name"] == name));
-    let each = asked.map(|c| c["usage"].get(resource).map(milli));
+    let selected = all.iter().filter(|c| container.is_none_or(|name| c["name"] == name));
+    let each = selected.map(|c| c["usage"].get(resource).map(milli));
     each.reduce(|sum, more| Some(sum?.saturating_add(more?)))?
 }
 
 fn custom_sample(item: &Value) -> Option<(String, Sample)> {
-    let window = item["windowSeconds"].as_i64().map_or(WINDOW, SignedDuration::from_secs);
+    let window = item["windowSeconds"].as_i64().map_or(DEFAULT_WINDOW, SignedDuration::from_secs);
     let sample = Sample { milli: milli(&item["value"]), at: time(&item["timestamp"]), window };
     Some((item["describedObject"]["name"].as_str()?.to_owned(), sample))
 }

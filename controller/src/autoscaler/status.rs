@@ -15,7 +15,7 @@ pub(super) const ACTIVE: &str = "ScalingActive";
 /// Whether a bound or a policy changed that number.
 pub(super) const LIMITED: &str = "ScalingLimited";
 /// Whether the autoscaler scaled the target to zero; a target that another client scaled to zero stays there.
-pub(super) const EMPTIED: &str = "ScaledToZero";
+pub(super) const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// The old status and the new one being built.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,12 +55,12 @@ impl Draft {
         found.message = Some(message.into());
     }
 
-    pub(super) fn emptied(&mut self, is: bool) {
+    pub(super) fn set_scaled_to_zero(&mut self, is: bool) {
         let why = match is {
             true => ("ScaledToZero", "the HPA controller scaled the workload to zero"),
             false => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
         };
-        self.set(EMPTIED, is, why);
+        self.set(SCALED_TO_ZERO, is, why);
     }
 
     /// Records the current replicas and metrics.

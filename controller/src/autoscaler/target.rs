@@ -131,7 +131,7 @@ mod tests {
 
     /// Scales from 2 to 4 while another writer gets in first and leaves `between`. Returns the result and the resource
     /// versions of the attempted writes.
-    async fn overtaken(between: i32) -> (Result<(), String>, Vec<String>) {
+    async fn write_with_conflict(between: i32) -> (Result<(), String>, Vec<String>) {
         let written: Arc<Mutex<Vec<String>>> = Arc::default();
         let log = Arc::clone(&written);
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -167,9 +167,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_number_that_was_seen_is_overwritten() {
-        assert_eq!(overtaken(2).await, (Ok(()), vec!["1".to_owned(), "2".to_owned()]));
+    async fn scale_write_is_retried_only_if_replicas_are_unchanged() {
+        assert_eq!(write_with_conflict(2).await, (Ok(()), vec!["1".to_owned(), "2".to_owned()]));
         let conflict = Err("it has been modified".to_owned());
-        assert_eq!(overtaken(7).await, (conflict, vec!["1".to_owned()]));
+        assert_eq!(write_with_conflict(7).await, (conflict, vec!["1".to_owned()]));
     }
 }

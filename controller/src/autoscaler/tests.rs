@@ -1,8 +1,8 @@
 //! Tests of the autoscaler's decisions, asserting complete action lists.
 
 use super::{
-    Action, Decision, History, Look, Reading, Rule, Sample, Seen, Target, View, decide,
-    without_scale,
+    Action, Decision, Evaluate, History, Observation, Reading, Reconciler, Sample, Target, View,
+    decide, without_scale,
 };
 use crate::testing::at;
 use jiff::SignedDuration;
@@ -43,22 +43,22 @@ fn samples(all: &[(&str, i64)]) -> Result<Reading, String> {
 }
 
 /// An autoscaler between 1 and 10, whose target has two ready pods.
-fn seen(metrics: &[Value], readings: Vec<Result<Reading, String>>) -> Seen {
+fn seen(metrics: &[Value], readings: Vec<Result<Reading, String>>) -> Observation {
     let mut target = Target::default();
     (target.wanted, target.present, target.selector) = (2, 2, "app=web".into());
     let autoscaler = json!({"metadata": {"name": "web", "namespace": "shop", "generation": 3},
         "spec": {"minReplicas": 1, "maxReplicas": 10, "metrics": metrics,
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
-    Seen {
+    Observation {
         autoscaler: Arc::new(serde_json::from_value(autoscaler).unwrap()),
         target,
         pods: vec![working("a", 0), working("b", 0)],
-        rivals: Vec::new(),
+        competitors: Vec::new(),
         readings,
     }
 }
 
-impl Seen {
+impl Observation {
     /// Merges a patch into the autoscaler.
     fn with(mut self, patch: Value) -> Self {
         fn merge(to: &mut Value, from: Value) {
@@ -88,8 +88,8 @@ impl Seen {
     }
 }
 
-fn told(warning: bool, reason: &'static str, message: &str) -> Action {
-    Action::Tell { warning, reason, message: message.into() }
+fn event(warning: bool, reason: &'static str, message: &str) -> Action {
+    Action::RecordEvent { warning, reason, message: message.into() }
 }
 
 fn condition(name: &str, status: &str, reason: &str, message: &str) -> Value {
@@ -100,22 +100,22 @@ fn condition(name: &str, status: &str, reason: &str, message: &str) -> Value {
 const GOT_SCALE: &str = "the HPA controller was able to get the target's current scale";
 
 #[test]
-fn an_autoscaler_is_looked_at_every_15_seconds() {
+fn autoscaler_is_synced_every_15_seconds() {
     let scaled = seen(&[], vec![]).with(json!({"status": {"lastScaleTime": at(NOW).to_string()}}));
     let view = |is_known| View { autoscaler: scaled.autoscaler.clone(), is_known };
     let every = Some(Duration::from_secs(15));
-    let look = Plan { actions: vec![Look], recheck_after: every };
-    assert_eq!(Rule.reconcile(&view(true), at(NOW + 5)), look);
+    let look = Plan { actions: vec![Evaluate], recheck_after: every };
+    assert_eq!(Reconciler.reconcile(&view(true), at(NOW + 5)), look);
     // A new leader waits for the former leader's last step to take effect.
     let wait = Plan { actions: vec![], recheck_after: Some(Duration::from_secs(10)) };
-    assert_eq!(Rule.reconcile(&view(false), at(NOW + 5)), wait);
-    assert_eq!(Rule.reconcile(&view(false), at(NOW + 15)), look);
+    assert_eq!(Reconciler.reconcile(&view(false), at(NOW + 5)), wait);
+    assert_eq!(Reconciler.reconcile(&view(false), at(NOW + 15)), look);
     // A clock that went backwards does not block the sync.
-    assert_eq!(Rule.reconcile(&view(false), at(NOW - 500)), look);
+    assert_eq!(Reconciler.reconcile(&view(false), at(NOW - 500)), look);
 }
 
 #[test]
-fn busy_pods_get_company_and_the_status_says_why() {
+fn high_utilization_scales_up_and_updates_status() {
     let busy = seen(&[cpu(50)], vec![samples(&[("a", 80), ("b", 100)])]);
     let Decision { actions, rescale } = busy.decide();
     assert_eq!(actions, []);
@@ -143,7 +143,7 @@ fn busy_pods_get_company_and_the_status_says_why() {
     let scaled = "the HPA controller was able to update the target scale to 4";
     let not_zero = "the HPA controller did not scale the workload to zero";
     let expected = [
-        told(false, "SuccessfulRescale", &format!("New size: 4; reason: {metric} above target")),
+        event(false, "SuccessfulRescale", &format!("New size: 4; reason: {metric} above target")),
         status(
             condition("AbleToScale", "True", "SucceededRescale", scaled),
             vec![condition("ScaledToZero", "False", "NotScaledToZero", not_zero)],
@@ -155,22 +155,22 @@ fn busy_pods_get_company_and_the_status_says_why() {
     let message = format!("New size: 4; reason: {metric} above target; error: no");
     let failed = "the HPA controller was unable to update the target scale: no";
     let able = condition("AbleToScale", "False", "FailedUpdateScale", failed);
-    let expected = [told(true, "FailedRescale", &message), status(able, vec![], Value::Null)];
+    let expected = [event(true, "FailedRescale", &message), status(able, vec![], Value::Null)];
     assert_eq!(rescale.done(Err("no".into())), expected);
 }
 
 #[test]
-fn a_target_without_a_scale_is_told() {
+fn unreadable_scale_is_reported() {
     let message = "the HPA controller was unable to get the target's current scale: gone";
     let status =
         json!({"conditions": [condition("AbleToScale", "False", "FailedGetScale", message)]});
-    let expected = [told(true, "FailedGetScale", "gone"), Action::PatchStatus(status)];
+    let expected = [event(true, "FailedGetScale", "gone"), Action::PatchStatus(status)];
     let autoscaler = seen(&[], vec![]).autoscaler;
     assert_eq!(without_scale(&autoscaler, "gone", at(NOW)), expected);
 }
 
 #[test]
-fn a_metric_that_says_nothing_only_keeps_pods() {
+fn failed_metric_blocks_only_scale_down() {
     let unread = || Err("no metrics returned from resource metrics API".to_owned());
     let alone = seen(&[cpu(50)], vec![unread()]).decide();
     let why = "failed to get cpu utilization: unable to get metrics for resource cpu: \
@@ -187,9 +187,9 @@ fn a_metric_that_says_nothing_only_keeps_pods() {
                        failed to get cpu resource metric value: {why}"
     );
     let expected = vec![
-        told(true, "FailedGetResourceMetric", why),
+        event(true, "FailedGetResourceMetric", why),
         Action::PatchStatus(status),
-        told(true, "FailedComputeMetricsReplicas", &sum),
+        event(true, "FailedComputeMetricsReplicas", &sum),
     ];
     assert_eq!(alone, Decision { actions: expected, rescale: None });
 
@@ -201,14 +201,14 @@ fn a_metric_that_says_nothing_only_keeps_pods() {
 }
 
 #[test]
-fn the_metric_that_asks_for_most_wins() {
+fn highest_proposal_wins() {
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "requests"},
         "target": {"type": "AverageValue", "averageValue": "10"}}});
     let readings = vec![samples(&[("a", 50), ("b", 50)]), samples(&[("a", 14_000), ("b", 14_000)])];
     let both = seen(&[cpu(50), pods], readings);
     let rescale = both.decide().rescale.unwrap();
     let message = "New size: 3; reason: pods metric requests above target";
-    assert_eq!(rescale.done(Ok(()))[0], told(false, "SuccessfulRescale", message));
+    assert_eq!(rescale.done(Ok(()))[0], event(false, "SuccessfulRescale", message));
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn usage_near_its_target_changes_nothing() {
 }
 
 #[test]
-fn pods_that_say_nothing_yet_are_taken_for_the_contrary() {
+fn pods_without_metrics_dampen_scaling() {
     let mut seen = seen(&[cpu(50)], vec![samples(&[("a", 100), ("b", 100), ("c", 100)])]);
     assert_eq!(seen.scaled_to(), Some(4));
     // The third pod has just started, so its usage does not count.
@@ -243,7 +243,7 @@ fn pods_that_say_nothing_yet_are_taken_for_the_contrary() {
 }
 
 #[test]
-fn lower_recommendations_have_to_last() {
+fn stabilization_window_delays_scaling() {
     let idle = seen(&[cpu(50)], vec![samples(&[("a", 10), ("b", 10)])]);
     let mut history = History::new(2, None, at(NOW));
     let held = decide(&idle, &mut history, at(NOW + 299));
@@ -296,13 +296,13 @@ fn bounds_come_before_metrics() {
     let rescale = away(12).rescale.unwrap();
     assert_eq!(rescale.to, 10);
     let message = "New size: 10; reason: Current number of replicas above Spec.MaxReplicas";
-    assert_eq!(rescale.done(Ok(()))[0], told(false, "SuccessfulRescale", message));
+    assert_eq!(rescale.done(Ok(()))[0], event(false, "SuccessfulRescale", message));
     let few = seen(&[cpu(50)], vec![]).with(json!({"spec": {"minReplicas": 3}}));
     assert_eq!(few.scaled_to(), Some(3));
 }
 
 #[test]
-fn a_target_that_somebody_emptied_stays_empty() {
+fn manually_zeroed_target_is_not_scaled() {
     let why = "scaling is disabled since the replica count of the target is zero";
     let conditions = [
         condition("AbleToScale", "True", "SucceededGetScale", GOT_SCALE),
@@ -314,7 +314,7 @@ fn a_target_that_somebody_emptied_stays_empty() {
 }
 
 #[test]
-fn an_autoscaler_wakes_what_it_has_emptied() {
+fn autoscaler_scales_up_from_zero_if_it_scaled_to_zero() {
     let target = json!({"type": "Value", "value": "10"});
     let with = |total, least: i32| {
         let seen = seen(&[queue(target.clone())], vec![Ok(Reading::Total(total))]);
@@ -341,9 +341,9 @@ fn an_autoscaler_wakes_what_it_has_emptied() {
 }
 
 #[test]
-fn two_autoscalers_of_the_same_pods_both_stand_still() {
+fn overlapping_autoscalers_do_not_scale() {
     let mut seen = seen(&[cpu(50)], vec![]);
-    seen.rivals = vec![ObjectKey::new("shop", "other"), ObjectKey::new("shop", "web")];
+    seen.competitors = vec![ObjectKey::new("shop", "other"), ObjectKey::new("shop", "web")];
     let message = "pods by selector app=web are controlled by more than one HPA \
                    (e.g. [shop/other shop/web])";
     let conditions = [
@@ -352,9 +352,9 @@ fn two_autoscalers_of_the_same_pods_both_stand_still() {
     ];
     let status = json!({"conditions": conditions, "currentReplicas": 2, "observedGeneration": 3});
     let actions = vec![
-        told(true, "AmbiguousSelector", message),
+        event(true, "AmbiguousSelector", message),
         Action::PatchStatus(status),
-        told(true, "FailedComputeMetricsReplicas", message),
+        event(true, "FailedComputeMetricsReplicas", message),
     ];
     assert_eq!(seen.decide(), Decision { actions, rescale: None });
 }

@@ -18,13 +18,13 @@ pub(super) struct Tolerance {
 
 impl Tolerance {
     pub fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Self {
-        let said = |rules: Option<&HPAScalingRules>| {
+        let specified = |rules: Option<&HPAScalingRules>| {
             let quantity = Quantity::parse(&rules?.tolerance.as_ref()?.0).ok()?;
             Some(quantity.approximate())
         };
         Tolerance {
-            down: said(behavior.and_then(|b| b.scale_down.as_ref())).unwrap_or(TOLERANCE),
-            up: said(behavior.and_then(|b| b.scale_up.as_ref())).unwrap_or(TOLERANCE),
+            down: specified(behavior.and_then(|b| b.scale_down.as_ref())).unwrap_or(TOLERANCE),
+            up: specified(behavior.and_then(|b| b.scale_up.as_ref())).unwrap_or(TOLERANCE),
         }
     }
 

@@ -6,10 +6,10 @@
 //! holds; another one that needs the port waits. The condition [`rkube_api::balancer::CONDITION`] reports the outcome.
 //! A status written by another controller is left alone.
 
+mod controller;
 mod plan;
 mod pool;
 mod service;
-mod shell;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::{settings, settings_store, start};
+pub(crate) use controller::{settings, settings_store, start};
+pub use plan::{Action, Reconciler, View};

@@ -6,7 +6,7 @@ use super::service::{
     prefers_nodes, rank,
 };
 use crate::common::seconds;
-use crate::node::entrances;
+use crate::node::external_addresses;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Node, Service},
@@ -63,7 +63,7 @@ pub enum Action {
         condition: Condition,
     },
     /// Record an event with the condition's reason and message.
-    Tell(Condition),
+    RecordEvent(Condition),
     /// Remove the addresses and the condition from a Service that is no longer a load balancer.
     Clear,
     /// Remove the condition, because another controller serves the Service now.
@@ -71,9 +71,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -117,10 +117,10 @@ fn serve(view: &View, now: Timestamp) -> Plan<Action> {
     if is_written {
         return Plan::none();
     }
-    let is_news = old.is_none_or(|old| old.reason != condition.reason);
-    let tell = is_news.then(|| Action::Tell(condition.clone()));
+    let is_new_reason = old.is_none_or(|old| old.reason != condition.reason);
+    let event = is_new_reason.then(|| Action::RecordEvent(condition.clone()));
     let write = Action::Serve { addresses: addresses.into_iter().collect(), mode, condition };
-    Plan::of([write].into_iter().chain(tell).collect())
+    Plan::of([write].into_iter().chain(event).collect())
 }
 
 /// The conflict message if one of the Service's ports is in use.
@@ -173,7 +173,7 @@ fn ingress_conflict<'a>(view: &'a View, node: &Node) -> Option<(i32, &'a ObjectK
 /// The node addresses on which the Service is exposed.
 fn at_nodes(view: &View) -> Verdict {
     let nodes = view.nodes.iter().map(Arc::as_ref);
-    let all = entrances(nodes.clone());
+    let all = external_addresses(nodes.clone());
     if all.is_empty() {
         let message = "no node accepts external traffic: none is ready, or all have the label \
              node.kubernetes.io/exclude-from-external-load-balancers";
@@ -181,7 +181,7 @@ fn at_nodes(view: &View) -> Verdict {
     }
     let conflict = nodes.clone().find_map(|node| ingress_conflict(view, node));
     let nodes = nodes.filter(|node| ingress_conflict(view, node).is_none());
-    let all = entrances(nodes.clone());
+    let all = external_addresses(nodes.clone());
     if let Some((port, ingress)) = conflict.filter(|_| all.is_empty()) {
         let message = format!(
             "port {port}/TCP on the nodes is in use by Ingresses, including the older {ingress}; use \
@@ -192,7 +192,7 @@ fn at_nodes(view: &View) -> Verdict {
     // A node keeps serving the other ports of a Service if only some are in use, such as 22 beside 80.
     let wanted = ports(&view.service);
     let nodes = nodes.filter(|node| wanted.is_empty() || !wanted.is_subset(&ports_in_use(node)));
-    let all = entrances(nodes.clone());
+    let all = external_addresses(nodes.clone());
     if all.is_empty() {
         let message = "its ports are in use by a process or a Gateway on every node: \
                        free them, or use other ports or an address pool";
@@ -210,7 +210,7 @@ fn at_nodes(view: &View) -> Verdict {
     let has_endpoints = |node: &&Node| {
         node.metadata.name.as_ref().is_some_and(|name| view.with_endpoints.contains(name))
     };
-    let local = entrances(nodes.filter(has_endpoints));
+    let local = external_addresses(nodes.filter(has_endpoints));
     match local.is_empty() {
         true => {
             let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
@@ -257,14 +257,14 @@ pub(super) mod testing {
     }
 
     pub fn decide(view: &View) -> Vec<Action> {
-        Rule.reconcile(view, at(9)).actions
+        Reconciler.reconcile(view, at(9)).actions
     }
 
     /// The addresses and reason that are written, and whether an event is recorded.
     pub fn decided(view: &View) -> (Vec<String>, String, bool) {
         match &decide(view)[..] {
             [Action::Serve { addresses, condition, .. }, rest @ ..] => {
-                assert!(rest.iter().all(|a| *a == Action::Tell(condition.clone())));
+                assert!(rest.iter().all(|a| *a == Action::RecordEvent(condition.clone())));
                 (addresses.clone(), condition.reason.clone(), !rest.is_empty())
             }
             other => panic!("{other:?}"),
@@ -317,7 +317,8 @@ mod tests {
             (service("a", 1, json!({}), json!({})), service("b", 2, json!({}), json!({})));
         assert_eq!(decided(&view(old.clone(), &[&old, &new])).1, "Served");
         let waits = view(new.clone(), &[&old, &new]);
-        let [Action::Serve { addresses, condition, .. }, Action::Tell(_)] = &decide(&waits)[..]
+        let [Action::Serve { addresses, condition, .. }, Action::RecordEvent(_)] =
+            &decide(&waits)[..]
         else {
             panic!("{:?}", decide(&waits));
         };
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_port_keeps_it_though_an_older_service_wants_it() {
+    fn port_holder_keeps_port_against_older_service() {
         let (old, new) =
             (service("a", 1, json!({}), json!({})), service("b", 2, json!({}), json!({})));
         let holds = service("b", 2, json!({}), written(&view(new, &[])));
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clusters_own_ports_are_nobody_elses() {
+    fn control_plane_ports_are_reserved() {
         let ports = |protocol: &str| json!({"ports": [{"port": 6443, "protocol": protocol}]});
         let greedy = view(service("a", 1, ports("TCP"), json!({})), &[]);
         let [Action::Serve { condition, .. }, _] = &decide(&greedy)[..] else { panic!() };
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_classes_and_balancers_are_in_nobodys_way() {
+    fn other_protocols_classes_and_balancers_do_not_conflict() {
         let new = service("b", 2, json!({}), json!({}));
         let vip = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
         for other in [
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_it_another_address_serves_it() {
+    fn condition_is_withdrawn_when_another_controller_assigns_an_address() {
         let mut status = written(&view(service("web", 1, json!({}), json!({})), &[]));
         status["loadBalancer"]["ingress"] = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
         let taken = view(service("web", 1, json!({}), status), &[]);
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_load_balancer_any_more_loses_its_status() {
+    fn status_is_cleared_when_service_type_changes() {
         let status = written(&view(service("web", 1, json!({}), json!({})), &[]));
         let plain = json!({"type": "ClusterIP"});
         assert_eq!(decide(&view(service("web", 1, plain.clone(), status), &[])), [Action::Clear]);

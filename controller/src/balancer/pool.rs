@@ -28,25 +28,29 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
         Ok(pool) => pool,
         // A typo in the pool does not revoke assigned addresses.
         Err(error) => {
-            return has.map_or_else(|| Verdict::none(NO_POOL, format!("{settings}: {error}")), own);
+            return has
+                .map_or_else(|| Verdict::none(NO_POOL, format!("{settings}: {error}")), assigned);
         }
     };
     let (taken, families) = (taken(view), families(&view.service));
     let requested = match requested(view, pool, &taken, &settings) {
         Ok(requested) => requested,
-        Err(refusal) => return refusal,
+        Err(verdict) => return verdict,
     };
     let is_free = |ip: &IpAddr| pool.contains(*ip) && !taken.contains_key(ip);
     let choose = |family: &Family| {
         let partners =
             view.others.iter().filter(|other| sharing(&view.service, other) == Some(Ok(())));
         let in_use = has.into_iter().chain(partners.filter_map(|other| own_addresses(other)));
-        let wishes = requested.iter().copied().chain(in_use.flat_map(Dual::iter));
-        wishes.filter(|ip| Family::of(*ip) == *family).chain(pool.addresses(*family)).find(is_free)
+        let preferred = requested.iter().copied().chain(in_use.flat_map(Dual::iter));
+        preferred
+            .filter(|ip| Family::of(*ip) == *family)
+            .chain(pool.addresses(*family))
+            .find(is_free)
     };
     // A dual-stack Service gets a single IP family if only one is available.
     if let Some(chosen) = Dual::first_of(families.iter().filter_map(choose)) {
-        return own(chosen);
+        return assigned(chosen);
     }
     let message = match families[..] {
         [family] if pool.addresses(family).next().is_none() => {
@@ -72,24 +76,24 @@ fn requested(
     let annotated = annotated.flat_map(|all| all.split(',')).map(|ip| (REQUESTED_IPS, ip.trim()));
     let mut all: Vec<IpAddr> = Vec::new();
     for (source, requested) in field.into_iter().chain(annotated) {
-        let refuse =
+        let reject =
             |reason, why: &str| Err(Verdict::none(reason, format!("{source} {requested} {why}")));
         let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
-            return refuse(NOT_THERE, &format!("is not in the address pool of {settings}"));
+            return reject(NOT_THERE, &format!("is not in the address pool of {settings}"));
         };
         if !families(&view.service).contains(&Family::of(ip)) {
-            return refuse(NOT_THERE, "does not match any of the Service's ipFamilies");
+            return reject(NOT_THERE, "does not match any of the Service's ipFamilies");
         }
         if let Some(other) =
             all.iter().find(|other| other.is_ipv4() == ip.is_ipv4() && **other != ip)
         {
-            return refuse(
+            return reject(
                 NOT_THERE,
                 &format!("conflicts with {other}: request one address per IP family"),
             );
         }
         if let Some(whose) = taken.get(&ip) {
-            return refuse(IN_USE, &format!("is in use by {whose}"));
+            return reject(IN_USE, &format!("is in use by {whose}"));
         }
         all.push(ip);
     }
@@ -118,7 +122,7 @@ fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str
     })
 }
 
-fn own(ips: Dual<IpAddr>) -> Verdict {
+fn assigned(ips: Dual<IpAddr>) -> Verdict {
     let addresses: BTreeSet<String> = ips.iter().map(|ip| ip.to_string()).collect();
     let what = if addresses.len() == 1 {
         "is the Service's virtual IP"
@@ -164,7 +168,7 @@ fn addresses(node: &Node) -> BTreeSet<IpAddr> {
 mod tests {
     use super::*;
     use crate::balancer::plan::testing::{decide, decided, service, view, written};
-    use crate::balancer::{Action, plan::Rule};
+    use crate::balancer::{Action, plan::Reconciler};
     use crate::testing::at;
     use rkube_api::balancer::Settings;
     use rkube_runtime::Reconcile;
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn each_service_gets_an_address_that_nobody_has() {
+    fn each_service_gets_an_unused_address() {
         // 10.0.0.1 and .2 are nodes.
         let three = || pool("10.0.0.1-10.0.0.4");
         let new = || service("web", 5, json!({}), json!({}));
@@ -214,21 +218,21 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_is_granted_or_refused_with_the_reason() {
-        let wish = |ip: &str| service("web", 5, json!({"loadBalancerIP": ip}), json!({}));
+    fn requested_address_is_assigned_or_rejected_with_reason() {
+        let requesting = |ip: &str| service("web", 5, json!({"loadBalancerIP": ip}), json!({}));
         let other = at_own("a", 1, "10.0.0.3");
-        let asked = |ip: &str| {
-            let view = with(pool("10.0.0.3-10.0.0.9"), wish(ip), &[&other]);
+        let outcome = |ip: &str| {
+            let view = with(pool("10.0.0.3-10.0.0.9"), requesting(ip), &[&other]);
             let Some(Action::Serve { addresses, condition, .. }) = decide(&view).into_iter().next()
             else {
                 panic!("nothing to write");
             };
             (addresses, condition.message)
         };
-        assert_eq!(asked("10.0.0.7").0, ["10.0.0.7"]);
-        assert!(asked("10.0.0.3").1.ends_with("is in use by Service shop/a"));
+        assert_eq!(outcome("10.0.0.7").0, ["10.0.0.7"]);
+        assert!(outcome("10.0.0.3").1.ends_with("is in use by Service shop/a"));
         assert!(
-            asked("10.0.1.3").1.contains("is not in the address pool of ConfigMap kube-system/")
+            outcome("10.0.1.3").1.contains("is not in the address pool of ConfigMap kube-system/")
         );
     }
 
@@ -275,14 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_that_cant_be_read_takes_nothing_away() {
+    fn invalid_pool_keeps_assigned_addresses() {
         let bad = || pool("10.0.0.3-oops");
         assert_eq!(decide(&with(bad(), at_own("a", 1, "10.0.0.3"), &[])), []);
         assert_eq!(decided(&with(bad(), service("b", 1, json!({}), json!({})), &[])).1, NO_POOL);
     }
 
     #[test]
-    fn without_a_pool_or_by_its_class_it_is_at_the_nodes() {
+    fn node_addresses_are_used_without_pool_or_with_nodes_class() {
         let both = ["10.0.0.1".to_owned(), "10.0.0.2".to_owned()];
         let was = at_own("a", 1, "10.0.0.3");
         assert_eq!(decided(&with(None, was, &[])).0, both);
@@ -293,7 +297,7 @@ mod tests {
         );
         let theirs: Value = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
         let theirs = with(pool("10.0.0.3"), service("a", 1, json!({}), theirs), &[]);
-        assert_eq!(Rule.reconcile(&theirs, at(9)).actions, []);
+        assert_eq!(Reconciler.reconcile(&theirs, at(9)).actions, []);
     }
 
     #[test]

@@ -4,13 +4,13 @@
 //! rebuilt from the existing Jobs at the next sync, so a crash after creating a Job is harmless. A Job is only created
 //! if the CronJob is still at the version that was read, so a leader never repeats a run that another one has recorded.
 
+mod controller;
 mod plan;
-mod shell;
 #[cfg(test)]
 mod sim;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

@@ -1,6 +1,6 @@
 //! Plans the actions for a CronJob.
 
-use super::status::{Account, SCHEDULED, account, job_name};
+use super::status::{SCHEDULED, StatusUpdate, job_name, updated_status};
 use crate::{
     common::{after, controlled_by, name, spec_seconds, typed_diff},
     job::finished,
@@ -21,9 +21,9 @@ use std::{sync::Arc, time::Duration};
 /// Added to each requeue, because a timer may fire slightly early by the wall clock.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
 /// The wall clock can be stepped and timers stop while a machine sleeps, so requeue at least this often.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_RECHECK_DELAY: Duration = Duration::from_secs(600);
 /// More missed starts than this are worth a warning.
-const MANY: usize = 100;
+const MAX_MISSED_STARTS: usize = 100;
 
 /// A CronJob and its jobs.
 #[derive(Clone, Debug)]
@@ -47,21 +47,21 @@ pub enum Action {
     /// Verify with a live read that the CronJob is unchanged.
     Confirm,
     /// Record an event.
-    Tell { warning: bool, reason: &'static str, message: String },
+    RecordEvent { warning: bool, reason: &'static str, message: String },
     /// Delete a job, with its pods.
     Delete(Arc<Job>),
     /// Create a job.
     Create(Box<Job>),
 }
 
-pub(super) fn tell(warning: bool, reason: &'static str, message: impl Into<String>) -> Action {
-    Action::Tell { warning, reason, message: message.into() }
+pub(super) fn event(warning: bool, reason: &'static str, message: impl Into<String>) -> Action {
+    Action::RecordEvent { warning, reason, message: message.into() }
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -69,7 +69,7 @@ impl Reconcile for Rule {
         let (mut plan, cron) = (Plan::none(), view.cron.as_ref());
         let mut jobs = view.jobs.clone();
         jobs.sort_by_key(|job| (started(job), name(&job.metadata).to_owned()));
-        let mut account = account(cron, &jobs);
+        let mut account = updated_status(cron, &jobs);
         let start = match cron.metadata.deletion_timestamp {
             Some(_) => None,
             None => start(&mut plan, view, &account, now),
@@ -98,23 +98,28 @@ fn started(job: &Job) -> Timestamp {
     start.map_or(Timestamp::MAX, |at| at.0)
 }
 
-fn record(plan: &mut Plan<Action>, cron: &CronJob, account: Account) -> bool {
-    let news = typed_diff(cron.status.as_ref(), &account.status);
-    let recorded = news.is_some();
-    plan.actions.extend(news.map(|status| Action::Record { status, missing: account.missing }));
-    plan.actions.extend(account.news);
+fn record(plan: &mut Plan<Action>, cron: &CronJob, account: StatusUpdate) -> bool {
+    let patch = typed_diff(cron.status.as_ref(), &account.status);
+    let recorded = patch.is_some();
+    plan.actions.extend(patch.map(|status| Action::Record { status, missing: account.missing }));
+    plan.actions.extend(account.events);
     recorded
 }
 
 /// Returns the Job that is due, if any, and schedules the next sync.
-fn start(plan: &mut Plan<Action>, view: &View, account: &Account, now: Timestamp) -> Option<Job> {
+fn start(
+    plan: &mut Plan<Action>,
+    view: &View,
+    account: &StatusUpdate,
+    now: Timestamp,
+) -> Option<Job> {
     let (cron, spec) = (view.cron.as_ref(), &view.cron.spec);
     let (schedule, zone) = schedule(plan, spec).filter(|_| spec.suspend != Some(true))?;
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now, |at| at.0);
     let since = account.status.last_schedule_time.as_ref().map_or(created, |at| at.0);
     let since = since.max(view.changed.unwrap_or(since));
     let last = schedule.last(since, now);
-    plan.recheck(LONGEST);
+    plan.recheck(MAX_RECHECK_DELAY);
     if let Some(next) = schedule.next(last.unwrap_or(since)) {
         plan.recheck_at(after(next, MARGIN), now);
     }
@@ -123,15 +128,15 @@ fn start(plan: &mut Plan<Action>, view: &View, account: &Account, now: Timestamp
     let missed = std::iter::successors(schedule.next(earliest.unwrap_or(since).max(since)), |at| {
         schedule.next(*at)
     });
-    if missed.take_while(|at| *at <= now).take(MANY + 1).count() > MANY {
+    if missed.take_while(|at| *at <= now).take(MAX_MISSED_STARTS + 1).count() > MAX_MISSED_STARTS {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds \
             or check clock skew";
-        plan.push(tell(true, "TooManyMissedTimes", message));
+        plan.push(event(true, "TooManyMissedTimes", message));
     }
     if spec.concurrency_policy.as_deref() == Some("Forbid") && account.status.active.is_some() {
         let message = "Not starting job because prior execution is running and concurrency policy \
             is Forbid";
-        plan.push(tell(false, "JobAlreadyActive", message));
+        plan.push(event(false, "JobAlreadyActive", message));
         return None;
     }
     Some(job(cron, due, &zone))
@@ -142,7 +147,7 @@ fn schedule(plan: &mut Plan<Action>, spec: &CronJobSpec) -> Option<(Schedule, Ti
     let (text, named) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or(""));
     let Some(zone) = time_zone(named) else {
         let message = format!("invalid timeZone: {named:?}: unknown time zone {named}");
-        plan.push(tell(true, "UnknownTimeZone", message));
+        plan.push(event(true, "UnknownTimeZone", message));
         return None;
     };
     if text.contains("TZ") {
@@ -150,13 +155,13 @@ fn schedule(plan: &mut Plan<Action>, spec: &CronJobSpec) -> Option<(Schedule, Ti
             "CRON_TZ or TZ used in schedule {text:?} is not officially supported, see \
              https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
         );
-        plan.push(tell(true, "UnsupportedSchedule", message));
+        plan.push(event(true, "UnsupportedSchedule", message));
     }
     match Schedule::parse(text, zone.clone()) {
         Ok(schedule) => Some((schedule, zone)),
-        Err(fault) => {
-            let message = format!("unparsable schedule: {text:?} : {fault}");
-            plan.push(tell(true, "UnparsableSchedule", message));
+        Err(error) => {
+            let message = format!("unparsable schedule: {text:?} : {error}");
+            plan.push(event(true, "UnparsableSchedule", message));
             None
         }
     }

@@ -1,7 +1,7 @@
 //! Simulates the controller against a model API server with stale caches, lost responses, crashes between any two
 //! writes and clock skew. No scheduled Job is created twice, and with `Forbid` no two run at once.
 
-use super::{plan::Rule, shell::CronJobs};
+use super::{controller::CronJobs, plan::Reconciler};
 use crate::{
     job::finished,
     model::{Dice, Model, key},
@@ -16,12 +16,12 @@ use std::collections::{HashMap, HashSet};
 const STEPS: usize = 300;
 
 /// One run of the controller, with each cache's position in the history.
-struct Life {
+struct Instance {
     controller: CronJobs,
     seen: [usize; 2],
 }
 
-impl Life {
+impl Instance {
     fn new(model: &Model) -> Self {
         let caches = Caches::offline();
         let client = Client::new(model.client(), caches.clone(), "test");
@@ -33,9 +33,9 @@ impl Life {
             jobs,
             events,
             changed: Default::default(),
-            doubts: Default::default(),
+            relist: Default::default(),
         };
-        Life { controller, seen: [0, 0] }
+        Instance { controller, seen: [0, 0] }
     }
 
     /// Advances each cache by a number of history entries.
@@ -46,12 +46,12 @@ impl Life {
             let to = from + steps(state.history.len() - from);
             self.seen[which] = to;
             for (_, object, gone) in state.history[from..to].iter().filter(|(k, ..)| k == kind) {
-                self.tell(kind, object, *gone);
+                self.deliver(kind, object, *gone);
             }
         }
     }
 
-    fn tell(&self, kind: &str, object: &Value, gone: bool) {
+    fn deliver(&self, kind: &str, object: &Value, gone: bool) {
         if kind == "cronjobs" {
             return self.controller.crons.apply(serde_json::from_value(object.clone()).unwrap());
         }
@@ -59,10 +59,10 @@ impl Life {
         if gone { self.controller.jobs.delete(&job) } else { self.controller.jobs.apply(job) }
     }
 
-    async fn look(&self, model: &Model, skew: SignedDuration) {
+    async fn reconcile(&self, model: &Model, skew: SignedDuration) {
         let now = model.0.lock().now + skew;
         let Some(view) = self.controller.view(&key("c")) else { return };
-        for action in Rule.reconcile(&view, now).actions {
+        for action in Reconciler.reconcile(&view, now).actions {
             if self.controller.act(&key("c"), &view, action).await.is_err() {
                 break;
             }
@@ -101,10 +101,10 @@ async fn run(seed: u64) {
     });
     model.0.lock().create("cronjobs", cron).unwrap();
     model.0.lock().loses = [0, 6, 20][seed as usize % 3];
-    let (mut life, mut skew) = (Life::new(&model), SignedDuration::ZERO);
+    let (mut life, mut skew) = (Instance::new(&model), SignedDuration::ZERO);
     for _ in 0..STEPS {
         match dice.roll(8) {
-            0..=2 => life.look(&model, skew).await,
+            0..=2 => life.reconcile(&model, skew).await,
             3 => life.see(&model, |left| dice.roll(left + 1)),
             4 => end_one(&model, &mut dice),
             5 | 6 => model.pass(dice.roll(50) as i64),
@@ -112,7 +112,7 @@ async fn run(seed: u64) {
         }
         if model.0.lock().life == 0 {
             model.0.lock().life = usize::MAX;
-            life = Life::new(&model);
+            life = Instance::new(&model);
             life.see(&model, |left| left - dice.roll(left.min(15) + 1));
             skew = SignedDuration::from_secs(dice.roll(200) as i64 - 100);
         }
@@ -123,7 +123,7 @@ async fn run(seed: u64) {
     model.heal();
     for _ in 0..12 {
         life.see(&model, |left| left);
-        life.look(&model, skew).await;
+        life.reconcile(&model, skew).await;
         end_one(&model, &mut dice);
         model.pass(60);
     }
@@ -138,7 +138,7 @@ async fn run(seed: u64) {
 }
 
 #[tokio::test]
-async fn no_time_comes_twice() {
+async fn no_scheduled_time_runs_twice() {
     for seed in 0..std::env::var("SIM_SEEDS").map_or(20, |n| n.parse().unwrap()) {
         run(seed).await;
     }

@@ -1,6 +1,6 @@
 //! Computes a CronJob's status from its existing Jobs.
 
-use super::plan::{Action, tell};
+use super::plan::{Action, event};
 use crate::{
     common::{annotation, name, uid},
     job::finished,
@@ -19,11 +19,11 @@ use std::sync::Arc;
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The updated status, with the events that go with it.
-pub(super) struct Account {
+pub(super) struct StatusUpdate {
     pub status: CronJobStatus,
     /// Jobs dropped from `active` because they are not in the cache.
     pub missing: Vec<ObjectReference>,
-    pub news: Vec<Action>,
+    pub events: Vec<Action>,
 }
 
 /// The name of the job for a time.
@@ -38,9 +38,9 @@ fn scheduled(cron: &CronJob, job: &Job) -> Option<Timestamp> {
 }
 
 /// Brings the status up to date with the CronJob's jobs.
-pub(super) fn account(cron: &CronJob, jobs: &[Arc<Job>]) -> Account {
+pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>]) -> StatusUpdate {
     let status = cron.status.clone().unwrap_or_default();
-    let mut account = Account { status, missing: Vec::new(), news: Vec::new() };
+    let mut account = StatusUpdate { status, missing: Vec::new(), events: Vec::new() };
     for job in jobs {
         account.note(cron, job);
     }
@@ -49,14 +49,14 @@ pub(super) fn account(cron: &CronJob, jobs: &[Arc<Job>]) -> Account {
     let (active, missing): (Vec<_>, Vec<_>) = active.into_iter().partition(there);
     for job in &missing {
         let name = job.name.as_deref().unwrap_or("");
-        account.news.push(tell(false, "MissingJob", format!("Active job went missing: {name}")));
+        account.events.push(event(false, "MissingJob", format!("Active job went missing: {name}")));
     }
     account.missing = missing;
     account.status.active = (!active.is_empty()).then_some(active);
     account
 }
 
-impl Account {
+impl StatusUpdate {
     fn note(&mut self, cron: &CronJob, job: &Job) {
         let (job_name, scheduled) = (name(&job.metadata), scheduled(cron, job));
         later(&mut self.status.last_schedule_time, scheduled);
@@ -66,14 +66,14 @@ impl Account {
             (Some(end), Some(at)) => {
                 active.remove(at);
                 let message = format!("Saw completed job: {job_name}, condition: {}", end.type_);
-                self.news.push(tell(false, "SawCompletedJob", message));
+                self.events.push(event(false, "SawCompletedJob", message));
             }
             (None, None) if job.metadata.deletion_timestamp.is_some() => {}
             (None, None) if scheduled.is_some() => active.push(reference(job)),
             (None, None) => {
                 let message =
                     format!("Saw a job that the controller did not create or forgot: {job_name}");
-                self.news.push(tell(true, "UnexpectedJob", message));
+                self.events.push(event(true, "UnexpectedJob", message));
             }
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! Tests of the CronJob reconciler, asserting complete action lists.
 
 use super::{
-    plan::{Action, Rule, View},
+    plan::{Action, Reconciler, View},
     status::SCHEDULED,
 };
 use jiff::Timestamp;
@@ -45,20 +45,20 @@ fn active(at: &str) -> Value {
 }
 
 fn plan(view: &View) -> Plan<Action> {
-    Rule.reconcile(view, NOW.parse().unwrap())
+    Reconciler.reconcile(view, NOW.parse().unwrap())
 }
 
 /// The actions, with jobs by their names and events by their reasons.
-fn told(plan: Plan<Action>) -> Vec<Value> {
-    let told = |action: Action| match action {
+fn summarize(plan: Plan<Action>) -> Vec<Value> {
+    let describe = |action: Action| match action {
         Action::Record { status, missing } if missing.is_empty() => json!({"record": status}),
         Action::Record { status, missing } => json!({"record": status, "missing": missing}),
         Action::Confirm => json!("confirm"),
-        Action::Tell { reason, .. } => json!(reason),
+        Action::RecordEvent { reason, .. } => json!(reason),
         Action::Delete(job) => json!({"delete": job.metadata.name}),
         Action::Create(job) => json!({"create": job.metadata.name}),
     };
-    plan.actions.into_iter().map(told).collect()
+    plan.actions.into_iter().map(describe).collect()
 }
 
 fn created() -> Value {
@@ -80,18 +80,18 @@ fn a_job_starts_at_its_time() {
     });
     assert_eq!(json!(job), expected);
     assert_eq!(plan.recheck_after.unwrap().as_millis(), 270_100);
-    assert_eq!(told(plan), [json!("confirm"), created()]);
+    assert_eq!(summarize(plan), [json!("confirm"), created()]);
 }
 
 #[test]
-fn what_was_started_is_noted_at_the_next_look() {
+fn started_job_is_recorded_at_next_sync() {
     let at = "2026-06-01T10:05:00Z";
-    let first = told(plan(&view(json!({}), json!({}), vec![job(at, None)])));
+    let first = summarize(plan(&view(json!({}), json!({}), vec![job(at, None)])));
     let noted = json!({"active": [active(at)], "lastScheduleTime": at});
     assert_eq!(first, [json!({"record": noted})]);
-    let second = told(plan(&view(json!({}), noted.clone(), vec![job(at, None)])));
+    let second = summarize(plan(&view(json!({}), noted.clone(), vec![job(at, None)])));
     assert_eq!(second, [] as [Value; 0]);
-    let third = told(plan(&view(json!({}), noted, vec![job(at, Some("Complete"))])));
+    let third = summarize(plan(&view(json!({}), noted, vec![job(at, Some("Complete"))])));
     let status = json!({"active": null, "lastSuccessfulTime": at});
     assert_eq!(third, [json!({"record": status}), json!("SawCompletedJob")]);
 }
@@ -100,47 +100,53 @@ fn what_was_started_is_noted_at_the_next_look() {
 fn a_job_that_is_gone_is_no_longer_active() {
     let at = "2026-06-01T10:05:00Z";
     let status = json!({"active": [active(at)], "lastScheduleTime": at});
-    let told = told(plan(&view(json!({}), status, vec![])));
+    let actions = summarize(plan(&view(json!({}), status, vec![])));
     let record = json!({"record": {"active": null}, "missing": [active(at)]});
-    assert_eq!(told, [record, json!("MissingJob")]);
+    assert_eq!(actions, [record, json!("MissingJob")]);
 }
 
 #[test]
-fn policies_say_what_becomes_of_a_job_that_still_runs() {
+fn concurrency_policy_decides_about_active_job() {
     let at = "2026-06-01T10:00:00Z";
     let status = json!({"active": [active(at)], "lastScheduleTime": at});
-    let told = |policy: &str| {
+    let actions = |policy: &str| {
         let spec = json!({"concurrencyPolicy": policy});
-        told(plan(&view(spec, status.clone(), vec![job(at, None)])))
+        summarize(plan(&view(spec, status.clone(), vec![job(at, None)])))
     };
-    assert_eq!(told("Allow"), [json!("confirm"), created()]);
-    assert_eq!(told("Forbid"), [json!("JobAlreadyActive")]);
+    assert_eq!(actions("Allow"), [json!("confirm"), created()]);
+    assert_eq!(actions("Forbid"), [json!("JobAlreadyActive")]);
     let old = json!({"delete": job(at, None)["metadata"]["name"]});
-    assert_eq!(told("Replace"), [json!({"record": {"active": null}}), old, created()]);
+    assert_eq!(actions("Replace"), [json!({"record": {"active": null}}), old, created()]);
 }
 
 #[test]
-fn late_starts_and_many_missed_ones() {
-    let told = |spec: Value, last: &str| {
-        told(plan(&view(spec, json!({"lastScheduleTime": last}), vec![])))
+fn late_start_respects_deadline_and_warns_about_missed_times() {
+    let actions = |spec: Value, last: &str| {
+        summarize(plan(&view(spec, json!({"lastScheduleTime": last}), vec![])))
     };
     let hour = "2026-06-01T09:00:00Z";
-    assert_eq!(told(json!({"startingDeadlineSeconds": 31}), hour), [json!("confirm"), created()]);
-    assert_eq!(told(json!({"startingDeadlineSeconds": 30}), hour), [] as [Value; 0]);
+    assert_eq!(
+        actions(json!({"startingDeadlineSeconds": 31}), hour),
+        [json!("confirm"), created()]
+    );
+    assert_eq!(actions(json!({"startingDeadlineSeconds": 30}), hour), [] as [Value; 0]);
     let (day, many) = ("2026-05-31T09:00:00Z", json!("TooManyMissedTimes"));
-    assert_eq!(told(json!({}), day), [many, json!("confirm"), created()]);
-    assert_eq!(told(json!({"startingDeadlineSeconds": 600}), day), [json!("confirm"), created()]);
+    assert_eq!(actions(json!({}), day), [many, json!("confirm"), created()]);
+    assert_eq!(
+        actions(json!({"startingDeadlineSeconds": 600}), day),
+        [json!("confirm"), created()]
+    );
     // The clock went back.
-    assert_eq!(told(json!({}), "2026-06-01T11:00:00Z"), [] as [Value; 0]);
+    assert_eq!(actions(json!({}), "2026-06-01T11:00:00Z"), [] as [Value; 0]);
 }
 
 #[test]
-fn nothing_starts_without_a_schedule_that_runs() {
-    let told = |spec: Value| told(plan(&view(spec, json!({}), vec![])));
-    assert_eq!(told(json!({"suspend": true})), [] as [Value; 0]);
-    assert_eq!(told(json!({"timeZone": "Mars/Base"})), [json!("UnknownTimeZone")]);
-    assert_eq!(told(json!({"schedule": "0 0 * *"})), [json!("UnparsableSchedule")]);
-    assert_eq!(told(json!({"schedule": "0 0 31 2 *"})), [] as [Value; 0]);
+fn nothing_starts_if_suspended_or_schedule_is_invalid() {
+    let actions = |spec: Value| summarize(plan(&view(spec, json!({}), vec![])));
+    assert_eq!(actions(json!({"suspend": true})), [] as [Value; 0]);
+    assert_eq!(actions(json!({"timeZone": "Mars/Base"})), [json!("UnknownTimeZone")]);
+    assert_eq!(actions(json!({"schedule": "0 0 * *"})), [json!("UnparsableSchedule")]);
+    assert_eq!(actions(json!({"schedule": "0 0 31 2 *"})), [] as [Value; 0]);
     let mut changed = view(json!({}), json!({}), vec![]);
     changed.changed = Some("2026-06-01T10:05:10Z".parse().unwrap());
     assert_eq!(plan(&changed).actions, []);
@@ -159,5 +165,5 @@ fn the_history_keeps_the_youngest() {
     ];
     let names =
         [&jobs[1], &jobs[0], &jobs[2]].map(|job| json!({"delete": job["metadata"]["name"]}));
-    assert_eq!(told(plan(&view(spec, status, jobs))), names);
+    assert_eq!(summarize(plan(&view(spec, status, jobs))), names);
 }

@@ -12,12 +12,12 @@ const BACKOFF: Exponential =
 const FORGOTTEN_AFTER: SignedDuration = SignedDuration::from_secs(2 * 15 * 60);
 
 /// A DaemonSet's uid and generation; a change resets its backoff.
-pub(super) type Specified = (String, i64);
+pub(super) type SetGeneration = (String, i64);
 
 /// The failures of every DaemonSet's pods.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    known: HashMap<Specified, HashMap<String, Failure>>,
+    known: HashMap<SetGeneration, HashMap<String, Failure>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ struct Failure {
 
 impl Failures {
     /// Until when the failed pods of each node are left alone.
-    pub fn waits(&self, set: &Specified) -> HashMap<String, Timestamp> {
+    pub fn waits(&self, set: &SetGeneration) -> HashMap<String, Timestamp> {
         let until = |failure: &Failure| {
             let delay = SignedDuration::try_from(BACKOFF.delay(failure.count));
             after(failure.last, delay.unwrap_or(FORGOTTEN_AFTER))
@@ -38,7 +38,7 @@ impl Failures {
     }
 
     /// Counts a failure, and drops expired entries.
-    pub fn count(&mut self, set: Specified, node: &str, now: Timestamp) {
+    pub fn count(&mut self, set: SetGeneration, node: &str, now: Timestamp) {
         self.known.retain(|_, nodes| {
             nodes.retain(|_, failure| after(failure.last, FORGOTTEN_AFTER) > now);
             !nodes.is_empty()
@@ -55,7 +55,7 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn each_failure_doubles_the_wait_until_a_change_or_long_peace() {
+    fn backoff_doubles_and_resets_on_new_generation_or_expiry() {
         let (mut failures, set) = (Failures::default(), ("u".to_owned(), 1));
         failures.count(set.clone(), "n1", at(100));
         assert_eq!(failures.waits(&set), HashMap::from([("n1".into(), at(101))]));

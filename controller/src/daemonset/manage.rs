@@ -1,7 +1,7 @@
 //! Creates and deletes daemon pods so that each node has the right number.
 
 use super::{
-    plan::{Action, Place, Work},
+    plan::{Action, NodePods, Work},
     revision,
 };
 use crate::{
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Plans one pod for every eligible node and none for the others.
 pub(super) fn manage(work: &mut Work) {
-    for (node, place) in work.places.clone() {
+    for (node, place) in work.by_node.clone() {
         if place.fit.run && place.pods.is_empty() {
             work.create.push(node);
         } else if place.fit.stay {
@@ -34,7 +34,7 @@ fn stays(pod: &Pod) -> bool {
 }
 
 /// Replaces terminal pods and keeps one running pod; during a surge update, one of each template.
-fn keep(work: &mut Work, node: &str, place: &Place) {
+fn keep(work: &mut Work, node: &str, place: &NodePods) {
     let (mut running, mut waits) = (Vec::new(), false);
     for pod in place.pods.iter().filter(|pod| stays(pod)) {
         match (phase(pod), work.view.waits.get(node)) {

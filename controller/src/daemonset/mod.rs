@@ -4,16 +4,16 @@
 //! then does a rolling update continue. The names of new pods are derived from the DaemonSet, the node and the number
 //! of deleted pods, so a retry from the same view creates nothing twice.
 
+mod controller;
 mod failures;
 mod manage;
 mod placement;
 mod plan;
 mod revision;
 mod rollout;
-mod shell;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

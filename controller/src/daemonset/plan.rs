@@ -70,9 +70,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -96,7 +96,8 @@ impl Reconcile for Rule {
         plan.actions.extend(claimed.adopt.iter().cloned().map(Action::Adopt));
         plan.actions.extend(claimed.release.into_iter().map(Action::Release));
         let pods: Vec<_> = claimed.owned.into_iter().chain(claimed.adopt).collect();
-        let (history, present, changes) = revision::sort_out(&view.set, &selector, &view.revisions);
+        let (history, present, changes) =
+            revision::sync_history(&view.set, &selector, &view.revisions);
         plan.actions.extend(changes.into_iter().map(Action::Revise));
         let mut work = Work::new(view, pods, &present, now);
         work.plan = plan;
@@ -118,7 +119,7 @@ pub(super) struct Work<'a> {
     pub hash: String,
     pub now: Timestamp,
     /// The nodes by their names.
-    pub places: BTreeMap<String, Place>,
+    pub by_node: BTreeMap<String, NodePods>,
     /// Pods whose node does not exist, and adopted pods that target no node.
     pub strays: Vec<Arc<Pod>>,
     pub plan: Plan<Action>,
@@ -130,7 +131,7 @@ pub(super) struct Work<'a> {
 
 /// A node's eligibility and daemon pods: bound pods first, then the oldest.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct NodePods {
     pub fit: Fit,
     pub pods: Vec<Arc<Pod>>,
 }
@@ -140,7 +141,7 @@ impl<'a> Work<'a> {
         let hash = revision::hash_of_revision(&present.revision).to_owned();
         let placement = Placement::of(&view.set);
         let place = |node: &Arc<Node>| {
-            let place = Place { fit: placement.fit(node), pods: Vec::new() };
+            let place = NodePods { fit: placement.fit(node), pods: Vec::new() };
             (name(&node.metadata).to_owned(), place)
         };
         let mut places: BTreeMap<_, _> = view.nodes.iter().map(place).collect();
@@ -156,7 +157,7 @@ impl<'a> Work<'a> {
             }
         }
         let (plan, withdraw, delete, create) = Default::default();
-        Work { view, placement, hash, now, places, strays, plan, withdraw, delete, create }
+        Work { view, placement, hash, now, by_node: places, strays, plan, withdraw, delete, create }
     }
 
     /// Whether the pod has the current template.

@@ -37,7 +37,7 @@ pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
 }
 
 /// Returns the DaemonSet's history, the revision of its template, and the changes needed to bring them about.
-pub(super) fn sort_out(
+pub(super) fn sync_history(
     set: &DaemonSet,
     selector: &LabelSelector,
     nearby: &[Arc<ControllerRevision>],
@@ -47,7 +47,7 @@ pub(super) fn sort_out(
     changes.extend(claimed.release.into_iter().map(Change::Release));
     let history = History::new(claimed.owned.into_iter().chain(claimed.adopt).collect());
     let owner = Owner {
-        keeper: DAEMON_SET,
+        owner_kind: DAEMON_SET,
         meta: &set.metadata,
         template: &set.spec.template,
         collisions: set.status.as_ref().and_then(|s| s.collision_count).unwrap_or(0),
@@ -64,7 +64,7 @@ pub(super) fn hash_of_revision(revision: &ControllerRevision) -> &str {
 
 /// Plans the deletion of revisions beyond the limit that no pod uses.
 pub(super) fn clean_up(work: &mut Work, history: &History) {
-    let pods = work.places.values().flat_map(|place| &place.pods).chain(&work.strays);
+    let pods = work.by_node.values().flat_map(|place| &place.pods).chain(&work.strays);
     let mut live: HashSet<&str> = pods.filter_map(|pod| hash_of(pod)).collect();
     live.insert(&work.hash);
     let limit = work.view.set.spec.revision_history_limit.unwrap_or(10);

@@ -1,6 +1,6 @@
 //! Rolling updates of a DaemonSet, node by node.
 
-use super::plan::{Place, Work};
+use super::plan::{NodePods, Work};
 use crate::common::count_of;
 use rkube_runtime::Pod;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) struct Bounds {
 impl Work<'_> {
     /// Percentages are of the nodes that get a pod, rounded up; not both are zero.
     pub fn bounds(&self) -> Bounds {
-        let wanted = self.places.values().filter(|place| place.fit.run).count();
+        let wanted = self.by_node.values().filter(|place| place.fit.run).count();
         let wanted = i32::try_from(wanted).unwrap_or(i32::MAX);
         let strategy = self.view.set.spec.update_strategy.as_ref();
         let Some(rolling) = strategy.filter(|s| s.type_.as_deref() != Some("OnDelete")) else {
@@ -42,7 +42,7 @@ struct Pair {
 }
 
 /// `None` if the node has several pods of one template; `manage` fixes that first.
-fn pair(work: &Work, place: &Place) -> Option<Pair> {
+fn pair(work: &Work, place: &NodePods) -> Option<Pair> {
     let staying = place.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let (new, old): (Vec<_>, Vec<_>) = staying.cloned().partition(|pod| work.is_updated(pod));
     let single = new.len() <= 1 && old.len() <= 1;
@@ -66,7 +66,7 @@ pub(super) fn update(work: &mut Work) {
 /// replacements.
 fn replace(work: &mut Work, max_unavailable: usize) {
     let (mut unavailable, mut candidates) = (0, Vec::new());
-    for place in work.places.values().filter(|p| p.fit.run || !p.pods.is_empty()) {
+    for place in work.by_node.values().filter(|p| p.fit.run || !p.pods.is_empty()) {
         match pair(work, place) {
             Some(Pair { new: None, old: Some(old) }) if work.is_available(&old) => {
                 candidates.push(old)
@@ -82,7 +82,7 @@ fn replace(work: &mut Work, max_unavailable: usize) {
 /// Creates new pods beside old ones, and deletes an old one once the new one is available.
 fn surge(work: &mut Work, max_surge: usize) {
     let (mut surging, mut candidates) = (0, Vec::new());
-    for (node, place) in &work.places {
+    for (node, place) in &work.by_node {
         match pair(work, place) {
             Some(Pair { new: _, old: None }) => {}
             // No new pod would be scheduled here, so the old one keeps running.

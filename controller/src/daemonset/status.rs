@@ -1,6 +1,6 @@
 //! Computes a DaemonSet's status.
 
-use super::plan::{Action, Place, Work};
+use super::plan::{Action, NodePods, Work};
 use crate::common::{available_at, is_ready, typed_diff};
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 use rkube_runtime::Pod;
@@ -11,7 +11,7 @@ pub(super) fn sync(work: &mut Work, collisions: i32) {
     let patch = typed_diff(old, &counted(work, collisions));
     work.plan.actions.extend(patch.map(Action::PatchStatus));
     let min_ready = work.min_ready_seconds();
-    let pods = work.places.values().flat_map(|place| &place.pods);
+    let pods = work.by_node.values().flat_map(|place| &place.pods);
     let next = pods.filter_map(|pod| available_at(pod, min_ready)).filter(|at| *at > work.now);
     if let Some(at) = next.min() {
         work.plan.recheck_at(at, work.now);
@@ -20,8 +20,8 @@ pub(super) fn sync(work: &mut Work, collisions: i32) {
 
 /// If a node has several pods, only the first one counts.
 fn counted(work: &Work, collisions: i32) -> DaemonSetStatus {
-    let places = || work.places.values();
-    let count = |test: &dyn Fn(&Place) -> bool| {
+    let places = || work.by_node.values();
+    let count = |test: &dyn Fn(&NodePods) -> bool| {
         i32::try_from(places().filter(|place| test(place)).count()).unwrap_or(i32::MAX)
     };
     let pods = |test: &dyn Fn(&Pod) -> bool| {

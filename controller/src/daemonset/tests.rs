@@ -1,6 +1,6 @@
 //! Tests of the DaemonSet reconciler against a fake cluster that applies its actions.
 
-use super::{Action, Rule, View, placement::node_of};
+use super::{Action, Reconciler, View, placement::node_of};
 use crate::{
     common::{merge_diff, name, seconds},
     history::Change,
@@ -73,16 +73,16 @@ impl Cluster {
     }
 
     fn plan(&self) -> Plan<Action> {
-        Rule.reconcile(&self.view, at(self.now))
+        Reconciler.reconcile(&self.view, at(self.now))
     }
 
     /// Executes a plan and returns a summary of its actions, except status patches.
     fn step(&mut self) -> Vec<String> {
         let actions = self.plan().actions;
-        actions.into_iter().flat_map(|action| self.carry_out(action)).collect()
+        actions.into_iter().flat_map(|action| self.execute(action)).collect()
     }
 
-    fn carry_out(&mut self, action: Action) -> Vec<String> {
+    fn execute(&mut self, action: Action) -> Vec<String> {
         match action {
             Action::Create(pods) => pods.into_iter().map(|pod| self.create(pod)).collect(),
             Action::Delete(pods) => pods.iter().map(|pod| self.delete("delete", pod)).collect(),
@@ -95,9 +95,9 @@ impl Cluster {
                 Vec::new()
             }
             Action::Revise(Change::Create(revision)) => {
-                let told = format!("revision {}", revision.revision.unwrap());
+                let summary = format!("revision {}", revision.revision.unwrap());
                 self.view.revisions.push(Arc::new(*revision));
-                vec![told]
+                vec![summary]
             }
             Action::Revise(Change::Delete(revision)) => {
                 self.view.revisions.retain(|r| *r != revision);
@@ -108,13 +108,13 @@ impl Cluster {
     }
 
     fn create(&mut self, mut pod: Pod) -> String {
-        let told = format!("create {}", node_of(&pod).unwrap());
+        let summary = format!("create {}", node_of(&pod).unwrap());
         let name = pod.metadata.name.clone().unwrap();
         assert!(self.view.taken.insert(name.clone()), "{name} twice");
         pod.metadata.uid = Some(format!("uid-{name}"));
         pod.metadata.creation_timestamp = Some(seconds(at(self.now)));
         self.view.pods.push(Arc::new(pod));
-        told
+        summary
     }
 
     fn delete(&mut self, verb: &str, pod: &Arc<Pod>) -> String {
@@ -243,7 +243,7 @@ fn pods_follow_the_nodes() {
 }
 
 #[test]
-fn a_successor_has_a_name_of_its_own() {
+fn replacement_pod_gets_a_new_name() {
     let mut cluster = Cluster::running(&["n1"], json!({"type": "OnDelete"}));
     let first = cluster.view.pods[0].clone();
     cluster.delete("delete", &first);
@@ -287,7 +287,7 @@ fn of_several_pods_on_a_node_the_oldest_stays() {
 }
 
 #[test]
-fn an_adopted_pod_that_is_for_no_node_goes() {
+fn adopted_pod_without_node_is_deleted() {
     let mut cluster = Cluster::running(&["n1"], json!({"type": "OnDelete"}));
     let mut adopted = cluster.view.pods[0].as_ref().clone();
     adopted.metadata.name = Some("a".into());
@@ -324,7 +324,7 @@ fn an_update_leaves_enough_pods() {
 }
 
 #[test]
-fn a_pod_of_another_template_is_replaced_whatever_number_it_bears() {
+fn pod_with_other_hash_is_replaced_regardless_of_generation() {
     let mut cluster = Cluster::running(&["n1"], rolling(json!(0), json!(1)));
     cluster.change("n1", |mut pod| {
         pod.metadata.labels.as_mut().unwrap().insert("controller-revision-hash".into(), "x".into());
@@ -334,7 +334,7 @@ fn a_pod_of_another_template_is_replaced_whatever_number_it_bears() {
 }
 
 #[test]
-fn old_pods_that_do_not_serve_go_at_once() {
+fn unavailable_old_pods_are_deleted_immediately() {
     let mut cluster = Cluster::running(&["n1", "n2", "n3"], rolling(json!(0), json!(1)));
     for node in ["n2", "n3"] {
         cluster.change(node, |pod| Pod { status: None, ..pod });
@@ -362,7 +362,7 @@ fn a_surge_starts_new_pods_beside_the_old() {
 }
 
 #[test]
-fn pods_that_are_updated_on_deletion_stay() {
+fn on_delete_strategy_keeps_old_pods() {
     let mut cluster = Cluster::running(&["n1"], json!({"type": "OnDelete"}));
     cluster.update("nginx:2");
     assert_eq!(cluster.step(), ["revision 2"]);
@@ -375,7 +375,7 @@ fn pods_that_are_updated_on_deletion_stay() {
 }
 
 #[test]
-fn a_set_that_selects_all_or_goes_away_does_nothing() {
+fn terminating_set_or_empty_selector_does_nothing() {
     let mut cluster = Cluster::new(&["n1"], json!({"type": "OnDelete"}));
     cluster.set("/spec/selector", json!({}));
     let message =

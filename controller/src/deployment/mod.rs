@@ -3,12 +3,12 @@
 //! A ReplicaSet is named after its template's hash, so a retried creation finds it. This controller writes only
 //! ReplicaSets; the ReplicaSet controller manages the pods.
 
+mod controller;
 mod plan;
 mod revision;
 mod rollout;
 mod scale;
-mod shell;
 mod status;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

@@ -59,9 +59,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -237,7 +237,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn percentages_are_rounded_away_from_trouble() {
+    fn max_surge_rounds_up_and_max_unavailable_rounds_down() {
         let cases = [
             (10, json!("25%"), json!("25%"), 3, 2),
             (3, json!("25%"), json!("25%"), 1, 0),

@@ -230,7 +230,7 @@ mod tests {
     use crate::testing::set;
 
     #[test]
-    fn one_amount_in_two_texts_is_one_template() {
+    fn equivalent_quantities_compare_as_same_template() {
         let with = |cpu: &str| {
             let mut set = set("web-1", 1);
             let spec = set.spec.template.as_mut().unwrap().spec.as_mut().unwrap();

@@ -62,8 +62,8 @@ fn grown(work: &Work, size: i32) -> i32 {
     }
     let most = work.replicas().saturating_add(work.bounds().max_surge);
     let total: i32 = work.sets().map(|set| size_of(set).max(pods_of(set))).sum();
-    let room = most.saturating_sub(total).max(0);
-    size + room.min(work.replicas() - size).max(0)
+    let headroom = most.saturating_sub(total).max(0);
+    size + headroom.min(work.replicas() - size).max(0)
 }
 
 /// Scales down the old ReplicaSets, unavailable pods first. Returns whether it did.

@@ -5,12 +5,12 @@
 //! drops the entry once the pod is terminating, or after a timeout. Both write the status with a resource version
 //! precondition, so neither undoes the other.
 
+mod controller;
 mod plan;
 mod scale;
-mod shell;
 mod stale;
 
-pub use plan::{Action, Rule, View, failed};
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View, failed};
 pub use scale::Scales;
-pub(crate) use shell::start;
 pub(crate) use stale::start as start_stale;

@@ -31,35 +31,35 @@ pub struct View {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Fetch these controllers' scales, then plan again.
-    AskScales(Vec<OwnerReference>),
+    FetchScales(Vec<OwnerReference>),
     /// Record an event on the budget.
-    Tell { warning: bool, reason: &'static str, message: String },
+    RecordEvent { warning: bool, reason: &'static str, message: String },
     /// Record an event on a pod that was evicted but not deleted in time.
-    TellNotDeleted(Arc<Pod>),
+    RecordNotDeleted(Arc<Pod>),
     /// Merge this into the status, with a resource version precondition.
     PatchStatus(Value),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let unknown = view.scales.unknown(&view.pods);
         if !unknown.is_empty() && needs_scales(&view.budget) {
-            let mut plan = Plan::of(vec![Action::AskScales(unknown)]);
+            let mut plan = Plan::of(vec![Action::FetchScales(unknown)]);
             expect_deletions(&mut plan, view, now);
             return plan;
         }
-        worked_out(view, now)
+        plan_with_scales(view, now)
     }
 }
 
 /// The plan once all scales have been fetched.
-pub(super) fn worked_out(view: &View, now: Timestamp) -> Plan<Action> {
+pub(super) fn plan_with_scales(view: &View, now: Timestamp) -> Plan<Action> {
     let mut plan = Plan::none();
     let disrupted = expect_deletions(&mut plan, view, now);
     let (expected, desired_healthy) = match wanted(view, &mut plan) {
@@ -93,7 +93,7 @@ pub(super) fn worked_out(view: &View, now: Timestamp) -> Plan<Action> {
     if let Some(patch) = typed_diff(old, &new) {
         if view.pods.is_empty() {
             let message = "No matching pods found".into();
-            plan.push(Action::Tell { warning: false, reason: "NoPods", message });
+            plan.push(Action::RecordEvent { warning: false, reason: "NoPods", message });
         }
         plan.push(Action::PatchStatus(patch));
     }
@@ -109,7 +109,7 @@ pub fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) -> Vec<Ac
     let Some(patch) = typed_diff(Some(&old), &new) else { return Vec::new() };
     let message = format!("Failed to calculate the number of expected pods: {why}");
     let reason = "CalculateExpectedPodCountFailed";
-    vec![Action::Tell { warning: true, reason, message }, Action::PatchStatus(patch)]
+    vec![Action::RecordEvent { warning: true, reason, message }, Action::PatchStatus(patch)]
 }
 
 /// Whether the budget depends on the expected number of pods.
@@ -130,7 +130,7 @@ fn wanted(view: &View, plan: &mut Plan<Action>) -> Result<(i32, i32), String> {
         return Ok((count(view.pods.len()), scaled(value, 0)?));
     }
     let expected = view.scales.expected(&view.pods)?;
-    if expected.unmanaged && is_news(&view.budget) {
+    if expected.unmanaged && is_new_generation(&view.budget) {
         plan.push(unmanaged(spec.selector.as_ref()));
     }
     let share = scaled(value, expected.count)?;
@@ -141,7 +141,7 @@ fn wanted(view: &View, plan: &mut Plan<Action>) -> Result<(i32, i32), String> {
 }
 
 /// Whether this generation of the budget has not been observed yet.
-fn is_news(budget: &PodDisruptionBudget) -> bool {
+fn is_new_generation(budget: &PodDisruptionBudget) -> bool {
     let observed = budget.status.as_ref().and_then(|status| status.observed_generation);
     observed != budget.metadata.generation
 }
@@ -152,7 +152,7 @@ fn unmanaged(selector: Option<&LabelSelector>) -> Action {
     let message = format!(
         "Pods selected by this PodDisruptionBudget (selector: &LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{}},}}) were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value."
     );
-    Action::Tell { warning: true, reason: "UnmanagedPods", message }
+    Action::RecordEvent { warning: true, reason: "UnmanagedPods", message }
 }
 
 /// The evicted pods that are not terminating yet. Overdue ones are dropped and get an event.
@@ -172,7 +172,7 @@ fn expect_deletions(
         }
         let due = after(since.0, DELETION_TIMEOUT);
         if due < now {
-            plan.push(Action::TellNotDeleted(pod.clone()));
+            plan.push(Action::RecordNotDeleted(pod.clone()));
         } else {
             plan.recheck_at(after(due, SignedDuration::from_secs(1)), now);
             waiting.insert(name(&pod.metadata).to_owned(), since.clone());
@@ -233,7 +233,7 @@ mod tests {
     }
 
     fn patch(view: &View) -> Value {
-        let plan = Rule.reconcile(view, at(100));
+        let plan = Reconciler.reconcile(view, at(100));
         let patches = plan.actions.into_iter().filter_map(|action| match action {
             Action::PatchStatus(patch) => Some(patch),
             _ => None,
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_go_is_what_is_healthy_beyond_what_must_be() {
+    fn allowed_disruptions_are_healthy_minus_desired() {
         for (spec, desired, allowed) in [
             (json!({"minAvailable": 2}), 2, 1),
             (json!({"minAvailable": "67%"}), 3, 0),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_has_failed_is_not_healthy_whatever_else_is_said_of_it() {
+    fn failed_pod_is_not_healthy_even_if_ready() {
         let mut pods = three();
         pods[0].status.as_mut().unwrap().phase = Some("Failed".into());
         let new = patch(&view(json!({"minAvailable": 2}), empty(), pods));
@@ -273,16 +273,16 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_twice_and_times_of_change_stay() {
+    fn unchanged_status_is_not_rewritten() {
         let spec = json!({"minAvailable": 2});
         let mut status = empty();
         let first = patch(&view(spec.clone(), status.clone(), three()));
         status.as_object_mut().unwrap().extend(first.as_object().unwrap().clone());
-        assert_eq!(Rule.reconcile(&view(spec, status, three()), at(500)).actions, []);
+        assert_eq!(Reconciler.reconcile(&view(spec, status, three()), at(500)).actions, []);
     }
 
     #[test]
-    fn an_evicted_pod_does_not_count_until_it_should_have_gone() {
+    fn evicted_pod_is_not_healthy_until_deletion_times_out() {
         let note = |second: i64| {
             let mut status = empty();
             status["disruptedPods"] =
@@ -293,11 +293,11 @@ mod tests {
         let new = patch(&fresh);
         assert_eq!(new["currentHealthy"], 2);
         assert_eq!(new["disruptedPods"], json!({"gone": null}));
-        let plan = Rule.reconcile(&fresh, at(100));
+        let plan = Reconciler.reconcile(&fresh, at(100));
         assert_eq!(plan.recheck_after, Some(std::time::Duration::from_secs(111)));
         let late = view(json!({"minAvailable": 2}), note(-100), three());
-        let plan = Rule.reconcile(&late, at(100));
-        assert!(matches!(plan.actions[0], Action::TellNotDeleted(_)));
+        let plan = Reconciler.reconcile(&late, at(100));
+        assert!(matches!(plan.actions[0], Action::RecordNotDeleted(_)));
         assert_eq!(patch(&late)["currentHealthy"], 3);
         assert_eq!(patch(&late)["disruptedPods"], Value::Null);
         let healthy_if_made_at = |second| {
@@ -309,14 +309,15 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_known_is_asked_for_and_who_is_not_there_stops_evictions() {
+    fn unknown_scale_is_fetched_and_missing_owner_blocks_evictions() {
         let mut unknown = view(json!({"maxUnavailable": 1}), empty(), three());
         unknown.scales = Scales::default();
-        let plan = Rule.reconcile(&unknown, at(100));
-        let [Action::AskScales(owners)] = &plan.actions[..] else { panic!("{plan:?}") };
+        let plan = Reconciler.reconcile(&unknown, at(100));
+        let [Action::FetchScales(owners)] = &plan.actions[..] else { panic!("{plan:?}") };
         assert_eq!(owners.len(), 1);
-        let plan = worked_out(&unknown, at(100));
-        let [Action::Tell { reason, .. }, Action::PatchStatus(patch)] = &plan.actions[..] else {
+        let plan = plan_with_scales(&unknown, at(100));
+        let [Action::RecordEvent { reason, .. }, Action::PatchStatus(patch)] = &plan.actions[..]
+        else {
             panic!("{plan:?}")
         };
         assert_eq!(*reason, "CalculateExpectedPodCountFailed");
@@ -325,16 +326,16 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_nobody_are_told_of_once() {
+    fn unmanaged_pods_are_reported_once_per_generation() {
         let mut loose = three();
         loose.iter_mut().for_each(|pod| pod.metadata.owner_references = None);
         let mut view = view(json!({"maxUnavailable": 1}), empty(), loose);
-        let plan = Rule.reconcile(&view, at(100));
-        assert!(matches!(&plan.actions[0], Action::Tell { reason: "UnmanagedPods", .. }));
+        let plan = Reconciler.reconcile(&view, at(100));
+        assert!(matches!(&plan.actions[0], Action::RecordEvent { reason: "UnmanagedPods", .. }));
         let mut seen = view.budget.as_ref().clone();
         seen.status.get_or_insert_default().observed_generation = Some(1);
         view.budget = Arc::new(seen);
-        let plan = Rule.reconcile(&view, at(100));
+        let plan = Reconciler.reconcile(&view, at(100));
         assert!(matches!(&plan.actions[..], [Action::PatchStatus(_)]), "{plan:?}");
     }
 }

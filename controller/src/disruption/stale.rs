@@ -1,6 +1,6 @@
 //! Resets a pod's `DisruptionTarget` condition if the disruption did not happen.
 
-use crate::{claim::unless_gone, common, context::Context};
+use crate::{claim::ignore_not_found, common, context::Context};
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use kube::api::Patch;
@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// How long an active pod keeps the condition (as upstream).
-const STALE: SignedDuration = SignedDuration::from_secs(120);
+const STALE_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Arc<Pod>;
     /// The merge patch for the pod's status.
     type Action = Value;
 
     fn reconcile(&self, pod: &Arc<Pod>, now: Timestamp) -> Plan<Value> {
         let Some(since) = announced(pod) else { return Plan::none() };
-        let due = common::after(since, STALE);
+        let due = common::after(since, STALE_TIMEOUT);
         if due > now {
             let mut plan = Plan::none();
             plan.recheck_at(due, now);
@@ -71,14 +71,14 @@ pub(crate) async fn start(ctx: Context) {
 #[async_trait]
 impl Controller for Stale {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "stale-pod-disruption"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<Arc<Pod>> {
@@ -88,7 +88,7 @@ impl Controller for Stale {
     async fn act(&self, key: &ObjectKey, _pod: &Arc<Pod>, patch: Value) -> Result<(), ActError> {
         let patch = Patch::Strategic(patch);
         let done = self.ctx.client.patch_status::<Pod>(key, patch).await;
-        unless_gone(done.map(drop))?;
+        ignore_not_found(done.map(drop))?;
         Ok(())
     }
 }
@@ -106,13 +106,16 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_is_withdrawn_when_nothing_comes_of_it() {
+    fn stale_disruption_condition_is_reset() {
         let announced = pod("True", "EvictionByEvictionAPI");
-        let plan = Rule.reconcile(&announced, at(100));
+        let plan = Reconciler.reconcile(&announced, at(100));
         assert_eq!((plan.actions.len(), plan.recheck_after.unwrap().as_secs()), (0, 20));
-        let plan = Rule.reconcile(&announced, at(120));
+        let plan = Reconciler.reconcile(&announced, at(120));
         assert_eq!(plan.actions[0]["status"]["conditions"][0]["status"], "False");
-        assert_eq!(Rule.reconcile(&pod("False", ""), at(500)), Plan::none());
-        assert_eq!(Rule.reconcile(&pod("True", "TerminationByKubelet"), at(500)), Plan::none());
+        assert_eq!(Reconciler.reconcile(&pod("False", ""), at(500)), Plan::none());
+        assert_eq!(
+            Reconciler.reconcile(&pod("True", "TerminationByKubelet"), at(500)),
+            Plan::none()
+        );
     }
 }

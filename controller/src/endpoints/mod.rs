@@ -1,8 +1,8 @@
 //! The Endpoints controller: publishes the pods that a Service selects in the legacy Endpoints API.
 
+mod controller;
 mod plan;
-mod shell;
 mod subsets;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

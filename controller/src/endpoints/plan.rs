@@ -48,9 +48,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -127,8 +127,8 @@ fn change(
     let before = old.subsets.as_deref().unwrap_or_default();
     let old_labels = old.metadata.labels.clone().unwrap_or_default();
     let labels = labels(service);
-    let told = annotation(&old.metadata, OVER_CAPACITY).is_some();
-    if before == subsets && old_labels == labels && told == over_capacity {
+    let was_over_capacity = annotation(&old.metadata, OVER_CAPACITY).is_some();
+    if before == subsets && old_labels == labels && was_over_capacity == over_capacity {
         return None;
     }
     let trigger = trigger(before, &subsets, &view.pods);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     fn actions(view: &View) -> Vec<Action> {
-        Rule.reconcile(view, at(100)).actions
+        Reconciler.reconcile(view, at(100)).actions
     }
 
     fn address(name: &str, ip: &str) -> Value {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_capacity_are_told() {
+    fn labels_and_over_capacity_annotation_are_set() {
         let pods =
             (0..1001).map(|n| pod(&format!("p{n}"), &format!("10.0.{}.{}", n / 250, n % 250), 7));
         let service = service(json!({"clusterIP": "None"}));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn services_whose_endpoints_are_others_matter_are_left_alone() {
+    fn services_without_selector_and_external_names_are_ignored() {
         let endpoints = Some(Arc::new(Endpoints::default()));
         for spec in [json!({"selector": null}), json!({"type": "ExternalName"})] {
             let view = View { service: service(spec), pods: vec![], endpoints: endpoints.clone() };

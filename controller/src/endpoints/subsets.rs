@@ -107,8 +107,9 @@ pub(super) fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
         return false;
     }
     let too_many_ready = ready > CAPACITY;
-    let (room, total) = if too_many_ready { (CAPACITY, ready) } else { (CAPACITY - ready, others) };
-    let mut left = room;
+    let (available, total) =
+        if too_many_ready { (CAPACITY, ready) } else { (CAPACITY - ready, others) };
+    let mut left = available;
     for subset in subsets.iter_mut() {
         let list = match too_many_ready {
             true => {
@@ -117,7 +118,7 @@ pub(super) fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
             }
             false => &mut subset.not_ready_addresses,
         };
-        let share = (count(list) * room).div_ceil(total).min(left);
+        let share = (count(list) * available).div_ceil(total).min(left);
         left -= share;
         *list = list.take().filter(|_| share > 0).map(|mut list| {
             list.truncate(share);
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_go_are_listed_only_where_all_are() {
+    fn terminating_pods_are_listed_only_with_publish_not_ready() {
         let mut going = pod(1, 8080, "True").as_ref().clone();
         going.metadata.deletion_timestamp = Some(crate::common::seconds(crate::testing::at(1)));
         let pods = [Arc::new(going), pod(2, 8080, "False")];
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn each_subset_gives_its_share_to_capacity() {
+    fn subsets_are_truncated_proportionally() {
         let addresses = |count: usize| {
             let address = EndpointAddress { ip: "10.0.0.1".into(), ..Default::default() };
             (count > 0).then(|| vec![address; count])

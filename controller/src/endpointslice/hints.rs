@@ -30,13 +30,13 @@ pub(super) enum Preference {
     /// An endpoint on the client's node, or else in its zone.
     Node,
     /// Each zone gets endpoints in proportion to its CPU.
-    Shares,
+    Proportional,
 }
 
 pub(super) fn preference(service: &Service) -> Preference {
     let mode = MODES.iter().find_map(|key| annotation(&service.metadata, key));
     if mode.is_some_and(|mode| mode == "Auto" || mode == "auto") {
-        return Preference::Shares;
+        return Preference::Proportional;
     }
     match service.spec.as_ref().and_then(|spec| spec.traffic_distribution.as_deref()) {
         Some("PreferClose" | "PreferSameZone") => Preference::Zone,
@@ -75,7 +75,7 @@ pub(super) fn set(preference: Preference, capacity: &Capacity, endpoints: &mut [
             let node = endpoint.node_name.clone().filter(|_| preference == Preference::Node);
             endpoint.hints = hints(endpoint.zone.clone(), node);
         }),
-        Preference::Shares => {
+        Preference::Proportional => {
             let zones: Option<Vec<String>> = ready.iter().map(|e| e.zone.clone()).collect();
             let zones = zones.and_then(|zones| assigned(&zones, capacity)).unwrap_or_default();
             for (endpoint, zone) in ready.iter_mut().zip(zones) {
@@ -94,9 +94,9 @@ fn hints(zone: Option<String>, node: Option<String>) -> Option<EndpointHints> {
 
 /// The zone that each endpoint serves: the zone it is in, until that zone has its share.
 fn assigned(own: &[String], capacity: &Capacity) -> Option<Vec<String>> {
-    let mut room = shares(own.len(), capacity)?;
+    let mut remaining = shares(own.len(), capacity)?;
     let mut take = |zone: &str| {
-        let left = room.get_mut(zone).filter(|left| **left > 0)?;
+        let left = remaining.get_mut(zone).filter(|left| **left > 0)?;
         *left -= 1;
         Some(zone.to_owned())
     };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_get_endpoints_for_their_processors() {
+    fn zones_get_endpoints_in_proportion_to_cpu() {
         assert_eq!(assigned_to("aabb", &[("a", 4), ("b", 4)]).as_deref(), Some("aabb"));
         assert_eq!(assigned_to("aaab", &[("a", 4), ("b", 4)]).as_deref(), Some("aabb"));
         assert_eq!(assigned_to("aaaaab", &[("a", 8), ("b", 4)]).as_deref(), Some("aaaabb"));
@@ -165,18 +165,18 @@ mod tests {
             set(preference(&service), &Capacity::new(), &mut [&mut endpoint]);
             json!(endpoint)["hints"].clone()
         };
-        let asks = |what: &str| json!({"spec": {"trafficDistribution": what}});
+        let distribution = |what: &str| json!({"spec": {"trafficDistribution": what}});
         let zone = json!([{"name": "a"}]);
-        assert_eq!(hinted(asks("PreferClose"), true), json!({"forZones": zone}));
-        assert_eq!(hinted(asks("PreferSameZone"), true), json!({"forZones": zone}));
+        assert_eq!(hinted(distribution("PreferClose"), true), json!({"forZones": zone}));
+        assert_eq!(hinted(distribution("PreferSameZone"), true), json!({"forZones": zone}));
         let node = json!({"forZones": zone, "forNodes": [{"name": "n1"}]});
-        assert_eq!(hinted(asks("PreferSameNode"), true), node);
-        assert_eq!(hinted(asks("PreferSameNode"), false), Value::Null);
+        assert_eq!(hinted(distribution("PreferSameNode"), true), node);
+        assert_eq!(hinted(distribution("PreferSameNode"), false), Value::Null);
         assert_eq!(hinted(json!({}), true), Value::Null);
     }
 
     #[test]
-    fn a_node_without_a_zone_leaves_all_without_shares() {
+    fn ready_node_without_zone_disables_proportional_hints() {
         let node = |zone: &str, ready: &str| -> Node {
             let node = json!({"metadata": {"labels": {ZONE: zone}}, "status": {
                 "allocatable": {"cpu": "2"}, "conditions": [{"type": "Ready", "status": ready}]}});

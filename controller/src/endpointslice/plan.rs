@@ -41,9 +41,9 @@ pub struct View {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -164,11 +164,11 @@ mod tests {
     }
 
     fn reconcile(view: &View) -> Plan<Action> {
-        Rule.reconcile(view, at(0))
+        Reconciler.reconcile(view, at(0))
     }
 
     #[test]
-    fn a_slice_says_what_it_should() {
+    fn slice_matches_snapshot() {
         let plan = reconcile(&view(service(json!({})), vec![pod(1, true), pod(2, false)], vec![]));
         let [slice] = &created(&plan)[..] else { panic!() };
         insta::assert_snapshot!(serde_json::to_string_pretty(slice).unwrap(), @r#"
@@ -276,13 +276,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_tells_when_what_it_follows_has_changed() {
+    fn slice_has_last_change_trigger_time() {
         let key = "endpoints.kubernetes.io/last-change-trigger-time";
         let mut view = view(service(json!({})), vec![pod(1, true)], vec![]);
         view.changed = Some(at(7));
         let slices = created(&reconcile(&view));
-        let told = slices[0].metadata.annotations.as_ref().map(|all| all[key].as_str());
-        assert_eq!(told, Some("1970-01-01T00:00:07Z"));
+        let trigger_time = slices[0].metadata.annotations.as_ref().map(|all| all[key].as_str());
+        assert_eq!(trigger_time, Some("1970-01-01T00:00:07Z"));
         // A time alone is no reason to write.
         view.slices = slices.into_iter().map(Arc::new).collect();
         view.changed = Some(at(8));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn services_without_selector_or_of_other_places_are_left_alone() {
+    fn services_without_selector_and_external_names_are_ignored() {
         for extra in
             [json!({"selector": null}), json!({"selector": {}}), json!({"type": "ExternalName"})]
         {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn headless_and_unready_are_said() {
+    fn headless_label_and_publish_not_ready_are_applied() {
         let extra = json!({"clusterIP": "None", "publishNotReadyAddresses": true});
         let [slice] = &created(&reconcile(&view(service(extra), vec![pod(1, false)], vec![])))[..]
         else {

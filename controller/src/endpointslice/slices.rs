@@ -131,8 +131,9 @@ fn change(wanted: &Wanted, slice: Arc<EndpointSlice>, draft: Draft) -> Option<Ac
     }
     if draft.changed {
         patch["endpoints"] = json!(draft.endpoints);
-        let told = slice.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CHANGED));
-        if wanted.changed.is_some() || (told && wanted.annotations.is_none()) {
+        let has_trigger_time =
+            slice.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CHANGED));
+        if wanted.changed.is_some() || (has_trigger_time && wanted.annotations.is_none()) {
             patch["metadata"]["annotations"][CHANGED] =
                 json!(wanted.changed.map(|t| t.to_string()));
         }

@@ -24,7 +24,7 @@ pub(super) struct Kind {
 pub(super) struct Graph {
     kinds: Arc<RwLock<Vec<Option<Kind>>>>,
     /// Objects with owners of unknown kinds, by the owner's group and kind.
-    strangers: Arc<Mutex<BTreeMap<(String, String), Members>>>,
+    unresolved: Arc<Mutex<BTreeMap<(String, String), Members>>>,
 }
 
 /// Objects, each with its kind's index.
@@ -51,9 +51,9 @@ impl Graph {
     }
 
     /// Takes the objects that were waiting for this kind to be discovered.
-    pub fn strangers_of(&self, resource: &Resource) -> Members {
+    pub fn take_unresolved(&self, resource: &Resource) -> Members {
         let name = (resource.api.group.clone(), resource.api.kind.clone());
-        self.strangers.lock().remove(&name).unwrap_or_default()
+        self.unresolved.lock().remove(&name).unwrap_or_default()
     }
 
     /// The kind of an index.
@@ -99,7 +99,7 @@ impl Graph {
     pub fn view(&self, kind: usize, key: &ObjectKey) -> Option<View> {
         let meta = self.kind(kind)?.source.get(key)?;
         let references = meta.owner_references.clone().unwrap_or_default();
-        self.note_strangers((kind, key), &references);
+        self.record_unresolved((kind, key), &references);
         let owners: Vec<_> = references.into_iter().map(|r| self.owner(&meta, r)).collect();
         let dependents = dependents_matter(&meta, &owners).then(|| self.dependents(uid(&meta)));
         let dependents = (dependents.into_iter().flatten())
@@ -113,11 +113,11 @@ impl Graph {
     }
 
     /// Records an object with owners of unknown kinds, to requeue it when those are discovered.
-    fn note_strangers(&self, (kind, key): (usize, &ObjectKey), owners: &[OwnerReference]) {
+    fn record_unresolved(&self, (kind, key): (usize, &ObjectKey), owners: &[OwnerReference]) {
         for owner in owners.iter().filter(|owner| self.kind_of(owner).is_none()) {
             let (group, _version) = split_api_version(&owner.api_version);
             let name = (group.to_owned(), owner.kind.clone());
-            self.strangers.lock().entry(name).or_default().insert((kind, key.clone()));
+            self.unresolved.lock().entry(name).or_default().insert((kind, key.clone()));
         }
     }
 

@@ -4,9 +4,9 @@
 //! Owners are looked up in the caches by uid; a missing owner is confirmed with a live read before any dependent is
 //! deleted.
 
+mod controller;
 mod graph;
 mod plan;
-mod shell;
 
-pub use plan::{Action, Dependent, Owner, OwnerState, Policy, Rule, View, collect};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Dependent, Owner, OwnerState, Policy, Reconciler, View, collect};

@@ -84,9 +84,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -167,11 +167,11 @@ pub fn collect(view: &View) -> Vec<Action> {
 /// be a cycle that would block forever, so the object first stops blocking its owners; that change triggers the next
 /// sync.
 fn foreground(view: &View) -> Vec<Action> {
-    let circle = view.dependents.iter().any(|d| {
+    let cycle = view.dependents.iter().any(|d| {
         d.blocks && d.meta.deletion_timestamp.is_some() && has_finalizer(&d.meta, FOREGROUND)
     });
     let holds = view.owners.iter().any(|o| o.reference.block_owner_deletion == Some(true));
-    match circle && holds {
+    match cycle && holds {
         true => vec![Action::Unblock],
         false => vec![Action::Delete(Policy::Foreground)],
     }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     fn actions(view: &View) -> Vec<Action> {
-        Rule.reconcile(view, at(9)).actions
+        Reconciler.reconcile(view, at(9)).actions
     }
 
     #[test]
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_decide() {
+    fn actions_follow_from_owner_states() {
         use OwnerState::{Absent, Foreign, Missing, Solid, Waiting};
         let reference = |uid: &str| owner(uid, Solid).reference;
         let cases: Vec<(Vec<OwnerState>, Vec<Dependent>, Vec<Action>)> = vec![
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_stops_holding_its_owners() {
+    fn ownership_cycle_is_unblocked() {
         let waiting =
             |name: &str| Dependent { kind: 0, meta: meta(name, &[FOREGROUND], true), blocks: true };
         let mut view = View {
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_that_are_no_longer_held_are_free() {
+    fn freed_returns_owners_that_are_no_longer_blocked() {
         let held = |owners: &[(&str, Option<bool>)]| ObjectMeta {
             owner_references: Some(
                 owners
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_goes_waits_as_its_finalizers_say() {
+    fn terminating_object_follows_its_finalizers() {
         let dependents = vec![dependent("a", true), dependent("b", false)];
         let view = |finalizer: &str, dependents: &[Dependent]| View {
             meta: meta("x", &[finalizer], true),

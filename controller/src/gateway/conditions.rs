@@ -2,7 +2,7 @@
 
 use crate::common::seconds;
 use jiff::Timestamp;
-use rkube_api::gateway::{Fault, Object, list};
+use rkube_api::gateway::{ConditionError, Object, list};
 use serde_json::{Value, json};
 
 pub(super) struct Conditions {
@@ -36,20 +36,20 @@ impl Conditions {
     }
 
     /// Sets a condition to true, with its type as the reason, or to false if there is an error.
-    pub fn unless(self, kind: &str, fault: Option<&Fault>) -> Self {
-        match fault {
+    pub fn unless(self, kind: &str, error: Option<&ConditionError>) -> Self {
+        match error {
             None => self.set(kind, true, kind, ""),
-            Some(fault) => self.set(kind, false, fault.reason, &fault.message),
+            Some(error) => self.set(kind, false, error.reason, &error.message),
         }
     }
 
     /// Sets a condition to true if there is an error, and removes it otherwise.
-    pub fn only_if(mut self, kind: &str, fault: Option<&Fault>) -> Self {
-        let Some(fault) = fault else {
+    pub fn only_if(mut self, kind: &str, error: Option<&ConditionError>) -> Self {
+        let Some(error) = error else {
             self.all.retain(|condition| condition["type"] != kind);
             return self;
         };
-        self.set(kind, true, fault.reason, &fault.message)
+        self.set(kind, true, error.reason, &error.message)
     }
 
     pub fn done(self) -> Vec<Value> {

@@ -2,10 +2,10 @@
 //! status of the classes, Gateways and routes that the nodes serve. [`rkube_api::gateway`] decides what they serve.
 
 mod conditions;
-mod shell;
+mod controller;
 mod status;
 
-pub(crate) use shell::start;
+pub(crate) use controller::start;
 pub use status::View;
 
 use jiff::Timestamp;
@@ -23,9 +23,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -33,16 +33,17 @@ impl Reconcile for Rule {
         let objects = &view.objects;
         let gateways = gateways(objects);
         let routes = routes(objects, &gateways);
-        let of_classes = classes(objects).map(|(c, refusal)| (c, status::class(c, refusal, now)));
+        let of_classes =
+            classes(objects).map(|(c, rejection)| (c, status::class(c, rejection, now)));
         let of_gateways = gateways.iter().enumerate().map(|(at, gateway)| {
             (&gateway.object, status::gateway(view, gateway, &status::attached(&routes, at), now))
         });
         let of_routes = routes.iter().map(|route| (&route.object, status::route(view, route, now)));
-        let news = of_classes.chain(of_gateways).chain(of_routes).filter(|(o, s)| differs(o, s));
-        let news: Vec<_> = news.map(|(object, status)| (object.clone(), status)).collect();
+        let changed = of_classes.chain(of_gateways).chain(of_routes).filter(|(o, s)| differs(o, s));
+        let changed: Vec<_> = changed.map(|(object, status)| (object.clone(), status)).collect();
         let mut plan = Plan::none();
-        if !news.is_empty() {
-            plan.push(Action::Report(news));
+        if !changed.is_empty() {
+            plan.push(Action::Report(changed));
         }
         if objects.get(Kind::GatewayClass, &(String::new(), CLASS.into())).is_none() {
             plan.push(Action::CreateClass);

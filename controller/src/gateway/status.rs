@@ -4,8 +4,8 @@ use super::conditions::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use rkube_api::gateway::{
-    CONTROLLER, Fault, GROUP, Gateway, Listener, Name, Object, Objects, Parent, Protocol, Route,
-    Rule, hostname, list,
+    CONTROLLER, ConditionError, GROUP, Gateway, Listener, Name, Object, Objects, Parent, Protocol,
+    Route, Rule, hostname, list,
 };
 use rkube_api::tls_secret;
 use rkube_runtime::Store;
@@ -48,7 +48,7 @@ const FEATURES: &[&str] = &[
     "TLSRoute",
 ];
 /// The limit of the CRD's schema.
-const MOST_ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 
 /// All objects of the Gateway API, and what they refer to.
 #[derive(Clone, Default)]
@@ -63,8 +63,9 @@ pub struct View {
     pub addresses: BTreeSet<String>,
 }
 
-pub(super) fn class(class: &Object, refusal: Option<Fault>, now: Timestamp) -> Value {
-    let conditions = Conditions::of(class, &class.status, now).unless("Accepted", refusal.as_ref());
+pub(super) fn class(class: &Object, rejection: Option<ConditionError>, now: Timestamp) -> Value {
+    let conditions =
+        Conditions::of(class, &class.status, now).unless("Accepted", rejection.as_ref());
     let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
     json!({"conditions": conditions.done(), "supportedFeatures": features})
 }
@@ -101,13 +102,15 @@ pub(super) fn gateway(
         }));
     }
     let idle = match (has_valid, view.addresses.is_empty()) {
-        (false, _) => Some(Fault::new("Invalid", "the Gateway has no valid listeners")),
-        (true, true) => Some(Fault::new("AddressNotAssigned", "no node accepts external traffic")),
+        (false, _) => Some(ConditionError::new("Invalid", "the Gateway has no valid listeners")),
+        (true, true) => {
+            Some(ConditionError::new("AddressNotAssigned", "no node accepts external traffic"))
+        }
         (true, false) => None,
     };
     let conditions = accepted(gateway, now).unless("Programmed", idle.as_ref()).done();
-    let addresses = view.addresses.iter().filter(|_| gateway.refusal.is_none());
-    let addresses: Value = addresses.take(MOST_ADDRESSES).map(|at| address(at)).collect();
+    let addresses = view.addresses.iter().filter(|_| gateway.rejection.is_none());
+    let addresses: Value = addresses.take(MAX_ADDRESSES).map(|at| address(at)).collect();
     json!({"addresses": addresses, "conditions": conditions, "listeners": listeners})
 }
 
@@ -119,27 +122,27 @@ fn address(value: &str) -> Value {
 /// A Gateway is accepted as long as one of its listeners is.
 fn accepted(gateway: &Gateway, now: Timestamp) -> Conditions {
     let conditions = Conditions::of(&gateway.object, &gateway.object.status, now);
-    let refused = gateway.listeners.iter().filter(|listener| listener.refusal().is_some());
-    let refused: Vec<&str> = refused.map(|listener| listener.name.as_str()).collect();
-    if gateway.refusal.is_some() || refused.is_empty() {
-        return conditions.unless("Accepted", gateway.refusal.as_ref());
+    let rejected = gateway.listeners.iter().filter(|listener| listener.rejection().is_some());
+    let rejected: Vec<&str> = rejected.map(|listener| listener.name.as_str()).collect();
+    if gateway.rejection.is_some() || rejected.is_empty() {
+        return conditions.unless("Accepted", gateway.rejection.as_ref());
     }
-    let message = format!("these listeners are not accepted: {}", refused.join(", "));
-    let has_others = refused.len() < gateway.listeners.len();
+    let message = format!("these listeners are not accepted: {}", rejected.join(", "));
+    let has_others = rejected.len() < gateway.listeners.len();
     conditions.set("Accepted", has_others, "ListenersNotValid", &message)
 }
 
 fn of_listener(
     gateway: &Gateway,
     listener: &Listener,
-    certificate: Option<&Fault>,
+    certificate: Option<&ConditionError>,
     now: Timestamp,
 ) -> Vec<Value> {
     let old = list(&gateway.object.status["listeners"]).iter().find(|l| l["name"] == listener.name);
-    let idle = gateway.refusal.as_ref().or(listener.refusal()).or(certificate);
-    let idle = idle.map(|fault| Fault::new("Invalid", &fault.message));
+    let idle = gateway.rejection.as_ref().or(listener.rejection()).or(certificate);
+    let idle = idle.map(|error| ConditionError::new("Invalid", &error.message));
     Conditions::of(&gateway.object, old.unwrap_or(&Value::Null), now)
-        .unless("Accepted", listener.refusal())
+        .unless("Accepted", listener.rejection())
         .unless("ResolvedRefs", certificate.or(listener.invalid_kind.as_ref()))
         .unless("Programmed", idle.as_ref())
         .only_if("Conflicted", listener.conflict.as_ref())
@@ -147,28 +150,31 @@ fn of_listener(
         .done()
 }
 
-fn check_certificates(view: &View, listener: &Listener) -> Result<(), Fault> {
+fn check_certificates(view: &View, listener: &Listener) -> Result<(), ConditionError> {
     for (namespace, name) in listener.certificates.clone()? {
         let secret = view.secrets.named(&namespace, &name);
         let secret =
             secret.ok_or_else(|| format!("not found, or not of type {}", tls_secret::TYPE));
         secret.and_then(|secret| tls_secret::read(&secret)).map_err(|why| {
-            Fault::new("InvalidCertificateRef", format!("Secret {namespace}/{name}: {why}"))
+            ConditionError::new(
+                "InvalidCertificateRef",
+                format!("Secret {namespace}/{name}: {why}"),
+            )
         })?;
     }
     Ok(())
 }
 
 /// A browser may reuse a connection to one of two overlapping listeners for the other, and is then asked to reconnect.
-fn overlap(gateway: &Gateway, listener: &Listener) -> Option<Fault> {
-    let ends_tls = |listener| gateway.serves(listener) == Some(Protocol::Https);
-    let other = gateway.listeners.iter().filter(|other| ends_tls(other)).find(|other| {
+fn overlap(gateway: &Gateway, listener: &Listener) -> Option<ConditionError> {
+    let terminates_tls = |listener| gateway.serves(listener) == Some(Protocol::Https);
+    let other = gateway.listeners.iter().filter(|other| terminates_tls(other)).find(|other| {
         other.name != listener.name
             && other.port == listener.port
             && hostname::intersect(&other.hostname, &listener.hostname)
     })?;
     let message = format!("the hostname overlaps with that of listener {}", other.name);
-    ends_tls(listener).then(|| Fault::new("OverlappingHostnames", message))
+    terminates_tls(listener).then(|| ConditionError::new("OverlappingHostnames", message))
 }
 
 /// Other controllers' entries are kept and the order is preserved; otherwise two controllers would reorder them
@@ -189,7 +195,8 @@ pub(super) fn route(view: &View, route: &Route, now: Timestamp) -> Value {
 
 fn of_parent(view: &View, route: &Route, parent: &Parent, old: &Value, now: Timestamp) -> Value {
     let mut references = route.rules.iter().flat_map(Rule::references);
-    let resolved = references.try_for_each(|to| check_service(view, to.map_err(Fault::clone)?));
+    let resolved =
+        references.try_for_each(|to| check_service(view, to.map_err(ConditionError::clone)?));
     let conditions = Conditions::of(&route.object, old, now)
         .unless("Accepted", parent.attachments.as_ref().err())
         .unless("ResolvedRefs", resolved.as_ref().err())
@@ -201,15 +208,18 @@ fn of_parent(view: &View, route: &Route, parent: &Parent, old: &Value, now: Time
 }
 
 /// Upstream prescribes how the message begins.
-fn dropped(route: &Route) -> Option<Fault> {
-    let tell = |(at, rule): (usize, &Rule)| {
-        Some(format!("Dropped Rule spec.rules[{at}]: {}", rule.refusal()?.message))
+fn dropped(route: &Route) -> Option<ConditionError> {
+    let describe = |(at, rule): (usize, &Rule)| {
+        Some(format!("Dropped Rule spec.rules[{at}]: {}", rule.rejection()?.message))
     };
-    let all: Vec<String> = route.rules.iter().enumerate().filter_map(tell).collect();
-    (!all.is_empty()).then(|| Fault::new("UnsupportedValue", all.join("; ")))
+    let all: Vec<String> = route.rules.iter().enumerate().filter_map(describe).collect();
+    (!all.is_empty()).then(|| ConditionError::new("UnsupportedValue", all.join("; ")))
 }
 
-fn check_service(view: &View, ((namespace, name), port): &(Name, u16)) -> Result<(), Fault> {
+fn check_service(
+    view: &View,
+    ((namespace, name), port): &(Name, u16),
+) -> Result<(), ConditionError> {
     let is_wanted = |p: &ServicePort| {
         p.port == i32::from(*port) && p.protocol.as_deref().is_none_or(|p| p == "TCP")
     };
@@ -220,5 +230,5 @@ fn check_service(view: &View, ((namespace, name), port): &(Name, u16)) -> Result
         Some(spec) if spec.ports.iter().flatten().any(is_wanted) => return Ok(()),
         Some(_) => format!("has no TCP port {port}"),
     };
-    Err(Fault::new("BackendNotFound", format!("Service {namespace}/{name} {why}")))
+    Err(ConditionError::new("BackendNotFound", format!("Service {namespace}/{name} {why}")))
 }

@@ -36,14 +36,14 @@ impl Cluster {
         let (kind, name) = (object.kind, object.name());
         object.status = self.0.objects.get(kind, &name).map_or(Value::Null, |o| o.status.clone());
         self.0.objects.insert(object);
-        for action in Rule.reconcile(&self.0, at(0)).actions {
+        for action in Reconciler.reconcile(&self.0, at(0)).actions {
             let Action::Report(statuses) = action else { panic!("{action:?}") };
             for (object, status) in statuses {
                 self.0.objects.insert(Object { status, ..Object::clone(&object) });
             }
         }
         assert_eq!(
-            Rule.reconcile(&self.0, at(60)).actions,
+            Reconciler.reconcile(&self.0, at(60)).actions,
             [],
             "a second reconcile changes nothing"
         );
@@ -66,30 +66,30 @@ impl Cluster {
 }
 
 /// The conditions whose reason is not the default; `!` marks false ones.
-fn told(part: &Value) -> String {
+fn summary(part: &Value) -> String {
     let all = part["conditions"].as_array().expect("conditions").iter();
-    let tell = |c: &Value| {
+    let describe = |c: &Value| {
         let not = if c["status"] == "True" { "" } else { "!" };
         format!("{not}{}:{}", c["type"], c["reason"]).replace('"', "")
     };
-    all.filter(|c| c["type"] != c["reason"]).map(tell).collect::<Vec<_>>().join(" ")
+    all.filter(|c| c["type"] != c["reason"]).map(describe).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn our_class_is_made_and_others_are_left_alone() {
-    assert_eq!(Rule.reconcile(&View::default(), at(0)).actions, [Action::CreateClass]);
+fn own_class_is_created_and_others_are_left_alone() {
+    assert_eq!(Reconciler.reconcile(&View::default(), at(0)).actions, [Action::CreateClass]);
     let mut cluster = Cluster::new();
     assert!(cluster.put("GatewayClass", "/x", "controllerName: example.com/x").is_null());
     assert!(cluster.put("Gateway", "shop/g", "gatewayClassName: x").is_null());
     assert!(cluster.route("").is_null());
     let spec = "controllerName: rkube.dev/gateway, parametersRef: {name: p}";
     let status = cluster.put("GatewayClass", "/y", spec);
-    assert_eq!(told(&status), "!Accepted:InvalidParameters");
+    assert_eq!(summary(&status), "!Accepted:InvalidParameters");
     assert!(list(&status["supportedFeatures"]).is_sorted_by_key(|f| f["name"].as_str()));
 }
 
 #[test]
-fn a_gateway_that_is_served_says_where_and_for_how_many() {
+fn gateway_status_lists_addresses_and_attached_routes() {
     let mut cluster = Cluster::new();
     cluster.put("GRPCRoute", "shop/r", "parentRefs: [{name: g}, {name: g, port: 80}]");
     let holds = |kind: &str| {
@@ -105,14 +105,14 @@ fn a_gateway_that_is_served_says_where_and_for_how_many() {
     });
     assert_eq!(cluster.gateway("shop/g", PLAIN), wanted);
     cluster.0.addresses.clear();
-    assert_eq!(told(&cluster.gateway("shop/g", PLAIN)), "!Programmed:AddressNotAssigned");
+    assert_eq!(summary(&cluster.gateway("shop/g", PLAIN)), "!Programmed:AddressNotAssigned");
 }
 
 #[test]
-fn a_gateway_is_refused_for_what_is_not_supported() {
+fn gateway_with_unsupported_fields_is_rejected() {
     let status = |more: &str| {
         let spec = format!("gatewayClassName: rkube, listeners: [{PLAIN}], {more}");
-        told(&Cluster::new().put("Gateway", "shop/g", &spec))
+        summary(&Cluster::new().put("Gateway", "shop/g", &spec))
     };
     assert_eq!(status("addresses: [{type: IPAddress}]"), "");
     for (more, reason) in [
@@ -126,13 +126,13 @@ fn a_gateway_is_refused_for_what_is_not_supported() {
 }
 
 #[test]
-fn a_listener_says_what_is_wrong_with_it() {
+fn invalid_listener_is_reported_in_its_conditions() {
     let mut cluster = Cluster::new();
     let empty = json!({"metadata": {"namespace": "shop", "name": "empty"}});
     cluster.0.secrets.apply(serde_json::from_value(empty).unwrap());
     let mut status = |more: &str| {
         let listener = format!("{{name: l, port: 1, protocol: {more}}}");
-        told(&cluster.gateway("shop/g", &listener)["listeners"][0])
+        summary(&cluster.gateway("shop/g", &listener)["listeners"][0])
     };
     assert_eq!(status("UDP"), "!Accepted:UnsupportedProtocol !Programmed:Invalid");
     assert_eq!(status("TLS"), "!Accepted:UnsupportedValue !Programmed:Invalid");
@@ -150,32 +150,32 @@ fn a_listener_says_what_is_wrong_with_it() {
 }
 
 #[test]
-fn of_two_rivals_the_older_gateway_wins_and_within_one_neither() {
+fn listener_conflict_favors_older_gateway_and_rejects_both_within_one() {
     let mut cluster = Cluster::new();
     let lost = |reason| format!("!Accepted:{reason} !Programmed:Invalid Conflicted:{reason}");
     let both = format!("{PLAIN}, {{name: own, port: 80, protocol: HTTP, hostname: a}}");
     cluster.gateway("far/gg", &both);
-    assert_eq!(told(&cluster.gateway("shop/g", PLAIN)), "");
+    assert_eq!(summary(&cluster.gateway("shop/g", PLAIN)), "");
     let young = cluster.gateway("far/gg", &both);
-    assert_eq!(told(&young), "Accepted:ListenersNotValid");
-    assert_eq!(told(&young["listeners"][0]), lost("HostnameConflict"));
-    assert_eq!(told(&young["listeners"][1]), "");
+    assert_eq!(summary(&young), "Accepted:ListenersNotValid");
+    assert_eq!(summary(&young["listeners"][0]), lost("HostnameConflict"));
+    assert_eq!(summary(&young["listeners"][1]), "");
     let mixed =
         format!("{PLAIN}, {{name: t, port: 80, protocol: TLS, tls: {{mode: Passthrough}}}}");
     let old = cluster.gateway("shop/g", &mixed);
-    assert_eq!(told(&old), "!Accepted:ListenersNotValid !Programmed:Invalid");
-    assert_eq!(told(&old["listeners"][0]), lost("ProtocolConflict"));
-    assert_eq!(told(&cluster.gateway("far/gg", &both)["listeners"][0]), "");
+    assert_eq!(summary(&old), "!Accepted:ListenersNotValid !Programmed:Invalid");
+    assert_eq!(summary(&old["listeners"][0]), lost("ProtocolConflict"));
+    assert_eq!(summary(&cluster.gateway("far/gg", &both)["listeners"][0]), "");
 }
 
 #[test]
-fn listeners_that_end_tls_for_the_same_hosts_are_told() {
+fn overlapping_https_listeners_are_reported() {
     let listeners = ["*.a", "b.a", "b"].map(|host| {
         let tls = "{certificateRefs: [{name: c}]}";
         format!("{{name: '{host}', hostname: '{host}', port: 1, protocol: HTTPS, tls: {tls}}}")
     });
     let status = Cluster::new().gateway("shop/g", &listeners.join(", "));
-    let overlaps = |at: usize| told(&status["listeners"][at]).contains("OverlappingHostnames");
+    let overlaps = |at: usize| summary(&status["listeners"][at]).contains("OverlappingHostnames");
     assert_eq!([0, 1, 2].map(overlaps), [true, true, false]);
 }
 
@@ -199,12 +199,12 @@ fn a_route_attaches_where_name_kind_namespace_and_hostname_fit() {
     ] {
         let spec =
             format!("parentRefs: [{{namespace: shop, name: g, {parent}}}], hostnames: [{host}]");
-        assert_eq!(told(&cluster.put(kind, name, &spec)["parents"][0]), wanted, "{name} {spec}");
+        assert_eq!(summary(&cluster.put(kind, name, &spec)["parents"][0]), wanted, "{name} {spec}");
     }
 }
 
 #[test]
-fn a_route_says_what_is_wrong_with_its_rules() {
+fn invalid_route_rules_are_reported() {
     let mut cluster = Cluster::new();
     cluster.gateway("shop/g", PLAIN);
     let good = "{name: named, backendRefs: [{name: web, port: 80}]}";
@@ -217,33 +217,33 @@ fn a_route_says_what_is_wrong_with_its_rules() {
         ("{}, {retry: {}}", "PartiallyInvalid:UnsupportedValue"),
         (good, ""),
     ] {
-        assert_eq!(told(&cluster.route(rules)), wanted, "{rules}");
+        assert_eq!(summary(&cluster.route(rules)), wanted, "{rules}");
     }
     cluster.put("BackendTLSPolicy", "shop/p", "targetRefs: [{kind: Service, name: web}]");
-    assert_eq!(told(&cluster.route(good)), "!ResolvedRefs:UnsupportedProtocol");
+    assert_eq!(summary(&cluster.route(good)), "!ResolvedRefs:UnsupportedProtocol");
 }
 
 #[test]
 fn a_grant_has_to_fit_in_every_field() {
     let mut cluster = Cluster::new();
     cluster.gateway("shop/g", PLAIN);
-    let (ours, refused) = ("kind: HTTPRoute, namespace: shop", "!ResolvedRefs:RefNotPermitted");
+    let (ours, denied) = ("kind: HTTPRoute, namespace: shop", "!ResolvedRefs:RefNotPermitted");
     for (from, to, wanted) in [
         (ours, "kind: Service", ""),
         (ours, "kind: Service, name: web", ""),
-        (ours, "kind: Service, name: other", refused),
-        (ours, "kind: Secret", refused),
-        ("kind: GRPCRoute, namespace: shop", "kind: Service", refused),
-        ("kind: HTTPRoute, namespace: far", "kind: Service", refused),
+        (ours, "kind: Service, name: other", denied),
+        (ours, "kind: Secret", denied),
+        ("kind: GRPCRoute, namespace: shop", "kind: Service", denied),
+        ("kind: HTTPRoute, namespace: far", "kind: Service", denied),
     ] {
         cluster.grant(from, to);
         let status = cluster.route("{backendRefs: [{namespace: far, name: web, port: 80}]}");
-        assert_eq!(told(&status), wanted, "{from}; {to}");
+        assert_eq!(summary(&status), wanted, "{from}; {to}");
     }
 }
 
 #[test]
-fn what_others_wrote_stays_and_ours_goes_with_its_parent() {
+fn foreign_status_entries_are_kept_and_own_are_removed_with_parent() {
     let mut cluster = Cluster::new();
     cluster.gateway("shop/g", PLAIN);
     let mut ours = cluster.route("");

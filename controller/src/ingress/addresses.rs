@@ -3,7 +3,7 @@
 use crate::balancer::{settings, settings_store};
 use crate::common::annotation;
 use crate::context::Context;
-use crate::node::entrances;
+use crate::node::external_addresses;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
@@ -25,17 +25,18 @@ impl Addresses {
     pub async fn follow(
         ctx: &Context,
         queue: &WorkQueue<()>,
-        cares: impl Fn() -> bool + Send + Sync + 'static,
+        is_needed: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         let (nodes, settings) = (ctx.caches.store::<Node>(), settings_store(ctx).await);
         nodes.wait_synced().await;
         queue.feed(&settings, |_| vec![()]);
         queue.feed(&nodes, move |change: &Change<Node>| {
-            let addresses = |node: &Option<Arc<Node>>| entrances(node.iter().map(AsRef::as_ref));
+            let addresses =
+                |node: &Option<Arc<Node>>| external_addresses(node.iter().map(AsRef::as_ref));
             let state = |node: &Option<Arc<Node>>| {
                 (addresses(node), node.as_deref().map(|n| closed_ports(n).to_owned()))
             };
-            let concerns = cares() && state(&change.old) != state(&change.new);
+            let concerns = is_needed() && state(&change.old) != state(&change.new);
             concerns.then_some(()).into_iter().collect()
         });
         Addresses { nodes, settings, own: Mutex::default() }
@@ -44,7 +45,7 @@ impl Addresses {
     /// The nodes' addresses at which the port of a scheme, `http` or `https`, is closed.
     pub fn closed(&self, scheme: &str) -> BTreeSet<String> {
         let is_closed = |node: &&Node| closed_ports(node).split(',').any(|closed| closed == scheme);
-        entrances(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))
+        external_addresses(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))
     }
 
     /// The virtual IPs from the settings, or else the node addresses.
@@ -53,7 +54,7 @@ impl Addresses {
         *own = settings(&self.settings).ingress_after(*own);
         match *own {
             Some(address) => address.iter().map(|ip| ip.to_string()).collect(),
-            None => entrances(self.nodes.list().iter().map(AsRef::as_ref)),
+            None => external_addresses(self.nodes.list().iter().map(AsRef::as_ref)),
         }
     }
 }

@@ -2,10 +2,10 @@
 //! annotations and paths that an older Ingress has taken.
 
 mod addresses;
-mod shell;
+mod controller;
 
 pub(crate) use addresses::Addresses;
-pub(crate) use shell::start;
+pub(crate) use controller::start;
 
 use crate::common::{namespace, uid};
 use jiff::Timestamp;
@@ -29,7 +29,7 @@ pub struct View {
     /// The same for the HTTPS port.
     pub without_https: BTreeSet<String>,
     /// The warnings already recorded, as Ingress uid and message.
-    pub told: HashSet<(String, String)>,
+    pub reported: HashSet<(String, String)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -41,9 +41,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -70,7 +70,7 @@ impl Reconcile for Rule {
             let lost = lost.get(&name_of(ingress));
             let conflict = lost.map(|lost| ("Conflict", text(lost, namespace(&ingress.metadata))));
             for (reason, text) in Annotations::of(ingress).warnings().into_iter().chain(conflict) {
-                if !view.told.contains(&(uid(&ingress.metadata).to_owned(), text.clone())) {
+                if !view.reported.contains(&(uid(&ingress.metadata).to_owned(), text.clone())) {
                     plan.push(Action::Warn(ingress.clone(), reason, text));
                 }
             }
@@ -142,12 +142,12 @@ mod tests {
              conflict";
         let addresses = BTreeSet::from(["10.0.0.1".to_owned()]);
         let publish = Action::Publish(new.clone(), addresses);
-        let actions = |view: &View| Rule.reconcile(view, at(0)).actions;
+        let actions = |view: &View| Reconciler.reconcile(view, at(0)).actions;
         assert_eq!(
             actions(&view),
             [publish.clone(), Action::Warn(new, "Conflict", warning.into())]
         );
-        view.told.insert(("ii".into(), warning.into()));
+        view.reported.insert(("ii".into(), warning.into()));
         assert_eq!(actions(&view), [publish]);
         view.addresses = ["10.0.0.9".to_owned()].into();
         assert_eq!(actions(&view), [Action::Publish(old, ["10.0.0.9".to_owned()].into())]);

@@ -11,7 +11,7 @@ use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
 /// The maximum number of finalizers removed in one sync, which bounds the lists in the status.
-const MOST: usize = 500;
+const MAX_UNCOUNTED_PODS: usize = 500;
 
 pub(super) struct Account {
     /// The updated status, except for conditions.
@@ -29,7 +29,7 @@ pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Acc
     let (mut succeeded, mut failed) = account.settle_counts(progress);
     let failing = verdict.is_some_and(|v| !v.success);
     let tracked = progress.pods.iter().filter(|pod| is_tracked(pod));
-    for pod in tracked.filter(|pod| may_go(progress, verdict, pod)).take(MOST) {
+    for pod in tracked.filter(|pod| can_untrack(progress, verdict, pod)).take(MAX_UNCOUNTED_PODS) {
         account.settled.push(pod.clone());
         if progress.is_listed(pod) || !progress.is_valid(pod) {
             continue;
@@ -52,7 +52,7 @@ pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Acc
 }
 
 /// Whether a pod's finalizer can be removed.
-fn may_go(progress: &Progress<'_>, verdict: Option<&Verdict>, pod: &Pod) -> bool {
+fn can_untrack(progress: &Progress<'_>, verdict: Option<&Verdict>, pod: &Pod) -> bool {
     let held = || progress.held.values().any(|held| held.metadata.uid == pod.metadata.uid);
     let over = verdict.is_some() || progress.job.metadata.deletion_timestamp.is_some();
     over || match progress.end_of(pod) {

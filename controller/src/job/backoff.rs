@@ -9,12 +9,12 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-const FIRST: SignedDuration = SignedDuration::from_secs(10);
-const MOST: SignedDuration = SignedDuration::from_mins(10);
+const INITIAL_DELAY: SignedDuration = SignedDuration::from_secs(10);
+const MAX_DELAY: SignedDuration = SignedDuration::from_mins(10);
 
 fn delay(failures: i32) -> SignedDuration {
     let doublings = u32::try_from(failures - 1).unwrap_or(0).min(16);
-    FIRST.saturating_mul(1 << doublings).min(MOST)
+    INITIAL_DELAY.saturating_mul(1 << doublings).min(MAX_DELAY)
 }
 
 /// When the job may create pods again: its failures since the last success count.

@@ -30,8 +30,8 @@ pub(super) fn set(
             && c.reason.as_deref() == Some(reason)
             && c.message.as_deref() == Some(message)
     };
-    let news = conditions.clone().find(|c| c.type_ == kind).map_or(holds, |c| !same(c));
-    if news {
+    let is_changed = conditions.clone().find(|c| c.type_ == kind).map_or(holds, |c| !same(c));
+    if is_changed {
         let new = JobCondition {
             type_: kind.into(),
             status: value.into(),
@@ -46,5 +46,5 @@ pub(super) fn set(
             None => conditions.push(new),
         }
     }
-    news
+    is_changed
 }

@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(all in prop::collection::vec(0u32..40, 0..60)) {
+        fn indexes_behave_like_a_set(all in prop::collection::vec(0u32..40, 0..60)) {
             let mut indexes = Indexes::default();
             all.iter().for_each(|index| indexes.insert(*index));
             let set: BTreeSet<u32> = all.into_iter().collect();

@@ -17,13 +17,13 @@
 mod account;
 mod backoff;
 mod conditions;
+mod controller;
 mod indexes;
 mod orphans;
 mod plan;
 mod pods;
 mod policy;
 mod progress;
-mod shell;
 #[cfg(test)]
 mod sim;
 mod template;
@@ -33,5 +33,5 @@ pub mod ttl;
 mod verdict;
 
 pub(crate) use conditions::finished;
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

@@ -7,7 +7,7 @@ use super::{
     pods::{TRACKING, is_tracked},
 };
 use crate::{
-    claim::{self, overtaken, unless_gone},
+    claim::{self, ignore_not_found, stale_cache_error},
     common::{controller_of, namespace, uid},
     context::Context,
 };
@@ -29,9 +29,9 @@ pub(super) struct View {
 #[derive(Debug, PartialEq)]
 pub(super) struct Untrack;
 
-pub(super) struct Rule;
+pub(super) struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Untrack;
 
@@ -41,7 +41,7 @@ impl Reconcile for Rule {
             (None, _) => true,
             (Some(owner), _) if !is_job(owner) => false,
             (Some(_), None) => true,
-            (Some(_), Some(job)) => lets_go(job),
+            (Some(_), Some(job)) => releases_pods(job),
         };
         let untrack = (orphaned && is_tracked(&view.pod)).then_some(Untrack);
         Plan::of(untrack.into_iter().collect())
@@ -52,7 +52,7 @@ fn is_job(owner: &OwnerReference) -> bool {
     owner.kind == "Job" && owner.api_version == "batch/v1"
 }
 
-fn lets_go(job: &Job) -> bool {
+fn releases_pods(job: &Job) -> bool {
     is_ours(job) && finished(job).is_some()
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn start(ctx: &Context) {
 
 /// The pods of a job that is gone or has ended.
 pub(super) fn pods_left(pods: &Store<Pod>, change: &Change<Job>) -> Vec<ObjectKey> {
-    let over = change.new.as_ref().is_none_or(|job| lets_go(job));
+    let over = change.new.as_ref().is_none_or(|job| releases_pods(job));
     let job = change.latest().filter(|_| over);
     let left = job.map(|job| pods.by_index(Index::Owner, uid(&job.metadata))).unwrap_or_default();
     left.iter().map(|pod| ObjectKey::of(&pod.metadata)).collect()
@@ -87,14 +87,14 @@ pub(super) fn pods_left(pods: &Store<Pod>, change: &Change<Job>) -> Vec<ObjectKe
 #[async_trait]
 impl Controller for Orphans {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "job-orphan-pod"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -114,11 +114,11 @@ impl Controller for Orphans {
             let live = self.client.get_live::<Job>(&job).await?;
             if let Some(live) = live.filter(|live| uid(&live.metadata) == owner.uid) {
                 self.jobs.apply(live);
-                return Err(overtaken::<Job>(&job).into());
+                return Err(stale_cache_error::<Job>(&job).into());
             }
         }
         let patch = claim::without_finalizer(&view.pod.metadata, TRACKING);
-        unless_gone(self.client.patch::<Pod>(key, patch).await)?;
+        ignore_not_found(self.client.patch::<Pod>(key, patch).await)?;
         Ok(())
     }
 }
@@ -129,7 +129,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn a_pod_is_let_go_once_no_job_needs_it() {
+    fn finalizer_is_removed_once_no_job_tracks_the_pod() {
         let pod = |owner: serde_json::Value, finalizer: &str| -> Arc<Pod> {
             let pod = json!({"metadata": {"name": "p", "ownerReferences": owner,
                 "finalizers": [finalizer]}});
@@ -141,15 +141,15 @@ mod tests {
                 "status": {"conditions": [{"type": kind, "status": "True"}]}});
             Some(Arc::new(from_value(job).unwrap()))
         };
-        let goes =
-            |pod, job| !Rule.reconcile(&View { pod, job }, Timestamp::MIN).actions.is_empty();
+        let untracks =
+            |pod, job| !Reconciler.reconcile(&View { pod, job }, Timestamp::MIN).actions.is_empty();
         let of_job = || pod(owner("Job", "batch/v1"), TRACKING);
-        assert!(goes(pod(json!([]), TRACKING), None));
-        assert!(!goes(pod(json!([]), "x/y"), None));
-        assert!(goes(of_job(), None));
-        assert!(goes(of_job(), job("Failed", None)));
-        assert!(!goes(of_job(), job("Suspended", None)));
-        assert!(!goes(of_job(), job("Complete", Some("acme.io/x"))));
-        assert!(!goes(pod(owner("Workflow", "acme.io/v1"), TRACKING), None));
+        assert!(untracks(pod(json!([]), TRACKING), None));
+        assert!(!untracks(pod(json!([]), "x/y"), None));
+        assert!(untracks(of_job(), None));
+        assert!(untracks(of_job(), job("Failed", None)));
+        assert!(!untracks(of_job(), job("Suspended", None)));
+        assert!(!untracks(of_job(), job("Complete", Some("acme.io/x"))));
+        assert!(!untracks(pod(owner("Workflow", "acme.io/v1"), TRACKING), None));
     }
 }

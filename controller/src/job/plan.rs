@@ -35,7 +35,7 @@ pub struct View {
     /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
     /// Its namespace is being deleted, which waits for all pods to be gone before it deletes the Job.
-    pub is_namespace_going: bool,
+    pub is_namespace_terminating: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -54,7 +54,7 @@ pub enum Action {
     /// Verify with a live read that the Job is unchanged.
     Confirm,
     /// Record an event.
-    Tell { warning: bool, reason: String, message: String },
+    RecordEvent { warning: bool, reason: String, message: String },
     /// Remove the finalizer from pods that the status accounts for.
     Untrack(Vec<Arc<Pod>>),
     /// Delete running pods without counting their outcome.
@@ -64,9 +64,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -84,7 +84,7 @@ impl Reconcile for Rule {
             return plan;
         }
         let mut progress = Progress::of(job, spec, claimed.owned);
-        if view.is_namespace_going {
+        if view.is_namespace_terminating {
             // No replacement pod will be created to inherit their failure counts.
             progress.held.retain(|_, pod| pod.metadata.deletion_timestamp.is_none());
         }
@@ -95,7 +95,7 @@ impl Reconcile for Rule {
         }
         match verdict {
             Some(verdict) => end(&mut plan, &progress, account, &verdict, now),
-            None => go_on(&mut plan, view, &progress, account, now),
+            None => manage_pods(&mut plan, view, &progress, account, now),
         }
         plan
     }
@@ -113,8 +113,8 @@ pub(super) fn selector(job: &Job) -> LabelSelector {
     selector.and_then(|s| LabelSelector::from_typed(s).ok()).unwrap_or_else(LabelSelector::nothing)
 }
 
-fn tell(warning: bool, reason: &str, message: &str) -> Action {
-    Action::Tell { warning, reason: reason.into(), message: message.into() }
+fn event(warning: bool, reason: &str, message: &str) -> Action {
+    Action::RecordEvent { warning, reason: reason.into(), message: message.into() }
 }
 
 /// Finishes the Job: sets the interim condition, deletes its pods, then sets the terminal condition.
@@ -126,19 +126,20 @@ fn end(
     now: Timestamp,
 ) {
     let why = (verdict.reason.as_str(), verdict.message.as_str());
-    let announced = !conditions::set(&mut account.status, (verdict.announced(), true), why, now);
+    let announced =
+        !conditions::set(&mut account.status, (verdict.interim_condition(), true), why, now);
     let left = |pod: &Arc<Pod>| is_active(pod) || is_terminating(pod) || is_tracked(pod);
     let last = announced && !progress.pods.iter().any(left);
-    let mut news = Vec::new();
+    let mut events = Vec::new();
     if last {
-        conditions::set(&mut account.status, (verdict.enacted(), true), why, now);
-        news = farewell(progress, verdict);
+        conditions::set(&mut account.status, (verdict.terminal_condition(), true), why, now);
+        events = final_events(progress, verdict);
         if verdict.success {
             account.status.completion_time = Some(seconds(now));
         }
     }
     record(plan, progress, &account);
-    plan.actions.extend(news);
+    plan.actions.extend(events);
     let (mut active, ended): (Vec<_>, Vec<_>) =
         account.settled.into_iter().partition(|pod| is_active(pod));
     active.extend(progress.active.iter().filter(|pod| !is_tracked(pod)).cloned());
@@ -146,18 +147,18 @@ fn end(
     push_pods(plan, Action::Delete, active);
 }
 
-fn farewell(progress: &Progress<'_>, verdict: &Verdict) -> Vec<Action> {
+fn final_events(progress: &Progress<'_>, verdict: &Verdict) -> Vec<Action> {
     if !verdict.success {
-        return vec![tell(true, &verdict.reason, &verdict.message)];
+        return vec![event(true, &verdict.reason, &verdict.message)];
     }
     let too_many = progress.spec.completions.is_some_and(|n| progress.succeeded > n);
     let message = "Too many succeeded pods running after completion count reached";
-    let warning = too_many.then(|| tell(true, "TooManySucceededPods", message));
-    warning.into_iter().chain([tell(false, "Completed", "Job completed")]).collect()
+    let warning = too_many.then(|| event(true, "TooManySucceededPods", message));
+    warning.into_iter().chain([event(false, "Completed", "Job completed")]).collect()
 }
 
 /// Keeps the desired number of pods running.
-fn go_on(
+fn manage_pods(
     plan: &mut Plan<Action>,
     view: &View,
     progress: &Progress<'_>,
@@ -165,9 +166,10 @@ fn go_on(
     now: Timestamp,
 ) {
     let stays = progress.job.metadata.deletion_timestamp.is_none();
-    let news = if stays { rest_or_resume(progress, &mut account.status, now) } else { None };
+    let suspension_event =
+        if stays { suspend_or_resume(progress, &mut account.status, now) } else { None };
     let recorded = record(plan, progress, &account);
-    plan.actions.extend(news);
+    plan.actions.extend(suspension_event);
     push_pods(plan, Action::Untrack, account.settled);
     if let Some(at) = deadline(progress) {
         plan.recheck_at(at, now);
@@ -182,7 +184,7 @@ fn go_on(
 }
 
 /// Updates the `Suspended` condition. Resuming restarts `startTime`.
-fn rest_or_resume(
+fn suspend_or_resume(
     progress: &Progress<'_>,
     status: &mut JobStatus,
     now: Timestamp,
@@ -191,20 +193,20 @@ fn rest_or_resume(
         let why = ("JobSuspended", "Job suspended");
         return conditions::set(status, ("Suspended", true), why, now).then(|| {
             status.start_time = None;
-            tell(false, "Suspended", why.1)
+            event(false, "Suspended", why.1)
         });
     }
     let why = ("JobResumed", "Job resumed");
     conditions::set(status, ("Suspended", false), why, now).then(|| {
         status.start_time = Some(seconds(now));
-        tell(false, "Resumed", why.1)
+        event(false, "Resumed", why.1)
     })
 }
 
 /// Plans a status write if anything changed, and returns whether it did.
 fn record(plan: &mut Plan<Action>, progress: &Progress<'_>, account: &Account) -> bool {
-    let news = typed_diff(progress.job.status.as_ref(), &account.status);
-    let Some(status) = news else { return false };
+    let patch = typed_diff(progress.job.status.as_ref(), &account.status);
+    let Some(status) = patch else { return false };
     plan.push(Action::Record { status, listed: account.listed.clone() });
     true
 }
@@ -228,8 +230,8 @@ fn scale(
         surplus.truncate(BURST);
         return Some(Action::Delete(surplus));
     }
-    let going = if progress.waits_for_ends() { progress.terminating() } else { 0 };
-    let count = wanted.saturating_sub(progress.active.len() + going).min(BURST);
+    let terminating = if progress.waits_for_ends() { progress.terminating() } else { 0 };
+    let count = wanted.saturating_sub(progress.active.len() + terminating).min(BURST);
     if count == 0 {
         return None;
     }
@@ -241,7 +243,7 @@ fn scale(
     }
     let pods = match progress.is_indexed() {
         true => template::indexed(progress, &view.taken, &due_indexes(plan, progress, count, now)),
-        false => template::alike(progress, &view.taken, count),
+        false => template::non_indexed(progress, &view.taken, count),
     };
     (!pods.is_empty()).then_some(Action::Create(pods))
 }

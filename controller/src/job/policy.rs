@@ -21,7 +21,7 @@ pub(super) enum Failure {
 }
 
 /// Applies the first matching rule to a failed pod.
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
+pub(super) fn evaluate(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     let rules = policy.into_iter().flat_map(|policy| &policy.rules).enumerate();
     for (index, rule) in rules {
         let Some(what) = matched(rule, pod) else { continue };
@@ -116,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_fits_counts() {
-        let judged = |policy: PodFailurePolicy, code| judge(Some(&policy), &failed(code));
-        assert_eq!(judge(None, &failed(3)), Failure::Counts);
+    fn first_matching_failure_rule_applies() {
+        let judged = |policy: PodFailurePolicy, code| evaluate(Some(&policy), &failed(code));
+        assert_eq!(evaluate(None, &failed(3)), Failure::Counts);
         assert_eq!(judged(on_codes("Ignore", "In", None), 3), Failure::Ignored);
         assert_eq!(judged(on_codes("Ignore", "In", None), 5), Failure::Counts);
         assert_eq!(judged(on_codes("FailIndex", "NotIn", Some("main")), 5), Failure::EndsIndex);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn some_indexes_are_success_enough() {
+    fn success_policy_matches_indexes_and_counts() {
         let met = |rules, done| {
             let policy = from_value(json!({ "rules": rules })).unwrap();
             success(&policy, &Indexes::parse(done, 10), 10)

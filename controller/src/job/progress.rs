@@ -3,7 +3,7 @@
 use super::{
     indexes::Indexes,
     pods::{ended_at, failures_before, index_of, is_tracked},
-    policy::{Failure, judge},
+    policy::{Failure, evaluate},
 };
 use crate::common::{is_active, is_terminating, name, phase, uid};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
@@ -59,7 +59,7 @@ impl<'a> Progress<'a> {
         };
         progress.count();
         if progress.is_indexed() {
-            progress.look_at_indexes();
+            progress.count_indexes();
         }
         progress
     }
@@ -102,17 +102,17 @@ impl<'a> Progress<'a> {
 
     /// How the pod ended, if it did.
     pub fn end_of(&self, pod: &Pod) -> Option<End> {
-        let given_up = pod.metadata.deletion_timestamp.is_some() && !self.waits_for_ends();
+        let is_abandoned = pod.metadata.deletion_timestamp.is_some() && !self.waits_for_ends();
         match phase(pod) {
             "Succeeded" => Some(End::Succeeded),
             "Failed" => Some(End::Failed),
-            _ => given_up.then_some(End::Failed),
+            _ => is_abandoned.then_some(End::Failed),
         }
     }
 
     /// Whether the pod's failure counts.
     pub fn counts(&self, pod: &Pod) -> bool {
-        judge(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
+        evaluate(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
     }
 
     /// The valid pods with this outcome that are not accounted for yet.
@@ -139,7 +139,7 @@ impl<'a> Progress<'a> {
         self.failed = self.status.failed.unwrap_or(0).saturating_add(failed);
     }
 
-    fn look_at_indexes(&mut self) {
+    fn count_indexes(&mut self) {
         let read = |text: &Option<String>| {
             Indexes::parse(text.as_deref().unwrap_or(""), self.completions())
         };
@@ -158,7 +158,7 @@ impl<'a> Progress<'a> {
     }
 
     fn ends_index(&self, pod: &Pod, limit: i32) -> bool {
-        match judge(self.spec.pod_failure_policy.as_ref(), pod) {
+        match evaluate(self.spec.pod_failure_policy.as_ref(), pod) {
             Failure::EndsIndex => true,
             Failure::Ignored => false,
             Failure::Counts | Failure::EndsJob(_) => failures_before(pod).0 >= limit,

@@ -3,9 +3,9 @@
 
 use super::{
     conditions::finished,
+    controller::Jobs,
     orphans::{self, Orphans},
-    plan::Rule,
-    shell::Jobs,
+    plan::Reconciler,
 };
 use crate::{
     common::{annotation, is_active, is_terminal, uid},
@@ -26,7 +26,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 /// One run of the controllers, with their caches.
-struct Life {
+struct Instance {
     jobs: Jobs,
     orphans: Orphans,
     /// How far into the history the caches of jobs and of pods are.
@@ -36,10 +36,10 @@ struct Life {
 struct Sim {
     model: Model,
     dice: Dice,
-    life: Life,
+    life: Instance,
 }
 
-fn new_life(model: &Model, lag: impl FnMut(usize) -> usize) -> Life {
+fn new_life(model: &Model, lag: impl FnMut(usize) -> usize) -> Instance {
     let length = model.0.lock().history.len();
     let caches = Caches::offline();
     let client = Client::new(model.client(), caches.clone(), "test");
@@ -49,28 +49,28 @@ fn new_life(model: &Model, lag: impl FnMut(usize) -> usize) -> Life {
     let control = PodControl { client, events, pods: pods.clone() };
     let namespaces = caches.store();
     let jobs = Jobs { control, jobs, pods, namespaces, caught_up: Default::default() };
-    let mut life = Life { jobs, orphans, seen: [0, 0] };
+    let mut life = Instance { jobs, orphans, seen: [0, 0] };
     life.see(model, [length, length].map(lag));
     life
 }
 
-fn tell<K: Stored + DeserializeOwned>(store: &Store<K>, object: &Value, gone: bool) {
+fn deliver<K: Stored + DeserializeOwned>(store: &Store<K>, object: &Value, gone: bool) {
     let object: K = serde_json::from_value(object.clone()).unwrap();
     if gone { store.delete(&object) } else { store.apply(object) }
 }
 
-impl Life {
+impl Instance {
     /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 2]) {
         let state = model.0.lock();
         for (kind, object, gone) in &state.history[self.seen[0].min(to[0])..to[0]] {
             if kind == "jobs" {
-                tell(&self.jobs.jobs, object, *gone);
+                deliver(&self.jobs.jobs, object, *gone);
             }
         }
         for (kind, object, gone) in &state.history[self.seen[1].min(to[1])..to[1]] {
             if kind == "pods" {
-                tell(&self.jobs.pods, object, *gone);
+                deliver(&self.jobs.pods, object, *gone);
             }
         }
         self.seen = [self.seen[0].max(to[0]), self.seen[1].max(to[1])];
@@ -99,7 +99,7 @@ impl Sim {
     async fn reconcile(&mut self) {
         let now = self.model.0.lock().now;
         let Some(view) = self.life.jobs.view(&key("j")) else { return };
-        for action in Rule.reconcile(&view, now).actions {
+        for action in Reconciler.reconcile(&view, now).actions {
             if self.life.jobs.act(&key("j"), &view, action).await.is_err() {
                 break;
             }
@@ -107,7 +107,7 @@ impl Sim {
         for pod in self.life.jobs.pods.list() {
             let name = key(pod.metadata.name.as_deref().unwrap());
             let Some(view) = self.life.orphans.view(&name) else { continue };
-            for action in orphans::Rule.reconcile(&view, now).actions {
+            for action in orphans::Reconciler.reconcile(&view, now).actions {
                 // What fails is tried again at the next step.
                 let _ = self.life.orphans.act(&name, &view, action).await;
             }
@@ -196,11 +196,11 @@ impl Sim {
                 return;
             }
         }
-        panic!("seed {seed} does not converge: {}", self.story());
+        panic!("seed {seed} does not converge: {}", self.dump_history());
     }
 
     /// The history of writes, for debugging a failing seed.
-    fn story(&self) -> String {
+    fn dump_history(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
             let (meta, status) = (&object["metadata"], &object["status"]);
@@ -260,7 +260,7 @@ async fn run(seed: u64, spec: Value, suspends: bool) -> Sim {
             sim.suspend();
         }
         let active = sim.pods().iter().filter(|pod| is_active(pod)).count();
-        assert!(active <= 3, "seed {seed}: {active} pods at once: {}", sim.story());
+        assert!(active <= 3, "seed {seed}: {active} pods at once: {}", sim.dump_history());
     }
     if sim.job().spec.unwrap().suspend == Some(true) {
         sim.suspend();
@@ -270,14 +270,14 @@ async fn run(seed: u64, spec: Value, suspends: bool) -> Sim {
 }
 
 #[tokio::test]
-async fn every_end_counts_once() {
+async fn every_finished_pod_is_counted_once() {
     for seed in seeds() {
         let suspends = seed % 2 == 1;
         let sim = run(seed, json!({"completions": 7, "parallelism": 3}), suspends).await;
         let status = sim.job().status.unwrap();
-        assert_eq!(status.succeeded, Some(7), "seed {seed}: {}", sim.story());
+        assert_eq!(status.succeeded, Some(7), "seed {seed}: {}", sim.dump_history());
         let counted = 7 + status.failed.unwrap_or(0);
-        assert_eq!(counted as usize, sim.ends(), "seed {seed}: {}", sim.story());
+        assert_eq!(counted as usize, sim.ends(), "seed {seed}: {}", sim.dump_history());
     }
 }
 
@@ -295,12 +295,12 @@ async fn every_index_succeeds_once() {
             status.completed_indexes.as_deref(),
             Some("0-6"),
             "seed {seed}: {}",
-            sim.story()
+            sim.dump_history()
         );
         // A pod that was deleted may succeed all the same, beside the one that takes its place.
         let (counted, ends) = (7 + status.failed.unwrap_or(0) as usize, sim.ends());
         let right = if waits { counted == ends } else { counted <= ends };
-        assert!(right, "seed {seed}: {counted} of {ends}: {}", sim.story());
+        assert!(right, "seed {seed}: {counted} of {ends}: {}", sim.dump_history());
         let index = |pod: &Pod| annotation(&pod.metadata, super::pods::INDEX).is_some();
         assert!(sim.pods().iter().all(index));
     }

@@ -18,7 +18,11 @@ use std::collections::HashSet;
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// `count` pods for a non-indexed Job.
-pub(super) fn alike(progress: &Progress<'_>, taken: &HashSet<String>, count: usize) -> Vec<Pod> {
+pub(super) fn non_indexed(
+    progress: &Progress<'_>,
+    taken: &HashSet<String>,
+    count: usize,
+) -> Vec<Pod> {
     let base = name(&progress.job.metadata);
     names(progress, base, taken).take(count).map(|name| pod(progress, name, base)).collect()
 }
@@ -40,8 +44,8 @@ pub(super) fn indexed(
 /// The Job's name and the index, truncated to leave space for a suffix.
 fn indexed_base(job: &str, index: u32) -> String {
     let index = index.to_string();
-    let room = 63 - 6 - 1 - index.len();
-    let cut = job.char_indices().map(|(i, _)| i).find(|i| *i >= room).unwrap_or(job.len());
+    let max_len = 63 - 6 - 1 - index.len();
+    let cut = job.char_indices().map(|(i, _)| i).find(|i| *i >= max_len).unwrap_or(job.len());
     format!("{}-{index}", &job[..cut])
 }
 

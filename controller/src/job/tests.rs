@@ -1,7 +1,7 @@
 //! Tests of the Job reconciler, asserting complete action lists.
 
 use super::{
-    plan::{Action, Rule, View},
+    plan::{Action, Reconciler, View},
     pods::{FAILURES, IGNORED_FAILURES, INDEX, TRACKING},
 };
 use crate::{common::seconds, testing::at};
@@ -27,7 +27,7 @@ fn view(spec: Value, status: Value, pods: Vec<Value>) -> View {
     rkube_api::patch::merge::apply(&mut job["spec"], &spec);
     let pods: Vec<Arc<Pod>> = pods.into_iter().map(|p| Arc::new(from_value(p).unwrap())).collect();
     let taken = pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect();
-    View { job: Arc::new(from_value(job).unwrap()), pods, taken, is_namespace_going: false }
+    View { job: Arc::new(from_value(job).unwrap()), pods, taken, is_namespace_terminating: false }
 }
 
 /// A tracked pod of the job.
@@ -63,25 +63,27 @@ fn condition(kind: &str, reason: &str, message: &str, second: i64) -> Value {
 }
 
 fn plan(view: &View) -> Plan<Action> {
-    Rule.reconcile(view, at(NOW))
+    Reconciler.reconcile(view, at(NOW))
 }
 
 /// The actions, with pods by their names.
-fn told(plan: Plan<Action>) -> Vec<Value> {
+fn summarize(plan: Plan<Action>) -> Vec<Value> {
     let names = |pods: &[Arc<Pod>]| -> Vec<_> {
         pods.iter().map(|pod| pod.metadata.name.clone().unwrap()).collect()
     };
-    let told = |action: Action| match action {
+    let describe = |action: Action| match action {
         Action::Adopt(pod) => json!({"adopt": pod.metadata.name}),
         Action::Release(pod) => json!({"release": pod.metadata.name}),
         Action::Record { status, .. } => json!({"record": status}),
         Action::Confirm => json!("confirm"),
-        Action::Tell { warning, reason, message } => json!({"tell": [warning, reason, message]}),
+        Action::RecordEvent { warning, reason, message } => {
+            json!({"tell": [warning, reason, message]})
+        }
         Action::Untrack(pods) => json!({"untrack": names(&pods)}),
         Action::Delete(pods) => json!({"delete": names(&pods)}),
         Action::Create(pods) => json!({"create": pods.len()}),
     };
-    plan.actions.into_iter().map(told).collect()
+    plan.actions.into_iter().map(describe).collect()
 }
 
 #[test]
@@ -101,11 +103,11 @@ fn a_new_job_starts_with_its_pods() {
     assert_ne!(pods[0].metadata.name, pods[1].metadata.name);
     let status = json!({"startTime": time(NOW), "ready": 0, "terminating": 0,
         "uncountedTerminatedPods": {}});
-    assert_eq!(told(plan), [json!({"record": status}), json!({"create": 2})]);
+    assert_eq!(summarize(plan), [json!({"record": status}), json!({"create": 2})]);
 }
 
 #[test]
-fn an_end_is_listed_then_let_go_then_counted() {
+fn finished_pod_is_listed_then_untracked_then_counted() {
     let spec = json!({"completions": 2, "parallelism": 1});
     let done = pod("a", "Succeeded");
     let listed = json!({"uncountedTerminatedPods": {"succeeded": ["a"]}});
@@ -113,29 +115,32 @@ fn an_end_is_listed_then_let_go_then_counted() {
     let Action::Record { listed: pods, .. } = &first.actions[0] else { panic!("{first:?}") };
     assert_eq!(pods[0].metadata.name.as_deref(), Some("a"));
     let expected = [json!({"record": listed}), json!({"untrack": ["a"]}), json!({"create": 1})];
-    assert_eq!(told(first), expected);
+    assert_eq!(summarize(first), expected);
     // After a crash between the two steps, the next sync resumes.
     let mut status = started();
     status["uncountedTerminatedPods"] = json!({"succeeded": ["a"]});
     let second = plan(&view(spec.clone(), status.clone(), vec![done.clone()]));
-    assert_eq!(told(second), [json!({"untrack": ["a"]}), json!("confirm"), json!({"create": 1})]);
+    assert_eq!(
+        summarize(second),
+        [json!({"untrack": ["a"]}), json!("confirm"), json!({"create": 1})]
+    );
     let freed = with(done, "/metadata/finalizers", json!([]));
     let counted =
         json!({"active": 1, "succeeded": 1, "uncountedTerminatedPods": {"succeeded": null}});
     for pods in [vec![freed, pod("b", "Running")], vec![pod("b", "Running")]] {
         let third = plan(&view(spec.clone(), status.clone(), pods));
-        assert_eq!(told(third), [json!({"record": counted})]);
+        assert_eq!(summarize(third), [json!({"record": counted})]);
     }
 }
 
 #[test]
-fn a_job_says_that_it_will_end_before_it_has_ended() {
+fn success_criteria_met_precedes_complete() {
     let spec = json!({"completions": 1});
     let why = ("CompletionsReached", "Reached expected number of succeeded pods");
     let met = condition("SuccessCriteriaMet", why.0, why.1, NOW);
     let first = plan(&view(spec.clone(), started(), vec![pod("a", "Succeeded")]));
     let status = json!({"conditions": [met], "uncountedTerminatedPods": {"succeeded": ["a"]}});
-    assert_eq!(told(first), [json!({"record": status}), json!({"untrack": ["a"]})]);
+    assert_eq!(summarize(first), [json!({"record": status}), json!({"untrack": ["a"]})]);
     let mut status = started();
     rkube_api::patch::merge::apply(
         &mut status,
@@ -147,11 +152,11 @@ fn a_job_says_that_it_will_end_before_it_has_ended() {
     let status = json!({"conditions": [met, complete], "completionTime": time(NOW), "succeeded": 1,
         "uncountedTerminatedPods": {"succeeded": null}});
     let completed = json!({"tell": [false, "Completed", "Job completed"]});
-    assert_eq!(told(last), [json!({"record": status}), completed]);
+    assert_eq!(summarize(last), [json!({"record": status}), completed]);
 }
 
 #[test]
-fn a_job_that_fails_takes_its_pods_with_it() {
+fn failing_job_deletes_its_active_pods() {
     let spec = json!({"completions": 3, "parallelism": 2, "backoffLimit": 0});
     let why = ("BackoffLimitExceeded", "Job has reached the specified backoff limit");
     let target = condition("FailureTarget", why.0, why.1, NOW);
@@ -160,7 +165,7 @@ fn a_job_that_fails_takes_its_pods_with_it() {
     let status = json!({"active": 1, "conditions": [target],
         "uncountedTerminatedPods": {"failed": ["a", "b"]}});
     let expected = [json!({"record": status}), json!({"untrack": ["a"]}), json!({"delete": ["b"]})];
-    assert_eq!(told(first), expected);
+    assert_eq!(summarize(first), expected);
     // A terminating pod delays the `Failed` condition.
     let mut going = with(pod("b", "Running"), "/metadata/finalizers", json!([]));
     going["metadata"]["deletionTimestamp"] = time(NOW);
@@ -168,8 +173,8 @@ fn a_job_that_fails_takes_its_pods_with_it() {
     status["conditions"] = json!([target]);
     status["failed"] = json!(2);
     status["terminating"] = json!(1);
-    assert_eq!(told(plan(&view(spec.clone(), status.clone(), vec![going]))), [] as [Value; 0]);
-    let last = told(plan(&view(spec, status, vec![])));
+    assert_eq!(summarize(plan(&view(spec.clone(), status.clone(), vec![going]))), [] as [Value; 0]);
+    let last = summarize(plan(&view(spec, status, vec![])));
     let failed = condition("Failed", why.0, why.1, NOW);
     assert_eq!(last[0], json!({"record": {"conditions": [target, failed], "terminating": 0}}));
     assert_eq!(last[1], json!({"tell": [true, why.0, why.1]}));
@@ -190,11 +195,11 @@ fn failures_delay_the_next_pod() {
     assert_eq!((waits.actions.len(), waits.recheck_after.unwrap().as_secs()), (0, 10));
     let pods = vec![failed("a", 960), failed("b", 980)];
     let goes = plan(&view(json!({"completions": 1}), status, pods));
-    assert_eq!(told(goes), [json!("confirm"), json!({"create": 1})]);
+    assert_eq!(summarize(goes), [json!("confirm"), json!({"create": 1})]);
 }
 
 #[test]
-fn a_job_that_is_suspended_rests_and_starts_anew() {
+fn suspend_deletes_pods_and_resume_resets_start_time() {
     let spec = json!({"completions": 2, "suspend": true, "activeDeadlineSeconds": 50});
     let first = plan(&view(spec, started(), vec![pod("a", "Running")]));
     let rests = condition("Suspended", "JobSuspended", "Job suspended", NOW);
@@ -203,11 +208,11 @@ fn a_job_that_is_suspended_rests_and_starts_anew() {
         json!({"tell": [false, "Suspended", "Job suspended"]}),
         json!({"delete": ["a"]}),
     ];
-    assert_eq!(told(first), expected);
+    assert_eq!(summarize(first), expected);
     let mut status = started();
     status["conditions"] = json!([rests]);
     let spec = json!({"completions": 2, "activeDeadlineSeconds": 50});
-    let again = told(plan(&view(spec, status, vec![])));
+    let again = summarize(plan(&view(spec, status, vec![])));
     let mut resumed = condition("Suspended", "JobResumed", "Job resumed", NOW);
     resumed["status"] = "False".into();
     let expected = [
@@ -219,12 +224,12 @@ fn a_job_that_is_suspended_rests_and_starts_anew() {
 }
 
 #[test]
-fn a_deadline_is_kept() {
+fn active_deadline_is_enforced() {
     let spec = |seconds: i64| json!({"completions": 1, "activeDeadlineSeconds": seconds});
     let status = || with(json!({"s": started()}), "/s/active", json!(1))["s"].clone();
     let in_time = plan(&view(spec(130), status(), vec![pod("a", "Running")]));
     assert_eq!((in_time.actions.len(), in_time.recheck_after.unwrap().as_secs()), (0, 30));
-    let late = told(plan(&view(spec(100), status(), vec![pod("a", "Running")])));
+    let late = summarize(plan(&view(spec(100), status(), vec![pod("a", "Running")])));
     let message = "Job was active longer than specified deadline";
     let target = condition("FailureTarget", "DeadlineExceeded", message, NOW);
     assert_eq!(late[0]["record"]["conditions"], json!([target]));
@@ -232,7 +237,7 @@ fn a_deadline_is_kept() {
 }
 
 #[test]
-fn a_pod_that_was_seen_to_run_is_let_go_only_as_it_was_seen() {
+fn untracking_a_running_pod_requires_its_resource_version() {
     let version = |phase: &str| {
         let pod = with(pod("a", phase), "/metadata/resourceVersion", json!("7"));
         match super::pods::untracked(&from_value(pod).unwrap()) {
@@ -246,7 +251,7 @@ fn a_pod_that_was_seen_to_run_is_let_go_only_as_it_was_seen() {
 }
 
 #[test]
-fn a_namespace_that_goes_away_gets_the_pods_that_were_kept_for_successors() {
+fn terminating_namespace_releases_pods_held_for_replacements() {
     for more in [json!({}), json!({"suspend": true}), json!({"parallelism": 0})] {
         let mut spec =
             json!({"completions": 1, "completionMode": "Indexed", "backoffLimitPerIndex": 2});
@@ -255,11 +260,11 @@ fn a_namespace_that_goes_away_gets_the_pods_that_were_kept_for_successors() {
             with(of_index(0, "a", "Failed"), "/metadata/deletionTimestamp", json!(time(NOW)));
         let mut view = view(spec, started(), vec![kept]);
         let untrack = json!({"untrack": ["a"]});
-        assert!(!told(plan(&view)).contains(&untrack), "{more}");
-        view.is_namespace_going = true;
-        let told = told(plan(&view));
-        assert_eq!(told[0]["record"]["uncountedTerminatedPods"], json!({"failed": ["a"]}));
-        assert!(told.contains(&untrack), "{more}");
+        assert!(!summarize(plan(&view)).contains(&untrack), "{more}");
+        view.is_namespace_terminating = true;
+        let actions = summarize(plan(&view));
+        assert_eq!(actions[0]["record"]["uncountedTerminatedPods"], json!({"failed": ["a"]}));
+        assert!(actions.contains(&untrack), "{more}");
     }
 }
 
@@ -280,11 +285,11 @@ fn each_index_gets_a_pod_that_knows_it() {
     assert_eq!(spec["containers"][0]["env"], json!([variable]));
     let status = json!({"active": 1, "completedIndexes": "0", "succeeded": 1});
     let expected = [json!({"record": status}), json!({"untrack": ["a"]}), json!({"create": 2})];
-    assert_eq!(told(plan), expected);
+    assert_eq!(summarize(plan), expected);
 }
 
 #[test]
-fn an_index_hands_on_how_often_it_failed() {
+fn replacement_pod_inherits_index_failure_count() {
     let spec = json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed",
         "backoffLimitPerIndex": 1, "backoffLimit": 100, "podReplacementPolicy": "Failed",
         "podFailurePolicy": {"rules": [{"action": "Ignore",
@@ -304,7 +309,7 @@ fn an_index_hands_on_how_often_it_failed() {
     // The second failure exceeds the limit; the first pod is untracked once it is replaced.
     let again = with(of_index(0, "c", "Failed"), "/metadata/annotations", json!(notes(&pods[0])));
     let pods = vec![failed, again, of_index(1, "d", "Running")];
-    let second = told(plan(&view(spec, status, pods)));
+    let second = summarize(plan(&view(spec, status, pods)));
     let status = json!({"active": 1, "failedIndexes": "0",
         "uncountedTerminatedPods": {"failed": ["a", "c"]}});
     assert_eq!(second, [json!({"record": status}), json!({"untrack": ["a", "c"]})]);
@@ -317,8 +322,8 @@ fn failed_indexes_end_the_job() {
             "backoffLimitPerIndex": 0, "maxFailedIndexes": most});
         let mut status = started();
         (status["failedIndexes"], status["completedIndexes"]) = (failed.into(), done.into());
-        let told = told(plan(&view(spec, status, vec![])));
-        told[0]["record"]["conditions"][0]["reason"].as_str().map(str::to_owned)
+        let actions = summarize(plan(&view(spec, status, vec![])));
+        actions[0]["record"]["conditions"][0]["reason"].as_str().map(str::to_owned)
     };
     assert_eq!(reason(Some(1), "0", "1"), None);
     assert_eq!(reason(Some(1), "0,1", "").as_deref(), Some("MaxFailedIndexesExceeded"));
@@ -326,18 +331,18 @@ fn failed_indexes_end_the_job() {
 }
 
 #[test]
-fn enough_success_ends_the_rest() {
+fn success_policy_deletes_remaining_pods() {
     let spec = json!({"completions": 3, "parallelism": 3, "completionMode": "Indexed",
         "successPolicy": {"rules": [{"succeededIndexes": "1"}]}});
     let pods = vec![of_index(0, "a", "Running"), of_index(1, "b", "Succeeded")];
     let met = condition("SuccessCriteriaMet", "SuccessPolicy", "Matched rules at index 0", NOW);
     let status = json!({"active": 1, "completedIndexes": "1", "conditions": [met], "succeeded": 1});
     let expected = [json!({"record": status}), json!({"untrack": ["b"]}), json!({"delete": ["a"]})];
-    assert_eq!(told(plan(&view(spec, started(), pods))), expected);
+    assert_eq!(summarize(plan(&view(spec, started(), pods))), expected);
 }
 
 #[test]
-fn what_is_too_much_goes() {
+fn duplicate_and_invalid_index_pods_are_deleted() {
     let spec = json!({"completions": 3, "parallelism": 2, "completionMode": "Indexed"});
     let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": time(950)}]);
     let pods = vec![
@@ -347,21 +352,21 @@ fn what_is_too_much_goes() {
         pod("none", "Running"),
         of_index(1, "b", "Running"),
     ];
-    let told = told(plan(&view(spec, started(), pods)));
-    assert_eq!(told[1], json!({"delete": ["none", "beyond", "second"]}));
+    let actions = summarize(plan(&view(spec, started(), pods)));
+    assert_eq!(actions[1], json!({"delete": ["none", "beyond", "second"]}));
 }
 
 #[test]
-fn a_pod_that_goes_away_is_replaced_now_or_when_it_has_ended() {
+fn terminating_pod_is_replaced_per_replacement_policy() {
     let going = || with(pod("a", "Running"), "/metadata/deletionTimestamp", time(990));
-    let told = |policy: &str| {
+    let actions = |policy: &str| {
         let spec = json!({"completions": 1, "podReplacementPolicy": policy});
-        told(plan(&view(spec, started(), vec![going()])))
+        summarize(plan(&view(spec, started(), vec![going()])))
     };
     let status = json!({"terminating": 1, "uncountedTerminatedPods": {"failed": ["a"]}});
     let expected = [json!({"record": status}), json!({"untrack": ["a"]}), json!({"create": 1})];
-    assert_eq!(told("TerminatingOrFailed"), expected);
-    assert_eq!(told("Failed"), [json!({"record": {"terminating": 1}})]);
+    assert_eq!(actions("TerminatingOrFailed"), expected);
+    assert_eq!(actions("Failed"), [json!({"record": {"terminating": 1}})]);
 }
 
 #[test]
@@ -369,15 +374,15 @@ fn orphans_are_adopted_and_others_jobs_left_alone() {
     let orphan = || with(pod("a", "Running"), "/metadata/ownerReferences", json!([]));
     let stray = || with(pod("b", "Running"), "/metadata/labels", json!({}));
     let spec = json!({"completions": 1});
-    let told = |spec: Value| told(plan(&view(spec, started(), vec![orphan(), stray()])));
-    assert_eq!(told(spec), [json!({"release": "b"}), json!({"adopt": "a"})]);
-    assert_eq!(told(json!({"managedBy": "acme.io/x"})), [] as [Value; 0]);
+    let actions = |spec: Value| summarize(plan(&view(spec, started(), vec![orphan(), stray()])));
+    assert_eq!(actions(spec), [json!({"release": "b"}), json!({"adopt": "a"})]);
+    assert_eq!(actions(json!({"managedBy": "acme.io/x"})), [] as [Value; 0]);
     let done = json!({"conditions": [condition("Complete", "", "", 0)]});
     assert_eq!(plan(&view(json!({}), done, vec![orphan()])), Plan::none());
 }
 
 #[test]
-fn names_are_the_first_free_ones_of_a_row() {
+fn pod_names_are_the_first_free_ones_of_a_sequence() {
     let names = |taken: HashSet<String>| -> Vec<String> {
         let mut view = view(json!({"completions": 3, "parallelism": 3}), Value::Null, vec![]);
         view.taken = taken;

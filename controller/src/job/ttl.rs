@@ -2,7 +2,7 @@
 
 use super::conditions::finished;
 use crate::{
-    claim::{this_version, unless_gone},
+    claim::{ignore_not_found, this_version},
     common::{after, spec_seconds},
     context::Context,
 };
@@ -20,9 +20,9 @@ use std::sync::Arc;
 pub struct Delete;
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Arc<Job>;
     type Action = Delete;
 
@@ -66,14 +66,14 @@ pub(crate) async fn start(ctx: Context) {
 #[async_trait]
 impl Controller for Expired {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "ttl-after-finished"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<Arc<Job>> {
@@ -88,7 +88,7 @@ impl Controller for Expired {
             return Ok(());
         };
         let params = DeleteParams::foreground().preconditions(this_version(&job.metadata));
-        unless_gone(self.client.delete::<Job>(key, &params).await)?;
+        ignore_not_found(self.client.delete::<Job>(key, &params).await)?;
         Ok(())
     }
 }
@@ -111,9 +111,9 @@ mod tests {
     }
 
     #[test]
-    fn a_job_goes_when_its_time_after_the_end_is_up() {
+    fn finished_job_is_deleted_when_its_ttl_expires() {
         let plan = |job, now| {
-            let plan = Rule.reconcile(&job, at(now));
+            let plan = Reconciler.reconcile(&job, at(now));
             (plan.actions.len(), plan.recheck_after.map(|d| d.as_secs()))
         };
         assert_eq!(plan(job(Some(30), "Complete", None), 110), (0, Some(20)));

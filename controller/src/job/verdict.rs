@@ -3,7 +3,7 @@
 use super::{
     conditions::holding,
     pods::restarts,
-    policy::{self, Failure, judge},
+    policy::{self, Failure, evaluate},
     progress::{End, Progress},
 };
 use crate::common::{after, spec_seconds};
@@ -23,12 +23,12 @@ impl Verdict {
     }
 
     /// The interim condition, set before the Job's pods have terminated.
-    pub fn announced(&self) -> &'static str {
+    pub fn interim_condition(&self) -> &'static str {
         if self.success { "SuccessCriteriaMet" } else { "FailureTarget" }
     }
 
     /// The terminal condition.
-    pub fn enacted(&self) -> &'static str {
+    pub fn terminal_condition(&self) -> &'static str {
         if self.success { "Complete" } else { "Failed" }
     }
 }
@@ -63,7 +63,7 @@ fn announced(progress: &Progress<'_>) -> Option<Verdict> {
 fn by_failure_policy(progress: &Progress<'_>) -> Option<Verdict> {
     let policy = progress.spec.pod_failure_policy.as_ref()?;
     let mut failed = progress.pods.iter().filter(|p| progress.end_of(p) == Some(End::Failed));
-    failed.find_map(|pod| match judge(Some(policy), pod) {
+    failed.find_map(|pod| match evaluate(Some(policy), pod) {
         Failure::EndsJob(why) => Verdict::of(false, "PodFailurePolicy", why),
         _ => None,
     })

@@ -1,8 +1,8 @@
 //! The EndpointSlice mirroring controller: mirrors the manually written Endpoints of a Service without a selector into
 //! EndpointSlices.
 
+mod controller;
 mod plan;
-mod shell;
 
-pub use plan::{Action, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Reconciler, View};

@@ -50,9 +50,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -129,15 +129,15 @@ fn add(groups: &mut Groups, skipped: &mut Skipped, subset: &EndpointSubset) {
     let ports: Vec<_> = ports.collect();
     let ready = subset.addresses.iter().flatten().map(|address| (address, true));
     let others = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
-    let mut room = PER_SUBSET;
+    let mut remaining = PER_SUBSET;
     for (address, ready) in ready.chain(others) {
         match address.ip.parse::<IpAddr>() {
-            _ if room == 0 => skipped.surplus += 1,
+            _ if remaining == 0 => skipped.surplus += 1,
             Err(_) => skipped.invalid += 1,
             Ok(ip) => {
                 let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
                 groups.add(family, ports.clone(), [endpoint(address, ready)]);
-                room -= 1;
+                remaining -= 1;
             }
         }
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn actions(view: &View) -> Vec<Action> {
-        Rule.reconcile(view, at(0)).actions
+        Reconciler.reconcile(view, at(0)).actions
     }
 
     fn slices(actions: &[Action]) -> Vec<Arc<EndpointSlice>> {

@@ -1,8 +1,8 @@
 //! The namespace controller: deletes everything in a terminating namespace, pods first, and then removes the
 //! namespace's finalizer.
 
+mod controller;
 mod plan;
-mod shell;
 
-pub use plan::{Action, Content, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, Content, Reconciler, View};

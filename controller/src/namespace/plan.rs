@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// The finalizer that this controller removes.
 pub(super) const FINALIZER: &str = "kubernetes";
 /// How often the remaining content is recounted.
-const RECHECK: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A namespace and what is in it.
 #[derive(Clone, Debug)]
@@ -49,9 +49,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -73,7 +73,7 @@ impl Reconcile for Rule {
             return plan;
         }
         plan.actions.extend(conditions(view, now).map(Action::PatchConditions));
-        plan.recheck(RECHECK);
+        plan.recheck(RECHECK_INTERVAL);
         plan
     }
 }
@@ -185,9 +185,9 @@ mod tests {
     }
 
     #[test]
-    fn pods_go_first_then_the_rest_then_the_finalizer() {
+    fn pods_are_deleted_first_then_the_rest_then_the_finalizer() {
         let both = view(vec![content(0, "configmaps.", 2), content(1, "pods.", 2)]);
-        let plan = Rule.reconcile(&both, at(1));
+        let plan = Reconciler.reconcile(&both, at(1));
         assert_eq!(plan.actions[0], Action::DeleteAll(1));
         let Action::PatchConditions(conditions) = &plan.actions[1] else { panic!() };
         let message = "Some resources are remaining: configmaps. has 2 resource instances, \
@@ -195,34 +195,34 @@ mod tests {
         assert_eq!(conditions[3]["message"], message);
         let held = "Some finalizers are remaining: example.com/x in 2 resource instances";
         assert_eq!(conditions[4]["message"], held);
-        assert_eq!((plan.actions.len(), plan.recheck_after), (2, Some(RECHECK)));
-        let rest = Rule.reconcile(&view(vec![content(0, "configmaps.", 2)]), at(1));
+        assert_eq!((plan.actions.len(), plan.recheck_after), (2, Some(RECHECK_INTERVAL)));
+        let rest = Reconciler.reconcile(&view(vec![content(0, "configmaps.", 2)]), at(1));
         assert_eq!(rest.actions[0], Action::DeleteAll(0));
-        let waiting = Rule.reconcile(&view(vec![content(0, "configmaps.", 0)]), at(1));
+        let waiting = Reconciler.reconcile(&view(vec![content(0, "configmaps.", 0)]), at(1));
         assert!(matches!(waiting.actions[..], [Action::PatchConditions(_)]));
-        assert_eq!(Rule.reconcile(&view(vec![]), at(1)).actions, [Action::Finalize]);
+        assert_eq!(Reconciler.reconcile(&view(vec![]), at(1)).actions, [Action::Finalize]);
     }
 
     #[test]
-    fn what_may_be_there_keeps_a_namespace() {
+    fn failed_discovery_blocks_finalization() {
         let mut view = view(vec![]);
         view.undiscovered = vec!["m.io/v1".into()];
-        let plan = Rule.reconcile(&view, at(1));
+        let plan = Reconciler.reconcile(&view, at(1));
         let [Action::PatchConditions(conditions)] = &plan.actions[..] else { panic!("{plan:?}") };
         assert_eq!(
             conditions[0]["message"],
             "Discovery failed for some groups, 1 failing: unable to retrieve the complete list of \
              server APIs: m.io/v1: stale GroupVersion discovery: m.io/v1"
         );
-        assert_eq!(plan.recheck_after, Some(RECHECK));
+        assert_eq!(plan.recheck_after, Some(RECHECK_INTERVAL));
     }
 
     #[test]
-    fn a_living_namespace_is_left_alone() {
+    fn active_namespace_is_left_alone() {
         let mut view = view(vec![content(0, "configmaps.", 2)]);
         let mut namespace = view.namespace.as_ref().clone();
         namespace.metadata.deletion_timestamp = None;
         view.namespace = Arc::new(namespace);
-        assert_eq!(Rule.reconcile(&view, at(1)), Plan::none());
+        assert_eq!(Reconciler.reconcile(&view, at(1)), Plan::none());
     }
 }

@@ -26,16 +26,16 @@ pub enum Action {
         cidrs: Vec<IpNet>,
     },
     /// Record an event that no CIDR is left.
-    TellFull(Arc<Node>),
+    RecordExhausted(Arc<Node>),
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct Reconciler {
     /// The cluster CIDRs, each with the prefix length of a node's subnet.
     networks: Vec<(IpNet, u8)>,
 }
 
-impl Rule {
+impl Reconciler {
     /// Allocates from the ranges in `cidr`, with IPv4 subnets of `node_prefix` bits; `None` if the settings are
     /// invalid.
     pub fn new(cidr: &str, node_prefix: u8) -> Option<Self> {
@@ -45,7 +45,7 @@ impl Rule {
             makes_sense.then_some((network, prefix))
         };
         let networks = cidr.parse::<Dual<IpNet>>().ok()?.iter().map(share);
-        Some(Rule { networks: networks.collect::<Option<_>>()? })
+        Some(Reconciler { networks: networks.collect::<Option<_>>()? })
     }
 
     /// The subnets of each IP family.
@@ -54,7 +54,7 @@ impl Rule {
     }
 }
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = Vec<Arc<Node>>;
     type Action = Action;
 
@@ -70,7 +70,7 @@ impl Reconcile for Rule {
         let assign =
             waiting.into_iter().map(|node| match free.iter_mut().map(Iterator::next).collect() {
                 Some(cidrs) => Action::Assign { node: node.clone(), cidrs },
-                None => Action::TellFull(node.clone()),
+                None => Action::RecordExhausted(node.clone()),
             });
         Plan::of(assign.collect())
     }
@@ -78,7 +78,7 @@ impl Reconcile for Rule {
 
 struct Ipam {
     ctx: Context,
-    rule: Rule,
+    reconciler: Reconciler,
     nodes: Store<Node>,
     events: Recorder,
 }
@@ -86,7 +86,7 @@ struct Ipam {
 /// Runs the controller until the future is dropped. It has one worker, so no CIDR is assigned twice.
 pub(crate) async fn start(ctx: Context) {
     let cidr = ctx.config.cluster_cidr.clone();
-    let Some(rule) = Rule::new(&cidr, ctx.config.node_cidr_mask_size) else {
+    let Some(reconciler) = Reconciler::new(&cidr, ctx.config.node_cidr_mask_size) else {
         tracing::info!(cidr, "pod CIDR allocation is disabled");
         return std::future::pending().await;
     };
@@ -99,21 +99,21 @@ pub(crate) async fn start(ctx: Context) {
         if done { Vec::new() } else { vec![()] }
     });
     let events = ctx.recorder("cidrAllocator");
-    let controller = Ipam { ctx: ctx.clone(), rule, nodes, events };
+    let controller = Ipam { ctx: ctx.clone(), reconciler: reconciler, nodes, events };
     ctx.run(controller, queue, 1).await;
 }
 
 #[async_trait]
 impl Controller for Ipam {
     type Key = ();
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "node-ipam"
     }
 
-    fn rule(&self) -> &Rule {
-        &self.rule
+    fn reconciler(&self) -> &Reconciler {
+        &self.reconciler
     }
 
     fn view(&self, _key: &()) -> Option<Vec<Arc<Node>>> {
@@ -131,7 +131,7 @@ impl Controller for Ipam {
                 self.ctx.client.patch::<Node>(&key, patch).await?;
                 tracing::info!(node = key.name, ?cidrs, "pod CIDR assigned");
             }
-            Action::TellFull(node) => {
+            Action::RecordExhausted(node) => {
                 let message =
                     format!("Node {} status is now: CIDRNotAvailable", name(&node.metadata));
                 self.events.event(node.as_ref(), EventType::Normal, "CIDRNotAvailable", &message);
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_lowest_free_range_is_given_and_none_twice() {
-        let rule = Rule::new("10.42.0.0/22", 24).unwrap();
+        let rule = Reconciler::new("10.42.0.0/22", 24).unwrap();
         let nodes = vec![
             node("d", None),
             node("a", Some("10.42.0.0/24")),
@@ -166,28 +166,36 @@ mod tests {
             node: nodes[node].clone(),
             cidrs: vec![cidr.parse().unwrap()],
         };
-        let full = Action::TellFull(nodes[4].clone());
+        let full = Action::RecordExhausted(nodes[4].clone());
         assert_eq!(plan.actions, [assign(3, "10.42.1.0/24"), assign(0, "10.42.3.0/24"), full]);
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_cidr_or_mask_is_rejected() {
         for (cidr, prefix) in [("10.0.0.0", 24), ("10.0.0.0/16", 8), ("x/16", 24), ("::/80", 24)] {
-            assert!(Rule::new(cidr, prefix).is_none(), "{cidr} {prefix}");
+            assert!(Reconciler::new(cidr, prefix).is_none(), "{cidr} {prefix}");
         }
         assert_eq!(
-            Rule::new("10.42.9.9/16", 24).unwrap().ranges().flatten().last().unwrap().to_string(),
+            Reconciler::new("10.42.9.9/16", 24)
+                .unwrap()
+                .ranges()
+                .flatten()
+                .last()
+                .unwrap()
+                .to_string(),
             "10.42.255.0/24"
         );
     }
 
     #[test]
     fn a_node_gets_a_range_of_each_family_or_none() {
-        let rule = Rule::new("fd00::/63,10.42.0.0/16", 24).unwrap();
+        let rule = Reconciler::new("fd00::/63,10.42.0.0/16", 24).unwrap();
         let nodes = vec![node("a", Some("fd00:0::/64")), node("b", None), node("c", None)];
         let cidrs = ["fd00:0:0:1::/64", "10.42.0.0/24"].map(|range| range.parse().unwrap()).into();
-        let wanted =
-            [Action::Assign { node: nodes[1].clone(), cidrs }, Action::TellFull(nodes[2].clone())];
+        let wanted = [
+            Action::Assign { node: nodes[1].clone(), cidrs },
+            Action::RecordExhausted(nodes[2].clone()),
+        ];
         assert_eq!(rule.reconcile(&nodes, at(0)).actions, wanted);
     }
 }

@@ -12,11 +12,11 @@ use std::{sync::Arc, time::Duration};
 pub struct View {
     pub node: Arc<Node>,
     /// When its lease or status was last seen to change, by this process's clock.
-    pub heard: Timestamp,
+    pub last_heartbeat: Timestamp,
     /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
     /// The `NoExecute` taints, each with the time from which it counts.
-    pub driving: Vec<Taint>,
+    pub no_execute: Vec<Taint>,
     /// Whether any node of the cluster is Ready. If none is, the problem is likely in the control plane, and evicting
     /// pods would not help.
     pub any_ready: bool,
@@ -33,24 +33,25 @@ pub enum Action {
     /// Evict the pod because of the node's taints.
     Evict(Arc<Pod>),
     /// Record a `NodeNotReady` event.
-    TellNotReady,
+    RecordNotReady,
 }
 
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct Reconciler {
     /// A node without a heartbeat for this long is NotReady.
     pub grace_period: Duration,
     /// The requeue interval for a node that is not ready.
     pub period: Duration,
 }
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
-        let silent_at = view.heard.saturating_add(self.grace_period).unwrap_or(Timestamp::MAX);
+        let silent_at =
+            view.last_heartbeat.saturating_add(self.grace_period).unwrap_or(Timestamp::MAX);
         let silent = silent_at <= now;
         if !silent {
             plan.recheck_at(silent_at, now);
@@ -58,7 +59,7 @@ impl Reconcile for Rule {
         let posted = condition(&view.node, "Ready");
         if silent && posted != "Unknown" {
             plan.push(Action::PatchConditions(unknown(&view.node, now)));
-            plan.push(Action::TellNotReady);
+            plan.push(Action::RecordNotReady);
         }
         let ready = if silent { "Unknown" } else { posted };
         let taints = wanted(&view.node, ready, view.any_ready, now);
@@ -114,10 +115,10 @@ fn is_stale(pod: &Pod, node: &Node) -> bool {
         at.clone().map(|t: k8s_openapi::apimachinery::pkg::apis::meta::v1::Time| t.0)
     };
     let of_pod = pod_condition(pod, "Ready").and_then(|c| since(&c.last_transition_time));
-    condition(node, "Ready") != "Unknown" || of_pod < unwell_since(node)
+    condition(node, "Ready") != "Unknown" || of_pod < unready_since(node)
 }
 
-fn unwell_since(node: &Node) -> Option<Timestamp> {
+fn unready_since(node: &Node) -> Option<Timestamp> {
     let mut conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
     let ready = conditions.find(|c| c.type_ == "Ready")?;
     ready.last_transition_time.as_ref().map(|t| t.0)
@@ -129,7 +130,7 @@ fn evict(plan: &mut Plan<Action>, view: &View, now: Timestamp) {
         if pod.metadata.deletion_timestamp.is_some() || is_terminal(pod) {
             continue;
         }
-        match eviction(pod, &view.driving, placed(pod)) {
+        match eviction(pod, &view.no_execute, placed(pod)) {
             Some(at) if at <= now => plan.push(Action::Evict(pod.clone())),
             Some(at) => plan.recheck_at(at, now),
             None => {}
@@ -150,8 +151,8 @@ mod tests {
     use crate::testing::at;
     use serde_json::json;
 
-    const RULE: Rule =
-        Rule { grace_period: Duration::from_secs(50), period: Duration::from_secs(5) };
+    const RECONCILER: Reconciler =
+        Reconciler { grace_period: Duration::from_secs(50), period: Duration::from_secs(5) };
 
     fn node(ready: &str, taints: serde_json::Value) -> Arc<Node> {
         let node = json!({
@@ -177,10 +178,16 @@ mod tests {
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
-    fn view(node: Arc<Node>, heard: i64) -> View {
-        let driving = super::super::taint::driving(&node, &[], at(heard));
+    fn view(node: Arc<Node>, last_heartbeat: i64) -> View {
+        let no_execute = super::super::taint::no_execute_taints(&node, &[], at(last_heartbeat));
         let pods = vec![pod("1970-01-01T00:00:30Z")];
-        View { node, heard: at(heard), pods, driving, any_ready: true }
+        View {
+            node,
+            last_heartbeat: at(last_heartbeat),
+            pods,
+            no_execute: no_execute,
+            any_ready: true,
+        }
     }
 
     fn secs(seconds: u64) -> Option<Duration> {
@@ -188,18 +195,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_given_its_grace_period_and_not_a_second_more() {
+    fn node_becomes_unknown_exactly_at_end_of_grace_period() {
         let view = view(node("True", json!([])), 1000);
         assert_eq!(
-            RULE.reconcile(&view, at(1001)),
+            RECONCILER.reconcile(&view, at(1001)),
             Plan { actions: vec![], recheck_after: secs(49) }
         );
         assert_eq!(
-            RULE.reconcile(&view, at(1049)),
+            RECONCILER.reconcile(&view, at(1049)),
             Plan { actions: vec![], recheck_after: secs(1) }
         );
-        let plan = RULE.reconcile(&view, at(1050));
-        let [Action::PatchConditions(c), Action::TellNotReady, Action::PatchTaints(t), mark] =
+        let plan = RECONCILER.reconcile(&view, at(1050));
+        let [Action::PatchConditions(c), Action::RecordNotReady, Action::PatchTaints(t), mark] =
             &plan.actions[..]
         else {
             panic!("{:?}", plan.actions)
@@ -216,25 +223,25 @@ mod tests {
     }
 
     #[test]
-    fn pods_leave_when_their_toleration_is_used_up_unless_no_node_is_ready() {
+    fn pods_are_evicted_when_toleration_expires_unless_no_node_is_ready() {
         let taint = json!([
             {"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"},
             {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "1970-01-01T00:18:20Z"},
         ]);
         let mut view = view(node("Unknown", taint), 1000);
         let marked = Action::MarkNotReady(view.pods[0].clone());
-        let plan = RULE.reconcile(&view, at(1397));
+        let plan = RECONCILER.reconcile(&view, at(1397));
         assert_eq!(plan, Plan { actions: vec![marked.clone()], recheck_after: secs(3) });
         let evict = Action::Evict(view.pods[0].clone());
-        assert_eq!(RULE.reconcile(&view, at(1400)).actions, [marked.clone(), evict]);
+        assert_eq!(RECONCILER.reconcile(&view, at(1400)).actions, [marked.clone(), evict]);
         view.any_ready = false;
-        assert_eq!(RULE.reconcile(&view, at(1400)).actions, [marked]);
+        assert_eq!(RECONCILER.reconcile(&view, at(1400)).actions, [marked]);
     }
 
     #[test]
-    fn a_kubelet_that_still_speaks_has_the_last_word_on_its_pods() {
+    fn pods_are_marked_not_ready_only_if_kubelet_is_silent() {
         let marks = |view: &View, now: i64| {
-            let actions = RULE.reconcile(view, at(now)).actions;
+            let actions = RECONCILER.reconcile(view, at(now)).actions;
             actions.into_iter().filter(|a| matches!(a, Action::MarkNotReady(_))).count()
         };
         assert_eq!(marks(&view(node("False", json!([])), 1000), 1001), 0);

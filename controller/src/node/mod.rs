@@ -3,13 +3,13 @@
 //! A node is healthy as long as its lease is renewed or its status posted. The last heartbeat is timed with this
 //! process's clock, so node clocks do not matter, and a restarted controller gives every node the full grace period.
 
-mod entrances;
+mod addresses;
+mod controller;
 pub mod ipam;
 mod lifecycle;
-mod shell;
 mod taint;
 
-pub(crate) use entrances::entrances;
-pub use lifecycle::{Action, Rule, View};
-pub(crate) use shell::start;
-pub(crate) use taint::{condition, is_given_up};
+pub(crate) use addresses::external_addresses;
+pub(crate) use controller::start;
+pub use lifecycle::{Action, Reconciler, View};
+pub(crate) use taint::{condition, is_out_of_service};

@@ -28,7 +28,7 @@ pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> &'a str {
 
 /// Whether a node is not ready and has the `out-of-service` taint. An operator sets it after making sure that the
 /// machine is off; nothing else can know that its pods have stopped.
-pub(crate) fn is_given_up(node: &Node) -> bool {
+pub(crate) fn is_out_of_service(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     taints.any(|taint| taint.key == OUT_OF_SERVICE) && condition(node, "Ready") != "True"
 }
@@ -90,7 +90,7 @@ fn keys(node: &Node, ready: &str, evict: bool) -> Vec<(&'static str, &'static st
 
 /// The node's `NoExecute` taints. Only this controller sets `timeAdded`; any other taint counts from when it was first
 /// seen, taken from `known`, the previous result.
-pub(super) fn driving(node: &Node, known: &[Taint], now: Timestamp) -> Vec<Taint> {
+pub(super) fn no_execute_taints(node: &Node, known: &[Taint], now: Timestamp) -> Vec<Taint> {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let timed = |taint: &Taint| {
         let same = |k: &&Taint| k.key == taint.key && k.value == taint.value;
@@ -104,10 +104,10 @@ pub(super) fn driving(node: &Node, known: &[Taint], now: Timestamp) -> Vec<Taint
 /// When the taints evict a pod that was scheduled at `since`; `None` if it tolerates them indefinitely.
 pub(super) fn eviction(pod: &Pod, taints: &[Taint], since: Timestamp) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
-    taints.iter().filter_map(|taint| leaves_at(tolerations, taint, since)).min()
+    taints.iter().filter_map(|taint| evicted_at(tolerations, taint, since)).min()
 }
 
-fn leaves_at(tolerations: &[Toleration], taint: &Taint, since: Timestamp) -> Option<Timestamp> {
+fn evicted_at(tolerations: &[Toleration], taint: &Taint, since: Timestamp) -> Option<Timestamp> {
     let added = taint.time_added.as_ref().map_or(since, |t| t.0.max(since));
     let mut fitting = tolerations.iter().filter(|t| tolerates(t, taint)).peekable();
     if fitting.peek().is_none() {
@@ -124,7 +124,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn tolerations_decide_when_a_pod_leaves() {
+    fn tolerations_determine_eviction_time() {
         let taint = |key: &str| Taint {
             key: key.into(),
             effect: "NoExecute".into(),
@@ -164,12 +164,12 @@ mod tests {
         };
         let mine = json!({"key": "mine", "effect": "NoExecute"});
         let weak = json!({"key": "weak", "effect": "NoSchedule"});
-        let told =
+        let timed =
             json!({"key": "timed", "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:07Z"});
-        let first = driving(&node(json!([mine, weak, told])), &[], at(20));
+        let first = no_execute_taints(&node(json!([mine, weak, timed])), &[], at(20));
         assert_eq!(times(&first), [at(20), at(7)]);
         let other = json!({"key": "other", "effect": "NoExecute"});
-        let second = driving(&node(json!([other, mine])), &first, at(30));
+        let second = no_execute_taints(&node(json!([other, mine])), &first, at(30));
         assert_eq!(times(&second), [at(30), at(20)]);
     }
 

@@ -60,9 +60,9 @@ pub enum Action {
 const FAILURE: &str = "ReplicaFailure";
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     fn reconcile(set: &ReplicaSet, pods: Vec<Pod>) -> Plan<Action> {
-        Rule.reconcile(&view(set, pods), at(100))
+        Reconciler.reconcile(&view(set, pods), at(100))
     }
 
     #[test]
@@ -326,11 +326,13 @@ mod tests {
     }
 
     #[test]
-    fn a_replication_controller_owns_its_pods_and_counts_none_that_go() {
+    fn replication_controller_owns_pods_and_omits_terminating_replicas() {
         let set = set("web", 1);
         let mut of = view(&set, vec![]);
         of.owner = REPLICATION_CONTROLLER;
-        let [Action::Create(pods)] = &Rule.reconcile(&of, at(1)).actions[..] else { panic!() };
+        let [Action::Create(pods)] = &Reconciler.reconcile(&of, at(1)).actions[..] else {
+            panic!()
+        };
         let owner = &pods[0].metadata.owner_references.as_ref().unwrap()[0];
         assert_eq!(
             (owner.api_version.as_str(), owner.kind.as_str()),
@@ -338,6 +340,6 @@ mod tests {
         );
         of.pods = vec![Arc::new(pod_of(&set, "a"))];
         let status = json!({"fullyLabeledReplicas": 1, "observedGeneration": 1, "replicas": 1});
-        assert_eq!(Rule.reconcile(&of, at(1)).actions, [Action::PatchStatus(status)]);
+        assert_eq!(Reconciler.reconcile(&of, at(1)).actions, [Action::PatchStatus(status)]);
     }
 }

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_loss_goes_first() {
+    fn victims_are_ranked_by_cost_of_deletion() {
         let on_node = HashMap::from([("n1".to_owned(), 1), ("n2".to_owned(), 3)]);
         let pods = [
             pod("plain", OF),

@@ -3,7 +3,7 @@
 
 use super::{Consumer, is_bound, owner};
 use crate::{
-    claim::{of_version, unless_gone},
+    claim::{if_same_version, ignore_not_found},
     common::{annotation, controlled_by, fnv32, generated_name, is_active, name, suffix_of, uid},
     context::Context,
 };
@@ -21,7 +21,8 @@ use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Plan, Pod, Reconcile, Recorder, Store,
     WorkQueue,
     resource_claim::{
-        allocation, claim_name, consumers, entries, is_made_for, is_reserved_for, needs_claim,
+        allocation, claim_name, consumers, entries, is_controlled_by_pod, is_reserved_for,
+        needs_claim,
     },
 };
 use serde_json::json;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 /// The annotation on a generated claim that names its entry in the pod's `resourceClaims`.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 /// How many names are tried for one claim.
-const NAMES: u8 = 4;
+const MAX_NAME_ATTEMPTS: u8 = 4;
 
 /// A pod, its templates, and the existing claims under its claims' current or candidate names.
 pub struct View {
@@ -50,12 +51,12 @@ pub enum Action {
     /// Add the pod to the claim's consumers.
     Reserve(Arc<ResourceClaim>),
     /// Record a warning that a claim cannot be created.
-    Refuse(String),
+    Warn(String),
 }
 
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -82,7 +83,7 @@ impl View {
             claim_name(pod.status.as_ref(), entry) == Some(name(&claim.metadata))
         };
         let is_own = |claim: &&Arc<ResourceClaim>| {
-            is_made_for(claim, &pod.metadata)
+            is_controlled_by_pod(claim, &pod.metadata)
                 && (is_recorded(claim) || annotation(&claim.metadata, ENTRY) == Some(&entry.name))
         };
         match names(pod, entry).filter_map(|name| self.claim(&name)).find(is_own) {
@@ -93,7 +94,7 @@ impl View {
             }),
             None => Some(match self.new_claim(entry, template) {
                 Ok(claim) => Action::Create(Box::new(claim)),
-                Err(why) => Action::Refuse(format!("PodResourceClaim {}: {why}", entry.name)),
+                Err(why) => Action::Warn(format!("PodResourceClaim {}: {why}", entry.name)),
             }),
         }
     }
@@ -127,14 +128,14 @@ impl View {
 /// duplicate caused by a stale cache or a lost response.
 fn names(pod: &Pod, entry: &PodResourceClaim) -> impl Iterator<Item = String> {
     let base = format!("{}-{}", name(&pod.metadata), entry.name);
-    let generated = (0..NAMES).map(move |attempt| {
+    let generated = (0..MAX_NAME_ATTEMPTS).map(move |attempt| {
         let hash = fnv32([&[attempt], uid(&pod.metadata).as_bytes(), entry.name.as_bytes()]);
         generated_name(&base, &suffix_of(hash))
     });
     claim_name(pod.status.as_ref(), entry).map(str::to_owned).into_iter().chain(generated)
 }
 
-struct Shell {
+struct PodClaims {
     ctx: Context,
     pods: Store<Pod>,
     claims: Store<ResourceClaim>,
@@ -164,7 +165,7 @@ pub async fn start(ctx: &Context) {
         naming(&all, &change.key, |entry| &entry.resource_claim_template_name)
     });
     let events = ctx.recorder("resource_claim");
-    ctx.run(Shell { ctx: ctx.clone(), pods, claims, templates, events }, queue, 4).await;
+    ctx.run(PodClaims { ctx: ctx.clone(), pods, claims, templates, events }, queue, 4).await;
 }
 
 /// The pods that name an object in this field of an entry.
@@ -181,16 +182,16 @@ fn naming(
 }
 
 #[async_trait]
-impl Controller for Shell {
+impl Controller for PodClaims {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "resourceclaim"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -205,7 +206,7 @@ impl Controller for Shell {
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
         let (client, pod) = (&self.ctx.client, view.pod.as_ref());
-        let tell = |message: &str| {
+        let warn = |message: &str| {
             self.events.event(pod, EventType::Warning, "FailedResourceClaimCreation", message);
         };
         match action {
@@ -213,25 +214,26 @@ impl Controller for Shell {
                 // If the name is taken, a later attempt sees the existing claim.
                 client.create(claim.as_ref()).await.inspect_err(|error| {
                     if !error.is_already_exists() && !error.is_namespace_terminating() {
-                        tell(&error.to_string());
+                        warn(&error.to_string());
                     }
                 })?;
             }
             Action::Record { entry, claim } => {
                 let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {
                     "resourceClaimStatuses": [{"name": entry, "resourceClaimName": claim}]}});
-                unless_gone(client.patch_status::<Pod>(key, Patch::Strategic(patch)).await)?;
+                ignore_not_found(client.patch_status::<Pod>(key, Patch::Strategic(patch)).await)?;
             }
             Action::Reserve(claim) => {
                 let (name, uid) = (key.name.clone(), uid(&pod.metadata).to_owned());
                 let new = Consumer { api_group: None, resource: "pods".into(), name, uid };
                 let all = [consumers(&claim), &[new]].concat();
-                let patch = of_version(&claim.metadata, json!({"status": {"reservedFor": all}}));
+                let patch =
+                    if_same_version(&claim.metadata, json!({"status": {"reservedFor": all}}));
                 client
                     .patch_status::<ResourceClaim>(&ObjectKey::of(&claim.metadata), patch)
                     .await?;
             }
-            Action::Refuse(message) => tell(&message),
+            Action::Warn(message) => warn(&message),
         }
         Ok(())
     }

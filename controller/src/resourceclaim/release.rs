@@ -3,7 +3,7 @@
 
 use super::{Consumer, is_bound, owner};
 use crate::{
-    claim::{of_version, unless_gone, without_finalizer},
+    claim::{if_same_version, ignore_not_found, without_finalizer},
     common::{is_terminal, uid},
     context::Context,
 };
@@ -17,7 +17,7 @@ use kube::{
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store,
     WorkQueue,
-    resource_claim::{FINALIZER, consumers, entries, is_made_for, is_protected},
+    resource_claim::{FINALIZER, consumers, entries, is_controlled_by_pod, is_protected},
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -39,9 +39,9 @@ pub enum Action {
     Delete,
 }
 
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -60,7 +60,7 @@ impl Reconcile for Rule {
             plan.push(Action::Keep(kept));
         } else if is_unused
             && !is_deleted
-            && pods.iter().any(|p| is_made_for(claim, &p.metadata) && is_done(p))
+            && pods.iter().any(|p| is_controlled_by_pod(claim, &p.metadata) && is_done(p))
         {
             // The claim of a deleted pod is left to the garbage collector.
             plan.push(Action::Delete);
@@ -82,7 +82,7 @@ fn needs(pod: &Pod, reservation: &Consumer) -> bool {
     uid(&pod.metadata) == reservation.uid && !is_done(pod)
 }
 
-struct Shell {
+struct ClaimReleaser {
     ctx: Context,
     pods: Store<Pod>,
     claims: Store<ResourceClaim>,
@@ -102,32 +102,32 @@ pub async fn start(ctx: &Context) {
         let named = named.map(|name| ObjectKey::new(&change.key.namespace, name));
         named.chain(owned.map(|claim| ObjectKey::of(&claim.metadata))).collect()
     });
-    ctx.run(Shell { ctx: ctx.clone(), pods, claims }, queue, 4).await;
+    ctx.run(ClaimReleaser { ctx: ctx.clone(), pods, claims }, queue, 4).await;
 }
 
-impl Shell {
+impl ClaimReleaser {
     /// If the second write fails, the finalizer is removed when the claim is deleted.
     async fn deallocate(&self, key: &ObjectKey, claim: &ResourceClaim) -> Result<(), ClientError> {
         let client = &self.ctx.client;
         let patch = json!({"status": {"reservedFor": null, "allocation": null, "devices": null}});
         let claim: ResourceClaim =
-            client.patch_status(key, of_version(&claim.metadata, patch)).await?;
+            client.patch_status(key, if_same_version(&claim.metadata, patch)).await?;
         let patch = without_finalizer(&claim.metadata, FINALIZER);
         client.patch::<ResourceClaim>(key, patch).await.map(drop)
     }
 }
 
 #[async_trait]
-impl Controller for Shell {
+impl Controller for ClaimReleaser {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "resourceclaim"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -147,15 +147,16 @@ impl Controller for Shell {
                 }
             }
             Action::Keep(kept) => {
-                let patch = of_version(&claim.metadata, json!({"status": {"reservedFor": kept}}));
-                unless_gone(client.patch_status::<ResourceClaim>(key, patch).await)?;
+                let patch =
+                    if_same_version(&claim.metadata, json!({"status": {"reservedFor": kept}}));
+                ignore_not_found(client.patch_status::<ResourceClaim>(key, patch).await)?;
             }
-            Action::Deallocate => unless_gone(self.deallocate(key, claim).await)?,
+            Action::Deallocate => ignore_not_found(self.deallocate(key, claim).await)?,
             Action::Delete => {
                 let same =
                     Preconditions { uid: claim.uid(), resource_version: claim.resource_version() };
                 let params = DeleteParams::default().preconditions(same);
-                unless_gone(client.delete::<ResourceClaim>(key, &params).await)?;
+                ignore_not_found(client.delete::<ResourceClaim>(key, &params).await)?;
             }
         }
         Ok(())

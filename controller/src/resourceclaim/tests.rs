@@ -3,7 +3,7 @@
 use super::{pods, release};
 use crate::{common::name, testing::at};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use pods::Action::{Create, Record, Refuse, Reserve};
+use pods::Action::{Create, Record, Reserve, Warn};
 use release::Action::{Confirm, Deallocate, Delete, Keep};
 use rkube_runtime::{Pod, Reconcile, resource_claim::consumers};
 use serde::de::DeserializeOwned;
@@ -34,11 +34,11 @@ fn claim(patch: Value) -> Arc<ResourceClaim> {
 fn for_pod(patch: Value, claims: &[Arc<ResourceClaim>]) -> Vec<pods::Action> {
     let templates = vec![patched(json!({}), json!({"metadata": {"name": "t"}}))];
     let view = pods::View { pod: pod(patch), claims: claims.to_vec(), templates };
-    pods::Rule.reconcile(&view, at(0)).actions
+    pods::Reconciler.reconcile(&view, at(0)).actions
 }
 
 fn for_claim(patch: Value, pods: &[Arc<Pod>]) -> Vec<release::Action> {
-    release::Rule
+    release::Reconciler
         .reconcile(&release::View { claim: claim(patch), pods: pods.to_vec() }, at(0))
         .actions
 }
@@ -49,11 +49,11 @@ fn created(actions: Vec<pods::Action>) -> Arc<ResourceClaim> {
 }
 
 #[test]
-fn a_claim_is_made_under_one_name_unless_a_stranger_has_it() {
+fn claim_name_is_stable_unless_an_unrelated_claim_has_it() {
     let made = created(for_pod(json!({}), &[]));
     assert_eq!(created(for_pod(json!({}), &[])), made);
-    let stranger = patched(json!(made), json!({"metadata": {"ownerReferences": null}}));
-    let second = created(for_pod(json!({}), &[stranger]));
+    let unrelated = patched(json!(made), json!({"metadata": {"ownerReferences": null}}));
+    let second = created(for_pod(json!({}), &[unrelated]));
     assert_ne!(second.metadata.name, made.metadata.name);
     let record = Record { entry: "gpu".into(), claim: name(&second.metadata).into() };
     assert_eq!(
@@ -69,7 +69,7 @@ fn no_claim_is_made_without_need_or_template() {
     assert_eq!(for_pod(json!({"status": {"resourceClaimStatuses": [{"name": "gpu"}]}}), &[]), []);
     let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "x"}]});
     let why = "PodResourceClaim gpu: ResourceClaimTemplate \"x\" not found";
-    assert_eq!(for_pod(json!({"spec": spec}), &[]), [Refuse(why.into())]);
+    assert_eq!(for_pod(json!({"spec": spec}), &[]), [Warn(why.into())]);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_pod_that_passed_no_scheduler_is_added_to_an_allocated_claim() {
 }
 
 #[test]
-fn devices_are_given_back_once_the_api_confirms_that_the_last_pod_is_over() {
+fn claim_is_deallocated_once_last_pod_is_confirmed_done() {
     let own = consumers(&claim(json!({})))[0].clone();
     let deleted =
         |node| pod(json!({"metadata": {"deletionTimestamp": THEN}, "spec": {"nodeName": node}}));

@@ -124,7 +124,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn names_are_those_that_a_set_gives() {
+    fn split_accepts_only_canonical_ordinals() {
         assert_eq!(split("web-0"), Some(("web", 0)));
         assert_eq!(split("data-web-12"), Some(("data-web", 12)));
         for other in ["web", "web-", "web-01", "web-+1", "web-x", "web-99999999999"] {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_made_whole() {
+    fn new_pod_has_identity_and_claim_volumes() {
         let mut set = stateful_set(3);
         set.spec.volume_claim_templates =
             from_value(json!([{"metadata": {"name": "data"}}])).unwrap();

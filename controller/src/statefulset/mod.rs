@@ -8,13 +8,13 @@
 //! with an old template. With `OrderedReady`, it stops at the first pod that is not available.
 
 mod claims;
+mod controller;
 mod identity;
 mod plan;
 mod rollout;
-mod shell;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub use plan::{Action, NewPod, Rule, View};
-pub(crate) use shell::start;
+pub(crate) use controller::start;
+pub use plan::{Action, NewPod, Reconciler, View};

@@ -74,9 +74,9 @@ pub enum Action {
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -106,9 +106,9 @@ fn claim_pods(set: &StatefulSet, selector: &LabelSelector, pods: &[Arc<Pod>]) ->
     let is_named = |pod: &Arc<Pod>| identity::ordinal_of(set, pod).is_some();
     let mut claimed = claim(&set.metadata, selector, pods);
     claimed.adopt.retain(is_named);
-    let (owned, strangers): (Vec<_>, Vec<_>) = claimed.owned.into_iter().partition(is_named);
+    let (owned, misnamed): (Vec<_>, Vec<_>) = claimed.owned.into_iter().partition(is_named);
     if set.metadata.deletion_timestamp.is_none() {
-        claimed.release.extend(strangers);
+        claimed.release.extend(misnamed);
     }
     Claim { owned, ..claimed }
 }
@@ -127,8 +127,8 @@ pub(super) struct Work<'a> {
     pub plan: Plan<Action>,
     pub now: Timestamp,
     history: History,
-    leaving: Vec<Arc<Pod>>,
-    coming: Vec<NewPod>,
+    to_delete: Vec<Arc<Pod>>,
+    to_create: Vec<NewPod>,
 }
 
 impl<'a> Work<'a> {
@@ -136,7 +136,7 @@ impl<'a> Work<'a> {
         let set = view.set.as_ref();
         let status = set.status.as_ref();
         let owner = history::Owner {
-            keeper: STATEFUL_SET,
+            owner_kind: STATEFUL_SET,
             meta: &set.metadata,
             template: &set.spec.template,
             collisions: status.and_then(|status| status.collision_count).unwrap_or(0),
@@ -154,8 +154,8 @@ impl<'a> Work<'a> {
             plan: Plan::of(present.change.into_iter().map(Action::History).collect()),
             now,
             history,
-            leaving: Vec::new(),
-            coming: Vec::new(),
+            to_delete: Vec::new(),
+            to_create: Vec::new(),
         }
     }
 
@@ -169,19 +169,19 @@ impl<'a> Work<'a> {
         if self.fill() && self.shrink() {
             rollout::update(self);
         }
-        self.tend();
+        self.repair_pods();
         let awaited = self.awaited_claims();
-        let leaving = std::mem::take(&mut self.leaving);
+        let leaving = std::mem::take(&mut self.to_delete);
         if !leaving.is_empty() {
             self.plan.push(Action::Delete(leaving));
         }
-        let coming = std::mem::take(&mut self.coming);
+        let coming = std::mem::take(&mut self.to_create);
         if !coming.is_empty() {
             self.plan.push(Action::Create(coming));
         }
         // Last, so that rejected claims do not block the other actions.
         self.plan.actions.extend(awaited);
-        self.forget();
+        self.prune_history();
     }
 
     /// Creates or replaces the pod of each ordinal, lowest first. Returns whether the next phase may begin.
@@ -194,7 +194,7 @@ impl<'a> Work<'a> {
                 }
                 Some(pod) if self.is_available(&pod) => true,
                 Some(pod) => {
-                    if self.is_ordered() && rollout::gives_way(self, ordinal, &pod) {
+                    if self.is_ordered() && rollout::is_replaced_early(self, ordinal, &pod) {
                         self.delete(&pod);
                     }
                     false
@@ -204,7 +204,7 @@ impl<'a> Work<'a> {
                     false
                 }
             };
-            if self.is_ordered() && !settled || self.coming.len() == BURST {
+            if self.is_ordered() && !settled || self.to_create.len() == BURST {
                 return false;
             }
         }
@@ -229,14 +229,14 @@ impl<'a> Work<'a> {
     }
 
     /// Repairs the labels and claim owners of the existing pods.
-    fn tend(&mut self) {
+    fn repair_pods(&mut self) {
         for (ordinal, pod) in self.pods.clone() {
             if let Some(labels) = identity::missing_labels(self.set, ordinal, &pod) {
                 self.plan.push(Action::Label(pod.clone(), json!(labels)));
             }
             // A surplus pod owns its claims only once it is being deleted.
             let leaves = !identity::wanted(self.set).contains(&ordinal);
-            if !leaves || is_going(&pod) || self.is_leaving(&pod) {
+            if !leaves || is_being_deleted(&pod) || self.is_to_be_deleted(&pod) {
                 claims::own(self, ordinal, &pod, leaves);
             }
         }
@@ -244,10 +244,11 @@ impl<'a> Work<'a> {
 
     /// Recreates the deleted claims of pending pods.
     fn awaited_claims(&self) -> Vec<Action> {
-        let places = self.pods.range(identity::wanted(self.set));
-        let waits =
-            |pod: &Arc<Pod>| phase(pod) == "Pending" && !is_going(pod) && !self.is_leaving(pod);
-        let missing = places
+        let pods = self.pods.range(identity::wanted(self.set));
+        let waits = |pod: &Arc<Pod>| {
+            phase(pod) == "Pending" && !is_being_deleted(pod) && !self.is_to_be_deleted(pod)
+        };
+        let missing = pods
             .filter(|(_, pod)| waits(pod))
             .map(|(ordinal, pod)| (pod.clone(), claims::missing(self, *ordinal)));
         let missing = missing.filter(|(_, claims)| !claims.is_empty());
@@ -258,7 +259,7 @@ impl<'a> Work<'a> {
         let pod_name = identity::pod_name(self.set, ordinal);
         if let Some(other) = self.view.pods.iter().find(|pod| name(&pod.metadata) == pod_name) {
             // Owned by another controller, or released: the name is free once that pod is gone.
-            if !is_going(other) {
+            if !is_being_deleted(other) {
                 self.warn_of(
                     &pod_name,
                     "a pod with this name exists and is not owned by the StatefulSet",
@@ -281,7 +282,7 @@ impl<'a> Work<'a> {
         let template = history::template_of(revision);
         let template = template.unwrap_or_else(|| self.set.spec.template.clone());
         let pod = identity::new_pod(self.set, template, name(&revision.metadata), ordinal);
-        self.coming.push(NewPod { pod, claims: claims::missing(self, ordinal) });
+        self.to_create.push(NewPod { pod, claims: claims::missing(self, ordinal) });
     }
 
     /// Records why a pod cannot be created.
@@ -293,17 +294,17 @@ impl<'a> Work<'a> {
 
     /// Plans a pod's deletion, unless it is already terminating or planned.
     pub fn delete(&mut self, pod: &Arc<Pod>) {
-        if !is_going(pod) && !self.is_leaving(pod) {
-            self.leaving.push(pod.clone());
+        if !is_being_deleted(pod) && !self.is_to_be_deleted(pod) {
+            self.to_delete.push(pod.clone());
         }
     }
 
-    fn is_leaving(&self, pod: &Arc<Pod>) -> bool {
-        self.leaving.iter().any(|leaving| Arc::ptr_eq(leaving, pod))
+    fn is_to_be_deleted(&self, pod: &Arc<Pod>) -> bool {
+        self.to_delete.iter().any(|leaving| Arc::ptr_eq(leaving, pod))
     }
 
     /// Deletes the revisions beyond the limit that neither a pod nor a rollout needs.
-    fn forget(&mut self) {
+    fn prune_history(&mut self) {
         let Ok(limit) = usize::try_from(self.set.spec.revision_history_limit.unwrap_or(10)) else {
             return;
         };
@@ -325,10 +326,10 @@ impl<'a> Work<'a> {
     /// Whether the pod is running, has been ready for `minReadySeconds`, and is not being deleted.
     pub fn is_available(&self, pod: &Pod) -> bool {
         let since = available_at(pod, status::min_ready_seconds(self.set));
-        phase(pod) == "Running" && !is_going(pod) && since.is_some_and(|at| at <= self.now)
+        phase(pod) == "Running" && !is_being_deleted(pod) && since.is_some_and(|at| at <= self.now)
     }
 }
 
-fn is_going(pod: &Pod) -> bool {
+fn is_being_deleted(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }

@@ -37,15 +37,15 @@ fn is_outdated(work: &Work, ordinal: i32, pod: &Pod) -> bool {
 /// down, within `maxUnavailable`.
 pub(super) fn update(work: &mut Work) {
     let Some(rolling) = rolling(work.set) else { return };
-    let places = wanted(work.set);
-    let wanted = places.len();
-    let here = || work.pods.range(places.clone()).rev();
+    let ordinals = wanted(work.set);
+    let wanted = ordinals.len();
+    let here = || work.pods.range(ordinals.clone()).rev();
     let available = here().filter(|(_, pod)| work.is_available(pod)).count();
     let outdated = here().filter(|(ordinal, pod)| is_outdated(work, **ordinal, pod));
     let outdated = outdated.map(|(_, pod)| pod.clone());
     let (serving, idle): (Vec<_>, Vec<_>) = outdated.partition(|pod| work.is_available(pod));
-    let may_go = max_unavailable(&rolling, wanted).saturating_sub(wanted - available);
-    idle.iter().chain(serving.iter().take(may_go)).for_each(|pod| work.delete(pod));
+    let budget = max_unavailable(&rolling, wanted).saturating_sub(wanted - available);
+    idle.iter().chain(serving.iter().take(budget)).for_each(|pod| work.delete(pod));
 }
 
 /// How many pods may be unavailable during an update, at least one.
@@ -64,7 +64,7 @@ fn max_unavailable(rolling: &RollingUpdateStatefulSetStrategy, replicas: usize) 
 /// Whether an outdated pod that blocks all others is replaced out of order: its template is not the one from before the
 /// rollout, or its turn has come anyway. So a corrected template unblocks a stuck rollout, and a briefly failing pod
 /// does not upset the order.
-pub(super) fn gives_way(work: &Work, ordinal: i32, pod: &Arc<Pod>) -> bool {
+pub(super) fn is_replaced_early(work: &Work, ordinal: i32, pod: &Arc<Pod>) -> bool {
     let above = ordinal.saturating_add(1)..wanted(work.set).end.max(ordinal.saturating_add(1));
     let mut above = work.pods.range(above);
     is_outdated(work, ordinal, pod)

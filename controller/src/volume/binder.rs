@@ -1,8 +1,8 @@
 //! The PersistentVolume binder: builds the views of its claim and volume reconcilers and executes their actions.
 
-use super::{claim_of, claims, claims_of, is_let_go, volumes};
+use super::{claim_of, claims, claims_of, is_unclaimed, volumes};
 use crate::{
-    claim::{of_seen, of_version, overtaken, unless_gone},
+    claim::{if_same_uid, if_same_version, ignore_not_found, stale_cache_error},
     common::is_terminal,
     context::Context,
 };
@@ -172,14 +172,14 @@ fn waiting(
 #[async_trait]
 impl Controller for Claims {
     type Key = ObjectKey;
-    type Rule = claims::Rule;
+    type Reconciler = claims::Reconciler;
 
     fn name(&self) -> &'static str {
         "persistentvolume-binder"
     }
 
-    fn rule(&self) -> &claims::Rule {
-        &claims::Rule
+    fn reconciler(&self) -> &claims::Reconciler {
+        &claims::Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<claims::View> {
@@ -222,22 +222,22 @@ impl Controller for Claims {
                 // Check that the claim still exists; otherwise the volume would count as used and be released.
                 let live = client.get_live::<PersistentVolumeClaim>(key).await?;
                 if live.is_none_or(|live| live.metadata.uid != claim.metadata.uid) {
-                    return Err(overtaken::<PersistentVolumeClaim>(key).into());
+                    return Err(stale_cache_error::<PersistentVolumeClaim>(key).into());
                 }
                 let mut patch = json!({"spec": {"claimRef": volumes::reference_to(claim)}});
                 if is_choice {
                     patch["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
                 }
-                let patch = of_version(&volume.metadata, patch);
+                let patch = if_same_version(&volume.metadata, patch);
                 client.patch::<PersistentVolume>(&ObjectKey::of(&volume.metadata), patch).await?;
             }
             claims::Action::Patch(patch) => {
-                let patch = of_version(&claim.metadata, patch);
+                let patch = if_same_version(&claim.metadata, patch);
                 client.patch::<PersistentVolumeClaim>(key, patch).await?;
             }
             claims::Action::Status(status) => {
-                let patch = of_seen(&claim.metadata, json!({"status": status}));
-                unless_gone(client.patch_status::<PersistentVolumeClaim>(key, patch).await)?;
+                let patch = if_same_uid(&claim.metadata, json!({"status": status}));
+                ignore_not_found(client.patch_status::<PersistentVolumeClaim>(key, patch).await)?;
             }
             claims::Action::Lose(status) => {
                 let volume = ObjectKey::cluster(volume_name(claim));
@@ -249,12 +249,12 @@ impl Controller for Claims {
                     claim_of(volume).is_none_or(|(reference, _)| refers_to(reference, claim))
                 };
                 if live.is_some_and(|volume| is_ours(&volume)) {
-                    return Err(overtaken::<PersistentVolume>(&volume).into());
+                    return Err(stale_cache_error::<PersistentVolume>(&volume).into());
                 }
-                let patch = of_version(&claim.metadata, json!({"status": status}));
+                let patch = if_same_version(&claim.metadata, json!({"status": status}));
                 client.patch_status::<PersistentVolumeClaim>(key, patch).await?;
             }
-            claims::Action::Tell(kind, reason, message) => {
+            claims::Action::RecordEvent(kind, reason, message) => {
                 events.event(claim.as_ref(), kind, reason, &message);
             }
         }
@@ -265,14 +265,14 @@ impl Controller for Claims {
 #[async_trait]
 impl Controller for Volumes {
     type Key = String;
-    type Rule = volumes::Rule;
+    type Reconciler = volumes::Reconciler;
 
     fn name(&self) -> &'static str {
         "persistentvolume-binder"
     }
 
-    fn rule(&self) -> &volumes::Rule {
-        &volumes::Rule
+    fn reconciler(&self) -> &volumes::Reconciler {
+        &volumes::Reconciler
     }
 
     fn view(&self, name: &String) -> Option<volumes::View> {
@@ -289,23 +289,24 @@ impl Controller for Volumes {
     ) -> Result<(), ActError> {
         let Binder { client, events, .. } = &self.0;
         let (volume, key) = (&view.volume, ObjectKey::cluster(name.clone()));
-        let needs_look = matches!(action, volumes::Action::Release(_) | volumes::Action::Free(_));
-        if needs_look && !is_let_go(client, volume).await? {
-            return Err(overtaken::<PersistentVolume>(&key).into());
+        let needs_live_check =
+            matches!(action, volumes::Action::Release(_) | volumes::Action::Free(_));
+        if needs_live_check && !is_unclaimed(client, volume).await? {
+            return Err(stale_cache_error::<PersistentVolume>(&key).into());
         }
         match action {
             volumes::Action::Status(status) | volumes::Action::Release(status) => {
-                let patch = of_version(&volume.metadata, json!({"status": status}));
-                unless_gone(client.patch_status::<PersistentVolume>(&key, patch).await)?;
+                let patch = if_same_version(&volume.metadata, json!({"status": status}));
+                ignore_not_found(client.patch_status::<PersistentVolume>(&key, patch).await)?;
             }
             volumes::Action::Free(patch) => {
-                let patch = of_version(&volume.metadata, patch);
-                unless_gone(client.patch::<PersistentVolume>(&key, patch).await)?;
+                let patch = if_same_version(&volume.metadata, patch);
+                ignore_not_found(client.patch::<PersistentVolume>(&key, patch).await)?;
             }
-            volumes::Action::Tell(kind, reason, message) => {
+            volumes::Action::RecordEvent(kind, reason, message) => {
                 events.event(volume.as_ref(), kind, reason, &message);
             }
-            volumes::Action::TellClaim(kind, reason, message) => {
+            volumes::Action::RecordClaimEvent(kind, reason, message) => {
                 if let Some(claim) = &view.claim {
                     events.event(claim.as_ref(), kind, reason, &message);
                 }

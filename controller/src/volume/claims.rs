@@ -45,13 +45,13 @@ pub enum Action {
     /// Verify with a live read that the claim has lost its volume, then merge this into its status.
     Lose(Value),
     /// Record an event.
-    Tell(EventType, &'static str, String),
+    RecordEvent(EventType, &'static str, String),
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -71,7 +71,7 @@ impl Reconcile for Rule {
 /// A claim that has been bound keeps its volume or becomes `Lost`.
 fn bound(view: &View, volume_name: &str) -> Vec<Action> {
     let lost = |reason, message| match status(&view.claim, "Lost", None) {
-        Some(lost) => vec![Action::Lose(lost), tell(EventType::Warning, reason, message)],
+        Some(lost) => vec![Action::Lose(lost), event(EventType::Warning, reason, message)],
         None => Vec::new(),
     };
     let reference = view.named.as_ref().and_then(|v| v.spec.as_ref()?.claim_ref.as_ref());
@@ -104,7 +104,7 @@ fn chosen(view: &View) -> Vec<Action> {
             Some(why) => {
                 let volume = name(&volume.metadata);
                 let message = format!("Cannot bind to requested volume {volume:?}: {why}");
-                let mut actions = vec![tell(EventType::Warning, "VolumeMismatch", message)];
+                let mut actions = vec![event(EventType::Warning, "VolumeMismatch", message)];
                 actions.extend(status(&view.claim, "Pending", None).map(Action::Status));
                 actions
             }
@@ -130,7 +130,7 @@ fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<
 /// A claim that takes any volume.
 fn unbound(view: &View) -> Vec<Action> {
     let claim = &view.claim;
-    if let Some(volume) = kept_for(view) {
+    if let Some(volume) = reserved_for(view) {
         return bind(claim, volume);
     }
     let binding = view.class.as_ref().and_then(|class| class.volume_binding_mode.as_deref());
@@ -168,9 +168,9 @@ fn unbound(view: &View) -> Vec<Action> {
         "" => {
             let message =
                 "no persistent volumes available for this claim and no storage class is set";
-            vec![tell(EventType::Normal, "FailedBinding", message)]
+            vec![event(EventType::Normal, "FailedBinding", message)]
         }
-        class => ask_provisioner(view, class),
+        class => request_provisioning(view, class),
     };
     actions.extend(status(claim, "Pending", None).map(Action::Status));
     actions
@@ -192,11 +192,11 @@ fn select_node(view: &View, node: &Node) -> Action {
         return Action::Patch(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
     };
     let message = format!("cannot bind a volume on node {node}, the pod's nodeName: {problem}");
-    tell(EventType::Warning, "FailedBinding", message)
+    event(EventType::Warning, "FailedBinding", message)
 }
 
 /// The volume that a user, the scheduler or a provisioner has reserved for this claim.
-fn kept_for(view: &View) -> Option<&Arc<PersistentVolume>> {
+fn reserved_for(view: &View) -> Option<&Arc<PersistentVolume>> {
     let is_kept = |volume: &&Arc<PersistentVolume>| {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         reference.is_some_and(|reference| refers_to(reference, &view.claim))
@@ -223,12 +223,12 @@ fn waits_for(pods: &[String]) -> Action {
             ("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(",")))
         }
     };
-    tell(EventType::Normal, reason, message)
+    event(EventType::Normal, reason, message)
 }
 
 /// Annotates the claim with the provisioner that is to create its volume.
-fn ask_provisioner(view: &View, class: &str) -> Vec<Action> {
-    let failed = |message: String| vec![tell(EventType::Warning, "ProvisioningFailed", message)];
+fn request_provisioning(view: &View, class: &str) -> Vec<Action> {
+    let failed = |message: String| vec![event(EventType::Warning, "ProvisioningFailed", message)];
     let Some(class) = &view.class else {
         return failed(format!("storageclass.storage.k8s.io {class:?} not found"));
     };
@@ -243,7 +243,7 @@ fn ask_provisioner(view: &View, class: &str) -> Vec<Action> {
         actions.push(Action::Patch(json!({"metadata": {"annotations": annotations}})));
     }
     if provisioner != LOCAL_PROVISIONER {
-        actions.push(tell(EventType::Normal, "ExternalProvisioning", format!(
+        actions.push(event(EventType::Normal, "ExternalProvisioning", format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         )));
     }
@@ -297,6 +297,6 @@ fn status(
     (new != old).then(|| merge_diff(&json!(old), &json!(new)))
 }
 
-fn tell(kind: EventType, reason: &'static str, message: impl Into<String>) -> Action {
-    Action::Tell(kind, reason, message.into())
+fn event(kind: EventType, reason: &'static str, message: impl Into<String>) -> Action {
+    Action::RecordEvent(kind, reason, message.into())
 }

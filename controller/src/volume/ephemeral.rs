@@ -2,7 +2,7 @@
 
 use super::claims_of;
 use crate::{
-    claim::unless_there,
+    claim::ignore_already_exists,
     common::{controlled_by, is_active, name, uid},
     context::Context,
 };
@@ -31,13 +31,13 @@ pub enum Action {
     /// Create this claim.
     Create(Box<PersistentVolumeClaim>),
     /// Record a warning that a volume cannot get its claim.
-    Refuse(String),
+    Warn(String),
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -55,8 +55,8 @@ impl Reconcile for Rule {
             let Some(there) = view.claims.iter().find(is_there) else {
                 return Some(Action::Create(Box::new(claim)));
             };
-            let refused = check_owner(there, &key, uid(&pod.metadata)).err();
-            refused.map(|why| Action::Refuse(format!("ephemeral volume {}: {why}", volume.name)))
+            let error = check_owner(there, &key, uid(&pod.metadata)).err();
+            error.map(|why| Action::Warn(format!("ephemeral volume {}: {why}", volume.name)))
         });
         Plan::of(wanted.collect())
     }
@@ -118,14 +118,14 @@ fn pods_of(pods: &Store<Pod>, claim: &ObjectKey) -> Vec<ObjectKey> {
 #[async_trait]
 impl Controller for Ephemeral {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "ephemeral-volume"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -135,7 +135,7 @@ impl Controller for Ephemeral {
     }
 
     async fn act(&self, _key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let tell = |message: &str| {
+        let warn = |message: &str| {
             self.events.event(view.pod.as_ref(), EventType::Warning, "FailedBinding", message);
         };
         match action {
@@ -146,12 +146,12 @@ impl Controller for Ephemeral {
                     && !error.is_namespace_terminating()
                 {
                     let claim = name(&claim.metadata);
-                    tell(&format!("ephemeral volume: create PVC {claim}: {}", error.message()));
+                    warn(&format!("ephemeral volume: create PVC {claim}: {}", error.message()));
                 }
-                Ok(unless_there(done)?)
+                Ok(ignore_already_exists(done)?)
             }
-            Action::Refuse(message) => {
-                tell(&message);
+            Action::Warn(message) => {
+                warn(&message);
                 Ok(())
             }
         }
@@ -175,9 +175,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_gets_its_claim_and_nobody_elses() {
+    fn claim_is_created_and_foreign_claim_is_rejected() {
         let actions = |pod: &Arc<Pod>, claims: Vec<Arc<PersistentVolumeClaim>>| {
-            Rule.reconcile(&View { pod: pod.clone(), claims }, at(0)).actions
+            Reconciler.reconcile(&View { pod: pod.clone(), claims }, at(0)).actions
         };
         let pod = |phase: &str| self::pod(json!({"phase": phase}));
         let first = actions(&pod("Pending"), Vec::new());
@@ -194,8 +194,8 @@ mod tests {
         there.metadata.owner_references = None;
         let message =
             "ephemeral volume data: PVC n/p-data was not created for pod n/p (pod is not owner)";
-        let refused = actions(&pod("Pending"), vec![Arc::new(there)]);
-        assert_eq!(refused, [Action::Refuse(message.into())]);
+        let warned = actions(&pod("Pending"), vec![Arc::new(there)]);
+        assert_eq!(warned, [Action::Warn(message.into())]);
         assert_eq!(actions(&pod("Succeeded"), Vec::new()), []);
     }
 }

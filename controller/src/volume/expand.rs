@@ -1,6 +1,6 @@
 //! The volume expand controller: records an event on claims whose expansion is left to an external resizer.
 
-use super::{claim_of, provision::is_made_here};
+use super::{claim_of, provision::is_provisioned_here};
 use crate::context::Context;
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -27,9 +27,9 @@ pub struct View {
 pub struct Wait;
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Wait;
 
@@ -37,7 +37,7 @@ impl Reconcile for Rule {
         let is_bound =
             claim_of(&view.volume).is_some_and(|(claim, _)| refers_to(claim, &view.claim));
         let is_small = granted(&view.claim) < requested(&view.claim);
-        let waits = is_bound && is_small && !is_made_here(&view.volume);
+        let waits = is_bound && is_small && !is_provisioned_here(&view.volume);
         Plan::of(waits.then_some(Wait).into_iter().collect())
     }
 }
@@ -72,14 +72,14 @@ pub(crate) async fn start(ctx: Context) {
 #[async_trait]
 impl Controller for Expander {
     type Key = ObjectKey;
-    type Rule = Rule;
+    type Reconciler = Reconciler;
 
     fn name(&self) -> &'static str {
         "persistentvolume-expander"
     }
 
-    fn rule(&self) -> &Rule {
-        &Rule
+    fn reconciler(&self) -> &Reconciler {
+        &Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
@@ -103,7 +103,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_claim_that_others_make_grow_is_told_to_wait() {
+    fn event_is_recorded_only_for_externally_expanded_claims() {
         let waits = |has: &str, provisioner: &str, uid: &str| {
             let claim = json!({"metadata": {"name": "c", "namespace": "n", "uid": "u"},
                 "spec": {"volumeName": "v", "resources": {"requests": {"storage": "2Gi"}}},
@@ -114,7 +114,7 @@ mod tests {
                 claim: serde_json::from_value(claim).unwrap(),
                 volume: serde_json::from_value(volume).unwrap(),
             };
-            Rule.reconcile(&view, at(0)).actions == [Wait]
+            Reconciler.reconcile(&view, at(0)).actions == [Wait]
         };
         assert!(waits("1Gi", "d", "u"));
         assert!(!waits("2Gi", "d", "u"));

@@ -7,9 +7,9 @@
 
 mod binder;
 mod claims;
+mod dirs;
 mod ephemeral;
 mod expand;
-mod folders;
 mod provision;
 mod provisioner;
 mod reclaim;
@@ -44,7 +44,7 @@ fn claim_of(volume: &PersistentVolume) -> Option<(&ObjectReference, ObjectKey)> 
 
 /// Whether a live read shows that the volume's claim no longer holds it; the claim and volume caches are not
 /// synchronized.
-async fn is_let_go(client: &Client, volume: &PersistentVolume) -> Result<bool, ClientError> {
+async fn is_unclaimed(client: &Client, volume: &PersistentVolume) -> Result<bool, ClientError> {
     let Some((reference, key)) = claim_of(volume) else { return Ok(true) };
     let claim = client.get_live::<PersistentVolumeClaim>(&key).await?;
     Ok(match hold(volume, reference, claim.as_ref()) {

@@ -22,9 +22,9 @@ use std::sync::Arc;
 /// On a claim, the nodes from which a directory was requested, latest first; on a volume, the node that has it.
 pub(super) const NODE: &str = "local.rkube.io/node";
 /// The finalizer that keeps a claim until its directory has a PersistentVolume.
-pub(super) const OF_CLAIM: &str = "local.rkube.io/folder";
+pub(super) const CLAIM_FINALIZER: &str = "local.rkube.io/folder";
 /// The finalizer that keeps a volume until its directory is removed; the name is upstream's.
-pub(super) const OF_VOLUME: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+pub(super) const VOLUME_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 const HOST: &str = "kubernetes.io/hostname";
 
 /// A claim with its class, volume and node.
@@ -45,34 +45,34 @@ pub enum Action {
     /// Merge this into its status under the same condition.
     Status(Value),
     /// Create the directory on the selected node, then its PersistentVolume.
-    Make(Arc<Node>),
+    Provision(Arc<Node>),
     /// Remove the directory from this node, unless it has a PersistentVolume.
     Remove(String),
     /// Verify that the selected node is gone, then let the scheduler select another.
     ChooseAgain(String),
     /// Expand the directory to this size, then update the volume's capacity.
-    Grow(Arc<PersistentVolume>, String, i64),
+    Expand(Arc<PersistentVolume>, String, i64),
     /// Record an event.
-    Tell(EventType, &'static str, String),
+    RecordEvent(EventType, &'static str, String),
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let metadata = &view.claim.metadata;
-        let is_held = metadata.finalizers.iter().flatten().any(|held| held == OF_CLAIM);
-        let is_going = metadata.deletion_timestamp.is_some();
+        let is_held = metadata.finalizers.iter().flatten().any(|held| held == CLAIM_FINALIZER);
+        let is_terminating = metadata.deletion_timestamp.is_some();
         let is_bound = !annotation(metadata, BIND_COMPLETED).is_empty();
-        let is_wanted = !is_bound && !is_going && view.volume.is_none() && is_ours(view);
+        let is_wanted = !is_bound && !is_terminating && view.volume.is_none() && is_ours(view);
         Plan::of(match is_wanted {
-            true => make(view, is_held),
+            true => provision(view, is_held),
             false if is_held => settle(view),
-            false if is_bound && !is_going => grow(view, now),
+            false if is_bound && !is_terminating => grow(view, now),
             false => Vec::new(),
         })
     }
@@ -85,12 +85,12 @@ fn is_ours(view: &View) -> bool {
         && view.class.as_ref().is_some_and(|class| class.provisioner == LOCAL_PROVISIONER)
 }
 
-fn make(view: &View, is_held: bool) -> Vec<Action> {
+fn provision(view: &View, is_held: bool) -> Vec<Action> {
     let metadata = &view.claim.metadata;
-    if let Some(why) = beyond_us(&view.claim) {
+    if let Some(why) = unsupported(&view.claim) {
         let class = class_of_claim(&view.claim).unwrap_or("");
         let message = format!("failed to provision volume with StorageClass {class:?}: {why}");
-        return vec![Action::Tell(EventType::Warning, "ProvisioningFailed", message)];
+        return vec![Action::RecordEvent(EventType::Warning, "ProvisioningFailed", message)];
     }
     let chosen = annotation(metadata, SELECTED_NODE);
     if chosen.is_empty() && is_held {
@@ -100,15 +100,18 @@ fn make(view: &View, is_held: bool) -> Vec<Action> {
         let binding = view.class.as_ref().and_then(|class| class.volume_binding_mode.as_deref());
         let message = "no node is selected for this node-local volume; use a class with volumeBindingMode \
              WaitForFirstConsumer, and a pod that uses the claim";
-        let told = Action::Tell(EventType::Warning, "ProvisioningFailed", message.to_owned());
-        return if binding == Some("Immediate") { vec![told] } else { Vec::new() };
+        let warning =
+            Action::RecordEvent(EventType::Warning, "ProvisioningFailed", message.to_owned());
+        return if binding == Some("Immediate") { vec![warning] } else { Vec::new() };
     }
-    let asked = asked(&view.claim);
+    let requested_on = requested_nodes(&view.claim);
     vec![match &view.node {
         None => Action::ChooseAgain(chosen.to_owned()),
-        Some(node) if is_held && asked.first() == Some(&chosen) => Action::Make(node.clone()),
+        Some(node) if is_held && requested_on.first() == Some(&chosen) => {
+            Action::Provision(node.clone())
+        }
         Some(_) => {
-            let others = asked.into_iter().filter(|node| *node != chosen);
+            let others = requested_on.into_iter().filter(|node| *node != chosen);
             Action::Patch(hold(
                 &view.claim,
                 &[chosen].into_iter().chain(others).collect::<Vec<_>>(),
@@ -118,12 +121,12 @@ fn make(view: &View, is_held: bool) -> Vec<Action> {
 }
 
 /// The nodes that may have a directory for a claim.
-pub(super) fn asked(claim: &PersistentVolumeClaim) -> Vec<&str> {
+pub(super) fn requested_nodes(claim: &PersistentVolumeClaim) -> Vec<&str> {
     annotation(&claim.metadata, NODE).split(',').filter(|node| !node.is_empty()).collect()
 }
 
 /// Why this provisioner cannot satisfy a claim.
-fn beyond_us(claim: &PersistentVolumeClaim) -> Option<String> {
+fn unsupported(claim: &PersistentVolumeClaim) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let mut modes = spec.access_modes.iter().flatten();
     if let Some(mode) = modes.find(|m| !["ReadWriteOnce", "ReadWriteOncePod"].contains(&m.as_str()))
@@ -145,24 +148,24 @@ fn beyond_us(claim: &PersistentVolumeClaim) -> Option<String> {
 /// The patch that records these nodes on the claim, with the finalizer unless the list is empty.
 pub(super) fn hold(claim: &PersistentVolumeClaim, nodes: &[&str]) -> Value {
     let mut held = claim.metadata.finalizers.clone().unwrap_or_default();
-    held.retain(|finalizer| finalizer != OF_CLAIM);
-    held.extend((!nodes.is_empty()).then(|| OF_CLAIM.to_owned()));
+    held.retain(|finalizer| finalizer != CLAIM_FINALIZER);
+    held.extend((!nodes.is_empty()).then(|| CLAIM_FINALIZER.to_owned()));
     let nodes = (!nodes.is_empty()).then(|| nodes.join(","));
     json!({"metadata": {"annotations": {NODE: nodes}, "finalizers": held}})
 }
 
 /// Cleans up once the claim has its volume or no longer needs one.
 fn settle(view: &View) -> Vec<Action> {
-    let made = made_for(&view.claim);
+    let made = provisioned_name(&view.claim);
     let volume = view.volume.as_ref().filter(|volume| name(&volume.metadata) == made);
     let has_it = |node: &str| volume.is_some_and(|v| annotation(&v.metadata, NODE) == node);
-    let others = asked(&view.claim).into_iter().filter(|node| !has_it(node));
+    let others = requested_nodes(&view.claim).into_iter().filter(|node| !has_it(node));
     let removed = others.map(|node| Action::Remove(node.to_owned()));
     removed.chain([Action::Patch(hold(&view.claim, &[]))]).collect()
 }
 
 /// The name of the volume provisioned for a claim.
-pub(super) fn made_for(claim: &PersistentVolumeClaim) -> String {
+pub(super) fn provisioned_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", uid(&claim.metadata))
 }
 
@@ -179,9 +182,9 @@ pub(super) fn volume_of(
     let spec = claim.spec.as_ref();
     serde_json::from_value(json!({
         "metadata": {
-            "name": made_for(claim),
+            "name": provisioned_name(claim),
             "annotations": {PROVISIONED_BY: LOCAL_PROVISIONER, NODE: node_name},
-            "finalizers": [OF_VOLUME],
+            "finalizers": [VOLUME_FINALIZER],
         },
         "spec": {
             "accessModes": spec.and_then(|spec| spec.access_modes.as_ref()),
@@ -199,7 +202,9 @@ pub(super) fn volume_of(
 
 /// Expands the volume of a claim that requests more than its capacity.
 fn grow(view: &View, now: Timestamp) -> Vec<Action> {
-    let Some(volume) = view.volume.as_ref().filter(|v| is_made_here(v)) else { return Vec::new() };
+    let Some(volume) = view.volume.as_ref().filter(|v| is_provisioned_here(v)) else {
+        return Vec::new();
+    };
     let Some(node) = find(&volume.metadata, NODE) else { return Vec::new() };
     let (Some(wanted), Some(has)) = (requested(&view.claim), capacity(volume)) else {
         return Vec::new();
@@ -207,9 +212,9 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     let status = view.claim.status.as_ref();
     let conditions = status.and_then(|status| status.conditions.clone()).unwrap_or_default();
     let is_growing = is_growing(&view.claim);
-    let others = conditions.iter().filter(|c| !is_of_growth(c)).cloned();
+    let others = conditions.iter().filter(|c| !is_resize_condition(c)).cloned();
     if wanted > has && is_growing {
-        return vec![Action::Grow(volume.clone(), node.to_owned(), wanted.value())];
+        return vec![Action::Expand(volume.clone(), node.to_owned(), wanted.value())];
     }
     if wanted > has {
         let growing = PersistentVolumeClaimCondition {
@@ -222,7 +227,7 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
         let message = format!("External resizer is resizing volume {}", name(&volume.metadata));
         return vec![
             Action::Status(json!({"conditions": conditions})),
-            Action::Tell(EventType::Normal, "Resizing", message),
+            Action::RecordEvent(EventType::Normal, "Resizing", message),
         ];
     }
     if !is_growing {
@@ -232,12 +237,16 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     let capacity = json!({"storage": has.to_string()});
     vec![
         Action::Status(json!({"conditions": conditions, "capacity": capacity})),
-        Action::Tell(EventType::Normal, "VolumeResizeSuccessful", "Resize volume succeeded".into()),
+        Action::RecordEvent(
+            EventType::Normal,
+            "VolumeResizeSuccessful",
+            "Resize volume succeeded".into(),
+        ),
     ]
 }
 
 /// Whether this provisioner created the volume.
-pub(super) fn is_made_here(volume: &PersistentVolume) -> bool {
+pub(super) fn is_provisioned_here(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == LOCAL_PROVISIONER
 }
 
@@ -247,13 +256,17 @@ pub(super) fn is_growing(claim: &PersistentVolumeClaim) -> bool {
     conditions.into_iter().flatten().any(|condition| condition.type_ == "Resizing")
 }
 
-fn is_of_growth(condition: &PersistentVolumeClaimCondition) -> bool {
+fn is_resize_condition(condition: &PersistentVolumeClaimCondition) -> bool {
     ["Resizing", "ControllerResizeError"].contains(&condition.type_.as_str())
 }
 
 /// The status patch for a failed expansion; `None` if one is already reported. The first message is kept, since one
 /// that changed with every attempt would cause a write each time.
-pub(super) fn grows_not(claim: &PersistentVolumeClaim, why: &str, now: Timestamp) -> Option<Value> {
+pub(super) fn resize_failed(
+    claim: &PersistentVolumeClaim,
+    why: &str,
+    now: Timestamp,
+) -> Option<Value> {
     const ERROR: &str = "ControllerResizeError";
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone());
     let mut conditions = conditions.unwrap_or_default();
@@ -297,47 +310,47 @@ mod tests {
     }
 
     fn actions(view: &View) -> Vec<Action> {
-        Rule.reconcile(view, at(0)).actions
+        Reconciler.reconcile(view, at(0)).actions
     }
 
-    fn asked(node: &str, chosen: Option<&str>) -> Value {
-        json!({"metadata": {"finalizers": ["other", OF_CLAIM],
+    fn requested_from(node: &str, chosen: Option<&str>) -> Value {
+        json!({"metadata": {"finalizers": ["other", CLAIM_FINALIZER],
             "annotations": {NODE: node, SELECTED_NODE: chosen}}})
     }
 
     #[test]
-    fn a_folder_is_noted_before_it_is_made() {
+    fn node_is_recorded_before_directory_is_created() {
         assert_eq!(actions(&view(json!({}))), [], "no node is chosen yet");
         let chosen = json!({"metadata": {"annotations": {SELECTED_NODE: "n1"}}});
         let mut first = view(chosen);
         assert_eq!(actions(&first), [Action::ChooseAgain("n1".into())]);
         first.node = Some(node());
         let held = json!({"metadata": {"annotations": {NODE: "n1"},
-            "finalizers": ["other", OF_CLAIM]}});
+            "finalizers": ["other", CLAIM_FINALIZER]}});
         assert_eq!(actions(&first), [Action::Patch(held.clone())]);
-        let noted = View { node: Some(node()), ..view(asked("n1", Some("n1"))) };
-        assert_eq!(actions(&noted), [Action::Make(node())]);
+        let noted = View { node: Some(node()), ..view(requested_from("n1", Some("n1"))) };
+        assert_eq!(actions(&noted), [Action::Provision(node())]);
         // The scheduler has chosen another node meanwhile, or none.
         let free = Action::Patch(json!({"metadata": {"annotations": {NODE: null},
             "finalizers": ["other"]}}));
-        let mut moved = View { node: Some(node()), ..view(asked("n0", Some("n1"))) };
+        let mut moved = View { node: Some(node()), ..view(requested_from("n0", Some("n1"))) };
         let both = json!({"metadata": {"annotations": {NODE: "n1,n0"},
-            "finalizers": ["other", OF_CLAIM]}});
+            "finalizers": ["other", CLAIM_FINALIZER]}});
         assert_eq!(actions(&moved), [Action::Patch(both)]);
-        let given_up = view(asked("n0", None));
-        assert_eq!(actions(&given_up), [Action::Remove("n0".into()), free.clone()]);
+        let deselected = view(requested_from("n0", None));
+        assert_eq!(actions(&deselected), [Action::Remove("n0".into()), free.clone()]);
         // The volume is there.
-        let mut made = view(asked("n1", Some("n1")));
+        let mut made = view(requested_from("n1", Some("n1")));
         let volume = volume_of(&made.claim, made.class.as_ref().unwrap(), &node(), "/v").unwrap();
         made.volume = Some(Arc::new(volume));
         assert_eq!(actions(&made), std::slice::from_ref(&free));
-        moved.claim = view(asked("n1,n0", Some("n1"))).claim;
+        moved.claim = view(requested_from("n1,n0", Some("n1"))).claim;
         moved.volume = made.volume;
         assert_eq!(actions(&moved), [Action::Remove("n0".into()), free]);
     }
 
     #[test]
-    fn a_volume_is_what_its_claim_wants() {
+    fn volume_has_the_claims_volume_mode() {
         for mode in ["Block", "Filesystem"] {
             let view = view(json!({"spec": {"volumeMode": mode}}));
             let made = volume_of(&view.claim, view.class.as_ref().unwrap(), &node(), "/v").unwrap();
@@ -346,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_folder_cant_be_is_told() {
+    fn unsupported_claim_is_reported() {
         for (spec, why) in [
             (json!({"accessModes": ["ReadWriteMany"]}), "not ReadWriteMany"),
             (
@@ -354,10 +367,11 @@ mod tests {
                 "selector is not supported for dynamically provisioned volumes",
             ),
         ] {
-            let told = actions(&view(json!({"spec": spec})));
-            let [Action::Tell(EventType::Warning, "ProvisioningFailed", message)] = &told[..]
+            let planned = actions(&view(json!({"spec": spec})));
+            let [Action::RecordEvent(EventType::Warning, "ProvisioningFailed", message)] =
+                &planned[..]
             else {
-                panic!("{told:?}")
+                panic!("{planned:?}")
             };
             assert!(message.ends_with(why), "{message}");
         }
@@ -377,13 +391,13 @@ mod tests {
         assert_eq!(actions(&view), []);
         view.volume = Some(sized("1Gi"));
         let first = actions(&view);
-        let [Action::Status(status), Action::Tell(_, "Resizing", _)] = &first[..] else {
+        let [Action::Status(status), Action::RecordEvent(_, "Resizing", _)] = &first[..] else {
             panic!("{first:?}")
         };
         let mut claim = view.claim.as_ref().clone();
         claim.status = serde_json::from_value(status.clone()).unwrap();
         view.claim = Arc::new(claim);
-        assert_eq!(actions(&view), [Action::Grow(sized("1Gi"), "n1".into(), 5 << 30)]);
+        assert_eq!(actions(&view), [Action::Expand(sized("1Gi"), "n1".into(), 5 << 30)]);
         view.volume = Some(sized("5Gi"));
         let last = actions(&view);
         let done = json!({"conditions": [], "capacity": {"storage": "5Gi"}});

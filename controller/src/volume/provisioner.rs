@@ -2,13 +2,13 @@
 
 use super::{
     claim_of, claims_of,
-    folders::{Agents, Folders},
-    is_let_go,
-    provision::{self, NODE, asked, grows_not, hold, is_growing, made_for},
+    dirs::{Agents, VolumeDirs},
+    is_unclaimed,
+    provision::{self, NODE, hold, is_growing, provisioned_name, requested_nodes, resize_failed},
     reclaim,
 };
 use crate::{
-    claim::{of_seen, of_version, overtaken, this_version, unless_gone},
+    claim::{if_same_uid, if_same_version, ignore_not_found, stale_cache_error, this_version},
     common::{annotation, name},
     context::Context,
 };
@@ -37,7 +37,7 @@ pub(super) struct Provisioner {
     pub client: Client,
     pub events: Recorder,
     pub clock: Arc<dyn Clock>,
-    pub folders: Arc<dyn Folders>,
+    pub dirs: Arc<dyn VolumeDirs>,
     pub claims: Store<PersistentVolumeClaim>,
     pub volumes: Store<PersistentVolume>,
     pub classes: Store<StorageClass>,
@@ -45,10 +45,10 @@ pub(super) struct Provisioner {
 }
 
 /// The controller that provisions and expands volumes.
-pub(super) struct Makes(pub Provisioner);
+pub(super) struct ProvisionController(pub Provisioner);
 
 /// The controller that reclaims volumes.
-pub(super) struct Removes(pub Provisioner);
+pub(super) struct ReclaimController(pub Provisioner);
 
 /// Runs the provisioner until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
@@ -56,7 +56,7 @@ pub(crate) async fn start(ctx: Context) {
         client: ctx.client.clone(),
         events: ctx.recorder("local.rkube.io"),
         clock: ctx.clock.clone(),
-        folders: Arc::new(Agents(ctx.client.kube().clone())),
+        dirs: Arc::new(Agents(ctx.client.kube().clone())),
         claims: ctx.caches.store(),
         volumes: ctx.caches.store(),
         classes: ctx.caches.store(),
@@ -68,15 +68,16 @@ pub(crate) async fn start(ctx: Context) {
     shared.nodes.wait_synced().await;
     let pods = ctx.caches.store::<Pod>();
     pods.wait_synced().await;
-    let makes = WorkQueue::new("local_volumes", &ctx.metrics);
-    let removes = WorkQueue::new("local_volumes_reclaim", &ctx.metrics);
-    makes.feed(&shared.claims, |change: &Change<PersistentVolumeClaim>| vec![change.key.clone()]);
-    makes.feed(&shared.volumes, |change: &Change<PersistentVolume>| {
+    let provisioning = WorkQueue::new("local_volumes", &ctx.metrics);
+    let reclaiming = WorkQueue::new("local_volumes_reclaim", &ctx.metrics);
+    provisioning
+        .feed(&shared.claims, |change: &Change<PersistentVolumeClaim>| vec![change.key.clone()]);
+    provisioning.feed(&shared.volumes, |change: &Change<PersistentVolume>| {
         change.both().filter_map(|volume| Some(claim_of(volume)?.1)).collect()
     });
     // A volume that could not be expanded while in use may have been expanded for the next pod.
     let claims = shared.claims.clone();
-    makes.feed(&pods, move |change: &Change<Pod>| {
+    provisioning.feed(&pods, move |change: &Change<Pod>| {
         let phase = |pod: &Arc<Pod>| pod.status.as_ref().and_then(|status| status.phase.clone());
         if change.old.as_ref().and_then(phase) == change.new.as_ref().and_then(phase) {
             return Vec::new();
@@ -85,18 +86,18 @@ pub(crate) async fn start(ctx: Context) {
         let keys = named.map(|name| ObjectKey::new(change.key.namespace.clone(), name));
         keys.filter(|key| claims.get(key).is_some_and(|claim| is_growing(&claim))).collect()
     });
-    removes
+    reclaiming
         .feed(&shared.volumes, |change: &Change<PersistentVolume>| vec![change.key.name.clone()]);
     let volumes = shared.volumes.clone();
-    removes.feed(&shared.nodes, move |change: &Change<Node>| match &change.new {
+    reclaiming.feed(&shared.nodes, move |change: &Change<Node>| match &change.new {
         Some(_) => Vec::new(),
         None => on_node(&volumes, &change.key.name),
     });
-    let makes = ctx.run(Makes(shared.clone()), makes, WORKERS);
-    let removes = ctx.run(Removes(shared), removes, WORKERS);
+    let provisioning = ctx.run(ProvisionController(shared.clone()), provisioning, WORKERS);
+    let reclaiming = ctx.run(ReclaimController(shared), reclaiming, WORKERS);
     tokio::select! {
-        () = makes => {}
-        () = removes => {}
+        () = provisioning => {}
+        () = reclaiming => {}
     }
 }
 
@@ -113,26 +114,32 @@ impl Provisioner {
 
     /// Removes a directory, and records a failure as an event on `object`. On a deleted node there is nothing to
     /// remove.
-    async fn remove<K: Cached>(&self, who: &K, node: &str, volume: &str) -> Result<(), ActError> {
-        match self.folders.remove(node, volume).await {
+    async fn remove<K: Cached>(
+        &self,
+        object: &K,
+        node: &str,
+        volume: &str,
+    ) -> Result<(), ActError> {
+        match self.dirs.remove(node, volume).await {
             Err(_) if self.is_gone(node).await? => Ok(()),
-            Err(refusal) => {
-                let (warning, message) = (EventType::Warning, &refusal.message);
-                self.events.event(who, warning, "VolumeFailedDelete", message);
-                Err(refusal.into())
+            Err(error) => {
+                let (warning, message) = (EventType::Warning, &error.message);
+                self.events.event(object, warning, "VolumeFailedDelete", message);
+                Err(error.into())
             }
             Ok(()) => Ok(()),
         }
     }
 }
 
-impl Makes {
+impl ProvisionController {
     fn warn(&self, claim: &PersistentVolumeClaim, reason: &str, message: &str) {
         self.0.events.event(claim, EventType::Warning, reason, message);
     }
 
     async fn patch(&self, claim: &PersistentVolumeClaim, patch: Value) -> Result<(), ClientError> {
-        let (key, patch) = (ObjectKey::of(&claim.metadata), of_version(&claim.metadata, patch));
+        let (key, patch) =
+            (ObjectKey::of(&claim.metadata), if_same_version(&claim.metadata, patch));
         self.0.client.patch::<PersistentVolumeClaim>(&key, patch).await.map(drop)
     }
 
@@ -141,7 +148,7 @@ impl Makes {
         claim: &PersistentVolumeClaim,
         status: Value,
     ) -> Result<(), ClientError> {
-        let patch = of_version(&claim.metadata, json!({"status": status}));
+        let patch = if_same_version(&claim.metadata, json!({"status": status}));
         let key = ObjectKey::of(&claim.metadata);
         self.0.client.patch_status::<PersistentVolumeClaim>(&key, patch).await.map(drop)
     }
@@ -152,42 +159,41 @@ impl Makes {
         claim: &PersistentVolumeClaim,
         node: &str,
     ) -> Result<(), ClientError> {
-        let mut others = asked(claim);
-        others.retain(|asked| *asked != node);
+        let mut others = requested_nodes(claim);
+        others.retain(|other| *other != node);
         let mut patch = hold(claim, &others);
         patch["metadata"]["annotations"][SELECTED_NODE] = Value::Null;
         self.patch(claim, patch).await
     }
 
-    async fn make(&self, view: &provision::View, node: &Node) -> Result<(), ActError> {
+    async fn provision(&self, view: &provision::View, node: &Node) -> Result<(), ActError> {
         let (claim, node_name) = (view.claim.as_ref(), name(&node.metadata));
         let (Some(class), Some(size)) = (&view.class, requested(claim)) else { return Ok(()) };
         // Check with a live read: a directory created after the claim's finalizer was removed would leak.
         let key = ObjectKey::of(&claim.metadata);
         let live = self.0.client.get_live::<PersistentVolumeClaim>(&key).await?;
         let is_held = |live: &PersistentVolumeClaim| {
-            live.metadata.uid == claim.metadata.uid && asked(live).first() == Some(&node_name)
+            live.metadata.uid == claim.metadata.uid
+                && requested_nodes(live).first() == Some(&node_name)
         };
         if !live.is_some_and(|live| is_held(&live)) {
-            return Err(overtaken::<PersistentVolumeClaim>(&key).into());
+            return Err(stale_cache_error::<PersistentVolumeClaim>(&key).into());
         }
-        let volume = made_for(claim);
-        let folder =
-            match self.0.folders.put(node_name, &volume, size.value(), is_block(claim)).await {
-                Ok(folder) => folder,
-                Err(refusal) => {
-                    let class = name(&class.metadata);
-                    let message = format!(
-                        "failed to provision volume with StorageClass {class:?}: {refusal}"
-                    );
-                    self.warn(claim, "ProvisioningFailed", &message);
-                    return match refusal.no_room {
-                        true => Ok(self.choose_again(claim, node_name).await?),
-                        false => Err(refusal.into()),
-                    };
-                }
-            };
-        let made = provision::volume_of(claim, class, node, &folder.path)?;
+        let volume = provisioned_name(claim);
+        let dir = match self.0.dirs.put(node_name, &volume, size.value(), is_block(claim)).await {
+            Ok(dir) => dir,
+            Err(failure) => {
+                let class = name(&class.metadata);
+                let message =
+                    format!("failed to provision volume with StorageClass {class:?}: {failure}");
+                self.warn(claim, "ProvisioningFailed", &message);
+                return match failure.no_space {
+                    true => Ok(self.choose_again(claim, node_name).await?),
+                    false => Err(failure.into()),
+                };
+            }
+        };
+        let made = provision::volume_of(claim, class, node, &dir.path)?;
         match self.0.client.create(&made).await {
             Ok(_) => {}
             // Created by an earlier attempt whose response was lost.
@@ -195,7 +201,7 @@ impl Makes {
             Err(error) => return Err(error.into()),
         }
         let mut message = format!("Successfully provisioned volume {volume}");
-        if !folder.enforced {
+        if !dir.enforced {
             message += &format!("; node {node_name} cannot enforce its size limit");
         }
         self.0.events.event(claim, EventType::Normal, "ProvisioningSucceeded", &message);
@@ -210,41 +216,41 @@ impl Makes {
         bytes: i64,
     ) -> Result<(), ActError> {
         let volume_name = name(&volume.metadata);
-        if let Err(refusal) = self.0.folders.put(node, volume_name, bytes, is_block(claim)).await {
+        if let Err(error) = self.0.dirs.put(node, volume_name, bytes, is_block(claim)).await {
             let message = format!(
-                "resize volume {volume_name:?} by resizer \"local.rkube.io\" failed: {refusal}"
+                "resize volume {volume_name:?} by resizer \"local.rkube.io\" failed: {error}"
             );
             self.warn(claim, "VolumeResizeFailed", &message);
-            if let Some(status) = grows_not(claim, &refusal.message, self.0.clock.now()) {
+            if let Some(status) = resize_failed(claim, &error.message, self.0.clock.now()) {
                 self.patch_status(claim, status).await?;
             }
-            return Err(refusal.into());
+            return Err(error.into());
         }
         let size = requested(claim).map(|size| size.to_string());
         let patch = json!({"spec": {"capacity": {"storage": size}}});
         let key = ObjectKey::of(&volume.metadata);
-        self.0.client.patch::<PersistentVolume>(&key, of_seen(&volume.metadata, patch)).await?;
+        self.0.client.patch::<PersistentVolume>(&key, if_same_uid(&volume.metadata, patch)).await?;
         Ok(())
     }
 }
 
 #[async_trait]
-impl Controller for Makes {
+impl Controller for ProvisionController {
     type Key = ObjectKey;
-    type Rule = provision::Rule;
+    type Reconciler = provision::Reconciler;
 
     fn name(&self) -> &'static str {
         "local-volume-provisioner"
     }
 
-    fn rule(&self) -> &provision::Rule {
-        &provision::Rule
+    fn reconciler(&self) -> &provision::Reconciler {
+        &provision::Reconciler
     }
 
     fn view(&self, key: &ObjectKey) -> Option<provision::View> {
         let claim = self.0.claims.get(key)?;
         let volume = match volume_name(&claim) {
-            "" => made_for(&claim),
+            "" => provisioned_name(&claim),
             named => named.to_owned(),
         };
         let node = annotation(&claim.metadata, SELECTED_NODE);
@@ -265,31 +271,33 @@ impl Controller for Makes {
     ) -> Result<(), ActError> {
         let claim = view.claim.as_ref();
         match action {
-            provision::Action::Patch(patch) => Ok(unless_gone(self.patch(claim, patch).await)?),
+            provision::Action::Patch(patch) => {
+                Ok(ignore_not_found(self.patch(claim, patch).await)?)
+            }
             provision::Action::Status(status) => Ok(self.patch_status(claim, status).await?),
-            provision::Action::Make(node) => self.make(view, &node).await,
+            provision::Action::Provision(node) => self.provision(view, &node).await,
             provision::Action::Remove(node) => {
-                let volume = ObjectKey::cluster(made_for(claim));
+                let volume = ObjectKey::cluster(provisioned_name(claim));
                 match self.0.client.get_live::<PersistentVolume>(&volume).await? {
                     Some(live) if annotation(&live.metadata, NODE) == Some(node.as_str()) => {
-                        Err(overtaken::<PersistentVolume>(&volume).into())
+                        Err(stale_cache_error::<PersistentVolume>(&volume).into())
                     }
                     _ => self.0.remove(claim, &node, &volume.name).await,
                 }
             }
             provision::Action::ChooseAgain(node) => {
                 if !self.0.is_gone(&node).await? {
-                    return Err(overtaken::<Node>(&ObjectKey::cluster(node)).into());
+                    return Err(stale_cache_error::<Node>(&ObjectKey::cluster(node)).into());
                 }
                 let message =
                     format!("node {node} no longer exists; another node must be selected");
                 self.warn(claim, "ProvisioningFailed", &message);
                 Ok(self.choose_again(claim, &node).await?)
             }
-            provision::Action::Grow(volume, node, bytes) => {
+            provision::Action::Expand(volume, node, bytes) => {
                 self.grow(claim, &volume, &node, bytes).await
             }
-            provision::Action::Tell(kind, reason, message) => {
+            provision::Action::RecordEvent(kind, reason, message) => {
                 self.0.events.event(claim, kind, reason, &message);
                 Ok(())
             }
@@ -298,16 +306,16 @@ impl Controller for Makes {
 }
 
 #[async_trait]
-impl Controller for Removes {
+impl Controller for ReclaimController {
     type Key = String;
-    type Rule = reclaim::Rule;
+    type Reconciler = reclaim::Reconciler;
 
     fn name(&self) -> &'static str {
         "local-volume-provisioner"
     }
 
-    fn rule(&self) -> &reclaim::Rule {
-        &reclaim::Rule
+    fn reconciler(&self) -> &reclaim::Reconciler {
+        &reclaim::Reconciler
     }
 
     fn view(&self, name: &String) -> Option<reclaim::View> {
@@ -330,32 +338,32 @@ impl Controller for Removes {
         let client = &self.0.client;
         match action {
             reclaim::Action::Patch(patch) => {
-                let patch = of_version(&volume.metadata, patch);
-                unless_gone(client.patch::<PersistentVolume>(&key, patch).await)?;
+                let patch = if_same_version(&volume.metadata, patch);
+                ignore_not_found(client.patch::<PersistentVolume>(&key, patch).await)?;
             }
             reclaim::Action::Delete | reclaim::Action::Remove(_)
-                if !is_let_go(client, volume).await? =>
+                if !is_unclaimed(client, volume).await? =>
             {
-                return Err(overtaken::<PersistentVolume>(&key).into());
+                return Err(stale_cache_error::<PersistentVolume>(&key).into());
             }
             reclaim::Action::Delete => {
                 let seen = this_version(&volume.metadata);
                 let params = DeleteParams::default().preconditions(seen);
-                unless_gone(client.delete::<PersistentVolume>(&key, &params).await)?;
+                ignore_not_found(client.delete::<PersistentVolume>(&key, &params).await)?;
             }
             reclaim::Action::Remove(node) => {
                 self.0.remove(volume, &node, name).await?;
             }
-            reclaim::Action::Forget(node) | reclaim::Action::Mourn(node, _)
+            reclaim::Action::ConfirmNodeGone(node) | reclaim::Action::WarnNodeGone(node, _)
                 if !self.0.is_gone(&node).await? =>
             {
-                return Err(overtaken::<Node>(&ObjectKey::cluster(node)).into());
+                return Err(stale_cache_error::<Node>(&ObjectKey::cluster(node)).into());
             }
-            reclaim::Action::Forget(_) => {}
-            reclaim::Action::Tell(message) => {
+            reclaim::Action::ConfirmNodeGone(_) => {}
+            reclaim::Action::RecordRetained(message) => {
                 self.0.events.event(volume, EventType::Normal, "VolumeKept", &message);
             }
-            reclaim::Action::Mourn(_, message) => {
+            reclaim::Action::WarnNodeGone(_, message) => {
                 if let Some(claim) = &view.claim {
                     let claim = claim.as_ref();
                     self.0.events.event(claim, EventType::Warning, "NodeGone", &message);

@@ -4,7 +4,7 @@
 //! volume is never bound again.
 
 use super::{
-    provision::{NODE, OF_VOLUME, is_made_here},
+    provision::{NODE, VOLUME_FINALIZER, is_provisioned_here},
     volumes::reclaim_policy,
 };
 use crate::common::{annotation, name};
@@ -33,43 +33,49 @@ pub enum Action {
     /// Verify that the volume is unclaimed, then remove its directory from this node.
     Remove(String),
     /// Verify that this node has been deleted, then record this warning on the claim.
-    Mourn(String, String),
+    WarnNodeGone(String, String),
     /// Verify that this node has been deleted, so that there is no directory to remove.
-    Forget(String),
+    ConfirmNodeGone(String),
     /// Record an event that says where the retained data is.
-    Tell(String),
+    RecordRetained(String),
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
         let volume = &view.volume;
-        let (true, Some(node)) = (is_made_here(volume), annotation(&volume.metadata, NODE)) else {
+        let (true, Some(node)) = (is_provisioned_here(volume), annotation(&volume.metadata, NODE))
+        else {
             return Plan::none();
         };
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-        let is_held = volume.metadata.finalizers.iter().flatten().any(|f| f == OF_VOLUME);
-        let is_going = volume.metadata.deletion_timestamp.is_some();
+        let is_held = volume.metadata.finalizers.iter().flatten().any(|f| f == VOLUME_FINALIZER);
+        let is_terminating = volume.metadata.deletion_timestamp.is_some();
         let is_deleted = reclaim_policy(volume) == "Delete";
-        let let_go = || Action::Patch(json!({"metadata": {"finalizers": holders(volume)}}));
+        let remove_finalizer =
+            || Action::Patch(json!({"metadata": {"finalizers": holders(volume)}}));
         Plan::of(match phase.unwrap_or("") {
             "Bound" if !view.has_node => {
-                view.claim.iter().map(|claim| mourn(volume, claim, node)).collect()
+                view.claim.iter().map(|claim| node_gone_warning(volume, claim, node)).collect()
             }
             "Bound" => Vec::new(),
-            _ if is_going && !is_held => Vec::new(),
-            _ if is_going && !is_deleted => vec![Action::Tell(kept(volume, node)), let_go()],
-            _ if is_going && !view.has_node => vec![Action::Forget(node.to_owned()), let_go()],
-            _ if is_going => vec![Action::Remove(node.to_owned()), let_go()],
+            _ if is_terminating && !is_held => Vec::new(),
+            _ if is_terminating && !is_deleted => {
+                vec![Action::RecordRetained(kept(volume, node)), remove_finalizer()]
+            }
+            _ if is_terminating && !view.has_node => {
+                vec![Action::ConfirmNodeGone(node.to_owned()), remove_finalizer()]
+            }
+            _ if is_terminating => vec![Action::Remove(node.to_owned()), remove_finalizer()],
             "Released" | "Failed" if is_deleted && is_held => vec![Action::Delete],
             "Released" | "Failed" if is_deleted => {
                 let mut holders = holders(volume);
-                holders.push(OF_VOLUME.to_owned());
+                holders.push(VOLUME_FINALIZER.to_owned());
                 vec![Action::Patch(json!({"metadata": {"finalizers": holders}}))]
             }
             _ => Vec::new(),
@@ -80,7 +86,7 @@ impl Reconcile for Rule {
 /// The volume's other finalizers.
 fn holders(volume: &PersistentVolume) -> Vec<String> {
     let all = volume.metadata.finalizers.iter().flatten();
-    all.filter(|finalizer| *finalizer != OF_VOLUME).cloned().collect()
+    all.filter(|finalizer| *finalizer != VOLUME_FINALIZER).cloned().collect()
 }
 
 /// The message with the location of a deleted volume's data and how to remove it.
@@ -94,7 +100,11 @@ fn kept(volume: &PersistentVolume, node: &str) -> String {
     )
 }
 
-fn mourn(volume: &PersistentVolume, claim: &PersistentVolumeClaim, node: &str) -> Action {
+fn node_gone_warning(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    node: &str,
+) -> Action {
     let (claim, namespace) = (name(&claim.metadata), claim.metadata.namespace.as_deref());
     let message = format!(
         "node {node} was removed from the cluster, so volume {} and its data are unavailable. If the node \
@@ -103,7 +113,7 @@ fn mourn(volume: &PersistentVolume, claim: &PersistentVolumeClaim, node: &str) -
         name(&volume.metadata),
         namespace.unwrap_or("default"),
     );
-    Action::Mourn(node.to_owned(), message)
+    Action::WarnNodeGone(node.to_owned(), message)
 }
 
 #[cfg(test)]
@@ -112,10 +122,10 @@ mod tests {
     use crate::testing::at;
     use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
-    fn view(phase: &str, policy: &str, is_going: bool, has_node: bool) -> View {
+    fn view(phase: &str, policy: &str, is_terminating: bool, has_node: bool) -> View {
         let volume = json!({
-            "metadata": {"name": "v", "finalizers": ["other", OF_VOLUME],
-                "deletionTimestamp": is_going.then_some("1970-01-01T00:00:00Z"),
+            "metadata": {"name": "v", "finalizers": ["other", VOLUME_FINALIZER],
+                "deletionTimestamp": is_terminating.then_some("1970-01-01T00:00:00Z"),
                 "annotations": {PROVISIONED_BY: LOCAL_PROVISIONER, NODE: "n1"}},
             "spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": phase}});
         let claim = json!({"metadata": {"name": "c", "namespace": "n"}});
@@ -127,24 +137,24 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_goes_after_its_volume_is_deleted() {
-        let actions = |phase, policy, is_going, has_node| {
-            Rule.reconcile(&view(phase, policy, is_going, has_node), at(0)).actions
+    fn directory_is_removed_after_its_volume_is_deleted() {
+        let actions = |phase, policy, is_terminating, has_node| {
+            Reconciler.reconcile(&view(phase, policy, is_terminating, has_node), at(0)).actions
         };
-        let let_go = || Action::Patch(json!({"metadata": {"finalizers": ["other"]}}));
+        let remove_finalizer = || Action::Patch(json!({"metadata": {"finalizers": ["other"]}}));
         assert_eq!(actions("Released", "Delete", false, true), [Action::Delete]);
-        let removed = [Action::Remove("n1".into()), let_go()];
+        let removed = [Action::Remove("n1".into()), remove_finalizer()];
         assert_eq!(actions("Released", "Delete", true, true), removed);
-        let forgotten = [Action::Forget("n1".into()), let_go()];
+        let forgotten = [Action::ConfirmNodeGone("n1".into()), remove_finalizer()];
         assert_eq!(actions("Released", "Delete", true, false), forgotten);
         assert_eq!(actions("Released", "Retain", false, true), []);
         let kept = actions("Released", "Retain", true, true);
-        let [Action::Tell(message), then] = &kept[..] else { panic!("{kept:?}") };
+        let [Action::RecordRetained(message), then] = &kept[..] else { panic!("{kept:?}") };
         assert!(message.contains("delete --raw /api/v1/nodes/n1/proxy/volumes/v"), "{message}");
-        assert_eq!(*then, let_go());
+        assert_eq!(*then, remove_finalizer());
         assert_eq!(actions("Bound", "Delete", true, true), []);
         let lost = actions("Bound", "Delete", false, false);
-        let [Action::Mourn(_, message)] = &lost[..] else { panic!("{lost:?}") };
+        let [Action::WarnNodeGone(_, message)] = &lost[..] else { panic!("{lost:?}") };
         assert!(message.contains("kubectl delete pvc c -n n"), "{message}");
     }
 }

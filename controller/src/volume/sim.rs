@@ -4,11 +4,11 @@
 
 use super::{
     binder::{Binder, Claims, Volumes},
-    folders::{Folder, Folders, Refusal},
-    provisioner::{Makes, Provisioner, Removes},
+    dirs::{NodeError, VolumeDir, VolumeDirs},
+    provisioner::{ProvisionController, Provisioner, ReclaimController},
 };
 use crate::{
-    model::{Dice, Model, key, look, tell},
+    model::{Dice, Model, deliver, key, reconcile_once},
     testing::at,
 };
 use async_trait::async_trait;
@@ -35,9 +35,9 @@ fn seeds() -> std::ops::Range<u64> {
 #[derive(Clone)]
 struct Disks {
     model: Model,
-    folders: Arc<Mutex<BTreeSet<(String, String)>>>,
+    dirs: Arc<Mutex<BTreeSet<(String, String)>>>,
     /// The node that is currently unreachable.
-    away: Arc<Mutex<&'static str>>,
+    unreachable: Arc<Mutex<&'static str>>,
     dice: Arc<Mutex<Dice>>,
 }
 
@@ -45,54 +45,54 @@ impl Disks {
     /// Whether a request or its response is lost; never once faults are disabled.
     fn loses(&self, node: &str) -> bool {
         let loses = self.model.0.lock().loses > 0;
-        loses && (*self.away.lock() == node || self.dice.lock().once_in(6))
+        loses && (*self.unreachable.lock() == node || self.dice.lock().once_in(6))
     }
 }
 
-fn away() -> Refusal {
-    Refusal { no_room: false, message: "no response".into() }
+fn no_response() -> NodeError {
+    NodeError { no_space: false, message: "no response".into() }
 }
 
 #[async_trait]
-impl Folders for Disks {
+impl VolumeDirs for Disks {
     async fn put(
         &self,
         node: &str,
         volume: &str,
         _bytes: i64,
         _is_block: bool,
-    ) -> Result<Folder, Refusal> {
+    ) -> Result<VolumeDir, NodeError> {
         if self.loses(node) {
-            return Err(away());
+            return Err(no_response());
         }
         let full = self.model.0.lock().loses > 0 && self.dice.lock().once_in(4);
-        let folder = (node.to_owned(), volume.to_owned());
-        if full && !self.folders.lock().contains(&folder) {
-            return Err(Refusal { no_room: true, message: "full".into() });
+        let dir = (node.to_owned(), volume.to_owned());
+        if full && !self.dirs.lock().contains(&dir) {
+            return Err(NodeError { no_space: true, message: "full".into() });
         }
-        self.folders.lock().insert(folder);
+        self.dirs.lock().insert(dir);
         match self.loses(node) {
-            true => Err(away()),
-            false => Ok(Folder { path: format!("/{node}/{volume}"), enforced: true }),
+            true => Err(no_response()),
+            false => Ok(VolumeDir { path: format!("/{node}/{volume}"), enforced: true }),
         }
     }
 
-    async fn remove(&self, node: &str, volume: &str) -> Result<(), Refusal> {
+    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
         if self.loses(node) {
-            return Err(away());
+            return Err(no_response());
         }
-        let had = self.folders.lock().remove(&(node.to_owned(), volume.to_owned()));
+        let had = self.dirs.lock().remove(&(node.to_owned(), volume.to_owned()));
         let held = self.model.all(CLAIMS).iter().any(|c| c["spec"]["volumeName"] == volume);
         let there = self.model.0.lock().objects.get(&(VOLUMES.into(), volume.into())).cloned();
         let is_its =
             there.is_some_and(|v| v["spec"]["local"]["path"] == format!("/{node}/{volume}"));
-        assert!(!(had && held && is_its), "data of a claim is gone: {}", story(&self.model));
-        if self.loses(node) { Err(away()) } else { Ok(()) }
+        assert!(!(had && held && is_its), "data of a claim is gone: {}", dump_history(&self.model));
+        if self.loses(node) { Err(no_response()) } else { Ok(()) }
     }
 }
 
 /// The history of writes, for debugging a failing seed.
-fn story(model: &Model) -> String {
+fn dump_history(model: &Model) -> String {
     let state = model.0.lock();
     let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
         let (meta, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
@@ -112,16 +112,16 @@ fn story(model: &Model) -> String {
 }
 
 /// One run of the controllers, with their caches.
-struct Life {
+struct Instance {
     claims: Claims,
     volumes: Volumes,
-    makes: Makes,
-    removes: Removes,
+    provisioning: ProvisionController,
+    reclaiming: ReclaimController,
     /// How far into the history the caches of claims and of volumes are.
     seen: [usize; 2],
 }
 
-fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Life {
+fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Instance {
     let caches = Caches::offline();
     let client = Client::new(model.client(), caches.clone(), "test");
     let events = Recorder::channel(Metrics::default()).0;
@@ -149,17 +149,17 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Li
         client,
         events,
         clock: Arc::new(ManualClock::at(at(0))),
-        folders: Arc::new(disks.clone()),
+        dirs: Arc::new(disks.clone()),
         claims: binder.claims.clone(),
         volumes: binder.volumes.clone(),
         classes,
         nodes,
     };
-    let mut life = Life {
+    let mut life = Instance {
         claims: Claims(binder.clone()),
         volumes: Volumes(binder),
-        makes: Makes(provisioner.clone()),
-        removes: Removes(provisioner),
+        provisioning: ProvisionController(provisioner.clone()),
+        reclaiming: ReclaimController(provisioner),
         seen: [0, 0],
     };
     let length = model.0.lock().history.len();
@@ -167,13 +167,13 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> Li
     life
 }
 
-impl Life {
+impl Instance {
     /// Advances the caches to these positions in the history.
     fn see(&mut self, model: &Model, to: [usize; 2]) {
         let state = model.0.lock();
-        let news = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
-        tell::<PersistentVolumeClaim>(&self.claims.0.claims, CLAIMS, news(0));
-        tell::<PersistentVolume>(&self.claims.0.volumes, VOLUMES, news(1));
+        let changes = |at: usize| &state.history[self.seen[at].min(to[at])..to[at]];
+        deliver::<PersistentVolumeClaim>(&self.claims.0.claims, CLAIMS, changes(0));
+        deliver::<PersistentVolume>(&self.claims.0.volumes, VOLUMES, changes(1));
         self.seen = [self.seen[0].max(to[0]), self.seen[1].max(to[1])];
     }
 }
@@ -182,7 +182,7 @@ struct Sim {
     model: Model,
     disks: Disks,
     dice: Dice,
-    life: Life,
+    life: Instance,
 }
 
 impl Sim {
@@ -193,8 +193,8 @@ impl Sim {
         }
         let disks = Disks {
             model: model.clone(),
-            folders: Arc::default(),
-            away: Arc::default(),
+            dirs: Arc::default(),
+            unreachable: Arc::default(),
             dice: Arc::new(Mutex::new(Dice(seed ^ 0x77))),
         };
         let life = new_life(&model, &disks, |length| length);
@@ -261,27 +261,27 @@ impl Sim {
         }
     }
 
-    async fn look_at(&mut self, half: usize) {
+    async fn reconcile_all(&mut self, half: usize) {
         let claims = all_names(&self.life.claims.0.claims);
         let volumes = all_names(&self.life.claims.0.volumes);
         let is_of_claims = [0, 2].contains(&half);
         for name in claims.iter().filter(|_| is_of_claims) {
             match half {
-                0 => look(&self.life.claims, at(0), &key(name)).await,
-                _ => look(&self.life.makes, at(0), &key(name)).await,
+                0 => reconcile_once(&self.life.claims, at(0), &key(name)).await,
+                _ => reconcile_once(&self.life.provisioning, at(0), &key(name)).await,
             }
         }
         for name in volumes.iter().filter(|_| !is_of_claims) {
             match half {
-                1 => look(&self.life.volumes, at(0), name).await,
-                _ => look(&self.life.removes, at(0), name).await,
+                1 => reconcile_once(&self.life.volumes, at(0), name).await,
+                _ => reconcile_once(&self.life.reclaiming, at(0), name).await,
             }
         }
     }
 
     async fn step(&mut self) {
         match self.dice.roll(12) {
-            half @ 0..=3 => self.look_at(half).await,
+            half @ 0..=3 => self.reconcile_all(half).await,
             4..=6 => {
                 let length = self.model.0.lock().history.len();
                 let to = self.life.seen.map(|seen| seen + self.dice.roll(length - seen + 1));
@@ -290,7 +290,7 @@ impl Sim {
             7 | 8 => self.want(),
             9 | 10 => self.help(4),
             _ if self.dice.once_in(2) => {
-                *self.disks.away.lock() = ["n1", "n2", ""][self.dice.roll(3)]
+                *self.disks.unreachable.lock() = ["n1", "n2", ""][self.dice.roll(3)]
             }
             _ => self.model.0.lock().life = self.dice.roll(12),
         }
@@ -301,7 +301,7 @@ impl Sim {
                 new_life(&self.model, &self.disks, |length| length - dice.roll(length.min(30) + 1));
             // A restarted controller resyncs everything.
             for half in 0..4 {
-                self.look_at(half).await;
+                self.reconcile_all(half).await;
             }
         }
     }
@@ -314,7 +314,11 @@ impl Sim {
             let volume = volumes.iter().find(|volume| volume["metadata"]["name"] == name);
             let holds =
                 volume.is_some_and(|v| v["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]);
-            assert!(holds, "seed {seed}: {name} is not bound to its claim: {}", story(&self.model));
+            assert!(
+                holds,
+                "seed {seed}: {name} is not bound to its claim: {}",
+                dump_history(&self.model)
+            );
             assert!(taken.insert(name.to_owned()), "seed {seed}: two claims are bound to {name}");
         }
     }
@@ -327,7 +331,7 @@ impl Sim {
             self.life.see(&self.model, [length, length]);
             self.help(usize::MAX);
             for half in 0..4 {
-                self.look_at(half).await;
+                self.reconcile_all(half).await;
             }
             self.check(seed);
             let waits = |c: &Value| {
@@ -338,7 +342,7 @@ impl Sim {
                 return;
             }
         }
-        panic!("seed {seed} does not converge: {}", story(&self.model));
+        panic!("seed {seed} does not converge: {}", dump_history(&self.model));
     }
 }
 
@@ -363,11 +367,11 @@ async fn no_volume_is_shared_and_no_data_lost() {
         let made = sim.model.all(VOLUMES).into_iter().filter(|v| !v["spec"]["local"].is_null());
         let paths: BTreeSet<_> =
             made.map(|v| v["spec"]["local"]["path"].as_str().unwrap().to_owned()).collect();
-        let folders = sim.disks.folders.lock().clone();
-        let folders: BTreeSet<_> = folders.iter().map(|(node, v)| format!("/{node}/{v}")).collect();
-        assert_eq!(folders, paths, "seed {seed}: {}", story(&sim.model));
+        let dirs = sim.disks.dirs.lock().clone();
+        let dirs: BTreeSet<_> = dirs.iter().map(|(node, v)| format!("/{node}/{v}")).collect();
+        assert_eq!(dirs, paths, "seed {seed}: {}", dump_history(&sim.model));
         let claims = sim.model.all(CLAIMS);
-        let with_folder = claims.iter().filter(|c| c["spec"]["storageClassName"] == "local");
-        assert_eq!(with_folder.count(), paths.len(), "seed {seed}: {}", story(&sim.model));
+        let with_dir = claims.iter().filter(|c| c["spec"]["storageClassName"] == "local");
+        assert_eq!(with_dir.count(), paths.len(), "seed {seed}: {}", dump_history(&sim.model));
     }
 }

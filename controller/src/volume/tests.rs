@@ -53,12 +53,12 @@ fn view(claim: Arc<PersistentVolumeClaim>) -> claims::View {
 mod of_claims {
     use super::*;
     use claims::{
-        Action::{Lose, Patch, Status, Take, Tell},
-        Rule, View,
+        Action::{Lose, Patch, RecordEvent, Status, Take},
+        Reconciler, View,
     };
 
     fn actions(view: &View) -> Vec<claims::Action> {
-        Rule.reconcile(view, at(0)).actions
+        Reconciler.reconcile(view, at(0)).actions
     }
 
     fn is_bound() -> claims::Action {
@@ -74,14 +74,14 @@ mod of_claims {
     }
 
     #[test]
-    fn a_claim_gets_a_volume_that_suits() {
+    fn claim_binds_a_matching_volume() {
         let free = volume("v", json!({}));
         let view = View { volumes: vec![free.clone()], ..view(claim(json!({}))) };
         assert_eq!(actions(&view), [Take(free, true), names_it("v"), is_bound()]);
     }
 
     #[test]
-    fn what_is_kept_for_a_claim_comes_first() {
+    fn reserved_volume_is_preferred() {
         let kept = volume("z", json!({"spec": {"claimRef": {"namespace": "n", "name": "c"}}}));
         let volumes = vec![volume("a", json!({})), kept.clone()];
         let mut view = View { volumes, ..view(claim(json!({}))) };
@@ -92,7 +92,10 @@ mod of_claims {
         // Another claim of this name had it.
         view.volumes = vec![volume("old", of_claim("before"))];
         let failed = "no persistent volumes available for this claim and no storage class is set";
-        assert_eq!(actions(&view), [Tell(EventType::Normal, "FailedBinding", failed.into())]);
+        assert_eq!(
+            actions(&view),
+            [RecordEvent(EventType::Normal, "FailedBinding", failed.into())]
+        );
     }
 
     #[test]
@@ -116,7 +119,7 @@ mod of_claims {
             (json!({"spec": {"accessModes": ["ReadOnlyMany"]}}), "incompatible accessMode"),
         ] {
             let message = format!("Cannot bind to requested volume \"v\": {why}");
-            assert_eq!(wanted(more), [Tell(EventType::Warning, "VolumeMismatch", message)]);
+            assert_eq!(wanted(more), [RecordEvent(EventType::Warning, "VolumeMismatch", message)]);
         }
     }
 
@@ -126,23 +129,23 @@ mod of_claims {
         let class = class("WaitForFirstConsumer", "local.rkube.io");
         let free = volume("v", json!({"spec": {"storageClassName": "fast"}}));
         let mut view = View { class, volumes: vec![free], ..view(waits) };
-        let told = |view: &View, reason, message: &str| {
-            assert_eq!(actions(view), [Tell(EventType::Normal, reason, message.into())]);
+        let expect_event = |view: &View, reason, message: &str| {
+            assert_eq!(actions(view), [RecordEvent(EventType::Normal, reason, message.into())]);
         };
         let message = "waiting for first consumer to be created before binding";
-        told(&view, "WaitForFirstConsumer", message);
+        expect_event(&view, "WaitForFirstConsumer", message);
         view.waiting_pods = vec!["p".into()];
-        told(&view, "WaitForPodScheduled", "waiting for pod p to be scheduled");
+        expect_event(&view, "WaitForPodScheduled", "waiting for pod p to be scheduled");
         view.waiting_pods.push("q".into());
-        told(&view, "WaitForPodScheduled", "waiting for pods p,q to be scheduled");
+        expect_event(&view, "WaitForPodScheduled", "waiting for pods p,q to be scheduled");
         view.claim = claim(json!({"spec": {"storageClassName": "fast"},
             "metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}}));
-        let asks = |who: &str| {
+        let annotates = |who: &str| {
             Patch(json!({"metadata": {"annotations": {
                 "volume.kubernetes.io/storage-provisioner": who,
                 "volume.beta.kubernetes.io/storage-provisioner": who}}}))
         };
-        assert_eq!(actions(&view), [asks("local.rkube.io")]);
+        assert_eq!(actions(&view), [annotates("local.rkube.io")]);
     }
 
     #[test]
@@ -163,7 +166,7 @@ mod of_claims {
         let full = "cannot bind a volume on node n1, the pod's nodeName: only 1024 MiB are free for volumes";
         assert_eq!(
             on_node("local.rkube.io", 1, vec![]),
-            [Tell(EventType::Warning, "FailedBinding", full.into())]
+            [RecordEvent(EventType::Warning, "FailedBinding", full.into())]
         );
         let volumes = ["n0", "n1"].map(|node| {
             let term =
@@ -187,20 +190,23 @@ mod of_claims {
     }
 
     #[test]
-    fn a_class_says_who_makes_the_volume() {
+    fn class_determines_the_provisioner() {
         let of_class = |class| {
             let claim = claim(json!({"spec": {"storageClassName": "fast"}}));
             actions(&View { class, ..view(claim) })
         };
-        let failed =
-            |why: &str| [Tell(EventType::Warning, "ProvisioningFailed", why.to_owned())].to_vec();
+        let failed = |why: &str| {
+            [RecordEvent(EventType::Warning, "ProvisioningFailed", why.to_owned())].to_vec()
+        };
         assert_eq!(of_class(None), failed("storageclass.storage.k8s.io \"fast\" not found"));
         let none = "kubernetes.io/no-provisioner";
         let why = format!("no volume plugin matched name: {none}");
         assert_eq!(of_class(class("Immediate", none)), failed(&why));
-        let asked = of_class(class("Immediate", "csi.example.com"));
-        let [Patch(patch), Tell(EventType::Normal, "ExternalProvisioning", _)] = &asked[..] else {
-            panic!("{asked:?}")
+        let planned = of_class(class("Immediate", "csi.example.com"));
+        let [Patch(patch), RecordEvent(EventType::Normal, "ExternalProvisioning", _)] =
+            &planned[..]
+        else {
+            panic!("{planned:?}")
         };
         let who = &patch["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"];
         assert_eq!(who, "csi.example.com");
@@ -227,8 +233,8 @@ mod of_claims {
         };
         let lost = |view: &View, reason, message: &str| {
             let status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
-            let told = Tell(EventType::Warning, reason, message.into());
-            assert_eq!(actions(view), [Lose(status), told]);
+            let event = RecordEvent(EventType::Warning, reason, message.into());
+            assert_eq!(actions(view), [Lose(status), event]);
         };
         let message =
             "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
@@ -250,12 +256,12 @@ mod of_claims {
 mod of_volumes {
     use super::*;
     use volumes::{
-        Action::{Free, Release, Status, Tell, TellClaim},
-        Rule, View,
+        Action::{Free, RecordClaimEvent, RecordEvent, Release, Status},
+        Reconciler, View,
     };
 
     fn actions(volume: Arc<PersistentVolume>, claim: Option<Value>) -> Vec<volumes::Action> {
-        Rule.reconcile(&View { volume, claim: claim.map(super::claim) }, at(0)).actions
+        Reconciler.reconcile(&View { volume, claim: claim.map(super::claim) }, at(0)).actions
     }
 
     fn phase(phase: &str) -> Value {
@@ -283,8 +289,8 @@ mod of_volumes {
         let another = json!({"metadata": {"uid": "later"}});
         assert_eq!(actions(taken(), Some(another)), [Release(phase("Released"))]);
         let block = json!({"spec": {"volumeMode": "Block"}});
-        let told = actions(taken(), Some(block));
-        assert!(matches!(&told[..], [Tell(..), TellClaim(..)]), "{told:?}");
+        let planned = actions(taken(), Some(block));
+        assert!(matches!(&planned[..], [RecordEvent(..), RecordClaimEvent(..)]), "{planned:?}");
     }
 
     #[test]
@@ -312,16 +318,16 @@ mod of_volumes {
     }
 
     #[test]
-    fn a_policy_that_nobody_carries_out_is_told() {
+    fn unsupported_reclaim_policy_is_reported() {
         for (policy, reason) in
             [("Delete", "VolumeFailedDelete"), ("Recycle", "VolumeFailedRecycle")]
         {
             let spec = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
             let done = actions(volume("v", with(of_claim("u"), spec)), None);
-            let [Release(status), Tell(EventType::Warning, told, _)] = &done[..] else {
+            let [Release(status), RecordEvent(EventType::Warning, reported, _)] = &done[..] else {
                 panic!("{done:?}")
             };
-            assert_eq!((status["phase"].as_str(), *told), (Some("Failed"), reason));
+            assert_eq!((status["phase"].as_str(), *reported), (Some("Failed"), reason));
         }
     }
 }

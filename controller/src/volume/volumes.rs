@@ -27,13 +27,13 @@ pub enum Action {
     /// Verify that its claim no longer holds it, then merge this into the volume, with a resource version precondition.
     Free(Value),
     /// Record an event about the volume.
-    Tell(EventType, &'static str, String),
+    RecordEvent(EventType, &'static str, String),
     /// Record an event about the claim.
-    TellClaim(EventType, &'static str, String),
+    RecordClaimEvent(EventType, &'static str, String),
 }
 
 #[derive(Debug)]
-pub struct Rule;
+pub struct Reconciler;
 
 /// How a volume's claim relates to it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,7 +62,7 @@ pub(super) fn hold(
     }
 }
 
-impl Reconcile for Rule {
+impl Reconcile for Reconciler {
     type View = View;
     type Action = Action;
 
@@ -122,8 +122,8 @@ fn same_mode(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -
         "Cannot bind PersistentVolume {volume:?} to requested PersistentVolumeClaim due to incompatible volumeMode."
     );
     vec![
-        Action::Tell(EventType::Warning, "VolumeMismatch", of_volume),
-        Action::TellClaim(EventType::Warning, "VolumeMismatch", of_claim),
+        Action::RecordEvent(EventType::Warning, "VolumeMismatch", of_volume),
+        Action::RecordClaimEvent(EventType::Warning, "VolumeMismatch", of_claim),
     ]
 }
 
@@ -160,7 +160,7 @@ fn release(volume: &PersistentVolume, now: Timestamp) -> Vec<Action> {
         (_, None) => vec![Action::Release(in_phase("Released", None, now))],
         (_, Some((reason, message))) => vec![
             Action::Release(in_phase("Failed", failed, now)),
-            Action::Tell(EventType::Warning, reason, message.to_owned()),
+            Action::RecordEvent(EventType::Warning, reason, message.to_owned()),
         ],
     }
 }

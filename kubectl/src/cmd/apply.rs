@@ -181,8 +181,8 @@ async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) 
         let mut pairs = args.change.query("kubectl-client-side-apply");
         pairs.push(args.validate.pair()?);
         let path = format!("{}{}", info.collection(), query(&pairs));
-        let made = ctx.http().await?.post(&path, modified).await;
-        object = made
+        let response = ctx.http().await?.post(&path, modified).await;
+        object = response
             .map_err(|e| resource::no_such_type(e, &info.resource))
             .map_err(|e| e.in_source("creating", info.source()))?;
     }

@@ -91,13 +91,13 @@ async fn can_i(
     let status = &response["status"];
     let allowed = status["allowed"] == true;
     if !quiet {
-        ctx.io.line(if allowed { "yes".to_owned() } else { refusal(status) });
+        ctx.io.line(if allowed { "yes".to_owned() } else { denial(status) });
     }
     if allowed { Ok(()) } else { Err(Error::Exit(1)) }
 }
 
 /// `no`, with the reason if the server gives one.
-fn refusal(status: &Value) -> String {
+fn denial(status: &Value) -> String {
     let reasons = [&status["reason"], &status["evaluationError"]].map(text);
     let given = reasons.iter().filter(|r| !r.is_empty());
     std::iter::once(&"no").chain(given).copied().collect::<Vec<_>>().join(" - ")

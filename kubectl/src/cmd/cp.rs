@@ -114,8 +114,8 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
     if !from.exists() {
         return Err(Error::msg(format!("{} doesn't exist in local filesystem", from.display())));
     }
-    let (folder, name) = target(ctx, args, from, pod, to).await?;
-    let mut process = start(ctx, args, pod, &["tar", "-xmf", "-", "-C", &folder], true).await?;
+    let (dir, name) = target(ctx, args, from, pod, to).await?;
+    let mut process = start(ctx, args, pod, &["tar", "-xmf", "-", "-C", &dir], true).await?;
     let Some(stdin) = process.stdin.take() else {
         return Err(Error::msg("the container's stdin is not available"));
     };
@@ -124,7 +124,7 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
         spawn_blocking(move || archive::pack(&source, &name, &mut stdin).and(stdin.shutdown()));
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let (sent, _, stderr) = tokio::join!(send, text_of(stdout), text_of(stderr));
-    ended(process, &stderr).await?;
+    wait_for_exit(process, &stderr).await?;
     sent.map_err(std::io::Error::from)?
         .map_err(|e| Error::msg(format!("failed to copy {}: {e}", from.display())))
 }
@@ -142,25 +142,25 @@ async fn target(
         own.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_else(|| "root".into());
     let mut process = start(ctx, args, pod, &["test", "-d", to], false).await?;
     let status = process.status().await;
-    let is_folder = to.ends_with('/') || status["status"] == "Success";
-    if is_folder {
+    let is_dir = to.ends_with('/') || status["status"] == "Success";
+    if is_dir {
         return Ok((to.to_owned(), own));
     }
     let path = Path::new(to);
-    let folder = match path.parent().map(|p| p.to_string_lossy().into_owned()) {
-        Some(folder) if !folder.is_empty() => folder,
+    let dir = match path.parent().map(|p| p.to_string_lossy().into_owned()) {
+        Some(parent) if !parent.is_empty() => parent,
         _ => ".".into(),
     };
     let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or(own);
-    Ok((folder, name))
+    Ok((dir, name))
 }
 
 async fn download(ctx: &Context, args: &CpArgs, pod: &Info, from: &str, to: &Path) -> Result<()> {
     let trimmed = from.trim_end_matches('/');
-    let (folder, name) = trimmed.rsplit_once('/').unwrap_or((".", trimmed));
-    let folder = if folder.is_empty() { "/" } else { folder };
+    let (parent, name) = trimmed.rsplit_once('/').unwrap_or((".", trimmed));
+    let dir = if parent.is_empty() { "/" } else { parent };
     let to = if to.is_dir() { to.join(name) } else { to.to_owned() };
-    let mut process = start(ctx, args, pod, &["tar", "cf", "-", "-C", folder, name], false).await?;
+    let mut process = start(ctx, args, pod, &["tar", "cf", "-", "-C", dir, name], false).await?;
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let unpack = async {
         match stdout {
@@ -170,7 +170,7 @@ async fn download(ctx: &Context, args: &CpArgs, pod: &Info, from: &str, to: &Pat
     };
     let (unpacked, stderr) = tokio::join!(unpack, text_of(stderr));
     let count = unpacked?;
-    ended(process, &stderr).await?;
+    wait_for_exit(process, &stderr).await?;
     if count == 0 {
         return Err(Error::msg(format!(
             "{from} in pod {} contains nothing that can be copied",
@@ -189,7 +189,7 @@ async fn text_of(from: Option<impl AsyncRead + Unpin>) -> String {
     String::from_utf8_lossy(&bytes).trim().to_owned()
 }
 
-async fn ended(mut process: Process, stderr: &str) -> Result<()> {
+async fn wait_for_exit(mut process: Process, stderr: &str) -> Result<()> {
     let status = process.status().await;
     if status["status"] == "Success" {
         return Ok(());
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sides() {
+    fn local_and_remote_paths_are_parsed() {
         let remote = |ns: Option<&str>, pod: &str, path: &str| Side::Remote {
             namespace: ns.map(Into::into),
             pod: pod.into(),

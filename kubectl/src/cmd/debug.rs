@@ -13,7 +13,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 /// How long a debug container may take to start.
-const START: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Create debugging sessions for troubleshooting workloads and nodes.
 #[derive(clap::Args, Debug)]
@@ -426,7 +426,8 @@ async fn attach(ctx: &Context, args: &DebugArgs, pod: Info, container: String) -
         state["running"].is_object() || state["terminated"].is_object()
     };
     let object =
-        super::wait::until(ctx, &pod, START, "timed out waiting for the condition", begun).await?;
+        super::wait::until(ctx, &pod, START_TIMEOUT, "timed out waiting for the condition", begun)
+            .await?;
     let streams = Streams {
         container: container.clone(),
         stdin: args.stdin,
@@ -481,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_leave_out_what_would_kill_them() {
+    fn pod_copy_drops_probes_labels_and_node() {
         let (io, _, _) = crate::io::Io::memory("");
         let ctx = Context::new(Default::default(), io);
         let pod = json!({"metadata": {"name": "p", "namespace": "t", "labels": {"a": "b"}},
@@ -497,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together() {
+    fn invalid_flag_combinations_are_rejected() {
         assert!(
             check(&args("debug p")).unwrap_err().to_string().contains("you must specify --image")
         );

@@ -142,10 +142,10 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     if args.force && grace == Some(0) {
         ctx.io.note("Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely.");
     }
-    let (mut going, mut errors) = (Vec::new(), Vec::new());
+    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for info in &infos {
         match delete_object(ctx, args, info, &options).await {
-            Ok(uid) => going.push((info, uid)),
+            Ok(uid) => deleted.push((info, uid)),
             Err(e) if args.ignores_not_found() && e.is_not_found() => {}
             Err(e @ Error::Unreachable(_)) => return Err(e),
             Err(e) => errors.push(e),
@@ -158,7 +158,7 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     if args.wait && args.dry_run == DryRun::None && grace != Some(0) {
         let limit =
             if args.timeout.is_zero() { Duration::from_secs(7 * 24 * 3600) } else { args.timeout };
-        for (info, uid) in going {
+        for (info, uid) in deleted {
             if let Err(e) = wait_gone(ctx, info, &uid, limit).await {
                 errors.push(e);
             }

@@ -31,10 +31,10 @@ pub struct DescribeArgs {
 }
 
 pub async fn run(ctx: &Context, args: &DescribeArgs) -> Result<()> {
-    let (infos, errors, by_beginning) = found(ctx, args).await?;
+    let (infos, errors, by_prefix) = found(ctx, args).await?;
     for (i, info) in infos.iter().enumerate() {
         let text = describe(ctx, info, args.show_events).await?;
-        match (by_beginning, i) {
+        match (by_prefix, i) {
             (true, _) => ctx.io.print(format!("{text}\n")),
             (false, 0) => ctx.io.print(text),
             (false, _) => ctx.io.print(format!("\n\n{text}")),
@@ -53,7 +53,7 @@ pub async fn run(ctx: &Context, args: &DescribeArgs) -> Result<()> {
 
 /// The objects, the errors for missing ones, and whether names were matched as prefixes.
 async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Error>, bool)> {
-    let mut by_beginning = false;
+    let mut by_prefix = false;
     let http = ctx.http().await?;
     let mut infos = Vec::new();
     let mut errors = Vec::new();
@@ -83,9 +83,9 @@ async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Err
                         info.object = object;
                         infos.push(info);
                     }
-                    Err(e) if e.is_not_found() => match beginning_with(ctx, &info).await? {
+                    Err(e) if e.is_not_found() => match with_prefix(ctx, &info).await? {
                         some if !some.is_empty() => {
-                            by_beginning = true;
+                            by_prefix = true;
                             infos.extend(some);
                         }
                         _ => errors.push(resource::no_such_type(e, &info.resource)),
@@ -96,11 +96,11 @@ async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Err
             }
         }
     }
-    Ok((infos, errors, by_beginning))
+    Ok((infos, errors, by_prefix))
 }
 
 /// The objects whose names have the missing object's name as a prefix.
-async fn beginning_with(ctx: &Context, info: &Info) -> Result<Vec<Info>> {
+async fn with_prefix(ctx: &Context, info: &Info) -> Result<Vec<Info>> {
     let mut all = match resource::list(ctx, &info.resource, info.namespace.as_deref(), None).await {
         Ok(all) => all,
         Err(Error::Unreachable(e)) => return Err(Error::Unreachable(e)),

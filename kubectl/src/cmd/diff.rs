@@ -191,7 +191,7 @@ fn mask(live: Option<&mut Value>, then: &mut Value) {
     hide(then, &before, "after");
 }
 
-fn write(folder: &Path, info: &Info, object: &Value) -> Result<()> {
+fn write(dir: &Path, info: &Info, object: &Value) -> Result<()> {
     let r = &info.resource;
     let parts = [
         r.group.as_str(),
@@ -202,7 +202,7 @@ fn write(folder: &Path, info: &Info, object: &Value) -> Result<()> {
     ];
     let mut name: String = if r.group.is_empty() { parts[1..].join(".") } else { parts.join(".") };
     name = name.replace('/', "_");
-    Ok(std::fs::write(folder.join(name), yaml::to_string(object))?)
+    Ok(std::fs::write(dir.join(name), yaml::to_string(object))?)
 }
 
 /// Runs `KUBECTL_EXTERNAL_DIFF`, or else `diff -u -N`, and returns its exit code.

@@ -107,7 +107,7 @@ async fn mark(ctx: &Context, change: &ChangeFlags, info: &Info, on: bool) -> Res
 struct Plan {
     evict: Vec<Info>,
     warnings: Vec<String>,
-    refusals: Vec<String>,
+    errors: Vec<String>,
 }
 
 /// Whether a pod has been terminating for so long that it is no longer waited for.
@@ -149,7 +149,7 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
         }
         let names = names.join(", ");
         // kubectl repeats the words for these.
-        let refused = match flag {
+        let prefix = match flag {
             "force" => "cannot delete cannot delete",
             _ => "cannot delete",
         };
@@ -157,7 +157,7 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
             true if !doing.is_empty() => plan.warnings.push(format!("{doing}: {names}")),
             true => {}
             false => {
-                plan.refusals.push(format!("{refused} {what} (use --{flag} to override): {names}"))
+                plan.errors.push(format!("{prefix} {what} (use --{flag} to override): {names}"))
             }
         }
     };
@@ -187,13 +187,13 @@ pub async fn drain(ctx: &Context, args: &DrainArgs) -> Result<()> {
         if !plan.warnings.is_empty() {
             ctx.io.note(format!("Warning: {}", plan.warnings.join("; ")));
         }
-        if !plan.refusals.is_empty() {
+        if !plan.errors.is_empty() {
             return Err(Error::Plain(format!(
                 "error: unable to drain node {:?} due to error: {}, continuing command...\nThere are pending nodes to be drained:\n {}\n{}",
                 node.name,
-                plan.refusals.join(", "),
+                plan.errors.join(", "),
                 node.name,
-                plan.refusals.join("\n")
+                plan.errors.join("\n")
             )));
         }
         evict_all(ctx, args, &plan.evict).await?;

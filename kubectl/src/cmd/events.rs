@@ -61,8 +61,8 @@ pub async fn run(ctx: &Context, args: &EventsArgs) -> Result<()> {
     }
     let joint = if fields.is_empty() { '?' } else { '&' };
     let path = format!("{scope}{fields}{joint}watch=true");
-    let mut news = std::pin::pin!(http.follow(&path, JSON, revision).await?);
-    while let Some(event) = news.next().await {
+    let mut updates = std::pin::pin!(http.follow(&path, JSON, revision).await?);
+    while let Some(event) = updates.next().await {
         let event = event?;
         if event["type"] != "DELETED" && wanted(args, &event["object"]) {
             show(ctx, args, &format, vec![event["object"].clone()], &mut rows, &namespace)?;

@@ -114,10 +114,10 @@ pub async fn attach_to(ctx: &Context, pod: &Info, streams: &Streams) -> Result<(
 }
 
 /// Rejects a completed pod, which has no process to connect to.
-pub fn check_phase(pod: &Info, doing: &str) -> Result<()> {
+pub fn check_phase(pod: &Info, action: &str) -> Result<()> {
     match pod.object["status"]["phase"].as_str() {
         Some(phase @ ("Succeeded" | "Failed")) => {
-            Err(Error::msg(format!("cannot {doing} a completed pod; current phase is {phase}")))
+            Err(Error::msg(format!("cannot {action} a completed pod; current phase is {phase}")))
         }
         _ => Ok(()),
     }

@@ -77,9 +77,9 @@ pub fn run(ctx: &Context, args: &KustomizeArgs) -> Result<()> {
             )));
         }
     };
-    let folder = args.folder.as_deref().unwrap_or(".");
+    let dir = args.folder.as_deref().unwrap_or(".");
     let mut warnings = Vec::new();
-    let built = build_with(Path::new(folder), restrictor, &mut warnings);
+    let built = build_with(Path::new(dir), restrictor, &mut warnings);
     warnings.iter().for_each(|w| ctx.io.note(w));
     let text = documents(&built.map_err(Error::msg)?);
     match args.output.as_str() {

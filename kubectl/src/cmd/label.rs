@@ -135,15 +135,15 @@ fn parse(args: &[String], what: &MetadataMap) -> Result<Changes> {
                 )));
             }
         };
-        if let Some(fault) = rkube_api::selector::qualified_name_fault(key) {
-            return Err(Error::msg(format!("invalid {} key {key:?}: {fault}", what.noun)));
+        if let Some(error) = rkube_api::selector::qualified_name_error(key) {
+            return Err(Error::msg(format!("invalid {} key {key:?}: {error}", what.noun)));
         }
-        if let Some(fault) = value
+        if let Some(value_error) = value
             .as_deref()
             .filter(|_| what.field == "labels")
-            .and_then(rkube_api::selector::label_value_fault)
+            .and_then(rkube_api::selector::label_value_error)
         {
-            return Err(Error::msg(format!("invalid label value: {arg:?}: {fault}")));
+            return Err(Error::msg(format!("invalid label value: {arg:?}: {value_error}")));
         }
         if changes.iter().any(|(k, v)| k == key && v.is_some() != value.is_some()) {
             return Err(Error::msg(format!(

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn client_side_applys_fields_change_hands() {
+    fn client_side_apply_fields_are_transferred() {
         let annotation = json!({"f:annotations": {format!("f:{LAST_APPLIED}"): {}}});
         let old = entry(
             "kubectl-client-side-apply",

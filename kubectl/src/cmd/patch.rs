@@ -80,7 +80,7 @@ async fn patch_object(
 ) -> Result<()> {
     let sub = args.subresource.as_ref().map(|s| format!("/{s}")).unwrap_or_default();
     let object = if args.local || args.change.dry_run == DryRun::Client {
-        applied_here(info, kind, patch)?
+        apply_locally(info, kind, patch)?
     } else {
         let path = format!("{}{sub}{}", info.path(), args.change.query_text("kubectl-patch"));
         ctx.http().await?.patch(&path, kind, patch).await?
@@ -91,7 +91,7 @@ async fn patch_object(
     args.change.report(ctx, info, &object, if changed { "patched" } else { "patched (no change)" })
 }
 
-fn applied_here(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
+fn apply_locally(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
     let mut object = info.object.clone();
     match kind {
         PatchType::Json => {

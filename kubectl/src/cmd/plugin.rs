@@ -27,23 +27,23 @@ enum Sub {
     },
 }
 
-fn folders() -> Vec<PathBuf> {
+fn path_dirs() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders: Vec<PathBuf> = Vec::new();
-    for folder in std::env::split_paths(&path) {
-        if !folder.as_os_str().is_empty() && !folders.contains(&folder) {
-            folders.push(folder);
+    let mut dirs: Vec<PathBuf> = Vec::new();
+    for dir in std::env::split_paths(&path) {
+        if !dir.as_os_str().is_empty() && !dirs.contains(&dir) {
+            dirs.push(dir);
         }
     }
-    folders
+    dirs
 }
 
 pub fn run(ctx: &Context, args: &PluginArgs) -> Result<()> {
     let Sub::List { name_only } = &args.sub;
     let mut found = Vec::new();
     let mut warnings = Vec::new();
-    for folder in folders() {
-        let Ok(entries) = std::fs::read_dir(&folder) else { continue };
+    for dir in path_dirs() {
+        let Ok(entries) = std::fs::read_dir(&dir) else { continue };
         let mut names: Vec<PathBuf> = entries.flatten().map(|e| e.path()).collect();
         names.sort();
         for path in names {
@@ -78,18 +78,18 @@ pub fn run(ctx: &Context, args: &PluginArgs) -> Result<()> {
 
 /// Replaces this process with the plugin for a command line, trying the longest name first (`kubectl-a-b` before
 /// `kubectl-a` for `a b`). Returns only if there is none, or with the error of starting it.
-pub fn become_plugin(args: &[OsString]) -> Option<std::io::Error> {
+pub fn exec_plugin(args: &[OsString]) -> Option<std::io::Error> {
     let words: Vec<String> = args
         .iter()
         .skip(1)
         .map(|a| a.to_string_lossy().into_owned())
         .take_while(|a| !a.starts_with('-'))
         .collect();
-    let (program, used) = find(&words, &folders())?;
+    let (program, used) = find(&words, &path_dirs())?;
     Some(exec(std::process::Command::new(program).args(&args[1 + used..])))
 }
 
-fn find(words: &[String], folders: &[PathBuf]) -> Option<(PathBuf, usize)> {
+fn find(words: &[String], dirs: &[PathBuf]) -> Option<(PathBuf, usize)> {
     for used in (1..=words.len()).rev() {
         // A slash could lead out of the directory.
         if words[..used].iter().any(|w| w.is_empty() || w.contains(is_separator)) {
@@ -98,7 +98,7 @@ fn find(words: &[String], folders: &[PathBuf]) -> Option<(PathBuf, usize)> {
         let name = words[..used].iter().map(|w| w.replace('-', "_")).collect::<Vec<_>>().join("-");
         for prefix in PREFIXES {
             let file = format!("{prefix}{name}{EXE_SUFFIX}");
-            if let Some(path) = folders.iter().map(|f| f.join(&file)).find(|p| is_executable(p)) {
+            if let Some(path) = dirs.iter().map(|f| f.join(&file)).find(|p| is_executable(p)) {
                 return Some((path, used));
             }
         }
@@ -119,10 +119,10 @@ mod tests {
             std::fs::write(&path, "#!/bin/sh\n").unwrap();
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         }
-        let folders = [dir.path().to_owned()];
+        let dirs = [dir.path().to_owned()];
         let find = |words: &[&str]| {
             let words: Vec<String> = words.iter().map(|w| (*w).into()).collect();
-            find(&words, &folders)
+            find(&words, &dirs)
                 .map(|(p, used)| (p.file_name().unwrap().to_string_lossy().into_owned(), used))
         };
         assert_eq!(find(&["a", "b-c", "d"]), Some(("kubectl-a-b_c".into(), 2)));

@@ -148,7 +148,7 @@ fn target_port(service: &Value, pod: &Info, wanted: &str) -> Result<u16> {
 /// Listens on all addresses; one that works is enough for `localhost`.
 async fn listen(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut port = port;
     for address in addresses {
         let hosts: &[&str] =
@@ -161,14 +161,14 @@ async fn listen(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
                     port = listener.local_addr()?.port();
                     listeners.push(listener);
                 }
-                Err(e) => faults.push(format!("Unable to listen on port {port}: {host}: {e}")),
+                Err(e) => errors.push(format!("Unable to listen on port {port}: {host}: {e}")),
             }
         }
     }
     if listeners.is_empty() {
         return Err(Error::msg(format!(
             "unable to listen on any of the requested ports: {}",
-            faults.join("; ")
+            errors.join("; ")
         )));
     }
     Ok(listeners)
@@ -214,15 +214,15 @@ async fn forward_connection(mut socket: TcpStream, local: u16, link: Arc<Link>) 
     let Some(mut remote) = forwarder.take_stream(link.remote) else {
         return failed("no stream".into());
     };
-    let fault = OptionFuture::from(forwarder.take_error(link.remote)).fuse();
-    tokio::pin!(fault);
+    let remote_error = OptionFuture::from(forwarder.take_error(link.remote)).fuse();
+    tokio::pin!(remote_error);
     let why = tokio::select! {
         // An error ends the connection at once, even if the client still waits for data.
-        Some(Some(why)) = &mut fault => Some(why),
+        Some(Some(why)) = &mut remote_error => Some(why),
         _ = tokio::io::copy_bidirectional(&mut socket, &mut remote) => {
             drop(remote);
             // The data stream may end before the reason arrives on the error stream.
-            tokio::time::timeout(ERROR_GRACE, fault).await.ok().flatten().flatten()
+            tokio::time::timeout(ERROR_GRACE, remote_error).await.ok().flatten().flatten()
         }
     };
     if let Some(why) = why {
@@ -237,7 +237,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn ports() {
+    fn port_arguments_are_resolved() {
         let pod = Info {
             resource: Default::default(),
             namespace: None,

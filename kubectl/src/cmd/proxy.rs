@@ -184,10 +184,10 @@ impl Proxy {
         {
             return text_response(StatusCode::FORBIDDEN, "Forbidden\n");
         }
-        if let Some((folder, prefix)) = &self.files
+        if let Some((dir, prefix)) = &self.files
             && let Some(rest) = path.strip_prefix(prefix.as_str())
         {
-            return serve_file(folder, rest);
+            return serve_file(dir, rest);
         }
         let path = request.uri().path().to_owned();
         let Some(rest) = path.strip_prefix(self.api_prefix.as_str()) else {
@@ -270,15 +270,15 @@ fn without_port(host: &str) -> &str {
 }
 
 /// Serves a file from a directory. Paths outside of it get 404.
-fn serve_file(folder: &Path, name: &str) -> Response<Body> {
+fn serve_file(dir: &Path, name: &str) -> Response<Body> {
     let missing = || text_response(StatusCode::NOT_FOUND, "404 page not found\n");
     let name = Path::new(name);
     if name.components().any(|c| !matches!(c, Component::Normal(_))) {
         return missing();
     }
-    let path = folder.join(name);
+    let path = dir.join(name);
     let path = if path.is_dir() { path.join("index.html") } else { path };
-    match (path.canonicalize(), folder.canonicalize()) {
+    match (path.canonicalize(), dir.canonicalize()) {
         (Ok(real), Ok(root)) if real.starts_with(&root) => match std::fs::read(real) {
             Ok(bytes) => Response::new(Body::from(bytes)),
             Err(_) => missing(),
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_let_in() {
+    fn default_filter_checks_host_and_path() {
         let cli = crate::cli::parse(["rkubectl", "proxy"].map(Into::into)).unwrap();
         let crate::cli::Verb::Proxy(args) = cli.verb else { panic!() };
         let filter = Filter::new(&args).unwrap();
@@ -309,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_read_before_they_are_judged() {
+    fn paths_are_decoded_before_filtering() {
         assert_eq!(unescaped("/api/v1/pods/x/%65x%65c"), "/api/v1/pods/x/exec");
         assert_eq!(unescaped("/a%2Fb%zz%"), "/a/b%zz%");
         assert_eq!(unescaped("/%ff"), "/%ff");
     }
 
     #[test]
-    fn files_stay_in_their_folder() {
+    fn files_outside_the_directory_are_not_served() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("a.txt"), "a").unwrap();
         assert_eq!(serve_file(dir.path(), "a.txt").status(), StatusCode::OK);

@@ -139,8 +139,9 @@ fn grants(rules: &[Value], wanted: &Value) -> bool {
             list(&wanted[*field]).iter().all(|w| has.contains(w) || has.iter().any(|h| h == "*"))
         }) && {
             let names = list(&rule["resourceNames"]);
-            let asked = list(&wanted["resourceNames"]);
-            names.is_empty() || (!asked.is_empty() && asked.iter().all(|a| names.contains(a)))
+            let requested = list(&wanted["resourceNames"]);
+            names.is_empty()
+                || (!requested.is_empty() && requested.iter().all(|a| names.contains(a)))
         }
     })
 }
@@ -150,16 +151,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_granted() {
+    fn grants_respects_wildcards_and_resource_names() {
         let rules = [
             json!({"verbs": ["get", "list"], "apiGroups": [""], "resources": ["*"]}),
             json!({"verbs": ["delete"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["a"]}),
         ];
-        let asks = |verb: &str, names: Value| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": names});
-        assert!(grants(&rules, &asks("get", Value::Null)));
-        assert!(grants(&rules, &asks("delete", json!(["a"]))));
-        assert!(!grants(&rules, &asks("delete", Value::Null)));
-        assert!(!grants(&rules, &asks("patch", Value::Null)));
+        let rule = |verb: &str, names: Value| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": names});
+        assert!(grants(&rules, &rule("get", Value::Null)));
+        assert!(grants(&rules, &rule("delete", json!(["a"]))));
+        assert!(!grants(&rules, &rule("delete", Value::Null)));
+        assert!(!grants(&rules, &rule("patch", Value::Null)));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::set_env::check_name;
 use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::cmd::values::key_value;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -124,20 +124,20 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
     if let Some(text) = &args.overrides {
         apply_overrides(&mut object, text, &args.override_type)?;
     }
-    let flags = MakeFlags {
+    let flags = CreateFlags {
         change: args.change.clone(),
         save_config: args.save_config,
         ..Default::default()
     };
     if let Some(port) = args.port.filter(|_| args.expose) {
-        make(ctx, &flags, "", service(args, port)?).await?;
+        create_from_flags(ctx, &flags, "", service(args, port)?).await?;
         // kubectl prints a separator in addition to the one before the next document.
         if args.change.output.output == "yaml" {
             ctx.io.line("---");
         }
     }
     if !attach || args.change.dry_run != DryRun::None {
-        return make(ctx, &flags, "", object).await;
+        return create_from_flags(ctx, &flags, "", object).await;
     }
     let info = resource::from_manifest(ctx, crate::manifest::Manifest::from_object(object)).await?;
     let path = format!("{}{}", info.collection(), args.change.query_text("kubectl-run"));

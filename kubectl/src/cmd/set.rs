@@ -213,7 +213,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn settings() {
+    fn image_env_and_resources_are_set() {
         let mut spec = json!({"containers": [{"name": "c", "image": "a", "env": [{"name": "X", "value": "1"}]}]});
         images(&mut spec, &["c=b".into()]).unwrap();
         let settings = ["X-".to_owned(), "A=B=C".to_owned()];

@@ -53,8 +53,8 @@ fn parse(text: &str) -> Result<Change> {
             )),
         });
     }
-    if let Some(fault) = rkube_api::selector::qualified_name_fault(key) {
-        return Err(Error::msg(format!("invalid taint spec: {text}, {fault}")));
+    if let Some(error) = rkube_api::selector::qualified_name_error(key) {
+        return Err(Error::msg(format!("invalid taint spec: {text}, {error}")));
     }
     Ok(Change { key: key.into(), value: value.into(), effect: effect.into(), remove })
 }

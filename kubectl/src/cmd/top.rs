@@ -156,7 +156,7 @@ async fn nodes(ctx: &Context, args: &NodeArgs) -> Result<()> {
     }
     let nodes = ctx.http().await?.get("/api/v1/nodes").await?;
     let field = if args.show_capacity { "capacity" } else { "allocatable" };
-    let room: BTreeMap<&str, Usage> = list(&nodes["items"])
+    let totals: BTreeMap<&str, Usage> = list(&nodes["items"])
         .iter()
         .map(|n| (text(&n["metadata"]["name"]), Usage::of(&n["status"][field])))
         .collect();
@@ -171,13 +171,13 @@ async fn nodes(ctx: &Context, args: &NodeArgs) -> Result<()> {
         let share = |used: i64, all: i64| {
             if all > 0 { format!("{}%", used * 100 / all) } else { "<unknown>".into() }
         };
-        let room = room.get(name).copied().unwrap_or_default();
+        let total = totals.get(name).copied().unwrap_or_default();
         table.push_str(&format!(
             "{name}\t{}m\t{}\t{}Mi\t{}\n",
             usage.cpu,
-            share(usage.cpu, room.cpu),
+            share(usage.cpu, total.cpu),
             usage.memory / MEBI,
-            share(usage.memory, room.memory)
+            share(usage.memory, total.memory)
         ));
     }
     ctx.io.print(align(&table, TABLE));
@@ -296,12 +296,12 @@ mod tests {
     fn only_young_pods_have_no_metrics_yet() {
         let pod = json!({"metadata": {
             "namespace": "x", "name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"}});
-        let told = |now: &str| {
+        let error_at = |now: &str| {
             without_metrics(std::slice::from_ref(&pod), now.parse().unwrap()).to_string()
         };
-        assert_eq!(told("2026-01-01T00:02:00Z"), "error: metrics not available yet");
+        assert_eq!(error_at("2026-01-01T00:02:00Z"), "error: metrics not available yet");
         let late = "error: Metrics not available for pod x/a, age: 2m1.5s";
-        assert_eq!(told("2026-01-01T00:02:01.5Z"), late);
+        assert_eq!(error_at("2026-01-01T00:02:01.5Z"), late);
     }
 
     #[test]

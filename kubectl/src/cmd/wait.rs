@@ -215,7 +215,7 @@ pub async fn until(
 ) -> Result<Value> {
     let work = async {
         loop {
-            if let Some(object) = look(ctx, info, &holds).await? {
+            if let Some(object) = watch_once(ctx, info, &holds).await? {
                 return Ok(object);
             }
         }
@@ -226,7 +226,7 @@ pub async fn until(
     }
 }
 
-async fn look(
+async fn watch_once(
     ctx: &Context,
     info: &Info,
     holds: &impl Fn(&Value) -> bool,

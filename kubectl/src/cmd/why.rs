@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info, TargetFlags};
-use crate::why::ingress::Entrance;
+use crate::why::ingress::IngressEvidence;
 use crate::why::{Evidence, chain, gateway, pod};
 use rkube_api::gateway::{GROUP, parent_gateway};
 use rkube_api::ingress::{Annotations, identity};
@@ -45,12 +45,12 @@ pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
         }
         let Some((_, evidence)) = &mut gathered else { continue };
         if info.object["kind"] == "Ingress" || gateway::concerns(&info.object) {
-            evidence.entrance = entrance(ctx, &info.object).await?;
+            evidence.ingress = ingress_evidence(ctx, &info.object).await?;
             for name in identity::NAMESPACES.into_iter().filter(|_| !evidence.policies.is_empty()) {
                 let namespace =
                     named(ctx, &format!("/api/v1/namespaces/{name}")).await?.unwrap_or_default();
                 let labels = serde_json::from_value(namespace["metadata"]["labels"].clone());
-                evidence.entrance.namespaces.extend(labels.map(|labels| (name.to_owned(), labels)));
+                evidence.ingress.namespaces.extend(labels.map(|labels| (name.to_owned(), labels)));
             }
         }
         if i > 0 {
@@ -97,7 +97,7 @@ async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
 }
 
 /// Fetches the objects that an Ingress or a route depends on.
-async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
+async fn ingress_evidence(ctx: &Context, object: &Value) -> Result<IngressEvidence> {
     let namespace = escape(text(&object["metadata"]["namespace"]));
     let networking = "/apis/networking.k8s.io/v1";
     let mut services =
@@ -118,7 +118,7 @@ async fn entrance(ctx: &Context, object: &Value) -> Result<Entrance> {
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{}", escape(name));
         secrets.extend(named(ctx, &path).await?.map(|secret| (name.to_owned(), secret)));
     }
-    Ok(Entrance {
+    Ok(IngressEvidence {
         namespaces: BTreeMap::new(),
         services,
         slices: items(ctx, &slices).await?.unwrap_or_default(),
@@ -157,11 +157,11 @@ async fn missing(
     namespace: &str,
     objects: &[Value],
 ) -> Result<Vec<(String, String)>> {
-    let mut asked: Vec<(String, String)> = Vec::new();
+    let mut checked: Vec<(String, String)> = Vec::new();
     let mut missing = Vec::new();
     for waiting in objects.iter().filter(|o| o["kind"] == "Pod" && !pod::is_ready(o)) {
         for need in pod::needs(waiting) {
-            if asked.contains(&need) {
+            if checked.contains(&need) {
                 continue;
             }
             let path =
@@ -171,7 +171,7 @@ async fn missing(
                 Err(e @ Error::Unreachable(_)) => return Err(e),
                 _ => {}
             }
-            asked.push(need);
+            checked.push(need);
         }
     }
     Ok(missing)

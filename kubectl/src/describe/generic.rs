@@ -83,7 +83,7 @@ mod tests {
     use super::words;
 
     #[test]
-    fn names_in_words() {
+    fn field_names_are_split_into_words() {
         assert_eq!(words("leaseDurationSeconds"), "Lease Duration Seconds");
         assert_eq!(words("apiVersion"), "API Version");
         assert_eq!(words("uid"), "UID");

@@ -98,7 +98,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_as_kubectl_orders_them() {
+    fn rules_are_ordered_like_kubectl() {
         let rules = [
             json!({"verbs": ["get"], "nonResourceURLs": ["/api", "/api/*"]}),
             json!({"verbs": ["get", "list"], "apiGroups": ["", "apps"], "resources": ["b", "a"]}),

@@ -118,7 +118,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn ways_through_lists_and_missing_maps() {
+    fn visit_traverses_lists_and_creates_missing_maps() {
         let mut object = json!({"a": [{"b": 1}, {"b": 2}]});
         visit(&mut object, "a/b", false, &mut |v| *v = json!(v.as_i64().unwrap_or(0) * 10));
         visit(&mut object, "x/y\\/z", true, &mut |v| *v = json!("new"));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_its_own_makes_another_kind() {
+    fn cluster_scope_depends_on_the_group() {
         assert!(cluster_scoped("", "Node") && cluster_scoped("storage.k8s.io", "CSINode"));
         assert!(!cluster_scoped("longhorn.io", "Node") && !cluster_scoped("apps", "Deployment"));
     }

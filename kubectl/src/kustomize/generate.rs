@@ -10,8 +10,8 @@ use std::path::Path;
 pub fn run(k: &Kustomization, all: &mut Vec<Res>) -> Result<()> {
     for (field, kind) in [("configMapGenerator", "ConfigMap"), ("secretGenerator", "Secret")] {
         for spec in k.list(field) {
-            let made = generated(k, kind, spec)?;
-            add_generated(all, made, spec)?;
+            let resource = generated(k, kind, spec)?;
+            add_generated(all, resource, spec)?;
         }
     }
     Ok(())
@@ -130,33 +130,33 @@ fn unquoted(text: &str) -> &str {
 }
 
 /// Adds a generated object according to its `behavior`: create, replace or merge.
-fn add_generated(all: &mut Vec<Res>, made: Res, spec: &Value) -> Result<()> {
+fn add_generated(all: &mut Vec<Res>, generated_object: Res, spec: &Value) -> Result<()> {
     let namespace = spec["namespace"].as_str().unwrap_or("");
     let at = all.iter().position(|r| {
-        r.kind() == made.kind()
-            && r.has_name(made.name())
+        r.kind() == generated_object.kind()
+            && r.has_name(generated_object.name())
             && (namespace.is_empty() || r.has_namespace(namespace))
     });
     let behavior = spec["behavior"].as_str().unwrap_or("create");
     match (behavior, at) {
-        ("create" | "unspecified", None) => all.push(made),
+        ("create" | "unspecified", None) => all.push(generated_object),
         ("create" | "unspecified", Some(_)) => {
             return Err(format!(
                 "id {}/{} exists; behavior must be merge or replace",
-                made.kind(),
-                made.name()
+                generated_object.kind(),
+                generated_object.name()
             ));
         }
         ("merge" | "replace", None) => {
             return Err(format!(
                 "id {}/{} does not exist; cannot merge or replace",
-                made.kind(),
-                made.name()
+                generated_object.kind(),
+                generated_object.name()
             ));
         }
         ("replace", Some(at)) => {
             let metadata = all[at].object["metadata"].clone();
-            let mut object = made.object;
+            let mut object = generated_object.object;
             for field in ["labels", "annotations"] {
                 for (key, value) in metadata[field].as_object().into_iter().flatten() {
                     if object["metadata"][field][key].is_null() {
@@ -166,13 +166,13 @@ fn add_generated(all: &mut Vec<Res>, made: Res, spec: &Value) -> Result<()> {
             }
             keep_names(&mut object, &metadata);
             all[at].object = object;
-            all[at].hashed = made.hashed;
+            all[at].hashed = generated_object.hashed;
         }
         ("merge", Some(at)) => {
             let metadata = all[at].object["metadata"].clone();
-            merge(&mut all[at].object, made.object);
+            merge(&mut all[at].object, generated_object.object);
             keep_names(&mut all[at].object, &metadata);
-            all[at].hashed = made.hashed;
+            all[at].hashed = generated_object.hashed;
         }
         (other, _) => return Err(format!("unknown behavior: {other}")),
     }

@@ -39,7 +39,7 @@ pub const KNOWN: [&str; 27] = [
 /// A parsed kustomization and its directory.
 pub struct Kustomization {
     pub value: Value,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub restrictor: Restrictor,
 }
 
@@ -56,15 +56,15 @@ impl Kustomization {
 
     /// Reads a referenced file, subject to the load restrictor.
     pub fn read(&self, name: &str) -> Result<Vec<u8>> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         let real = path
             .canonicalize()
             .map_err(|e| format!("evalsymlink failure on '{}' : {}", path.display(), plain(&e)))?;
-        if self.restrictor == Restrictor::RootOnly && !real.starts_with(&self.folder) {
+        if self.restrictor == Restrictor::RootOnly && !real.starts_with(&self.dir) {
             return Err(format!(
                 "security; file '{}' is not in or below '{}'",
                 real.display(),
-                self.folder.display()
+                self.dir.display()
             ));
         }
         std::fs::read(&real).map_err(|e| format!("'{}': {}", real.display(), plain(&e)))

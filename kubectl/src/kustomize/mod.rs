@@ -40,25 +40,25 @@ pub enum Restrictor {
 /// # Errors
 ///
 /// Fails if the kustomization is invalid. The message names the file.
-pub fn build(folder: &Path) -> Result<Vec<Value>> {
-    build_with(folder, Restrictor::RootOnly, &mut Vec::new())
+pub fn build(dir: &Path) -> Result<Vec<Value>> {
+    build_with(dir, Restrictor::RootOnly, &mut Vec::new())
 }
 
 /// Like [`build`], with a custom restrictor. Adds a warning to `warnings` for each deprecated field.
 pub fn build_with(
-    folder: &Path,
+    dir: &Path,
     restrictor: Restrictor,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Value>> {
-    let shown = folder.display().to_string();
+    let shown = dir.display().to_string();
     if shown.contains("://") || shown.starts_with("github.com/") || shown.starts_with("git@") {
         return Err(format!(
             "{shown}: remote kustomizations are not fetched: clone the repository and specify the local \
              directory"
         ));
     }
-    let mut builder = Builder { restrictor, warnings, above: Vec::new() };
-    let layer = builder.layer(folder, Vec::new())?;
+    let mut builder = Builder { restrictor, warnings, ancestors: Vec::new() };
+    let layer = builder.layer(dir, Vec::new())?;
     let mut all = layer.resources;
     hash::add(&mut all)?;
     names::fix(&mut all);
@@ -83,21 +83,21 @@ struct Builder<'a> {
     restrictor: Restrictor,
     warnings: &'a mut Vec<String>,
     /// The directories that are being built, outermost first.
-    above: Vec<PathBuf>,
+    ancestors: Vec<PathBuf>,
 }
 
 impl Builder<'_> {
-    fn load(&mut self, folder: &Path) -> Result<Kustomization> {
-        let real = folder
+    fn load(&mut self, dir: &Path) -> Result<Kustomization> {
+        let real = dir
             .canonicalize()
-            .map_err(|_| format!("must build at directory: not a valid directory: evalsymlink failure on '{}' : lstat {}: no such file or directory", folder.display(), folder.display()))?;
+            .map_err(|_| format!("must build at directory: not a valid directory: evalsymlink failure on '{}' : lstat {}: no such file or directory", dir.display(), dir.display()))?;
         if !real.is_dir() {
             return Err(format!(
                 "must build at directory: '{}': file is not directory",
-                folder.display()
+                dir.display()
             ));
         }
-        if self.above.len() >= MAX_DEPTH || self.above.contains(&real) {
+        if self.ancestors.len() >= MAX_DEPTH || self.ancestors.contains(&real) {
             return Err(format!(
                 "cycle detected: candidate root '{}' contains visited root",
                 real.display()
@@ -126,7 +126,7 @@ impl Builder<'_> {
             .map_err(|e| format!("{}:{}:{}: {}", file.display(), e.line, e.column, e.message))?;
         let value = if value.is_null() { serde_json::json!({}) } else { value };
         self.check(file, &value)?;
-        Ok(Kustomization { value, folder: real, restrictor: self.restrictor })
+        Ok(Kustomization { value, dir: real, restrictor: self.restrictor })
     }
 
     fn check(&mut self, file: &Path, value: &Value) -> Result<()> {
@@ -180,10 +180,10 @@ impl Builder<'_> {
     }
 
     /// Builds the kustomization in `dir` from its own resources and the `given` ones.
-    fn layer(&mut self, folder: &Path, given: Vec<Res>) -> Result<Layer> {
-        let k = self.load(folder)?;
+    fn layer(&mut self, dir: &Path, given: Vec<Res>) -> Result<Layer> {
+        let k = self.load(dir)?;
         let component = k.text("kind") == "Component";
-        self.above.push(k.folder.clone());
+        self.ancestors.push(k.dir.clone());
         let mut all = given;
         for field in ["resources", "bases"] {
             for entry in k.list(field) {
@@ -193,17 +193,17 @@ impl Builder<'_> {
         }
         for entry in k.list("components") {
             let name = entry.as_str().unwrap_or("");
-            all = self.layer(&k.folder.join(name), all)?.resources;
+            all = self.layer(&k.dir.join(name), all)?.resources;
         }
-        let at = |e: String| format!("{}: {e}", k.folder.display());
+        let at = |e: String| format!("{}: {e}", k.dir.display());
         generate::run(&k, &mut all).map_err(at)?;
         patch::run(&k, &mut all).map_err(at)?;
         transform::run(&k, &mut all).map_err(at)?;
         images::run(&k, &mut all);
         transform::replicas(&k, &mut all).map_err(at)?;
         replace::run(&k, &mut all).map_err(at)?;
-        self.above.pop();
-        if all.is_empty() && !component && self.above.is_empty() {
+        self.ancestors.pop();
+        if all.is_empty() && !component && self.ancestors.is_empty() {
             return Err("kustomization.yaml is empty".into());
         }
         let sort = match k.value["sortOptions"]["order"].as_str() {
@@ -220,7 +220,7 @@ impl Builder<'_> {
                  specify the local file"
             ));
         }
-        let path = k.folder.join(name);
+        let path = k.dir.join(name);
         let new = if path.is_dir() {
             self.layer(&path, Vec::new())?.resources
         } else {

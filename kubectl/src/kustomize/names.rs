@@ -73,7 +73,7 @@ const REFERENCES: [(&str, &str, &str); 58] = [
 
 /// Updates all references to renamed objects.
 pub(super) fn fix(all: &mut [Res]) {
-    let targets: Vec<Res> = all.iter().filter(|r| !r.before.is_empty()).cloned().collect();
+    let targets: Vec<Res> = all.iter().filter(|r| !r.previous_names.is_empty()).cloned().collect();
     for res in all.iter_mut() {
         let kind = res.kind().to_owned();
         let namespace = res.namespace().to_owned();

@@ -12,7 +12,7 @@ pub struct Res {
     /// The object in its current state.
     pub object: Value,
     /// Its previous names and namespaces, oldest first.
-    pub before: Vec<(String, String)>,
+    pub previous_names: Vec<(String, String)>,
     /// Whether a content hash is appended to its name.
     pub hashed: bool,
 }
@@ -20,7 +20,7 @@ pub struct Res {
 impl Res {
     /// Wraps an object that was just read.
     pub fn new(object: Value) -> Self {
-        Res { object, before: Vec::new(), hashed: false }
+        Res { object, previous_names: Vec::new(), hashed: false }
     }
 
     /// `Deployment`
@@ -51,20 +51,20 @@ impl Res {
 
     /// Whether this is the current name or a previous one.
     pub fn has_name(&self, name: &str) -> bool {
-        self.name() == name || self.before.iter().any(|(n, _)| n == name)
+        self.name() == name || self.previous_names.iter().any(|(n, _)| n == name)
     }
 
     /// Whether this is the current namespace or a previous one. An empty namespace matches `default`.
     pub fn has_namespace(&self, namespace: &str) -> bool {
         let same = |own: &str| own == namespace || (own.is_empty() && namespace == "default");
-        same(self.namespace()) || self.before.iter().any(|(_, n)| same(n))
+        same(self.namespace()) || self.previous_names.iter().any(|(_, n)| same(n))
     }
 
     /// Records the current name and namespace as previous ones.
     pub fn record_name(&mut self) {
         let now = (self.name().to_owned(), self.namespace().to_owned());
-        if !self.before.contains(&now) {
-            self.before.push(now);
+        if !self.previous_names.contains(&now) {
+            self.previous_names.push(now);
         }
     }
 }
@@ -73,7 +73,7 @@ impl Res {
 pub fn objects(source: &str, text: &str) -> Result<Vec<Value>> {
     let wrong = |e: &YamlError| format!("{source}:{}:{}: {}", e.line, e.column, e.message);
     let documents = rkube_api::yaml::parse_documents(text).map_err(|e| wrong(&e))?;
-    if let Some(again) = documents.iter().find_map(|document| document.twice.first()) {
+    if let Some(again) = documents.iter().find_map(|document| document.duplicate_keys.first()) {
         return Err(wrong(again));
     }
     let mut all = Vec::new();

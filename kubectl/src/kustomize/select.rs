@@ -21,14 +21,14 @@ pub fn fits(res: &Res, target: &Value) -> Result<bool, String> {
         }
     }
     if let Some(wanted) = text("name") {
-        let mut own: Vec<&str> = res.before.iter().map(|(n, _)| n.as_str()).collect();
+        let mut own: Vec<&str> = res.previous_names.iter().map(|(n, _)| n.as_str()).collect();
         own.push(res.name());
         if !names(own, wanted)? {
             return Ok(false);
         }
     }
     if let Some(wanted) = text("namespace") {
-        let mut own: Vec<&str> = res.before.iter().map(|(_, n)| n.as_str()).collect();
+        let mut own: Vec<&str> = res.previous_names.iter().map(|(_, n)| n.as_str()).collect();
         own.push(res.namespace());
         if own.iter().all(|n| n.is_empty()) {
             own.push("default");

@@ -104,7 +104,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn columns_of_ones_own() {
+    fn renders_custom_columns_with_headers_once() {
         let columns = CustomColumns::parse("N:.metadata.name,R:{.spec.replicas}", true).unwrap();
         let objects = [
             json!({"metadata": {"name": "ssa"}, "spec": {"replicas": 2}}),

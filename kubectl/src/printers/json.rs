@@ -47,7 +47,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn as_go_prints_it() {
+    fn output_matches_go() {
         let value = json!({"b": "<&>", "a": [1, {}], "c": {}});
         assert_eq!(
             pretty(&value),

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_wants_to_see() {
+    fn options_select_the_columns() {
         let mut plain = TablePrinter::new(TableOptions::default());
         assert_eq!(plain.render(&table(), ""), "NAME   READY\nweb    0/3...\na      3\n");
         let mut all = TablePrinter::new(TableOptions {

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_have_three_spaces_and_no_tail() {
+    fn tables_have_three_spaces_of_padding_and_no_trailing_space() {
         assert_eq!(align("N\tR\nssa\t2\n", TABLE), "N     R\nssa   2\n");
         assert_eq!(
             align("NAME\tREADY\tAGE\nweb-1234\t0/3\t1s\n", TABLE),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_have_widths_of_their_own() {
+    fn each_block_is_aligned_separately() {
         let text = "Name:\tx\nLabels:\ta=b\n\tc=d\nHead\nT\tU\n";
         assert_eq!(align(text, DESCRIBE), "Name:    x\nLabels:  a=b\n         c=d\nHead\nT  U\n");
     }

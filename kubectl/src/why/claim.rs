@@ -88,7 +88,7 @@ fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
         (users, _) if waits => {
             let mut finding = Finding::new(format!("waits until {} is scheduled", names(users)));
             let short = evidence.nodes.iter().filter_map(|n| {
-                let short = short_of_room(claim, n, evidence)?;
+                let short = insufficient_capacity(claim, n, evidence)?;
                 Some(Finding::new(format!("node {}: {short}", text(&n["metadata"]["name"]))))
             });
             finding.below.extend(short);
@@ -116,7 +116,7 @@ fn on_node(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
     if volume.is_empty() {
         let making = selected_node(claim);
         if making.is_empty() {
-            return short_of_room(claim, node, evidence);
+            return insufficient_capacity(claim, node, evidence);
         }
         return (node["metadata"]["name"] != making)
             .then(|| format!("the volume of claim {name} is being provisioned on {making}"));
@@ -130,7 +130,7 @@ fn on_node(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
 
 /// Why a node lacks the local storage capacity for a claim. `None` if it has enough, or if the claim's class uses
 /// another provisioner.
-fn short_of_room(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
+fn insufficient_capacity(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
     if class(claim, evidence)?["provisioner"] != LOCAL_PROVISIONER {
         return None;
     }
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_claim_waits_for() {
+    fn unbound_claim_reports_what_it_waits_for() {
         let waits = |more: Value| {
             let claim = claim(more);
             explain(&claim, &evidence(&claim)).lines()[1..].join("\n")
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_room_are_named_with_the_numbers() {
+    fn nodes_without_capacity_are_listed_with_sizes() {
         let claim = claim(json!({}));
         let evidence = Evidence { objects: vec![user()], ..evidence(&claim) };
         assert_eq!(
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_elsewhere_speaks_against_a_node() {
+    fn volume_node_affinity_rules_out_other_nodes() {
         let claim = claim(json!({"spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}));
         let by_name = json!([{"key": "metadata.name", "operator": "In", "values": ["n2"]}]);
         let volume = json!({"metadata": {"name": "v"},

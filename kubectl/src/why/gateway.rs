@@ -29,23 +29,25 @@ fn gateway(object: &Value, evidence: &Evidence) -> Finding {
         (_, []) => "no address".to_owned(),
         (_, addresses) => format!("reachable at {}", addresses.join(", ")),
     };
-    let mut below = complaints(status);
+    let mut below = bad_conditions(status);
     below.extend(list(&status["listeners"]).iter().map(|listener| {
         let routes = number(&listener["attachedRoutes"]).try_into().unwrap_or(0);
         let text = format!("listener {}: {}", text(&listener["name"]), counted(routes, "route"));
-        Finding { text, below: complaints(listener) }
+        Finding { text, below: bad_conditions(listener) }
     }));
     below.extend(warnings(object, evidence));
     Finding { text: format!("{}: {state}", shown(object)), below }
 }
 
 fn route(object: &Value, evidence: &Evidence) -> Finding {
-    let (parents, told) = (list(&object["spec"]["parentRefs"]), list(&object["status"]["parents"]));
+    let (parents, statuses) =
+        (list(&object["spec"]["parentRefs"]), list(&object["status"]["parents"]));
     let accepts =
         |condition: &&Value| condition["type"] == "Accepted" && condition["status"] == "True";
-    let accepted = told.iter().flat_map(|entry| list(&entry["conditions"])).filter(accepts).count();
+    let accepted =
+        statuses.iter().flat_map(|entry| list(&entry["conditions"])).filter(accepts).count();
     let state = format!("accepted by {accepted} of {}", counted(parents.len(), "parent"));
-    let mut below: Vec<_> = told.iter().flat_map(complaints).collect();
+    let mut below: Vec<_> = statuses.iter().flat_map(bad_conditions).collect();
     below.dedup();
     below.extend(parents.iter().filter_map(|reference| parent(object, reference, evidence)));
     below.extend(backends(object, evidence));
@@ -54,7 +56,7 @@ fn route(object: &Value, evidence: &Evidence) -> Finding {
 
 fn parent(route: &Value, reference: &Value, evidence: &Evidence) -> Option<Finding> {
     let key = parent_gateway(reference, metadata_str(route, "namespace"))?;
-    Some(match evidence.entrance.gateways.get(&key)? {
+    Some(match evidence.ingress.gateways.get(&key)? {
         Value::Null => Finding::new(format!("gateway/{} does not exist in {}", key.1, key.0)),
         object => gateway(object, evidence),
     })
@@ -76,7 +78,7 @@ fn backends(route: &Value, evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// The conditions in a part of a status that report a problem, each message once.
-fn complaints(part: &Value) -> Vec<Finding> {
+fn bad_conditions(part: &Value) -> Vec<Finding> {
     let is_bad = |condition: &&Value| match text(&condition["type"]) {
         "Accepted" | "ResolvedRefs" | "Programmed" => condition["status"] == "False",
         "Conflicted" | "PartiallyInvalid" => condition["status"] == "True",

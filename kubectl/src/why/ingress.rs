@@ -19,7 +19,7 @@ use x509_parser::prelude::{GeneralName, X509Certificate};
 
 /// The objects needed to explain an Ingress or a route.
 #[derive(Default)]
-pub struct Entrance {
+pub struct IngressEvidence {
     /// The Services of the namespace.
     pub services: Vec<Value>,
     /// Their EndpointSlices.
@@ -39,7 +39,7 @@ pub struct Entrance {
 
 /// Explains where traffic is routed and what prevents it.
 pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
-    let entrance = &evidence.entrance;
+    let entrance = &evidence.ingress;
     let points = list(&object["status"]["loadBalancer"]["ingress"]).iter();
     let addresses =
         points.map(|p| if p["ip"].is_string() { text(&p["ip"]) } else { text(&p["hostname"]) });
@@ -61,13 +61,13 @@ pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     }
     finding.below.extend(backends(&ingress, evidence));
     finding.below.extend(certificates(&ingress, entrance));
-    finding.below.extend(taken(&ingress, &served));
+    finding.below.extend(conflicts(&ingress, &served));
     finding.below.extend(warnings(object, evidence));
     finding
 }
 
 /// Reports which controller serves the Ingress, if the nodes do not.
-fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
+fn class(ingress: &Ingress, entrance: &IngressEvidence) -> Option<Finding> {
     let classes = entrance.classes.as_ref()?;
     let named = |name: &str| classes.iter().find(|class| class["metadata"]["name"] == name);
     let text = match class_of(ingress).map(|name| (name, named(name))) {
@@ -89,17 +89,17 @@ fn class(ingress: &Ingress, entrance: &Entrance) -> Option<Finding> {
 
 /// Explains each backend Service port and its endpoints.
 fn backends(ingress: &Ingress, evidence: &Evidence) -> Vec<Finding> {
-    let mut ways: Vec<(&IngressBackend, String)> = Vec::new();
+    let mut targets: Vec<(&IngressBackend, String)> = Vec::new();
     for rule in rules(ingress) {
-        if !ways.iter().any(|(backend, _)| *backend == rule.backend) {
-            ways.push((rule.backend, format!("{}{}", rule.host, rule.path)));
+        if !targets.iter().any(|(backend, _)| *backend == rule.backend) {
+            targets.push((rule.backend, format!("{}{}", rule.host, rule.path)));
         }
     }
-    ways.into_iter().map(|(to, from)| backend(to, &from, evidence)).collect()
+    targets.into_iter().map(|(to, from)| backend(to, &from, evidence)).collect()
 }
 
 pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence) -> Finding {
-    let entrance = &evidence.entrance;
+    let entrance = &evidence.ingress;
     let Some(wanted) = &backend.service else {
         return Finding::new(format!("{from} has a resource backend, which the nodes can't serve"));
     };
@@ -122,20 +122,24 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
         Some(number) => p["port"] == number,
         None => word.is_some_and(|word| p["name"] == word),
     };
-    let asked = number.map_or_else(|| word.unwrap_or("").to_owned(), |number| number.to_string());
+    let requested =
+        number.map_or_else(|| word.unwrap_or("").to_owned(), |number| number.to_string());
     let Some(port) = ports.iter().find(fits) else {
         let has: Vec<String> =
             ports.iter().map(|p| format!("{} {}", p["port"], text(&p["name"]))).collect();
         let has = has.join(", ");
         return Finding::new(format!(
-            "service/{name} has no port {asked}, only {}",
+            "service/{name} has no port {requested}, only {}",
             has.trim_end()
         ));
     };
     let (ready, all) = endpoints(service, text(&port["name"]), &entrance.slices);
     let mut finding = Finding::new(match all {
-        0 => format!("service/{name} port {asked}: it has no endpoints"),
-        _ => format!("service/{name} port {asked}: {ready} of {} ready", counted(all, "endpoint")),
+        0 => format!("service/{name} port {requested}: it has no endpoints"),
+        _ => format!(
+            "service/{name} port {requested}: {ready} of {} ready",
+            counted(all, "endpoint")
+        ),
     });
     finding.below.extend(policy::of_proxy(service, port, evidence));
     if ready == 0 {
@@ -163,7 +167,7 @@ fn endpoints(service: &Value, port: &str, slices: &[Value]) -> (usize, usize) {
 }
 
 /// Reports problems with the Ingress's TLS certificates.
-fn certificates(ingress: &Ingress, entrance: &Entrance) -> Vec<Finding> {
+fn certificates(ingress: &Ingress, entrance: &IngressEvidence) -> Vec<Finding> {
     let mut findings = Vec::new();
     for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         let name = tls.secret_name.as_deref().unwrap_or("");
@@ -223,7 +227,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
 }
 
 /// The Ingresses that the nodes serve.
-fn served(entrance: &Entrance) -> Vec<Ingress> {
+fn served(entrance: &IngressEvidence) -> Vec<Ingress> {
     let read = |object: &Value| serde_json::from_value::<Ingress>(object.clone()).ok();
     let classes = entrance.classes.iter().flatten();
     let classes = classes.filter_map(|c| serde_json::from_value::<IngressClass>(c.clone()).ok());
@@ -256,7 +260,7 @@ fn annotations(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
 }
 
 /// The problems of the Secrets that access control needs.
-fn credentials(ingress: &Ingress, entrance: &Entrance) -> Vec<Finding> {
+fn credentials(ingress: &Ingress, entrance: &IngressEvidence) -> Vec<Finding> {
     let (options, mut findings) = (Annotations::of(ingress).options, Vec::new());
     let basic = &options.access.basic;
     for name in BTreeSet::from_iter(options.secrets()) {
@@ -305,10 +309,10 @@ fn lone_canary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
 }
 
 /// Reports the paths that older Ingresses already serve.
-fn taken(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
+fn conflicts(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     let mut lost = lost(served);
     let own = lost.remove(&name_of(ingress)).unwrap_or_default();
-    let tell = |lost: rkube_api::ingress::Lost| {
+    let to_finding = |lost: rkube_api::ingress::Lost| {
         let (namespace, name) = lost.to;
         let text = format!(
             "{}{} goes to ingress {namespace}/{name}, which is older",
@@ -316,7 +320,7 @@ fn taken(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
         );
         Finding::new(text)
     };
-    own.into_iter().map(tell).collect()
+    own.into_iter().map(to_finding).collect()
 }
 
 #[cfg(test)]
@@ -365,7 +369,7 @@ mod tests {
         };
         let secret =
             json!({"data": {"tls.crt": STANDARD.encode(certificate()), "tls.key": "eA=="}});
-        let entrance = Entrance {
+        let entrance = IngressEvidence {
             services: vec![
                 service("web", json!({})),
                 service("idle", json!({})),
@@ -386,11 +390,11 @@ mod tests {
             secrets: BTreeMap::from([("good".into(), secret), ("lost".into(), Value::Null)]),
             now: now.parse().unwrap(),
         };
-        Evidence { entrance, ..Evidence::default() }
+        Evidence { ingress: entrance, ..Evidence::default() }
     }
 
     #[test]
-    fn every_reason_is_named() {
+    fn backend_certificate_and_conflict_problems_are_reported() {
         let mut evidence = evidence("2026-01-01T00:00:00Z");
         let object = ingress("i", "2026-01-02T00:00:00Z");
         let wanted = "ingress.networking.k8s.io/i: reachable at 10.0.0.1
@@ -403,9 +407,12 @@ mod tests {
 ├─ secret/good is for a.example and not for b.example: browsers will reject the certificate that is served
 └─ secret/lost does not exist: browsers will reject the certificate that is served";
         assert_eq!(explain(&object, &evidence).lines().join("\n"), wanted);
-        evidence.entrance.ingresses.push(ingress("old", "2026-01-01T00:00:00Z"));
-        let told = explain(&object, &evidence).lines().join("\n");
-        assert!(told.contains("a.example/a/ goes to ingress shop/old, which is older"), "{told}");
+        evidence.ingress.ingresses.push(ingress("old", "2026-01-01T00:00:00Z"));
+        let output = explain(&object, &evidence).lines().join("\n");
+        assert!(
+            output.contains("a.example/a/ goes to ingress shop/old, which is older"),
+            "{output}"
+        );
     }
 
     #[test]
@@ -414,7 +421,7 @@ mod tests {
         let key = "nginx.ingress.kubernetes.io/auth-tls-secret";
         let mut blocked = ingress("mtls", "2026-01-03T00:00:00Z");
         blocked["metadata"]["annotations"] = json!({key: "other/ca"});
-        evidence.entrance.ingresses.push(blocked.clone());
+        evidence.ingress.ingresses.push(blocked.clone());
         let first_reason = |object: &Value| explain(object, &evidence).lines()[1].clone();
         assert!(first_reason(&blocked).contains(&format!("the access control of {key}")));
         let neighbour = first_reason(&ingress("i", "2026-01-02T00:00:00Z"));
@@ -427,7 +434,7 @@ mod tests {
     fn unusable_credentials_and_lone_canaries_are_reported() {
         let mut evidence = evidence("2026-06-01T00:00:00Z");
         let data = json!({"auth": STANDARD.encode("ann:$6$salt$x\nbob:{PLAIN}x")});
-        evidence.entrance.secrets.insert("users".into(), json!({"data": data}));
+        evidence.ingress.secrets.insert("users".into(), json!({"data": data}));
         let mut object = ingress("i", "2026-01-02T00:00:00Z");
         object["spec"]["rules"][0]["host"] = "new.example".into();
         for (name, value) in
@@ -447,26 +454,26 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_has_its_time_and_a_class_its_controller() {
+    fn certificate_validity_and_class_controller_are_checked() {
         let object = ingress("i", "2026-01-02T00:00:00Z");
-        let told = |evidence: &Evidence| explain(&object, evidence).lines().join("\n");
+        let output = |evidence: &Evidence| explain(&object, evidence).lines().join("\n");
         assert!(
-            told(&evidence("2031-01-01T00:00:00Z"))
+            output(&evidence("2031-01-01T00:00:00Z"))
                 .contains("secret/good expired at 2030-01-01T00:00:00Z")
         );
         assert!(
-            told(&evidence("2019-01-01T00:00:00Z"))
+            output(&evidence("2019-01-01T00:00:00Z"))
                 .contains("secret/good is not valid before 2020")
         );
         let mut other = evidence("2026-01-01T00:00:00Z");
-        other.entrance.classes = Some(Vec::new());
+        other.ingress.classes = Some(Vec::new());
         assert!(
-            told(&other).contains("its class rkube does not exist, so no controller serves it")
+            output(&other).contains("its class rkube does not exist, so no controller serves it")
         );
         let nginx = json!({"metadata": {"name": "rkube"}, "spec": {"controller": "k8s.io/nginx"}});
-        other.entrance.classes = Some(vec![nginx]);
+        other.ingress.classes = Some(vec![nginx]);
         assert!(
-            told(&other).contains("its class rkube is served by k8s.io/nginx, not by the nodes")
+            output(&other).contains("its class rkube is served by k8s.io/nginx, not by the nodes")
         );
     }
 }

@@ -35,7 +35,7 @@ pub struct Evidence {
     /// The network policies of the namespace.
     pub policies: Vec<Value>,
     /// Additional objects for an Ingress or a route.
-    pub entrance: ingress::Entrance,
+    pub ingress: ingress::IngressEvidence,
 }
 
 /// A sentence, with its details one level deeper.
@@ -249,7 +249,7 @@ fn complaints(object: &Value) -> Vec<Finding> {
 fn complaint(condition: &Value) -> Finding {
     let [kind, status, reason, message] =
         ["type", "status", "reason", "message"].map(|field| text(&condition[field]));
-    Finding::new(format!("condition {kind}={status} ({reason}): {message}{}", refusal(message)))
+    Finding::new(format!("condition {kind}={status} ({reason}): {message}{}", rejected_by(message)))
 }
 
 /// The usage of each resource of each quota.
@@ -265,7 +265,7 @@ fn full_quotas(evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// Names the component that rejected a request, based on the error message.
-fn refusal(message: &str) -> &'static str {
+fn rejected_by(message: &str) -> &'static str {
     if message.contains("exceeded quota") {
         " [rejected by a resource quota]"
     } else if message.contains("admission webhook") || message.contains("failed calling webhook") {
@@ -292,7 +292,7 @@ pub fn warnings(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     let about = |e: &&Value| {
         let o = &e["involvedObject"];
         e["type"] == "Warning"
-            && !service::is_told(e)
+            && !service::is_covered(e)
             && !ingress::is_about_annotations(e)
             && o["name"] == object["metadata"]["name"]
             && o["kind"] == object["kind"]
@@ -317,7 +317,7 @@ pub fn warnings(object: &Value, evidence: &Evidence) -> Vec<Finding> {
             "event {}{times}: {}{}",
             text(&e["reason"]),
             message.trim(),
-            refusal(message)
+            rejected_by(message)
         )));
     }
     findings
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_down_to_a_quota() {
+    fn deployment_chain_reports_exceeded_quota() {
         let ready = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1-a", "uid": "p", "ownerReferences": [{"uid": "rs"}]},
             "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
         let evidence = Evidence { objects: vec![set("d"), ready], ..Default::default() };
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_was_made() {
+    fn workload_without_dependents_points_to_its_controller() {
         let text = chain(&web(0), &Evidence::default()).lines().join("\n");
         assert!(
             text.ends_with("└─ nothing has been created for it yet: is its controller running?"),

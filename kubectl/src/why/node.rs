@@ -140,17 +140,17 @@ fn missing_resources(node: &Value, pod: &Value, placed: &[Value]) -> Vec<String>
     if !allocatable["pods"].is_null() && i64::try_from(others.len()).is_ok_and(|n| n >= slots) {
         out.push(format!("pods: all {slots} slots are in use"));
     }
-    for (name, asked) in requests(pod) {
+    for (name, requested) in requests(pod) {
         let used: i64 = others
             .iter()
             .map(|p| requests(p).get(&name).copied().unwrap_or(0))
             .fold(0, i64::saturating_add);
         let free = all(&name).saturating_sub(used).max(0);
-        if asked > free {
+        if requested > free {
             let show = |milli: i64| amount(&name, milli);
             out.push(format!(
                 "{name}: requests {}, {} of {} are free",
-                show(asked),
+                show(requested),
                 show(free),
                 show(all(&name))
             ));
@@ -186,7 +186,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_speaks_against_nodes() {
+    fn unschedulable_reasons_lists_every_unmet_requirement() {
         let node = json!({"metadata": {"name": "n", "labels": {"disk": "slow"}},
             "spec": {"unschedulable": true, "taints": [{"key": "gpu", "value": "yes", "effect": "NoSchedule"}]},
             "status": {"allocatable": {"cpu": "4", "memory": "1Gi", "pods": "1"}}});

@@ -36,7 +36,7 @@ pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
         finding.below.push(Finding::new(format!("finalizer {} blocks the deletion", text(first))));
     }
     let isolation = policy::isolation(pod, evidence);
-    let told = isolation.len();
+    let isolation_count = isolation.len();
     finding.below.extend(isolation);
     if ready {
         return finding;
@@ -56,7 +56,7 @@ pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
     finding.below.extend(containers(pod));
     finding.below.extend(gates(pod));
     finding.below.extend(warnings(pod, evidence));
-    if finding.below.len() == told {
+    if finding.below.len() == isolation_count {
         finding.below.push(Finding::new("no problem found so far: it may still be starting"));
     }
     finding
@@ -72,8 +72,8 @@ fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
             names.join(", ")
         ))];
     }
-    let said = condition(pod, "PodScheduled").filter(|c| c["status"] == "False");
-    let mut verdict = match said {
+    let unschedulable = condition(pod, "PodScheduled").filter(|c| c["status"] == "False");
+    let mut verdict = match unschedulable {
         Some(c) => {
             Finding::new(format!("not scheduled ({}): {}", text(&c["reason"]), text(&c["message"])))
         }
@@ -264,9 +264,9 @@ fn ended(t: &Value) -> String {
         out.push_str(&format!(" by signal {}", number(&t["signal"])));
     }
     for field in ["reason", "message"] {
-        let said = text(&t[field]).trim();
-        if !said.is_empty() && said != "Error" {
-            out.push_str(&format!(", {said}"));
+        let detail = text(&t[field]).trim();
+        if !detail.is_empty() && detail != "Error" {
+            out.push_str(&format!(", {detail}"));
         }
     }
     out
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_fit_nowhere() {
+    fn unschedulable_pod_lists_reasons_per_node() {
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
             "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]},
             "status": {"phase": "Pending", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes are available: 1 Insufficient cpu."}]}});
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_that_crash_pull_and_wait() {
+    fn crash_loops_pull_errors_and_failing_probes_are_reported() {
         let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p"},
             "spec": {"nodeName": "n", "volumes": [{"name": "v", "configMap": {"name": "conf"}},
                 {"name": "unused", "secret": {"secretName": "tls"}}], "containers": [

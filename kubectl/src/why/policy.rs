@@ -68,7 +68,7 @@ fn may_be_proxy(peer: &Value, policy: &Value, evidence: &Evidence) -> bool {
     };
     let pods = pods.unwrap_or_else(LabelSelector::everything);
     peer["ipBlock"].is_object()
-        || identity::is_selected(&pods, selects, &evidence.entrance.namespaces)
+        || identity::is_selected(&pods, selects, &evidence.ingress.namespaces)
 }
 
 /// Only numbers are compared, because a port can have a name on one side and a number on the other.
@@ -102,7 +102,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_is_told_who_isolates_it() {
+    fn isolation_lists_the_selecting_policies() {
         let policy = |name: &str, selector: Value, types: &[&str]| json!({"metadata": {"name": name}, "spec": {"podSelector": selector, "policyTypes": types}});
         let evidence = Evidence {
             policies: vec![
@@ -113,17 +113,17 @@ mod tests {
             ..Evidence::default()
         };
         let mut pod = json!({"metadata": {"labels": {"app": "web"}}, "spec": {}});
-        let told = |pod: &Value| {
+        let texts = |pod: &Value| {
             isolation(pod, &evidence).into_iter().map(|finding| finding.text).collect::<Vec<_>>()
         };
         assert_eq!(
-            told(&pod),
+            texts(&pod),
             [
                 "isolated for ingress: it receives only what the NetworkPolicies deny, web allow",
                 "isolated for egress: it sends only what NetworkPolicy deny allows",
             ]
         );
         pod["spec"]["hostNetwork"] = true.into();
-        assert!(told(&pod).is_empty());
+        assert!(texts(&pod).is_empty());
     }
 }

@@ -16,7 +16,7 @@ const TAKEN: &str = "PortTakenOnNode";
 const FREE: &str = "PortServedOnNode";
 
 /// Whether [`outside`] already covers an event.
-pub fn is_told(event: &Value) -> bool {
+pub fn is_covered(event: &Value) -> bool {
     let reason = text(&event["reason"]);
     event["involvedObject"]["kind"] == "Service"
         && (reason == TAKEN || reason == MOVED || CONDITIONS.contains(&reason))
@@ -39,7 +39,7 @@ pub fn outside(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     });
     let places: Vec<&str> = places.collect();
     let mut findings = vec![Finding::new(match places.is_empty() {
-        true => format!("no external address: {}", lacking(object)),
+        true => format!("no external address: {}", why_no_address(object)),
         false => format!("external: {} at {}", ports.join(", "), places.join(", ")),
     })];
     findings.extend(places.iter().filter_map(|ip| at_node(object, ip, evidence)).map(Finding::new));
@@ -47,7 +47,7 @@ pub fn outside(object: &Value, evidence: &Evidence) -> Vec<Finding> {
     findings
 }
 
-fn lacking(service: &Value) -> String {
+fn why_no_address(service: &Value) -> String {
     let conditions = list(&service["status"]["conditions"]);
     if let Some(condition) = conditions.iter().find(|c| c["type"] == CONDITION) {
         return text(&condition["message"]).into();
@@ -102,26 +102,26 @@ mod tests {
             "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}]}})
     }
 
-    fn told(service: &Value, events: Vec<Value>) -> Vec<String> {
+    fn texts(service: &Value, events: Vec<Value>) -> Vec<String> {
         let evidence = Evidence { events, ..Default::default() };
         outside(service, &evidence).into_iter().map(|finding| finding.text).collect()
     }
 
     #[test]
-    fn it_says_where_or_why_not() {
+    fn reports_external_addresses_or_why_there_are_none() {
         let served =
             service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}]}}));
-        assert_eq!(told(&served, vec![]), ["external: 80/TCP at 10.0.0.1, 10.0.0.2"]);
+        assert_eq!(texts(&served, vec![]), ["external: 80/TCP at 10.0.0.1, 10.0.0.2"]);
         let condition = json!({"type": CONDITION, "status": "False", "message": "it waits"});
         let waits = service(json!({"conditions": [condition]}));
-        assert_eq!(told(&waits, vec![]), ["no external address: it waits"]);
+        assert_eq!(texts(&waits, vec![]), ["no external address: it waits"]);
         let mut other = service(json!({}));
         other["spec"]["loadBalancerClass"] = "a.example/b".into();
-        assert!(told(&other, vec![])[0].ends_with("the class a.example/b has not assigned one"));
+        assert!(texts(&other, vec![])[0].ends_with("the class a.example/b has not assigned one"));
     }
 
     #[test]
-    fn it_says_which_node_has_the_address() {
+    fn reports_the_node_that_announces_the_address() {
         let event = |ip: &str, node: &str, minute: u8| {
             json!({"reason": MOVED, "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
                 "involvedObject": {"kind": "Service", "uid": "s"},
@@ -129,12 +129,12 @@ mod tests {
         };
         let service = service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}}));
         let moved = vec![event("10.0.0.7", "n2", 2), event("10.0.0.7", "n1", 1)];
-        assert_eq!(told(&service, moved)[1..], ["10.0.0.7 is now announced by node n2"]);
-        assert!(told(&service, vec![event("10.0.0.8", "n2", 2)])[1..].is_empty());
+        assert_eq!(texts(&service, moved)[1..], ["10.0.0.7 is now announced by node n2"]);
+        assert!(texts(&service, vec![event("10.0.0.8", "n2", 2)])[1..].is_empty());
     }
 
     #[test]
-    fn a_nodes_last_word_about_a_port_counts() {
+    fn latest_port_event_of_each_node_wins() {
         let event = |reason: &str, node: &str, minute: u8| {
             json!({"reason": reason, "type": "Warning", "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
                 "involvedObject": {"kind": "Service", "uid": "s"},
@@ -147,6 +147,6 @@ mod tests {
             event(TAKEN, "n2", 3),
             event(FREE, "n2", 1),
         ];
-        assert_eq!(told(&served, events)[1..], ["port 80/TCP of n2 is in use"]);
+        assert_eq!(texts(&served, events)[1..], ["port 80/TCP of n2 is in use"]);
     }
 }

@@ -71,11 +71,11 @@ impl Containerd {
             tasks::KillRequest { container_id: id.to_owned(), signal, ..Default::default() };
         let mut tasks = self.tasks.clone();
         let sent = tasks.kill(in_namespace(message, QUERY_TIMEOUT)).await;
-        gone_is_done(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
+        ignore_not_found(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
     }
 
     /// Waits until a container's init process has exited, or until `limit`.
-    async fn await_end(&self, id: &str, limit: Duration) {
+    async fn wait_for_exit(&self, id: &str, limit: Duration) {
         let message = tasks::WaitRequest { container_id: id.to_owned(), ..Default::default() };
         let mut tasks = self.tasks.clone();
         // Whatever the result, the stop call that follows handles what is left.
@@ -114,7 +114,7 @@ macro_rules! call {
             observe(stringify!($method), began.elapsed(), !matches!(response, Ok(Ok(_))));
         }
         match response {
-            Ok(answer) => answer
+            Ok(response) => response
                 .map(tonic::Response::into_inner)
                 .map_err(|status| CriError::from_status($name, $subject, &status)),
             Err(_) => Err(CriError::new(
@@ -128,7 +128,7 @@ macro_rules! call {
 }
 
 /// Treats NotFound as success, for stop and remove calls.
-pub(crate) fn gone_is_done<T>(result: Result<T>) -> Result<()> {
+pub(crate) fn ignore_not_found<T>(result: Result<T>) -> Result<()> {
     match result {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
@@ -166,8 +166,8 @@ pub(crate) fn configuration(info: &Map) -> serde_json::Value {
 
 fn systemd_cgroups(info: &Map) -> bool {
     let config = &configuration(info)["containerd"];
-    let usual = config["defaultRuntimeName"].as_str().unwrap_or_default();
-    config["runtimes"][usual]["options"]["SystemdCgroup"] == true
+    let default_name = config["defaultRuntimeName"].as_str().unwrap_or_default();
+    config["runtimes"][default_name]["options"]["SystemdCgroup"] == true
 }
 
 /// The sandbox image in the runtime's configuration.
@@ -215,16 +215,17 @@ impl Containerd {
     /// The `info` map of the runtime's verbose status.
     pub(crate) async fn runtime_info(&self) -> Result<Map> {
         let message = wire::StatusRequest { verbose: true };
-        let answer = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
-        Ok(answer.info)
+        let response = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
+        Ok(response.info)
     }
 
     /// The `info` map of an image's verbose status.
     pub(crate) async fn image_info(&self, image: &str) -> Result<Map> {
         let message = wire::ImageStatusRequest { image: Some(spec(image)), verbose: true };
-        let answer = call!(self.image, image_status, "ImageStatus", image, QUERY_TIMEOUT, message)?;
-        match answer.image {
-            Some(_) => Ok(answer.info),
+        let response =
+            call!(self.image, image_status, "ImageStatus", image, QUERY_TIMEOUT, message)?;
+        match response.image {
+            Some(_) => Ok(response.info),
             None => Err(CriError::new("ImageStatus", image, Code::NotFound, "no such image")),
         }
     }
@@ -234,15 +235,15 @@ impl Containerd {
 impl Runtime for Containerd {
     async fn version(&self) -> Result<Version> {
         let message = wire::VersionRequest::default();
-        let answer = call!(self.runtime, version, "Version", "", QUERY_TIMEOUT, message)?;
-        let version = answer.runtime_version.trim_start_matches('v').to_owned();
-        Ok(Version { name: answer.runtime_name, version })
+        let response = call!(self.runtime, version, "Version", "", QUERY_TIMEOUT, message)?;
+        let version = response.runtime_version.trim_start_matches('v').to_owned();
+        Ok(Version { name: response.runtime_name, version })
     }
 
     async fn status(&self) -> Result<RuntimeStatus> {
         let message = wire::StatusRequest::default();
-        let answer = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
-        let conditions = answer.status.unwrap_or_default().conditions;
+        let response = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
+        let conditions = response.status.unwrap_or_default().conditions;
         Ok(RuntimeStatus {
             runtime: readiness(&conditions, "RuntimeReady"),
             network: readiness(&conditions, "NetworkReady"),
@@ -251,8 +252,8 @@ impl Runtime for Containerd {
 
     async fn features(&self, handler: &str) -> Result<Features> {
         let message = wire::StatusRequest { verbose: true };
-        let answer = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
-        Ok(features(answer, handler))
+        let response = call!(self.runtime, status, "Status", "", QUERY_TIMEOUT, message)?;
+        Ok(features(response, handler))
     }
 
     async fn run_sandbox(&self, config: &PodSandboxConfig, handler: &str) -> Result<String> {
@@ -262,12 +263,12 @@ impl Runtime for Containerd {
             runtime_handler: handler.to_owned(),
         };
         call!(self.runtime, run_pod_sandbox, "RunPodSandbox", name, CHANGE_TIMEOUT, message)
-            .map(|answer| answer.pod_sandbox_id)
+            .map(|response| response.pod_sandbox_id)
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let message = wire::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        gone_is_done(call!(
+        ignore_not_found(call!(
             self.runtime,
             stop_pod_sandbox,
             "StopPodSandbox",
@@ -279,7 +280,7 @@ impl Runtime for Containerd {
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let message = wire::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        gone_is_done(call!(
+        ignore_not_found(call!(
             self.runtime,
             remove_pod_sandbox,
             "RemovePodSandbox",
@@ -300,9 +301,9 @@ impl Runtime for Containerd {
 
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>> {
         let message = wire::ListPodSandboxRequest::default();
-        let answer =
+        let response =
             call!(self.runtime, list_pod_sandbox, "ListPodSandbox", "", QUERY_TIMEOUT, message)?;
-        Ok(answer.items.into_iter().map(Sandbox::from).collect())
+        Ok(response.items.into_iter().map(Sandbox::from).collect())
     }
 
     async fn create_container(
@@ -318,7 +319,7 @@ impl Runtime for Containerd {
             sandbox_config: Some(sandbox_config.clone()),
         };
         call!(self.runtime, create_container, "CreateContainer", name, CHANGE_TIMEOUT, message)
-            .map(|answer| answer.container_id)
+            .map(|response| response.container_id)
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
@@ -345,18 +346,18 @@ impl Runtime for Containerd {
         let mut timeout = grace_seconds.max(0);
         if let Some(signal) = signal.filter(|_| timeout > 0) {
             self.signal(id, signal).await?;
-            self.await_end(id, seconds(timeout)).await;
+            self.wait_for_exit(id, seconds(timeout)).await;
             // A container that has not exited by now gets SIGKILL.
             timeout = 0;
         }
         let message = wire::StopContainerRequest { container_id: id.to_owned(), timeout };
         let limit = seconds(timeout) + CHANGE_TIMEOUT;
-        gone_is_done(call!(self.runtime, stop_container, "StopContainer", id, limit, message))
+        ignore_not_found(call!(self.runtime, stop_container, "StopContainer", id, limit, message))
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
         let message = wire::RemoveContainerRequest { container_id: id.to_owned() };
-        gone_is_done(call!(
+        ignore_not_found(call!(
             self.runtime,
             remove_container,
             "RemoveContainer",
@@ -376,9 +377,9 @@ impl Runtime for Containerd {
 
     async fn list_containers(&self) -> Result<Vec<Container>> {
         let message = wire::ListContainersRequest::default();
-        let answer =
+        let response =
             call!(self.runtime, list_containers, "ListContainers", "", QUERY_TIMEOUT, message)?;
-        Ok(answer.containers.into_iter().map(Container::from).collect())
+        Ok(response.containers.into_iter().map(Container::from).collect())
     }
 
     async fn reopen_log(&self, id: &str) -> Result<()> {
@@ -406,8 +407,12 @@ impl Runtime for Containerd {
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
         let limit = timeout + MARGIN;
-        let answer = call!(self.runtime, exec_sync, "ExecSync", id, limit, message)?;
-        Ok(ExecOutput { exit_code: answer.exit_code, stdout: answer.stdout, stderr: answer.stderr })
+        let response = call!(self.runtime, exec_sync, "ExecSync", id, limit, message)?;
+        Ok(ExecOutput {
+            exit_code: response.exit_code,
+            stdout: response.stdout,
+            stderr: response.stderr,
+        })
     }
 
     async fn exec_url(&self, options: &ExecOptions) -> Result<String> {
@@ -420,7 +425,7 @@ impl Runtime for Containerd {
             stderr: options.stderr,
         };
         call!(self.runtime, exec, "Exec", &options.container, QUERY_TIMEOUT, message)
-            .map(|answer| answer.url)
+            .map(|response| response.url)
     }
 
     async fn attach_url(&self, options: &AttachOptions) -> Result<String> {
@@ -432,33 +437,34 @@ impl Runtime for Containerd {
             stderr: options.stderr,
         };
         call!(self.runtime, attach, "Attach", &options.container, QUERY_TIMEOUT, message)
-            .map(|answer| answer.url)
+            .map(|response| response.url)
     }
 
     async fn port_forward_url(&self, sandbox: &str, ports: &[i32]) -> Result<String> {
         let message =
             wire::PortForwardRequest { pod_sandbox_id: sandbox.to_owned(), port: ports.to_vec() };
         call!(self.runtime, port_forward, "PortForward", sandbox, QUERY_TIMEOUT, message)
-            .map(|answer| answer.url)
+            .map(|response| response.url)
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
         let message = wire::ImageStatusRequest { image: Some(spec(image)), verbose: false };
-        let answer = call!(self.image, image_status, "ImageStatus", image, QUERY_TIMEOUT, message)?;
-        Ok(answer.image.map(Image::from))
+        let response =
+            call!(self.image, image_status, "ImageStatus", image, QUERY_TIMEOUT, message)?;
+        Ok(response.image.map(Image::from))
     }
 
     async fn pull_image(&self, image: &str, auth: Option<AuthConfig>) -> Result<String> {
         let message =
             wire::PullImageRequest { image: Some(spec(image)), auth, sandbox_config: None };
         call!(self.image, pull_image, "PullImage", image, PULL_TIMEOUT, message)
-            .map(|answer| answer.image_ref)
+            .map(|response| response.image_ref)
     }
 
     async fn list_images(&self) -> Result<Vec<Image>> {
         let message = wire::ListImagesRequest::default();
-        let answer = call!(self.image, list_images, "ListImages", "", QUERY_TIMEOUT, message)?;
-        let mut images: Vec<Image> = answer.images.into_iter().map(Image::from).collect();
+        let response = call!(self.image, list_images, "ListImages", "", QUERY_TIMEOUT, message)?;
+        let mut images: Vec<Image> = response.images.into_iter().map(Image::from).collect();
         // containerd before 1.7 pins no image, and no pod starts without the sandbox image.
         let own = sandbox_image(&self.runtime_info().await?);
         for image in &mut images {
@@ -469,11 +475,18 @@ impl Runtime for Containerd {
 
     async fn remove_image(&self, image: &str) -> Result<()> {
         let message = wire::RemoveImageRequest { image: Some(spec(image)) };
-        gone_is_done(call!(self.image, remove_image, "RemoveImage", image, CHANGE_TIMEOUT, message))
+        ignore_not_found(call!(
+            self.image,
+            remove_image,
+            "RemoveImage",
+            image,
+            CHANGE_TIMEOUT,
+            message
+        ))
     }
 
     async fn view_image(&self, image: &str, key: &str) -> Result<View> {
-        self.make_view(image, key).await
+        self.create_view(image, key).await
     }
 
     async fn remove_view(&self, key: &str) -> Result<()> {
@@ -482,9 +495,9 @@ impl Runtime for Containerd {
 
     async fn image_fs(&self) -> Result<Option<FsUsage>> {
         let message = wire::ImageFsInfoRequest::default();
-        let answer = call!(self.image, image_fs_info, "ImageFsInfo", "", QUERY_TIMEOUT, message)?;
+        let response = call!(self.image, image_fs_info, "ImageFsInfo", "", QUERY_TIMEOUT, message)?;
         let value = |v: Option<wire::UInt64Value>| v.map(|v| v.value).unwrap_or_default();
-        Ok(answer.image_filesystems.into_iter().next().map(|usage| FsUsage {
+        Ok(response.image_filesystems.into_iter().next().map(|usage| FsUsage {
             mountpoint: usage.fs_id.unwrap_or_default().mountpoint,
             used_bytes: value(usage.used_bytes),
             inodes_used: value(usage.inodes_used),
@@ -493,7 +506,7 @@ impl Runtime for Containerd {
 
     async fn stats(&self) -> Result<Vec<Stats>> {
         let message = wire::ListContainerStatsRequest::default();
-        let answer = call!(
+        let response = call!(
             self.runtime,
             list_container_stats,
             "ListContainerStats",
@@ -501,7 +514,7 @@ impl Runtime for Containerd {
             QUERY_TIMEOUT,
             message
         )?;
-        Ok(answer.stats.into_iter().map(Stats::from).collect())
+        Ok(response.stats.into_iter().map(Stats::from).collect())
     }
 
     async fn events(&self) -> Result<BoxStream<'static, Event>> {
@@ -531,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn only_first_processes_count_as_exits() {
+    fn only_init_processes_count_as_exits() {
         let exit =
             |id: &str| TaskExit { container_id: "c1".into(), id: id.into(), ..TaskExit::default() };
         let own = envelope("/tasks/exit", exit("c1").encode_to_vec());
@@ -544,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_tells_its_sandbox_image() {
+    fn sandbox_image_is_read_from_the_runtime_config() {
         let info = |text: &str| BTreeMap::from([("config".to_owned(), text.to_owned())]);
         let own = sandbox_image(&info(r#"{"sandboxImage": "a/pause:1", "x": 2}"#));
         assert_eq!(own.as_deref(), Some("a/pause:1"));
@@ -554,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_handler_says_who_makes_cgroups() {
+    fn cgroup_driver_is_that_of_the_default_handler() {
         let with = |usual: &str| {
             let config = serde_json::json!({"containerd": {"defaultRuntimeName": usual,
                 "runtimes": {"crun": {"options": {"SystemdCgroup": true}}, "runc": {}}}});
@@ -587,7 +600,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_on_the_socket_is_unavailable() {
+    async fn missing_socket_is_reported_as_unavailable() {
         let dir = tempfile::tempdir().unwrap();
         let runtime = Containerd::new(dir.path().join("none.sock").to_str().unwrap());
         assert_eq!(runtime.version().await.unwrap_err().code, Code::Unavailable);

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_connection_is_no_answer() {
+    fn broken_connection_and_uninitialized_server_are_unavailable() {
         let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         let code = |status| CriError::from_status("StopContainer", "c1", &status).code;
         assert_eq!(code(tonic::Status::from_error(Box::new(broken))), Code::Unavailable);

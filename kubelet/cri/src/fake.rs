@@ -19,7 +19,7 @@ use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
 /// More events than any test leaves unread.
-const EVENTS: usize = 1024;
+const EVENT_CAPACITY: usize = 1024;
 
 /// A mutating call, whether it succeeded or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,14 +78,14 @@ pub struct Script {
     /// The view returned for any image.
     pub view: View,
     /// Whether the runtime is unavailable.
-    pub is_away: bool,
+    pub is_down: bool,
 }
 
 #[derive(Default)]
 struct State {
     script: Script,
     calls: Vec<Call>,
-    asked: BTreeMap<&'static str, usize>,
+    call_counts: BTreeMap<&'static str, usize>,
     sandboxes: BTreeMap<String, Sandbox>,
     containers: BTreeMap<String, Container>,
     configs: BTreeMap<String, ContainerConfig>,
@@ -110,7 +110,7 @@ impl FakeRuntime {
     /// A runtime with nothing in it.
     pub fn new(script: Script) -> Self {
         let state = Mutex::new(State { script, ..State::default() });
-        Self { state, events: Mutex::new(broadcast::channel(EVENTS).0) }
+        Self { state, events: Mutex::new(broadcast::channel(EVENT_CAPACITY).0) }
     }
 
     /// Changes the script while it runs.
@@ -124,8 +124,8 @@ impl FakeRuntime {
     }
 
     /// How often an operation was called, by its CRI name, including calls while the runtime was down.
-    pub fn asked(&self, operation: &str) -> usize {
-        self.lock().asked.get(operation).copied().unwrap_or_default()
+    pub fn call_count(&self, operation: &str) -> usize {
+        self.lock().call_counts.get(operation).copied().unwrap_or_default()
     }
 
     /// The configuration that a container was created with.
@@ -145,37 +145,37 @@ impl FakeRuntime {
 
     /// Makes a running container exit.
     pub fn exit(&self, id: &str, code: i32, reason: &str) {
-        if self.exit_unheard(id, code, reason) {
-            self.tell_exit(id);
+        if self.exit_without_event(id, code, reason) {
+            self.send_exit_event(id);
         }
     }
 
     /// Makes a running container exit without an event. Returns false if it is not running.
-    pub fn exit_unheard(&self, id: &str, code: i32, reason: &str) -> bool {
+    pub fn exit_without_event(&self, id: &str, code: i32, reason: &str) -> bool {
         self.lock().end(id, code, reason)
     }
 
     /// Sends an exit event for a container or sandbox, regardless of its current status.
-    pub fn tell_exit(&self, id: &str) {
+    pub fn send_exit_event(&self, id: &str) {
         // It is not an error if there is no subscriber.
         let _ = self.listeners().send(Event::Exited { id: id.to_owned() });
     }
 
     /// Simulates a crash of the runtime: calls and streams fail, and containers keep running.
-    pub fn leave(&self) {
-        self.lock().script.is_away = true;
-        *self.listeners() = broadcast::channel(EVENTS).0;
+    pub fn go_down(&self) {
+        self.lock().script.is_down = true;
+        *self.listeners() = broadcast::channel(EVENT_CAPACITY).0;
     }
 
     /// Makes the runtime available again.
-    pub fn come_back(&self) {
-        self.lock().script.is_away = false;
+    pub fn come_up(&self) {
+        self.lock().script.is_down = false;
     }
 
     /// Kills a sandbox and all its containers, as when its shim is killed.
     pub fn kill_sandbox(&self, id: &str) {
         for ended in self.lock().end_sandbox(id) {
-            self.tell_exit(&ended);
+            self.send_exit_event(&ended);
         }
     }
 
@@ -188,7 +188,7 @@ impl FakeRuntime {
     }
 
     /// Returns once the runtime goes down.
-    async fn departure(&self) {
+    async fn wait_until_down(&self) {
         let mut events = self.listeners().subscribe();
         while !matches!(events.recv().await, Err(broadcast::error::RecvError::Closed)) {}
     }
@@ -198,10 +198,10 @@ impl FakeRuntime {
         if let Some(delay) = delay {
             tokio::select! {
                 () = tokio::time::sleep(delay) => {}
-                () = self.departure() => {}
+                () = self.wait_until_down() => {}
             }
         }
-        if self.lock().script.is_away {
+        if self.lock().script.is_down {
             return Err(CriError::new(operation, "", Code::Unavailable, "connection refused"));
         }
         failure.map_or(Ok(()), Err)
@@ -214,8 +214,8 @@ impl State {
         operation: &'static str,
         call: Option<Call>,
     ) -> (Option<Duration>, Option<CriError>) {
-        *self.asked.entry(operation).or_default() += 1;
-        if self.script.is_away {
+        *self.call_counts.entry(operation).or_default() += 1;
+        if self.script.is_down {
             return (None, None);
         }
         self.calls.extend(call);
@@ -553,7 +553,7 @@ mod tests {
     use crate::config::ContainerMetadata;
 
     #[tokio::test]
-    async fn a_scripted_exit_is_told_and_recorded() {
+    async fn scripted_exit_sends_an_event_and_calls_are_recorded() {
         let fake = FakeRuntime::default();
         fake.script(|script| {
             script.exits.insert("app".into(), 3);
@@ -581,20 +581,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_away_answers_nobody() {
+    async fn calls_and_streams_fail_while_the_runtime_is_down() {
         let fake = FakeRuntime::default();
         let mut events = fake.events().await.unwrap();
         let sandbox = fake.run_sandbox(&PodSandboxConfig::default(), "").await.unwrap();
-        fake.leave();
+        fake.go_down();
         assert_eq!(events.next().await, None);
         let code = fake.sandbox_status(&sandbox).await.map_err(|error| error.code);
         assert_eq!(code, Err(Code::Unavailable));
-        fake.come_back();
+        fake.come_up();
         assert!(fake.sandbox_status(&sandbox).await.unwrap().ready);
     }
 
     #[tokio::test]
-    async fn a_failure_is_used_up() {
+    async fn scripted_failure_applies_to_one_call() {
         let fake = FakeRuntime::default();
         let error = CriError::new("PullImage", "x", Code::Unavailable, "down");
         fake.script(|script| {

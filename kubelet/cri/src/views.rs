@@ -2,7 +2,7 @@
 //! version 2.1 on.
 
 use crate::containerd::{
-    CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, configuration, gone_is_done, in_namespace,
+    CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, configuration, ignore_not_found, in_namespace,
 };
 use crate::types::{Map, View};
 use crate::{Code, CriError, Result};
@@ -12,13 +12,13 @@ use rkube_proto::containerd::snapshots::{
 use serde_json::Value;
 
 /// containerd's default snapshotter.
-const USUAL: &str = "overlayfs";
+const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
 /// This label protects a snapshot from containerd's garbage collection.
-const KEPT: &str = "containerd.io/gc.root";
+const GC_ROOT_LABEL: &str = "containerd.io/gc.root";
 
 impl Containerd {
     /// Creates a view of an image's files, or returns the existing one.
-    pub(crate) async fn make_view(&self, image: &str, key: &str) -> Result<View> {
+    pub(crate) async fn create_view(&self, image: &str, key: &str) -> Result<View> {
         let chain = chain_id(&self.image_info(image).await?).ok_or_else(|| {
             let text = "the container runtime does not report the image's layers";
             CriError::new("ImageStatus", image, Code::Other, text)
@@ -28,7 +28,7 @@ impl Containerd {
             snapshotter: snapshotter.clone(),
             key: key.clone(),
             parent: chain,
-            labels: Map::from([(KEPT.to_owned(), "true".to_owned())]),
+            labels: Map::from([(GC_ROOT_LABEL.to_owned(), "true".to_owned())]),
         };
         let mut snapshots = self.snapshots.clone();
         let mounts = match snapshots.view(in_namespace(message, CHANGE_TIMEOUT)).await {
@@ -53,13 +53,13 @@ impl Containerd {
         let message = RemoveSnapshotRequest { snapshotter, key: key.to_owned() };
         let mut snapshots = self.snapshots.clone();
         let removed = snapshots.remove(in_namespace(message, CHANGE_TIMEOUT)).await;
-        gone_is_done(removed.map_err(|status| failed("Remove", key, &status)))
+        ignore_not_found(removed.map_err(|status| failed("Remove", key, &status)))
     }
 
     async fn snapshotter(&self) -> Result<String> {
         let config = configuration(&self.runtime_info().await?);
         let named = config["containerd"]["snapshotter"].as_str().filter(|name| !name.is_empty());
-        Ok(named.unwrap_or(USUAL).to_owned())
+        Ok(named.unwrap_or(DEFAULT_SNAPSHOTTER).to_owned())
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_runtime_tells_an_images_layers() {
+    fn chain_id_is_read_from_the_image_info() {
         let info = |text: &str| Map::from([("info".to_owned(), text.to_owned())]);
         let chain = chain_id(&info(r#"{"chainID": "sha256:ab", "imageSpec": {}}"#));
         assert_eq!(chain.as_deref(), Some("sha256:ab"));

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_our_own_names_have_a_number() {
+    async fn only_simulated_node_names_have_an_index() {
         let fleet = fleet(10);
         assert_eq!(fleet.index("hollow-0"), Some(0));
         assert_eq!(fleet.index("hollow-9"), Some(9));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_differ() {
+    async fn pod_and_node_addresses_are_distinct() {
         let fleet = fleet(1);
         assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 0, 0));
         assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 0, 1));

@@ -80,7 +80,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Fake {
         seen: Arc<Mutex<Vec<(String, Value)>>>,
-        news: Arc<Notify>,
+        request_seen: Arc<Notify>,
     }
 
     impl Fake {
@@ -88,12 +88,12 @@ mod tests {
             let fake = self.clone();
             let service = tower::service_fn(move |request: Request<Body>| {
                 let fake = fake.clone();
-                async move { Ok::<_, Infallible>(fake.answer(request).await) }
+                async move { Ok::<_, Infallible>(fake.respond(request).await) }
             });
             Client::new(service, "default")
         }
 
-        async fn answer(&self, request: Request<Body>) -> Response<Body> {
+        async fn respond(&self, request: Request<Body>) -> Response<Body> {
             let line = format!("{} {}", request.method(), request.uri());
             let post = request.method() == Method::POST;
             let body = request.into_body().collect_bytes().await.unwrap_or_default();
@@ -102,13 +102,13 @@ mod tests {
                 std::future::pending::<()>().await;
             }
             let taken = post && body["metadata"]["name"] == "hollow-1" && body["kind"] == "Node";
-            let answer = match line.starts_with("GET ") {
+            let payload = match line.starts_with("GET ") {
                 true => pods(),
                 false => json!({"metadata": {"uid": "node-uid"}}),
             };
             self.seen.lock().push((line, body));
-            self.news.notify_one();
-            let mut response = Response::new(Body::from(answer.to_string().into_bytes()));
+            self.request_seen.notify_one();
+            let mut response = Response::new(Body::from(payload.to_string().into_bytes()));
             if taken {
                 *response.status_mut() = StatusCode::CONFLICT;
             }
@@ -122,7 +122,7 @@ mod tests {
                     self.seen.lock().iter().find(|(l, _)| l == line).map(|(_, b)| b.clone());
                 match found {
                     Some(body) => return body,
-                    None => self.news.notified().await,
+                    None => self.request_seen.notified().await,
                 }
             }
         }
@@ -147,13 +147,13 @@ mod tests {
         let (fake, stop) = (Fake::default(), CancellationToken::new());
         let running = run(HollowConfig::new(2, "hollow-"), fake.client(), stop.clone());
         let (outcome, ()) = tokio::join!(running, async {
-            look(&fake).await;
+            check_requests(&fake).await;
             stop.cancel();
         });
         outcome.unwrap();
     }
 
-    async fn look(fake: &Fake) {
+    async fn check_requests(fake: &Fake) {
         let status = fake.body("PATCH /api/v1/nodes/hollow-1/status").await;
         assert_eq!(status["status"]["capacity"]["cpu"], "8");
         let lease = "PATCH /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/hollow-0";

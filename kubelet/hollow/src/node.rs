@@ -107,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_told_as_kubernetes_does() {
+    fn times_use_the_kubernetes_formats() {
         let time: Timestamp = "2026-11-21T10:00:00.5Z".parse().unwrap();
         assert_eq!(seconds(time), "2026-11-21T10:00:00Z");
         assert_eq!(microseconds(time), "2026-11-21T10:00:00.500000Z");
     }
 
     #[test]
-    fn a_node_is_ready_from_the_first() {
+    fn new_node_is_ready() {
         let node = node("hollow-3", 3, 10250, Timestamp::UNIX_EPOCH);
         let conditions = node["status"]["conditions"].as_array().unwrap();
         assert!(conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"));

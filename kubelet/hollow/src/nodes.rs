@@ -16,9 +16,9 @@ use tokio_stream::wrappers::IntervalStream;
 const NODES: &str = "/api/v1/nodes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// How often each lease is renewed.
-const RENEW_EVERY: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Real nodes do not wait for each other, and a server batches renewals.
-const RENEWALS_AT_ONCE: usize = 128;
+const MAX_CONCURRENT_RENEWALS: usize = 128;
 
 #[derive(Deserialize)]
 struct Identified {
@@ -75,11 +75,11 @@ pub async fn renew_leases(fleet: &Fleet) {
         return;
     }
     // Missed ticks are caught up: with many nodes they come faster than a busy process wakes.
-    let ticks = interval(RENEW_EVERY / nodes as u32);
+    let ticks = interval(RENEW_INTERVAL / nodes as u32);
     let failing = AtomicBool::new(false);
     IntervalStream::new(ticks)
         .enumerate()
-        .for_each_concurrent(RENEWALS_AT_ONCE, |(count, _)| {
+        .for_each_concurrent(MAX_CONCURRENT_RENEWALS, |(count, _)| {
             keep_alive(fleet, count % nodes, &failing)
         })
         .await;

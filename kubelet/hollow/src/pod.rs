@@ -42,7 +42,7 @@ pub enum Action {
     /// The pod is terminating: its containers stop instantly, so delete the object.
     Remove,
     /// No action.
-    Leave,
+    Ignore,
 }
 
 /// Decides what to do about a pod that is bound to a simulated node.
@@ -51,13 +51,13 @@ pub fn decide(pod: &Pod) -> Action {
     if metadata.deletion_timestamp.is_some() {
         // With a grace period of 0 it was deleted already and only waits for its finalizers.
         return match metadata.deletion_grace_period_seconds {
-            Some(0) => Action::Leave,
+            Some(0) => Action::Ignore,
             _ => Action::Remove,
         };
     }
     match pod.status.as_ref().map_or("", |status| &status.phase) {
         "" | "Pending" => Action::Report,
-        _ => Action::Leave,
+        _ => Action::Ignore,
     }
 }
 
@@ -141,16 +141,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_tells_what_to_do() {
+    fn action_follows_from_phase_and_deletion_state() {
         let ending = |grace: i64| json!({"deletionTimestamp": "2026-11-21T10:00:00Z", "deletionGracePeriodSeconds": grace});
         let cases = [
             (json!({"metadata": {}}), Action::Report),
             (json!({"metadata": {}, "status": {"phase": "Pending"}}), Action::Report),
-            (json!({"metadata": {}, "status": {"phase": "Running"}}), Action::Leave),
-            (json!({"metadata": {}, "status": {"phase": "Failed"}}), Action::Leave),
+            (json!({"metadata": {}, "status": {"phase": "Running"}}), Action::Ignore),
+            (json!({"metadata": {}, "status": {"phase": "Failed"}}), Action::Ignore),
             (json!({"metadata": ending(30), "status": {"phase": "Running"}}), Action::Remove),
             (json!({"metadata": ending(30), "status": {"phase": "Pending"}}), Action::Remove),
-            (json!({"metadata": ending(0), "status": {"phase": "Running"}}), Action::Leave),
+            (json!({"metadata": ending(0), "status": {"phase": "Running"}}), Action::Ignore),
         ];
         for (value, action) in cases {
             assert_eq!(decide(&pod(value.clone())), action, "{value}");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn work_that_ends_is_done() {
+    fn pod_succeeds_at_once_unless_restart_policy_is_always() {
         let host = Ipv4Addr::new(127, 1, 0, 1);
         for (policy, phase, ready) in
             [("Always", "Running", "True"), ("OnFailure", "Succeeded", "False")]

@@ -17,17 +17,17 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The number of pods that may wait for their request. A burst of bindings must not stall the watch, which the server
 /// would close; 64 thousand take about 20 MB.
-const QUEUE: usize = 1 << 16;
+const QUEUE_CAPACITY: usize = 1 << 16;
 type Queue = mpsc::Sender<(Pod, Action)>;
 
 /// Runs pods forever.
 pub async fn run(fleet: &Fleet) {
-    let (queue, work) = mpsc::channel(QUEUE);
-    let carry_out = ReceiverStream::new(work)
+    let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
+    let workers = ReceiverStream::new(work)
         .for_each_concurrent(fleet.config.parallel_requests, |(pod, action)| {
-            carry_out(fleet, pod, action)
+            execute(fleet, pod, action)
         });
-    tokio::join!(follow(fleet, queue), carry_out);
+    tokio::join!(follow(fleet, queue), workers);
 }
 
 /// Lists and watches forever.
@@ -49,14 +49,14 @@ async fn follow(fleet: &Fleet, queue: Queue) {
 
 async fn consider(fleet: &Fleet, queue: &Queue, pod: Pod) {
     let action = pod::decide(&pod);
-    if action != Action::Leave && fleet.index(&pod.spec.node_name).is_some() {
+    if action != Action::Ignore && fleet.index(&pod.spec.node_name).is_some() {
         // The receiver lives as long as this task.
         let _ = queue.send((pod, action)).await;
     }
 }
 
 /// Executes an action, retrying with back-off while the server cannot accept it.
-async fn carry_out(fleet: &Fleet, pod: Pod, action: Action) {
+async fn execute(fleet: &Fleet, pod: Pod, action: Action) {
     let mut backoff = Backoff::new(RECONNECT);
     while let Err(error) = attempt(fleet, &pod, action).await {
         match error.code() {
@@ -68,7 +68,7 @@ async fn carry_out(fleet: &Fleet, pod: Pod, action: Action) {
             }
             _ => tracing::debug!(%error, "failed to update pod, will retry"),
         }
-        tokio::time::sleep(backoff.pause(rand::random())).await;
+        tokio::time::sleep(backoff.next_delay(rand::random())).await;
     }
 }
 
@@ -78,7 +78,7 @@ async fn attempt(fleet: &Fleet, pod: &Pod, action: Action) -> Result<(), HollowE
     let path = format!("/api/v1/namespaces/{namespace}/pods/{}", pod.name_any());
     let client = &fleet.client;
     match action {
-        Action::Leave => Ok(()),
+        Action::Ignore => Ok(()),
         Action::Remove => {
             let options = Content::Json(pod::removal(uid));
             send(client, Method::DELETE, &path, options).await.map(drop)

@@ -11,7 +11,7 @@ use thiserror::Error;
 pub enum HollowError {
     /// The API server rejected the request.
     #[error("{method} {path}: {message} ({code})")]
-    Refused {
+    Rejected {
         /// The request's method.
         method: Method,
         /// The request's path.
@@ -26,7 +26,7 @@ pub enum HollowError {
     Listen(#[source] std::io::Error),
     /// There was no response.
     #[error("{method} {path}: {source}")]
-    Unanswered {
+    NoResponse {
         /// The request's method.
         method: Method,
         /// The request's path.
@@ -41,8 +41,8 @@ impl HollowError {
     /// The response's status code, if there was a response.
     pub fn code(&self) -> Option<StatusCode> {
         match self {
-            HollowError::Refused { code, .. } => Some(*code),
-            HollowError::Listen(_) | HollowError::Unanswered { .. } => None,
+            HollowError::Rejected { code, .. } => Some(*code),
+            HollowError::Listen(_) | HollowError::NoResponse { .. } => None,
         }
     }
 }
@@ -82,7 +82,7 @@ pub async fn send(
     path: &str,
     content: Content,
 ) -> Result<Vec<u8>, HollowError> {
-    let unanswered = |source: kube::Error| HollowError::Unanswered {
+    let no_response = |source: kube::Error| HollowError::NoResponse {
         method: method.clone(),
         path: path.into(),
         source: Box::new(source),
@@ -94,13 +94,13 @@ pub async fn send(
         .header(http::header::CONTENT_TYPE, content.media_type())
         .body(Body::from(content.bytes()))
         .map_err(kube::Error::HttpError);
-    let answer = client.send(request.map_err(unanswered)?).await.map_err(unanswered)?;
-    let code = answer.status();
-    let body = answer.into_body().collect_bytes().await.map_err(unanswered)?;
+    let response = client.send(request.map_err(no_response)?).await.map_err(no_response)?;
+    let code = response.status();
+    let body = response.into_body().collect_bytes().await.map_err(no_response)?;
     if code.is_success() {
         return Ok(body.into());
     }
-    Err(HollowError::Refused { method, path: path.into(), code, message: message(&body) })
+    Err(HollowError::Rejected { method, path: path.into(), code, message: message(&body) })
 }
 
 fn message(body: &[u8]) -> String {

@@ -27,14 +27,14 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_stream::wrappers::TcpListenerStream;
 
 /// Requests are short and few.
-const CONNECTIONS: usize = 64;
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_CONNECTIONS: usize = 64;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Certificates = Mutex<HashMap<usize, Arc<OnceCell<Arc<ServerConfig>>>>>;
 
 /// The body of a `PUT` request.
 #[derive(Deserialize)]
-struct Wanted {
+struct VolumeRequest {
     bytes: u64,
 }
 
@@ -44,7 +44,7 @@ pub fn listen() -> Result<TcpListener, HollowError> {
         let socket = TcpSocket::new_v4()?;
         socket.bind_device(Some(b"lo"))?;
         socket.bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))?;
-        socket.listen(CONNECTIONS as u32)
+        socket.listen(MAX_CONNECTIONS as u32)
     };
     listen().map_err(HollowError::Listen)
 }
@@ -54,8 +54,9 @@ pub async fn run(fleet: &Fleet, listener: TcpListener) {
     let certificates = Certificates::default();
     TcpListenerStream::new(listener)
         .filter_map(async |stream| stream.ok())
-        .for_each_concurrent(CONNECTIONS, async |stream| {
-            let served = tokio::time::timeout(PATIENCE, serve(fleet, &certificates, stream)).await;
+        .for_each_concurrent(MAX_CONNECTIONS, async |stream| {
+            let served =
+                tokio::time::timeout(CONNECTION_TIMEOUT, serve(fleet, &certificates, stream)).await;
             if let Ok(Err(error)) = served {
                 tracing::warn!(error, "failed to serve a request to a simulated node");
             }
@@ -68,30 +69,31 @@ async fn serve(
     certificates: &Certificates,
     stream: TcpStream,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let greeting = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-    let name = greeting.client_hello().server_name().unwrap_or_default().to_owned();
+    let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    let name = handshake.client_hello().server_name().unwrap_or_default().to_owned();
     let index = fleet.index(&name).ok_or_else(|| format!("{name:?} is not a simulated node"))?;
     let cell = certificates.lock().entry(index).or_default().clone();
     let config = cell.get_or_try_init(|| certificate::obtain(&fleet.client, &name)).await?;
-    let stream = greeting.into_stream(config.clone()).await?;
+    let stream = handshake.into_stream(config.clone()).await?;
     let service =
-        service_fn(async |request| Ok::<_, Infallible>(answer(fleet, index, request).await));
+        service_fn(async |request| Ok::<_, Infallible>(handle(fleet, index, request).await));
     let server = hyper::server::conn::http1::Builder::new();
     Ok(server.serve_connection(TokioIo::new(stream), service).await?)
 }
 
-async fn answer(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn handle(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let Some(name) = path.strip_prefix("/volumes/").filter(|name| !name.contains('/')) else {
-        return say(StatusCode::NOT_FOUND, "a simulated node serves only /volumes/\n");
+        return text_response(StatusCode::NOT_FOUND, "a simulated node serves only /volumes/\n");
     };
     let (status, text) = match method {
         Method::PUT => {
             let body =
                 Limited::new(request.into_body(), 4096).collect().await.map(|b| b.to_bytes());
-            let wanted = body.ok().and_then(|body| serde_json::from_slice::<Wanted>(&body).ok());
+            let wanted =
+                body.ok().and_then(|body| serde_json::from_slice::<VolumeRequest>(&body).ok());
             let Some(wanted) = wanted else {
-                return say(StatusCode::BAD_REQUEST, "the body must be {\"bytes\": N}\n");
+                return text_response(StatusCode::BAD_REQUEST, "the body must be {\"bytes\": N}\n");
             };
             match fleet.with_volumes(index, |volumes| volumes.put(name, wanted.bytes)) {
                 Ok(bytes) => {
@@ -106,24 +108,29 @@ async fn answer(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Resp
             fleet.with_volumes(index, |volumes| volumes.remove(name));
             (StatusCode::OK, String::new())
         }
-        _ => return say(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use PUT or DELETE\n"),
+        _ => {
+            return text_response(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "method not allowed; use PUT or DELETE\n",
+            );
+        }
     };
     if status == StatusCode::OK
-        && let Err(error) = tell(fleet, index).await
+        && let Err(error) = report_free_bytes(fleet, index).await
     {
         tracing::warn!(%error, "failed to report the free volume capacity of a simulated node");
     }
-    say(status, text)
+    text_response(status, text)
 }
 
 /// Updates the node's annotation with its free volume capacity.
-async fn tell(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
+async fn report_free_bytes(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
     let path = format!("/api/v1/nodes/{}", fleet.name(index));
     let change = json!({"metadata": {"annotations": fleet.annotations(index)}});
     send(&fleet.client, Method::PATCH, &path, Content::Merge(change)).await.map(drop)
 }
 
-fn say(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
+fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
     response

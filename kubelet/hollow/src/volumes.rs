@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_promised_than_there_is() {
+    fn allocations_never_exceed_the_disk() {
         let mut volumes = Volumes::default();
         assert_eq!(volumes.put("a", 60 << 30), Ok(60 << 30));
         assert_eq!(volumes.put("a", 1), Ok(60 << 30), "a volume never shrinks");

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 
 /// How long a client may stall in the middle of a request body. HTTP/2 streams have no such limit, because they do not
 /// occupy a whole connection.
-const SILENCE: Duration = Duration::from_secs(60);
+const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -27,13 +27,13 @@ pub struct Upload {
     /// Boxed only for mirrors and annotations.
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
     is_timed: bool,
-    silence: Option<Pin<Box<Sleep>>>,
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Upload {
     pub fn new(body: Incoming, is_timed: bool) -> Self {
         let body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
-        Upload { body, is_timed, silence: None }
+        Upload { body, is_timed, idle_timer: None }
     }
 
     /// A copy that receives the data as this body is read.
@@ -50,7 +50,7 @@ impl Upload {
     }
 
     pub fn none() -> Self {
-        Upload { body: None, is_timed: false, silence: None }
+        Upload { body: None, is_timed: false, idle_timer: None }
     }
 }
 
@@ -65,14 +65,16 @@ impl Body for Upload {
         let upload = &mut *self;
         let Some(body) = &mut upload.body else { return Poll::Ready(None) };
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
-            upload.silence = None;
+            upload.idle_timer = None;
             return Poll::Ready(frame);
         }
         if !upload.is_timed {
             return Poll::Pending;
         }
-        let silence = upload.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(SILENCE)));
-        ready!(silence.as_mut().poll(cx));
+        let timer = upload
+            .idle_timer
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_IDLE_TIMEOUT)));
+        ready!(timer.as_mut().poll(cx));
         Poll::Ready(Some(Err("timed out reading the request body from the client".into())))
     }
 
@@ -86,11 +88,11 @@ impl Body for Upload {
 }
 
 /// A response body.
-pub enum Answer {
+pub enum ResponseBody {
     /// A body that is completely in memory.
     Whole(Option<Bytes>),
     /// The backend's body. Once it is fully read, the connection can take another request.
-    Passed {
+    Streamed {
         body: Incoming,
         lease: Option<Lease>,
         has_ended: bool,
@@ -100,17 +102,17 @@ pub enum Answer {
     Boxed(UnsyncBoxBody<Bytes, AnyError>),
 }
 
-impl Answer {
+impl ResponseBody {
     /// Aborts the body if it has not ended by the deadline.
     pub fn until(mut self, end: Instant) -> Self {
-        if let Answer::Passed { deadline, .. } = &mut self {
+        if let ResponseBody::Streamed { deadline, .. } = &mut self {
             *deadline = Some(Box::pin(tokio::time::sleep_until(end)));
         }
         self
     }
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = AnyError;
 
@@ -119,9 +121,9 @@ impl Body for Answer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
-            Answer::Whole(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Answer::Boxed(body) => Pin::new(body).poll_frame(cx),
-            Answer::Passed { body, has_ended, deadline, .. } => {
+            ResponseBody::Whole(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            ResponseBody::Boxed(body) => Pin::new(body).poll_frame(cx),
+            ResponseBody::Streamed { body, has_ended, deadline, .. } => {
                 if deadline.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
                     return Poll::Ready(Some(Err("timed out reading the response body".into())));
                 }
@@ -134,30 +136,30 @@ impl Body for Answer {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Answer::Whole(text) => text.is_none(),
-            Answer::Passed { body, .. } => body.is_end_stream(),
-            Answer::Boxed(body) => body.is_end_stream(),
+            ResponseBody::Whole(text) => text.is_none(),
+            ResponseBody::Streamed { body, .. } => body.is_end_stream(),
+            ResponseBody::Boxed(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::Whole(text) => {
+            ResponseBody::Whole(text) => {
                 SizeHint::with_exact(text.as_ref().map_or(0, |t| t.len() as u64))
             }
-            Answer::Passed { body, .. } => body.size_hint(),
-            Answer::Boxed(body) => body.size_hint(),
+            ResponseBody::Streamed { body, .. } => body.size_hint(),
+            ResponseBody::Boxed(body) => body.size_hint(),
         }
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
-        if let Answer::Passed { body, lease, has_ended, .. } = self
+        if let ResponseBody::Streamed { body, lease, has_ended, .. } = self
             && (*has_ended || body.is_end_stream())
             && let Some(lease) = lease.take()
         {
-            lease.end();
+            lease.release();
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::body::Upload;
 use crate::headers::{for_http1, for_http2};
-use crate::pool::Place;
+use crate::pool::PoolKey;
 use crate::upstream::is_elsewhere;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -10,7 +10,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
 use rkube_net::policy::kernel::PROXY_MARK;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use rkube_process::tcp;
 use rkube_transport::tls::{self, Verifier};
 use rustls::ClientConfig;
@@ -34,9 +34,9 @@ const MAX_RESPONSE_HEADERS: usize = 1000;
 /// The sending half of a connection.
 pub enum Sender {
     /// One request at a time.
-    One(http1::SendRequest<Upload>),
+    Http1(http1::SendRequest<Upload>),
     /// Multiplexed requests.
-    Many(http2::SendRequest<Upload>),
+    Http2(http2::SendRequest<Upload>),
 }
 
 /// Why a request failed, with the request itself if none of it was sent.
@@ -49,11 +49,11 @@ impl Sender {
     ) -> std::result::Result<Response<Incoming>, Unsent> {
         let (mut head, body) = request.into_parts();
         let sent = match self {
-            Sender::One(sender) => {
+            Sender::Http1(sender) => {
                 for_http1(&mut head);
                 sender.try_send_request(Request::from_parts(head, body)).await
             }
-            Sender::Many(sender) => {
+            Sender::Http2(sender) => {
                 for_http2(&mut head);
                 sender.try_send_request(Request::from_parts(head, body)).await
             }
@@ -64,7 +64,7 @@ impl Sender {
 
 /// Connects to an endpoint.
 pub async fn connect(
-    Place { endpoint: address, speech, is_bulk }: Place,
+    PoolKey { endpoint: address, app_protocol, is_bulk }: PoolKey,
     source: Option<IpAddr>,
     tls: &Arc<ClientConfig>,
     timeout: Duration,
@@ -74,18 +74,18 @@ pub async fn connect(
         if !is_bulk {
             setsockopt(&stream, sockopt::TcpUserTimeout, &USER_TIMEOUT_MILLIS)?;
         }
-        let protocols: &[&str] = match speech {
-            Speech::Plain => return one_by_one(stream).await,
-            Speech::Http2 => return many(stream).await,
-            Speech::Tls => &["h2", "http/1.1"],
-            Speech::TlsHttp1 => &["http/1.1"],
+        let protocols: &[&str] = match app_protocol {
+            AppProtocol::Plain => return handshake_http1(stream).await,
+            AppProtocol::Http2 => return handshake_http2(stream).await,
+            AppProtocol::Tls => &["h2", "http/1.1"],
+            AppProtocol::TlsHttp1 => &["http/1.1"],
         };
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let (connector, name) = (TlsConnector::from(tls.clone()), ServerName::from(address.ip()));
         let stream = connector.with_alpn(protocols).connect(name, stream).await?;
         match stream.get_ref().1.alpn_protocol() {
-            Some(b"h2") => many(stream).await,
-            _ => one_by_one(stream).await,
+            Some(b"h2") => handshake_http2(stream).await,
+            _ => handshake_http1(stream).await,
         }
     };
     tokio::time::timeout(timeout, handshake).await?
@@ -104,10 +104,10 @@ pub async fn connect_by_name(host: &str, port: u16, is_secure: bool) -> Result<S
         }
     }
     if !is_secure {
-        return one_by_one(stream?).await;
+        return handshake_http1(stream?).await;
     }
     let name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
-    one_by_one(TlsConnector::from(TLS.clone()).connect(name, stream?).await?).await
+    handshake_http1(TlsConnector::from(TLS.clone()).connect(name, stream?).await?).await
 }
 
 /// Opens a TCP connection, from `source` if the endpoint is a pod.
@@ -128,7 +128,7 @@ pub async fn open(
     Ok(stream)
 }
 
-async fn one_by_one<S>(stream: S) -> Result<Sender>
+async fn handshake_http1<S>(stream: S) -> Result<Sender>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -139,10 +139,10 @@ where
     let (sender, connection) = handshake.map_err(Error::other)?;
     // A connection error is reported to the request that is waiting for a response.
     tokio::spawn(connection.with_upgrades());
-    Ok(Sender::One(sender))
+    Ok(Sender::Http1(sender))
 }
 
-async fn many<S>(stream: S) -> Result<Sender>
+async fn handshake_http2<S>(stream: S) -> Result<Sender>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -151,5 +151,5 @@ where
     let handshake = builder.handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(Error::other)?;
     tokio::spawn(connection);
-    Ok(Sender::Many(sender))
+    Ok(Sender::Http2(sender))
 }

@@ -1,9 +1,9 @@
 //! Forwards one request to an endpoint, and retries on another endpoint when that is safe.
 
-use crate::body::{Answer, Upload};
+use crate::body::{ResponseBody, Upload};
 use crate::connect::{CONNECT_TIMEOUT, connect, open};
 use crate::headers::is_idempotent;
-use crate::pool::{Lease, Place, Pool};
+use crate::pool::{Lease, Pool, PoolKey};
 use crate::routing::Running;
 use http::Request;
 use http::header::UPGRADE;
@@ -11,7 +11,7 @@ use http::response::Response;
 use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 use std::io;
@@ -22,19 +22,19 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// How many times a request is sent at most.
-const TRIES: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 /// A response up to this length is buffered before the client gets any of it, so that the request can be retried if the
 /// endpoint fails midway.
-const SHORT: u64 = 64 << 10;
+const MAX_BUFFERED_RESPONSE: u64 = 64 << 10;
 
 /// The size of a request body that fits into the receive buffer of any endpoint, in bytes.
 const MAX_SMALL_BODY: u64 = 16 << 10;
 
 /// Why there is no response.
 #[derive(Debug)]
-pub enum Failure {
+pub enum ForwardError {
     /// The Service has no endpoint.
-    Nobody,
+    NoEndpoints,
     /// Every endpoint that was tried was unreachable or closed the connection.
     Unreachable(String),
     /// An endpoint received the request, and the connection broke.
@@ -62,34 +62,34 @@ pub async fn forward(
     running: &Running,
     delivery: &mut Delivery,
     mut request: Request<Upload>,
-) -> Result<Response<Answer>, Failure> {
+) -> Result<Response<ResponseBody>, ForwardError> {
     let mut failed: Vec<SocketAddr> = Vec::new();
-    let mut why = Failure::Nobody;
+    let mut why = ForwardError::NoEndpoints;
     let preferred = delivery.endpoint.take().filter(|endpoint| !pool.avoids(endpoint));
     let timeout = delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
     let is_upgrade = request.headers().contains_key(UPGRADE);
     let is_bulk =
         is_upgrade || request.body().size_hint().upper().is_none_or(|size| size > MAX_SMALL_BODY);
-    let speech = match running.upstream.speech {
+    let app_protocol = match running.upstream.app_protocol {
         // HTTP/2 has no `Upgrade`.
-        Speech::Tls if is_upgrade => Speech::TlsHttp1,
-        speech => speech,
+        AppProtocol::Tls if is_upgrade => AppProtocol::TlsHttp1,
+        other => other,
     };
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
         let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
-        let place = Place { endpoint, speech, is_bulk };
+        let place = PoolKey { endpoint, app_protocol: app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);
-        let kept = pool.take(place);
-        let is_new = kept.is_none();
-        let mut sender = match kept {
+        let pooled = pool.take(place);
+        let is_new = pooled.is_none();
+        let mut sender = match pooled {
             Some(sender) => sender,
             None => match connect(place, source, &pool.tls, timeout).await {
                 Ok(sender) => sender,
                 Err(error) => {
                     // This is common during rolling updates.
                     pool.avoid(endpoint);
-                    why = Failure::Unreachable(format!("{endpoint}: {error}"));
+                    why = ForwardError::Unreachable(format!("{endpoint}: {error}"));
                     failed.push(endpoint);
                     continue;
                 }
@@ -100,19 +100,20 @@ pub async fn forward(
         }
         let copy = copy(&request);
         let (again, error) = match sender.send(request).await {
-            Ok(response) => match answer(response, pool.lease(place, sender), copy.is_some()).await
-            {
-                Ok(answer) => {
-                    delivery.endpoint = Some(endpoint);
-                    return Ok(answer);
+            Ok(response) => {
+                match to_response(response, pool.lease(place, sender), copy.is_some()).await {
+                    Ok(reply) => {
+                        delivery.endpoint = Some(endpoint);
+                        return Ok(reply);
+                    }
+                    Err(error) => (copy, error.to_string()),
                 }
-                Err(error) => (copy, error.to_string()),
-            },
+            }
             Err(mut error) => (error.take_message().or(copy), error.error().to_string()),
         };
         let text = format!("{endpoint}: {error}");
-        let Some(again) = again else { return Err(Failure::Broken(text)) };
-        (request, why) = (again, Failure::Unreachable(text));
+        let Some(again) = again else { return Err(ForwardError::Broken(text)) };
+        (request, why) = (again, ForwardError::Unreachable(text));
         // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
         if is_new {
             failed.push(endpoint);
@@ -124,7 +125,7 @@ pub async fn forward(
 /// Opens a dedicated TCP connection to one of the endpoints, for TLS passthrough.
 pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<TcpStream> {
     let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
-    for _ in 0..TRIES {
+    for _ in 0..MAX_ATTEMPTS {
         let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
         match open(endpoint, running.upstream.source(endpoint), CONNECT_TIMEOUT).await {
             Ok(stream) => return Ok(stream),
@@ -137,21 +138,22 @@ pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<
 }
 
 /// Builds the client's response: a short one is buffered if the request could be retried, any other is streamed.
-async fn answer(
+async fn to_response(
     response: Response<Incoming>,
     lease: Option<Lease>,
     may_repeat: bool,
-) -> hyper::Result<Response<Answer>> {
+) -> hyper::Result<Response<ResponseBody>> {
     let (head, body) = response.into_parts();
-    let is_short = !body.is_end_stream() && body.size_hint().exact().is_some_and(|n| n <= SHORT);
+    let is_short = !body.is_end_stream()
+        && body.size_hint().exact().is_some_and(|n| n <= MAX_BUFFERED_RESPONSE);
     // Only HTTP/2 has no lease, and it may have trailers, which buffering would drop.
     let body = match lease {
         Some(lease) if may_repeat && is_short => {
             let text = body.collect().await?.to_bytes();
-            lease.end();
-            Answer::Whole(Some(text))
+            lease.release();
+            ResponseBody::Whole(Some(text))
         }
-        lease => Answer::Passed { body, lease, has_ended: false, deadline: None },
+        lease => ResponseBody::Streamed { body, lease, has_ended: false, deadline: None },
     };
     Ok(Response::from_parts(head, body))
 }
@@ -175,7 +177,7 @@ fn choose(
     running: &Running,
     client: IpAddr,
     failed: &[SocketAddr],
-    is_away: impl Fn(&SocketAddr) -> bool,
+    is_avoided: impl Fn(&SocketAddr) -> bool,
 ) -> Option<SocketAddr> {
     let all = &running.upstream.endpoints;
     let turn = match all.len() {
@@ -184,7 +186,7 @@ fn choose(
         count => running.turn.fetch_add(1, Ordering::Relaxed) % count,
     };
     let in_turn = || all[turn..].iter().chain(&all[..turn]).filter(|e| !failed.contains(e));
-    let mut near = in_turn().filter(|endpoint| !is_away(endpoint));
+    let mut near = in_turn().filter(|endpoint| !is_avoided(endpoint));
     let chosen = match running.upstream.is_sticky {
         // Rendezvous hashing: most clients keep their endpoint when another one is added or removed.
         true => near.max_by_key(|endpoint| rank(client, endpoint)),
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_have_their_turn_and_failed_ones_none() {
+    fn round_robin_skips_failed_endpoints() {
         let client = IpAddr::from([192, 0, 2, 1]);
         let three = running(3, false);
         let all = three.upstream.endpoints.clone();

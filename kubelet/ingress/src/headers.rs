@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 /// The hop-by-hop headers, besides those that `Connection` lists. `Expect` is handled by the server side once the body
 /// is read.
-const OF_CONNECTIONS: [HeaderName; 8] = [
+const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -61,10 +61,10 @@ pub fn name(host: &str) -> Cow<'_, str> {
 /// bypass all rules.
 pub fn upgrade(head: &request::Parts) -> Option<HeaderValue> {
     let wanted = head.headers.get(header::UPGRADE)?;
-    let asks = head.version == Version::HTTP_11 && names(&head.headers, "upgrade");
+    let is_requested = head.version == Version::HTTP_11 && names(&head.headers, "upgrade");
     let is_http = |word: &str| word.trim().to_ascii_lowercase().starts_with("h2");
     let is_fine = wanted.to_str().is_ok_and(|words| !words.split(',').any(is_http));
-    (asks && is_fine).then(|| wanted.clone())
+    (is_requested && is_fine).then(|| wanted.clone())
 }
 
 /// Whether `Connection` lists a token.
@@ -74,11 +74,11 @@ fn names(headers: &HeaderMap, name: &str) -> bool {
 }
 
 /// Prepares a client's request for the backend.
-pub fn send_on(head: &mut request::Parts, client: &Client, upgrade: Option<HeaderValue>) {
+pub fn prepare_request(head: &mut request::Parts, client: &Client, upgrade: Option<HeaderValue>) {
     let has_length = head.headers.contains_key(header::CONTENT_LENGTH);
     let is_chunked = head.headers.contains_key(header::TRANSFER_ENCODING) && !has_length;
     let trailers = head.headers.remove(header::TE).filter(|te| te == "trailers");
-    drop_own(&mut head.headers);
+    drop_hop_by_hop(&mut head.headers);
     drop_claims(&mut head.headers);
     if let Some(wanted) = upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -144,19 +144,19 @@ pub fn for_http2(head: &mut request::Parts) {
 }
 
 /// Prepares a backend's response for the client.
-pub fn send_back(head: &mut response::Parts) {
-    drop_own(&mut head.headers);
+pub fn prepare_response(head: &mut response::Parts) {
+    drop_hop_by_hop(&mut head.headers);
     head.version = Version::HTTP_11;
 }
 
-fn drop_own(headers: &mut HeaderMap) {
+fn drop_hop_by_hop(headers: &mut HeaderMap) {
     let named = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let named = named.flat_map(|value| value.split(',')).map(str::trim);
     let is_usual =
         |word: &&str| ["keep-alive", "close"].iter().any(|w| w.eq_ignore_ascii_case(word));
     let named: Vec<HeaderName> =
         named.filter(|word| !is_usual(word)).filter_map(|word| word.parse().ok()).collect();
-    for name in named.iter().chain(&OF_CONNECTIONS) {
+    for name in named.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }
@@ -215,7 +215,11 @@ mod tests {
 
     fn sent(mut head: request::Parts) -> Vec<String> {
         let (host, upgrade) = (host(&head).unwrap(), upgrade(&head));
-        send_on(&mut head, &Client { host, ..Client::peer([192, 0, 2, 1].into(), true) }, upgrade);
+        prepare_request(
+            &mut head,
+            &Client { host, ..Client::peer([192, 0, 2, 1].into(), true) },
+            upgrade,
+        );
         let line = |(name, value): (&HeaderName, &HeaderValue)| {
             format!("{name}: {}", value.to_str().unwrap())
         };
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_one_connection_stays_there_and_claims_are_dropped() {
+    fn hop_by_hop_and_client_forwarding_headers_are_dropped() {
         let got = sent(head(
             Version::HTTP_11,
             "http://a.example:8080/x?y",
@@ -263,14 +267,14 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_goes_on_and_http2_begun_by_an_upgrade_does_not() {
-        let asks = |to: &str, connection: &str| {
+    fn websocket_upgrade_is_forwarded_and_h2c_is_not() {
+        let is_forwarded = |to: &str, connection: &str| {
             let headers = [("host", "a"), ("connection", connection), ("upgrade", to)];
             upgrade(&head(Version::HTTP_11, "/", &headers)).is_some()
         };
-        assert!(asks("websocket", "keep-alive, Upgrade"));
-        assert!(!asks("websocket", "keep-alive"));
-        assert!(!asks("h2c", "upgrade") && !asks("websocket, H2C", "upgrade"));
+        assert!(is_forwarded("websocket", "keep-alive, Upgrade"));
+        assert!(!is_forwarded("websocket", "keep-alive"));
+        assert!(!is_forwarded("h2c", "upgrade") && !is_forwarded("websocket, H2C", "upgrade"));
         let headers = [("host", "a"), ("connection", "upgrade"), ("upgrade", "websocket")];
         let got = sent(head(Version::HTTP_11, "/", &headers));
         assert!(
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_one_host() {
+    fn request_must_have_exactly_one_host() {
         let of = |version, headers: &[(&str, &str)]| host(&head(version, "/", headers)).is_ok();
         assert!(of(Version::HTTP_11, &[("host", "a")]) && of(Version::HTTP_10, &[]));
         assert!(!of(Version::HTTP_11, &[]));
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn http2_names_its_host_elsewhere() {
+    fn host_moves_between_header_and_authority() {
         let mut head = head(Version::HTTP_11, "/a?b", &[("host", "shop:80"), ("te", "trailers")]);
         for _ in 0..2 {
             for_http2(&mut head);

@@ -12,13 +12,13 @@ const BUCKETS: [f64; 10] = [0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Whose {
+struct IngressLabels {
     namespace: String,
     ingress: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct ResponseLabels {
     namespace: String,
     ingress: String,
     code: &'static str,
@@ -27,8 +27,8 @@ struct Answered {
 /// The request metrics of all Ingresses. Clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    requests: Family<Answered, Counter>,
-    seconds: Family<Whose, Histogram, fn() -> Histogram>,
+    requests: Family<ResponseLabels, Counter>,
+    seconds: Family<IngressLabels, Histogram, fn() -> Histogram>,
 }
 
 impl Default for Metrics {
@@ -57,11 +57,11 @@ impl Metrics {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
         let requests = CLASSES.map(|code| {
             let (namespace, ingress) = (namespace.clone(), ingress.clone());
-            self.requests.get_or_create_owned(&Answered { namespace, ingress, code })
+            self.requests.get_or_create_owned(&ResponseLabels { namespace, ingress, code })
         });
         Counts {
             requests,
-            seconds: self.seconds.get_or_create_owned(&Whose { namespace, ingress }),
+            seconds: self.seconds.get_or_create_owned(&IngressLabels { namespace, ingress }),
         }
     }
 
@@ -70,9 +70,9 @@ impl Metrics {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
         for code in CLASSES {
             let (namespace, ingress) = (namespace.clone(), ingress.clone());
-            self.requests.remove(&Answered { namespace, ingress, code });
+            self.requests.remove(&ResponseLabels { namespace, ingress, code });
         }
-        self.seconds.remove(&Whose { namespace, ingress });
+        self.seconds.remove(&IngressLabels { namespace, ingress });
     }
 }
 

@@ -14,18 +14,18 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The limit for mirrored requests in flight in one thread.
-const MOST: usize = 128;
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_IN_FLIGHT: usize = 128;
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The mirrored requests of one thread.
 pub struct Mirrors {
     pool: Arc<Pool>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Mirrors {
     pub fn new(pool: Arc<Pool>) -> Self {
-        Mirrors { pool, room: Arc::new(Semaphore::new(MOST)) }
+        Mirrors { pool, permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
     }
 
     /// Sends a request to those mirrors of a rule that sample it.
@@ -43,16 +43,16 @@ impl Mirrors {
         for backend in
             mirrors.filter_map(|(mirror, at)| at.filter(|_| mirror.takes(rand::random())))
         {
-            let Ok(place) = self.room.clone().try_acquire_owned() else { return };
+            let Ok(permit) = self.permits.clone().try_acquire_owned() else { return };
             let request = Request::from_parts(head.clone(), body.tee());
             let (pool, routing) = (self.pool.clone(), routing.clone());
-            tokio::spawn(tokio::time::timeout(PATIENCE, async move {
-                let _place = place;
+            tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+                let _permit = permit;
                 match forward(&pool, &routing.running[backend], &mut Delivery::new(client), request)
                     .await
                 {
                     // Read to its end, so that the connection can be used again.
-                    Ok(mut answer) => while let Some(Ok(_)) = answer.frame().await {},
+                    Ok(mut response) => while let Some(Ok(_)) = response.frame().await {},
                     Err(failure) => tracing::debug!(?failure, "failed to mirror a request"),
                 }
             }));

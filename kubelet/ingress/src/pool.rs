@@ -4,7 +4,7 @@ use crate::body::Upload;
 use crate::connect::Sender;
 use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use rustls::ClientConfig;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long an unused connection is kept.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit for idle connections to one endpoint.
-const MOST: usize = 256;
+const MAX_IDLE: usize = 256;
 /// How long an endpoint is avoided after a failed connection attempt.
-const AWAY: Duration = Duration::from_secs(10);
+const AVOID_PERIOD: Duration = Duration::from_secs(10);
 
 /// The properties of a connection. Requests share a connection only if all are equal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Place {
+pub struct PoolKey {
     pub endpoint: SocketAddr,
-    pub speech: Speech,
+    pub app_protocol: AppProtocol,
     /// The request may not fit into the endpoint's receive buffer: it has a large body or is an upgrade.
     pub is_bulk: bool,
 }
@@ -33,10 +33,10 @@ type Idle = (Instant, http1::SendRequest<Upload>);
 /// The connections of one thread, so the locks are uncontended.
 pub struct Pool {
     /// The idle HTTP/1 connections, most recently used last.
-    idle: Mutex<HashMap<Place, Vec<Idle>>>,
+    idle: Mutex<HashMap<PoolKey, Vec<Idle>>>,
     /// The HTTP/2 connections.
-    shared: Mutex<HashMap<Place, http2::SendRequest<Upload>>>,
-    away: Mutex<HashMap<SocketAddr, Instant>>,
+    shared: Mutex<HashMap<PoolKey, http2::SendRequest<Upload>>>,
+    avoided: Mutex<HashMap<SocketAddr, Instant>>,
     /// The configuration for TLS endpoints.
     pub tls: Arc<ClientConfig>,
 }
@@ -44,16 +44,16 @@ pub struct Pool {
 /// A connection in use.
 pub struct Lease {
     pool: Arc<Pool>,
-    place: Place,
+    place: PoolKey,
     sender: http1::SendRequest<Upload>,
 }
 
 impl Lease {
     /// Returns the connection to the pool, once the response has been read.
-    pub fn end(self) {
+    pub fn release(self) {
         let mut idle = self.pool.idle.lock();
         let kept = idle.entry(self.place).or_default();
-        if kept.len() < MOST && !self.sender.is_closed() {
+        if kept.len() < MAX_IDLE && !self.sender.is_closed() {
             kept.push((Instant::now(), self.sender));
         }
     }
@@ -61,13 +61,13 @@ impl Lease {
 
 impl Pool {
     pub fn new(tls: Arc<ClientConfig>) -> Self {
-        Pool { idle: Mutex::default(), shared: Mutex::default(), away: Mutex::default(), tls }
+        Pool { idle: Mutex::default(), shared: Mutex::default(), avoided: Mutex::default(), tls }
     }
 
     /// Takes a free connection, if there is one.
-    pub fn take(&self, place: Place) -> Option<Sender> {
+    pub fn take(&self, place: PoolKey) -> Option<Sender> {
         if let Some(sender) = self.shared.lock().get(&place).filter(|sender| !sender.is_closed()) {
-            return Some(Sender::Many(sender.clone()));
+            return Some(Sender::Http2(sender.clone()));
         }
         let mut idle = self.idle.lock();
         let kept = idle.get_mut(&place)?;
@@ -76,44 +76,45 @@ impl Pool {
             if kept[at].1.is_closed() {
                 kept.remove(at);
             } else if kept[at].1.is_ready() {
-                return Some(Sender::One(kept.remove(at).1));
+                return Some(Sender::Http1(kept.remove(at).1));
             }
         }
         None
     }
 
     /// Shares a new connection with other requests, if it is multiplexed.
-    pub fn share(&self, place: Place, sender: &Sender) {
-        if let Sender::Many(sender) = sender {
+    pub fn share(&self, place: PoolKey, sender: &Sender) {
+        if let Sender::Http2(sender) = sender {
             self.shared.lock().insert(place, sender.clone());
         }
     }
 
     /// Wraps an HTTP/1 connection, so that [`Lease::release`] can return it to the pool.
-    pub fn lease(self: &Arc<Self>, place: Place, sender: Sender) -> Option<Lease> {
+    pub fn lease(self: &Arc<Self>, place: PoolKey, sender: Sender) -> Option<Lease> {
         match sender {
-            Sender::One(sender) => Some(Lease { pool: self.clone(), place, sender }),
-            Sender::Many(_) => None,
+            Sender::Http1(sender) => Some(Lease { pool: self.clone(), place, sender }),
+            Sender::Http2(_) => None,
         }
     }
 
     /// Records a failed connection attempt.
     pub fn avoid(&self, endpoint: SocketAddr) {
-        self.away.lock().insert(endpoint, Instant::now());
+        self.avoided.lock().insert(endpoint, Instant::now());
     }
 
     /// Whether other endpoints should be tried before this one.
     pub fn avoids(&self, endpoint: &SocketAddr) -> bool {
-        let away = self.away.lock();
-        !away.is_empty() && away.get(endpoint).is_some_and(|since| since.elapsed() < AWAY)
+        let avoided = self.avoided.lock();
+        !avoided.is_empty()
+            && avoided.get(endpoint).is_some_and(|since| since.elapsed() < AVOID_PERIOD)
     }
 
     /// Drops closed and expired connections.
     pub fn sweep(&self) {
-        self.away.lock().retain(|_, since| since.elapsed() < AWAY);
+        self.avoided.lock().retain(|_, since| since.elapsed() < AVOID_PERIOD);
         self.shared.lock().retain(|_, sender| !sender.is_closed());
         self.idle.lock().retain(|_, kept| {
-            kept.retain(|(since, sender)| since.elapsed() < IDLE && !sender.is_closed());
+            kept.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
             kept.shrink_to_fit();
             !kept.is_empty()
         });

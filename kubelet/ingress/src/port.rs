@@ -4,8 +4,8 @@ use crate::certificates::ServerConfigs;
 use crate::client::{is_in, read_proxy_header};
 use crate::listeners::Socket;
 use crate::passthrough;
-use crate::service::{Core, Visitor};
-use crate::workers::{DRAIN, Worker, Workers, freest};
+use crate::service::{ClientConnection, Core};
+use crate::workers::{DRAIN_TIMEOUT, Worker, Workers, least_loaded};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -29,17 +29,17 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// How long a client may take for the PROXY protocol header or the TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take to send a request's headers, and so also the keep-alive timeout. It is longer than the
 /// idle timeout of load balancers.
-const HEAD: Duration = Duration::from_secs(75);
-const LONGEST_HEAD: u32 = 64 * 1024;
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(75);
+const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// The limit for concurrent requests on one HTTP/2 connection.
-const STREAMS: u32 = 250;
+const MAX_STREAMS: u32 = 250;
 /// The idle time before TCP keepalive probes start.
-const ASK_AFTER: u32 = 60;
+const KEEPALIVE_IDLE_SECONDS: u32 = 60;
 /// The delay after a failed accept.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Binds a port on all of the node's addresses.
 ///
@@ -64,12 +64,12 @@ pub struct Port {
 }
 
 /// What all connections of a port share.
-struct Door {
+struct PortState {
     listener: TcpListener,
     socket: Socket,
     workers: Arc<[Worker]>,
     tls: Option<ServerConfigs>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     end: CancellationToken,
 }
 
@@ -89,43 +89,43 @@ impl Port {
             TcpListener::from_std(listener)?
         };
         let end = CancellationToken::new();
-        let door = Door {
+        let state = PortState {
             listener,
             workers: workers.all.clone(),
             tls,
             socket,
-            room: workers.room.clone(),
+            permits: workers.permits.clone(),
             end: end.clone(),
         };
-        let (tasks, door) = (tasks.clone(), Arc::new(door));
+        let (tasks, shared) = (tasks.clone(), Arc::new(state));
         first.spawn(async move {
-            let accept = || accept(door.clone());
-            door.end.run_until_cancelled(tasks.supervise("ingress-port", accept)).await;
+            let accept = || accept(shared.clone());
+            shared.end.run_until_cancelled(tasks.supervise("ingress-port", accept)).await;
         });
         Ok(Port { _end: end.drop_guard() })
     }
 }
 
-async fn accept(door: Arc<Door>) {
+async fn accept(state: Arc<PortState>) {
     loop {
-        let Ok(place) = door.room.clone().acquire_owned().await else { return };
-        let (stream, from) = match door.listener.accept().await {
+        let Ok(permit) = state.permits.clone().acquire_owned().await else { return };
+        let (stream, from) = match state.listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 // The client has already disconnected, or file descriptors have run out.
                 tracing::debug!(%error, "failed to accept an Ingress connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         let Ok(stream) = stream.into_std() else { continue };
-        let (worker, door) = (freest(&door.workers), door.clone());
-        let counted = Counted::new(&door.workers, worker);
+        let (worker, port) = (least_loaded(&state.workers), state.clone());
+        let counted = Counted::new(&port.workers, worker);
         let core = worker.core.clone();
         let serve = async move {
-            let (_place, _counted) = (place, counted);
+            let (_place, _counted) = (permit, counted);
             if let Ok(stream) = TcpStream::from_std(stream) {
-                greet(core, stream, from.ip(), &door).await;
+                serve_connection(core, stream, from.ip(), &port).await;
             }
         };
         worker.connections.spawn_on(serve, &worker.handle);
@@ -149,10 +149,15 @@ impl Drop for Counted {
     }
 }
 
-async fn greet(core: Arc<Core>, mut stream: TcpStream, mut from: IpAddr, door: &Door) {
-    rkube_process::tcp::configure(&stream, ASK_AFTER);
+async fn serve_connection(
+    core: Arc<Core>,
+    mut stream: TcpStream,
+    mut from: IpAddr,
+    state: &PortState,
+) {
+    rkube_process::tcp::configure(&stream, KEEPALIVE_IDLE_SECONDS);
     if core.settings.proxy_protocol && is_in(&core.settings.trusted_proxies, from) {
-        match timeout(HANDSHAKE, read_proxy_header(&mut stream))
+        match timeout(HANDSHAKE_TIMEOUT, read_proxy_header(&mut stream))
             .await
             .unwrap_or_else(|late| Err(late.into()))
         {
@@ -162,25 +167,26 @@ async fn greet(core: Arc<Core>, mut stream: TcpStream, mut from: IpAddr, door: &
             }
         }
     }
-    let Some(tls) = &door.tls else {
-        return serve(Visitor::new(core, from, door.socket), stream, &door.end).await;
+    let Some(tls) = &state.tls else {
+        return serve(ClientConnection::new(core, from, state.socket), stream, &state.end).await;
     };
-    if let Err(error) = greet_by_tls(core, stream, from, door, tls).await {
+    if let Err(error) = serve_tls(core, stream, from, state, tls).await {
         tracing::debug!(%error, %from, "TLS handshake failed");
     }
 }
 
-async fn greet_by_tls(
+async fn serve_tls(
     core: Arc<Core>,
     mut stream: TcpStream,
     from: IpAddr,
-    door: &Door,
+    state: &PortState,
     tls: &ServerConfigs,
 ) -> Result<()> {
-    let may_pass = core.routing.read().has_passthrough(door.socket);
+    let may_pass = core.routing.read().has_passthrough(state.socket);
     let (hello, backend) = if may_pass {
-        let (server, hello) = timeout(HANDSHAKE, passthrough::read_hello(&mut stream)).await??;
-        (hello, passthrough::backend(&core, door.socket, &server, from).await?)
+        let (server, hello) =
+            timeout(HANDSHAKE_TIMEOUT, passthrough::read_hello(&mut stream)).await??;
+        (hello, passthrough::backend(&core, state.socket, &server, from).await?)
     } else {
         (Vec::new(), None)
     };
@@ -190,32 +196,34 @@ async fn greet_by_tls(
     if let Some(backend) = backend {
         passthrough::join(stream, backend).await;
     } else {
-        let mut visitor = Visitor::new(core, from, door.socket);
+        let mut downstream = ClientConnection::new(core, from, state.socket);
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
             let server =
                 start.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
-            let has_client_auth = visitor.core.routing.read().has_client_auth(door.socket, &server);
+            let has_client_auth =
+                downstream.core.routing.read().has_client_auth(state.socket, &server);
             let config = if has_client_auth { &tls.with_client_auth } else { &tls.plain };
             let stream = start.into_stream(config.clone()).await?;
             let chain = || stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            (visitor.server, visitor.client_chain) = (Some(server), has_client_auth.then(chain));
+            (downstream.server, downstream.client_chain) =
+                (Some(server), has_client_auth.then(chain));
             Result::Ok(stream)
         };
-        let stream = timeout(HANDSHAKE, handshake).await??;
-        serve(visitor, stream, &door.end).await;
+        let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        serve(downstream, stream, &state.end).await;
     }
     Ok(())
 }
 
-async fn serve<S>(visitor: Visitor, stream: S, end: &CancellationToken)
+async fn serve<S>(downstream: ClientConnection, stream: S, end: &CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let visitor = Arc::new(visitor);
+    let shared = Arc::new(downstream);
     let service = service_fn(move |request: Request<Incoming>| {
-        let visitor = visitor.clone();
-        async move { Ok::<_, Infallible>(visitor.answer(request).await) }
+        let client = shared.clone();
+        async move { Ok::<_, Infallible>(client.handle(request).await) }
     });
     let builder = builder();
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
@@ -227,16 +235,16 @@ where
         return;
     }
     connection.as_mut().graceful_shutdown();
-    let _ = timeout(DRAIN, connection).await;
+    let _ = timeout(DRAIN_TIMEOUT, connection).await;
 }
 
 fn builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     let http1 = &mut builder.http1();
-    http1.timer(TokioTimer::new()).header_read_timeout(HEAD);
-    http1.max_buf_size(LONGEST_HEAD as usize);
+    http1.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+    http1.max_buf_size(MAX_HEADER_BYTES as usize);
     let http2 = &mut builder.http2();
-    http2.timer(TokioTimer::new()).max_header_list_size(LONGEST_HEAD);
-    http2.max_concurrent_streams(STREAMS).adaptive_window(true);
+    http2.timer(TokioTimer::new()).max_header_list_size(MAX_HEADER_BYTES);
+    http2.max_concurrent_streams(MAX_STREAMS).adaptive_window(true);
     builder
 }

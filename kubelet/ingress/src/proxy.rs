@@ -43,16 +43,16 @@ impl Proxy {
     pub fn open(&mut self, may: impl Fn(Socket) -> Result<()>) -> Vec<(Socket, Error)> {
         let wanted = self.routing.read().sockets();
         self.ports.retain(|socket, _| wanted.contains(socket));
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for socket in wanted {
             let old = self.ports.remove(&socket);
             let open = || self.serve(listen(socket.port)?, socket);
             match may(socket).and_then(|()| old.map_or_else(open, Ok)) {
                 Ok(port) => _ = self.ports.insert(socket, port),
-                Err(error) => faults.push((socket, error)),
+                Err(error) => errors.push((socket, error)),
             }
         }
-        faults
+        errors
     }
 
     /// Serves a listener's connections until the port is dropped.
@@ -62,7 +62,7 @@ impl Proxy {
     }
 
     /// Replaces the routing. `upstreams` correspond to the table's backends.
-    pub fn show(&self, table: Arc<Table>, upstreams: Vec<Upstream>, certificates: Certificates) {
+    pub fn update(&self, table: Arc<Table>, upstreams: Vec<Upstream>, certificates: Certificates) {
         let last = self.routing.read().clone();
         let next = Arc::new(last.next(table, upstreams, certificates, &self.metrics));
         *self.routing.write() = next.clone();

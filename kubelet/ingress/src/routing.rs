@@ -37,9 +37,9 @@ pub struct Routing {
     counts: Arc<[Counts]>,
     pub certificates: Certificates,
     /// The sockets on which Ingresses are served.
-    of_ingresses: Vec<Socket>,
+    ingress_sockets: Vec<Socket>,
     /// The certificate for Ingress hosts that have none.
-    own: Certificate,
+    fallback: Certificate,
 }
 
 /// The current routing, shared by all threads.
@@ -65,7 +65,14 @@ impl Routing {
     /// An empty routing.
     pub fn none(of_ingresses: Vec<Socket>, own: Certificate, metrics: &Metrics) -> Self {
         let (table, running, certificates) = (Arc::default(), Vec::new(), Certificates::default());
-        Routing { counts: counts(&table, metrics), table, running, certificates, of_ingresses, own }
+        Routing {
+            counts: counts(&table, metrics),
+            table,
+            running,
+            certificates,
+            ingress_sockets: of_ingresses,
+            fallback: own,
+        }
     }
 
     /// Builds the next routing. `upstreams` correspond to the table's backends, in order.
@@ -81,8 +88,15 @@ impl Routing {
             false => counts(&table, metrics),
         };
         let running = upstreams.into_iter().map(Running::new).collect();
-        let (of_ingresses, own) = (self.of_ingresses.clone(), self.own.clone());
-        Routing { table, running, counts, certificates, of_ingresses, own }
+        let (of_ingresses, own) = (self.ingress_sockets.clone(), self.fallback.clone());
+        Routing {
+            table,
+            running,
+            counts,
+            certificates,
+            ingress_sockets: of_ingresses,
+            fallback: own,
+        }
     }
 
     /// The metrics of an Ingress or a route.
@@ -92,14 +106,14 @@ impl Routing {
 
     /// The sockets at which something is served, those of Ingresses first.
     pub fn sockets(&self) -> Vec<Socket> {
-        let first = self.of_ingresses.iter().filter(|socket| self.has_ingresses(**socket));
+        let first = self.ingress_sockets.iter().filter(|socket| self.has_ingresses(**socket));
         let others = self.table.listeners.keys().filter(|socket| !self.has_ingresses(**socket));
         first.chain(others).copied().collect()
     }
 
     /// The port at which Ingresses are served over TLS.
     pub fn https_port(&self) -> Option<u16> {
-        self.of_ingresses.iter().find(|socket| socket.is_secure).map(|socket| socket.port)
+        self.ingress_sockets.iter().find(|socket| socket.is_secure).map(|socket| socket.port)
     }
 
     /// Whether a TLS client that sends this server name is asked for a certificate.
@@ -108,7 +122,7 @@ impl Routing {
     }
 
     fn has_ingresses(&self, socket: Socket) -> bool {
-        !self.table.ingresses.is_empty() && self.of_ingresses.contains(&socket)
+        !self.table.ingresses.is_empty() && self.ingress_sockets.contains(&socket)
     }
 
     /// Finds the rule for a request. `server` is the TLS server name (SNI).
@@ -147,7 +161,7 @@ impl Routing {
             Some((specificity, self.certificates.best_of(secrets, hello)?))
         });
         let of_host =
-            || self.certificates.of_host(&server).unwrap_or((Specificity::Any, &self.own));
+            || self.certificates.of_host(&server).unwrap_or((Specificity::Any, &self.fallback));
         closer(of_gateway, self.has_ingresses(socket).then(of_host))
     }
 

@@ -87,7 +87,7 @@ impl<'a> Builder<'a> {
             && let Some(service) = url.service()
         {
             let backend = if url.is_secure { Backend::Https } else { Backend::Service };
-            let backend = self.table.place(backend(service, Port::Number(url.port)));
+            let backend = self.table.backend_index(backend(service, Port::Number(url.port)));
             self.table.auth_backends.insert(index, backend);
         }
         let secrets = options.secrets().map(|secret| (name.0.clone(), secret.to_owned()));
@@ -148,7 +148,7 @@ impl<'a> Builder<'a> {
     /// The route to a backend of an Ingress, with the protocol in `options`.
     fn route(&mut self, ingress: usize, backend: &IngressBackend, options: &Options) -> Route {
         let backend = table_backend(backend, &self.table.ingresses[ingress].0, options);
-        let backend = (!self.blocked[ingress]).then(|| self.table.place(backend));
+        let backend = (!self.blocked[ingress]).then(|| self.table.backend_index(backend));
         Route { backend, ingress, path_len: 0, annotated: None }
     }
 }

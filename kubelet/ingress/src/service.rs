@@ -1,9 +1,9 @@
 //! Handles the requests on a client's connection.
 
 use crate::annotated::{self, Limiter};
-use crate::body::{Answer, Upload};
+use crate::body::{ResponseBody, Upload};
 use crate::client::Client;
-use crate::forward::{Delivery, Failure, forward};
+use crate::forward::{Delivery, ForwardError, forward};
 use crate::headers;
 use crate::listeners::{Entry, Misdirected, Socket};
 use crate::mirror::Mirrors;
@@ -33,7 +33,7 @@ pub struct Core {
 }
 
 /// A client's connection.
-pub struct Visitor {
+pub struct ClientConnection {
     pub core: Arc<Core>,
     peer: Client,
     pub socket: Socket,
@@ -43,19 +43,19 @@ pub struct Visitor {
     pub client_chain: Option<Vec<CertificateDer<'static>>>,
 }
 
-pub type Reply = Response<Answer>;
+pub type Reply = Response<ResponseBody>;
 
-impl Visitor {
+impl ClientConnection {
     pub fn new(core: Arc<Core>, address: IpAddr, socket: Socket) -> Self {
         let peer = Client::peer(address, socket.is_secure);
-        Visitor { core, peer, socket, server: None, client_chain: None }
+        ClientConnection { core, peer, socket, server: None, client_chain: None }
     }
 
     /// Handles a request. Errors become responses.
-    pub async fn answer(&self, request: Request<Incoming>) -> Reply {
+    pub async fn handle(&self, request: Request<Incoming>) -> Reply {
         let began = Instant::now();
         let routing = self.core.routing.read().clone();
-        let asked = self.core.settings.access_log.then(|| {
+        let logged = self.core.settings.access_log.then(|| {
             let host = request.headers().get("host").and_then(|host| host.to_str().ok());
             let host = request.uri().host().or(host).unwrap_or_default().to_owned();
             (request.method().clone(), host, request.uri().path().to_owned())
@@ -64,7 +64,7 @@ impl Visitor {
             self.peer.of_request(request.headers(), &self.core.settings.trusted_proxies);
         let (owner, reply) = self.route(&routing, &mut client, request).await;
         routing.counts(owner).count(reply.status(), began.elapsed());
-        if let Some((method, host, path)) = asked {
+        if let Some((method, host, path)) = logged {
             let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
             let ingress = ingress.map(|(namespace, name)| format!("{namespace}/{name}"));
             let (client, status) = (client.ip, reply.status().as_u16());
@@ -80,24 +80,27 @@ impl Visitor {
         client: &mut Client,
         request: Request<Incoming>,
     ) -> (Option<usize>, Reply) {
-        let refused = |status, why| (None, own(status, why));
+        let rejected = |status, why| (None, text_reply(status, why));
         if request.method() == Method::CONNECT {
-            return refused(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported");
+            return rejected(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported");
         }
         let (mut head, body) = request.into_parts();
         client.host = match headers::host(&head) {
             Ok(host) => host,
-            Err(why) => return refused(StatusCode::BAD_REQUEST, why),
+            Err(why) => return rejected(StatusCode::BAD_REQUEST, why),
         };
         let found = {
             let name = headers::name(client.host.to_str().unwrap_or_default());
             routing.find(self.socket, self.server.as_deref(), &name, &head)
         };
         if normalize(&mut head.uri, found.as_ref().map_or(0, Found::path_len)).is_err() {
-            return refused(StatusCode::URI_TOO_LONG, "the path is too long once it is normalized");
+            return rejected(
+                StatusCode::URI_TOO_LONG,
+                "the path is too long once it is normalized",
+            );
         }
         match found {
-            None => refused(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
+            None => rejected(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
             Some(Found::Ingress(route)) => {
                 let Some(backend) = route.backend else { return (Some(route.ingress), *blocked()) };
                 let request = Request::from_parts(head, body);
@@ -118,17 +121,17 @@ impl Visitor {
                 // Boxed, so that the future for Ingress requests stays small.
                 (
                     Some(entry.1.owner),
-                    Box::pin(self.follow(routing, entry, client, head, body)).await,
+                    Box::pin(self.apply_route(routing, entry, client, head, body)).await,
                 )
             }
             Some(Found::Gateway(Err(Misdirected))) => {
-                refused(StatusCode::MISDIRECTED_REQUEST, "this host needs a separate connection")
+                rejected(StatusCode::MISDIRECTED_REQUEST, "this host needs a separate connection")
             }
         }
     }
 
     /// Applies the rule of a route.
-    async fn follow(
+    async fn apply_route(
         &self,
         routing: &Arc<Routing>,
         entry: &Entry,
@@ -144,8 +147,9 @@ impl Visitor {
         } else if let Some(redirect) = &filters.redirect {
             self.redirect(redirect, &client.host, &head.uri, wanted.prefix())
         } else {
-            let answer = self.ask_backend(routing, entry, client, Request::from_parts(head, body));
-            within(target.action.timeout, answer).await
+            let response =
+                self.call_backend(routing, entry, client, Request::from_parts(head, body));
+            within(target.action.timeout, response).await
         };
         if let Some(grant) = grant {
             cors::apply(grant, reply.headers_mut());
@@ -163,7 +167,7 @@ impl Visitor {
         reply
     }
 
-    async fn ask_backend(
+    async fn call_backend(
         &self,
         routing: &Arc<Routing>,
         (wanted, target): &Entry,
@@ -176,7 +180,7 @@ impl Visitor {
                 true => StatusCode::SERVICE_UNAVAILABLE,
                 false => StatusCode::INTERNAL_SERVER_ERROR,
             };
-            return own(status, "the route has no valid backend for this request");
+            return text_reply(status, "the route has no valid backend for this request");
         };
         let edit = |head: &mut Parts, body: &mut Upload| {
             target.action.filters.edit_request(head, wanted.prefix())?;
@@ -200,14 +204,17 @@ impl Visitor {
         edit: impl FnOnce(&mut Parts, &mut Upload) -> http::Result<()>,
     ) -> Reply {
         // Take the upgrade here, or the connection would wait for it.
-        let changes = request.headers().contains_key(UPGRADE);
-        let theirs = changes.then(|| hyper::upgrade::on(&mut request));
+        let is_upgrade = request.headers().contains_key(UPGRADE);
+        let theirs = is_upgrade.then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         let mut upload = Upload::new(body, head.version < Version::HTTP_2);
         let upgrade = headers::upgrade(&head);
-        headers::send_on(&mut head, client, upgrade.clone());
+        headers::prepare_request(&mut head, client, upgrade.clone());
         if edit(&mut head, &mut upload).is_err() {
-            return own(StatusCode::URI_TOO_LONG, "the path is too long once it is rewritten");
+            return text_reply(
+                StatusCode::URI_TOO_LONG,
+                "the path is too long once it is rewritten",
+            );
         }
         let request = Request::from_parts(head, upload);
         let mut response = match forward(&self.core.pool, running, delivery, request).await {
@@ -216,7 +223,7 @@ impl Visitor {
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let (Some(theirs), Some(_)) = (theirs, upgrade) else {
-                return own(
+                return text_reply(
                     StatusCode::BAD_GATEWAY,
                     "the application switched protocols without an upgrade request",
                 );
@@ -224,13 +231,13 @@ impl Visitor {
             let to = response.headers().get(UPGRADE).cloned();
             tokio::spawn(tunnel::join(theirs, hyper::upgrade::on(&mut response)));
             let (mut head, _) = response.into_parts();
-            headers::send_back(&mut head);
+            headers::prepare_response(&mut head);
             head.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
             head.headers.extend(to.map(|to| (UPGRADE, to)));
-            return Response::from_parts(head, Answer::Whole(None));
+            return Response::from_parts(head, ResponseBody::Whole(None));
         }
         let (mut head, body) = response.into_parts();
-        headers::send_back(&mut head);
+        headers::prepare_response(&mut head);
         Response::from_parts(head, body)
     }
 }
@@ -251,13 +258,15 @@ pub fn set_target(uri: &mut Uri, target: String) -> http::Result<()> {
 }
 
 /// Returns 504 if the response does not begin in time, and aborts a body that does not end in time.
-async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> Reply {
+async fn within(time: Option<Duration>, response: impl Future<Output = Reply>) -> Reply {
     let Some(end) = time.map(|time| tokio::time::Instant::now() + time) else {
-        return answer.await;
+        return response.await;
     };
-    match tokio::time::timeout_at(end, answer).await {
+    match tokio::time::timeout_at(end, response).await {
         Ok(reply) => reply.map(|body| body.until(end)),
-        Err(_) => own(StatusCode::GATEWAY_TIMEOUT, "the application did not respond in time"),
+        Err(_) => {
+            text_reply(StatusCode::GATEWAY_TIMEOUT, "the application did not respond in time")
+        }
     }
 }
 
@@ -265,35 +274,35 @@ async fn within(time: Option<Duration>, answer: impl Future<Output = Reply>) -> 
 pub fn blocked() -> Box<Reply> {
     let text =
         "the Ingress requires access control that this proxy does not support; see `rkubectl why`";
-    Box::new(own(StatusCode::SERVICE_UNAVAILABLE, text))
+    Box::new(text_reply(StatusCode::SERVICE_UNAVAILABLE, text))
 }
 
 pub fn empty(status: StatusCode) -> Reply {
-    let mut reply = Response::new(Answer::Whole(None));
+    let mut reply = Response::new(ResponseBody::Whole(None));
     *reply.status_mut() = status;
     reply
 }
 
-fn failed(failure: &Failure) -> Reply {
+fn failed(failure: &ForwardError) -> Reply {
     let (status, text) = match failure {
-        Failure::Nobody => {
+        ForwardError::NoEndpoints => {
             (StatusCode::SERVICE_UNAVAILABLE, "the application has no instance that is ready")
         }
-        Failure::Unreachable(why) => {
+        ForwardError::Unreachable(why) => {
             tracing::debug!(why, "failed to connect to any endpoint of an Ingress backend");
             (StatusCode::BAD_GATEWAY, "no instance of the application can be reached")
         }
-        Failure::Broken(why) => {
+        ForwardError::Broken(why) => {
             tracing::debug!(why, "request to an Ingress endpoint failed");
             (StatusCode::BAD_GATEWAY, "the application closed the connection before it responded")
         }
     };
-    own(status, text)
+    text_reply(status, text)
 }
 
 /// A plain-text response that the proxy itself generates.
-pub fn own(status: StatusCode, text: &str) -> Reply {
-    let mut reply = Response::new(Answer::Whole(Some(Bytes::from(format!("{text}\n")))));
+pub fn text_reply(status: StatusCode, text: &str) -> Reply {
+    let mut reply = Response::new(ResponseBody::Whole(Some(Bytes::from(format!("{text}\n")))));
     *reply.status_mut() = status;
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     reply.headers_mut().insert(CONTENT_TYPE, kind);

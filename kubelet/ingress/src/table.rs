@@ -20,7 +20,7 @@ pub struct Table {
     any: Paths,
     /// The backends that routes reference by index.
     pub backends: Vec<Backend>,
-    places: HashMap<Backend, usize>,
+    backend_indexes: HashMap<Backend, usize>,
     /// The Ingresses that routes reference by index.
     pub ingresses: Vec<Name>,
     /// The options from each Ingress's annotations.
@@ -112,7 +112,7 @@ impl Table {
         let backend = if is_grpc { Backend::Grpc } else { Backend::Service };
         let mut place = |service: &Result<(Name, u16), _>| {
             let (name, port) = service.as_ref().ok()?;
-            Some(self.place(backend(name.clone(), Port::Number(*port))))
+            Some(self.backend_index(backend(name.clone(), Port::Number(*port))))
         };
         let mut entries = Vec::new();
         for rule in &route.rules {
@@ -140,8 +140,8 @@ impl Table {
         self.ingresses.iter().chain(&self.routes)
     }
 
-    pub(crate) fn place(&mut self, backend: Backend) -> usize {
-        *self.places.entry(backend).or_insert_with_key(|backend| {
+    pub(crate) fn backend_index(&mut self, backend: Backend) -> usize {
+        *self.backend_indexes.entry(backend).or_insert_with_key(|backend| {
             self.backends.push(backend.clone());
             self.backends.len() - 1
         })
@@ -171,7 +171,7 @@ impl Table {
     /// The route for a request: that of the most specific host that has one for the path. Among several, the longest
     /// wins, and an exact match comes first. `host` is in lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
-        let (path, mut near) = (canonical(path), self.near(host));
+        let (path, mut near) = (canonical(path), self.matching_hosts(host));
         near.clone()
             .find_map(|(specificity, paths)| Some((specificity, paths.find(&path)?)))
             .or_else(|| near.find_map(|(specificity, paths)| Some((specificity, paths.rest?))))
@@ -179,7 +179,7 @@ impl Table {
 
     /// How specifically the Ingresses match a host.
     pub(crate) fn specificity(&self, host: &str) -> Specificity {
-        self.near(host).next().map_or(Specificity::Any, |(specificity, _)| specificity)
+        self.matching_hosts(host).next().map_or(Specificity::Any, |(specificity, _)| specificity)
     }
 
     /// Whether a rule lists the host by its exact name.
@@ -197,10 +197,10 @@ impl Table {
 
     /// Whether TLS clients of a host are asked for a certificate.
     pub(crate) fn has_client_auth(&self, host: &str) -> bool {
-        self.near(host).any(|(_, paths)| paths.has_client_auth)
+        self.matching_hosts(host).any(|(_, paths)| paths.has_client_auth)
     }
 
-    fn near(&self, host: &str) -> impl Iterator<Item = (Specificity, &Paths)> + Clone {
+    fn matching_hosts(&self, host: &str) -> impl Iterator<Item = (Specificity, &Paths)> + Clone {
         let exact = self.hosts.get(host).map(|paths| (Specificity::Exact, paths));
         let wildcard = host.split_once('.').and_then(|(_, domain)| {
             Some((Specificity::Wildcard(domain.len()), self.wildcards.get(domain)?))
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_that_is_named_most_closely_counts() {
+    fn most_specific_host_wins() {
         let rules = json!({"rules": [
             rule("a.example", &[("/", "exact")]),
             rule("*.example", &[("/", "wildcard")]),

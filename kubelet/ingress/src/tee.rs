@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::mpsc;
 
 /// How many frames the second reader may be behind.
-const LAG: usize = 32;
+const MAX_LAG: usize = 32;
 
 /// `None` marks the end, so that a truncated copy is never mistaken for a complete one.
 type Piece = Option<Frame<Bytes>>;
@@ -23,7 +23,7 @@ pub struct Original<B> {
 pub struct Duplicate(mpsc::Receiver<Piece>);
 
 pub fn tee<B>(body: B) -> (Original<B>, Duplicate) {
-    let (sender, receiver) = mpsc::channel(LAG);
+    let (sender, receiver) = mpsc::channel(MAX_LAG);
     (Original { body, copy: Some(sender) }, Duplicate(receiver))
 }
 
@@ -81,8 +81,8 @@ mod tests {
     use http_body_util::{BodyExt, StreamBody};
 
     #[tokio::test]
-    async fn a_copy_that_falls_behind_fails_and_holds_up_nobody() {
-        for (length, copied) in [(3, Some(3)), (LAG + 1, None)] {
+    async fn lagging_copy_fails_without_blocking_the_original() {
+        for (length, copied) in [(3, Some(3)), (MAX_LAG + 1, None)] {
             let frames = (0..length).map(|_| Ok::<_, ()>(Frame::data(Bytes::from("x"))));
             let (original, copy) = tee(StreamBody::new(futures::stream::iter(frames)));
             assert_eq!(original.collect().await.unwrap().to_bytes().len(), length);

@@ -3,7 +3,7 @@
 use crate::table::{Backend, Port};
 use ipnet::IpNet;
 use rkube_net::nft::Protocol;
-use rkube_net::services::{Services, Speech, Target};
+use rkube_net::services::{AppProtocol, Services, Target};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 pub struct Upstream {
     pub endpoints: Vec<SocketAddr>,
     /// The endpoints' protocol.
-    pub speech: Speech,
+    pub app_protocol: AppProtocol,
     /// Whether a client always gets the same endpoint.
     pub is_sticky: bool,
     /// Whether the Service and its port exist, with or without endpoints.
@@ -43,11 +43,12 @@ impl Upstream {
         if matches!(service.target, Target::External(_)) {
             return none;
         }
-        let (mut ready, mut ending, mut speech) = (BTreeSet::new(), BTreeSet::new(), none.speech);
+        let (mut ready, mut ending, mut from_slice) =
+            (BTreeSet::new(), BTreeSet::new(), none.app_protocol);
         for slice in services.primary_slices(name) {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
-            speech = at.speech;
+            from_slice = at.app_protocol;
             for endpoint in slice.endpoints.iter().filter(|e| is_elsewhere(e.ip)) {
                 let address = SocketAddr::new(endpoint.ip, at.port);
                 match (endpoint.ready, endpoint.serving) {
@@ -57,17 +58,17 @@ impl Upstream {
                 };
             }
         }
-        let speech = match backend {
-            Backend::Grpc(..) if speech == Speech::Plain => Speech::Http2,
-            Backend::Https(..) => Speech::TlsHttp1,
-            Backend::Grpcs(..) => Speech::Tls,
-            _ => speech,
+        let app_protocol = match backend {
+            Backend::Grpc(..) if from_slice == AppProtocol::Plain => AppProtocol::Http2,
+            Backend::Https(..) => AppProtocol::TlsHttp1,
+            Backend::Grpcs(..) => AppProtocol::Tls,
+            _ => from_slice,
         };
         let endpoints = if ready.is_empty() { ending } else { ready };
         let is_sticky = service.affinity.is_some();
         Upstream {
             endpoints: endpoints.into_iter().collect(),
-            speech,
+            app_protocol: app_protocol,
             is_sticky,
             exists: true,
             ..none
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_endpoints_answer_and_ending_ones_only_if_they_are_alone() {
+    fn terminating_endpoints_are_used_only_if_none_is_ready() {
         let (both, ending) = (
             [("10.42.0.2", true, true), ("10.42.0.3", false, true), ("10.42.0.4", false, false)],
             [("10.42.0.3", false, true), ("10.42.0.4", false, false)],
@@ -146,12 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn a_port_has_a_number_or_a_name_and_its_own_speech() {
+    fn port_is_found_by_number_or_name_with_its_app_protocol() {
         let endpoints = [("10.42.0.2", true, true)];
         for port in [Port::Number(81), Port::Name("rpc".into())] {
             let wanted = Upstream {
                 endpoints: vec!["10.42.0.2:9090".parse().unwrap()],
-                speech: Speech::Http2,
+                app_protocol: AppProtocol::Http2,
                 is_sticky: true,
                 exists: true,
                 sources: Vec::new(),
@@ -165,13 +166,16 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_http2_though_the_port_does_not_say_so() {
+    fn grpc_backend_uses_http2_without_app_protocol() {
         let backend = Backend::Grpc(("shop".into(), "web".into()), Port::Number(80));
-        assert_eq!(Upstream::new(&services(&spec(json!({})), &[]), &backend).speech, Speech::Http2);
+        assert_eq!(
+            Upstream::new(&services(&spec(json!({})), &[]), &backend).app_protocol,
+            AppProtocol::Http2
+        );
     }
 
     #[test]
-    fn nothing_leads_to_the_node_itself() {
+    fn node_local_addresses_are_never_endpoints() {
         let near =
             ["127.0.0.1", "169.254.169.254", "::1", "::ffff:127.0.0.1"].map(|ip| (ip, true, true));
         let port = Port::Number(80);

@@ -18,11 +18,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 /// More threads than this bring no speedup.
-const MOST: usize = 16;
+const MAX_THREADS: usize = 16;
 /// How often idle connections are checked for expiry.
-const SWEEP: Duration = Duration::from_secs(20);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(20);
 /// How long requests in flight may take to finish once the proxy stops.
-pub const DRAIN: Duration = Duration::from_secs(30);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One thread.
 pub struct Worker {
@@ -38,7 +38,7 @@ pub struct Worker {
 pub struct Workers {
     pub all: Arc<[Worker]>,
     /// The limit for client connections, across all ports.
-    pub room: Arc<Semaphore>,
+    pub permits: Arc<Semaphore>,
     _end: DropGuard,
 }
 
@@ -46,7 +46,7 @@ impl Workers {
     /// Starts a thread for each core.
     pub fn start(routing: &Shared, settings: &Settings) -> Result<Self> {
         let tls = for_endpoints();
-        let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MOST);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let end = CancellationToken::new();
         let (mut all, limiter) = (Vec::new(), Arc::new(Limiter::default()));
         for index in 0..cores {
@@ -59,25 +59,26 @@ impl Workers {
             let (connections, ended) = (TaskTracker::new(), end.clone());
             let (handle, open) = (runtime.handle().clone(), connections.clone());
             let work = async move {
-                while ended.run_until_cancelled(tokio::time::sleep(SWEEP)).await.is_some() {
+                while ended.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some()
+                {
                     pool.sweep();
                     swept.iter().for_each(|limiter| limiter.sweep());
                 }
                 open.close();
-                let _ = tokio::time::timeout(DRAIN, open.wait()).await;
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, open.wait()).await;
             };
             let thread = std::thread::Builder::new().name("ingress".into());
             thread.spawn(move || runtime.block_on(work))?;
             all.push(Worker { core, handle, connections, count: AtomicUsize::new(0) });
         }
         // Each client connection needs a second descriptor for its endpoint. The last third is for the agent.
-        let room = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
-        Ok(Workers { all: all.into(), room, _end: end.drop_guard() })
+        let permits = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
+        Ok(Workers { all: all.into(), permits: permits, _end: end.drop_guard() })
     }
 }
 
 /// The thread with the fewest connections.
-pub fn freest(all: &[Worker]) -> &Worker {
+pub fn least_loaded(all: &[Worker]) -> &Worker {
     let least = all.iter().min_by_key(|worker| worker.count.load(Ordering::Relaxed));
     least.unwrap_or(&all[0])
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The default CNI configuration directory of container runtimes.
-pub const STOCK_CONF_DIR: &str = "/etc/cni/net.d";
+pub const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
 /// The plugin directories of Debian, of Fedora, SUSE and Alpine, and of the upstream release.
 pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
 const FILE: &str = "10-rkube.conflist";

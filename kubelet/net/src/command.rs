@@ -21,7 +21,7 @@ pub enum NetError {
     },
     /// The tool exited with an error.
     #[error("{tool} failed: {message} (script: {script})")]
-    Refused {
+    Failed {
         /// `ip` or `nft`
         tool: &'static str,
         /// The tool's standard error.
@@ -42,7 +42,7 @@ pub enum NetError {
     File { path: String, source: std::io::Error },
     /// The tool's output could not be parsed.
     #[error("cannot parse the output of {tool}: {message}")]
-    Answer {
+    InvalidOutput {
         /// `ip` or `nft`
         tool: &'static str,
         message: String,
@@ -68,7 +68,7 @@ pub async fn run(tool: &'static str, args: &[&str], script: &str) -> Result<Stri
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(NetError::Refused {
+    Err(NetError::Failed {
         tool,
         message: rkube_process::child::failure(&output),
         script: script.into(),
@@ -82,11 +82,11 @@ pub async fn nft(script: &str) -> Result<(), NetError> {
 
 /// The machine's nftables tables, each with its family: `ip filter`.
 pub async fn tables() -> Result<Vec<String>, NetError> {
-    run("nft", &["list", "tables"], "").await.map(|answer| table_names(&answer))
+    run("nft", &["list", "tables"], "").await.map(|output| table_names(&output))
 }
 
-fn table_names(answer: &str) -> Vec<String> {
-    answer.lines().filter_map(|line| line.trim().strip_prefix("table ").map(Into::into)).collect()
+fn table_names(output: &str) -> Vec<String> {
+    output.lines().filter_map(|line| line.trim().strip_prefix("table ").map(Into::into)).collect()
 }
 
 /// Runs `ip` commands, one per line, and stops at the first that fails.
@@ -100,7 +100,8 @@ pub async fn ip_json(args: &[&str]) -> Result<serde_json::Value, NetError> {
     all.extend(args);
     let text = run("ip", &all, "").await?;
     let text = if text.trim().is_empty() { "[]" } else { &text };
-    serde_json::from_str(text).map_err(|e| NetError::Answer { tool: "ip", message: e.to_string() })
+    serde_json::from_str(text)
+        .map_err(|e| NetError::InvalidOutput { tool: "ip", message: e.to_string() })
 }
 
 /// The routes of both IP families that match these `ip route show` arguments.
@@ -113,7 +114,7 @@ pub async fn ip_routes(words: &[&str]) -> Result<Vec<serde_json::Value>, NetErro
 
 /// The `ip` command that adds a single address to an interface.
 pub fn add_address(ip: IpAddr, device: &str) -> String {
-    format!("addr replace {} dev {device}{}\n", ipnet::IpNet::from(ip), Family::of(ip).at_once())
+    format!("addr replace {} dev {device}{}\n", ipnet::IpNet::from(ip), Family::of(ip).nodad())
 }
 
 /// Writes a sysctl, for example `net/ipv4/ip_forward`.
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_not_one_whose_name_begins_alike() {
+    fn table_names_are_matched_exactly() {
         let tables =
             table_names("table ip rkube-services\ntable ip filter\ntable ip rkube_up_0a1b\n");
         let has = |table: &str| tables.iter().any(|there| there == table);

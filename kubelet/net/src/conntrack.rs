@@ -18,22 +18,22 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// The original destination.
-    pub asked: SocketAddr,
+    pub original: SocketAddr,
     /// The source of replies, that is, the destination after NAT.
-    pub answers: SocketAddr,
+    pub translated: SocketAddr,
 }
 
 /// Deletes the UDP entries for which `is_stale` holds, so that the next datagram goes through NAT again. Returns how
 /// many there were. Blocks.
-pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
+pub fn delete_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
     let mut stale = Vec::new();
-    ask(&socket, family, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
+    transact(&socket, family, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
         let side = |original: bool| attributes.iter().find_map(|a| side(a, original));
-        if let (Some((client, tuple)), Some((answer, _))) = (side(true), side(false)) {
-            let flow = Flow { asked: client.to, answers: answer.from };
+        if let (Some((client, tuple)), Some((reply, _))) = (side(true), side(false)) {
+            let flow = Flow { original: client.to, translated: reply.from };
             if is_stale(&flow) {
                 stale.push(tuple.to_vec());
             }
@@ -42,7 +42,7 @@ pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<us
     let count = stale.len();
     for tuple in stale {
         let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuple)]);
-        match ask(&socket, family, delete, NLM_F_ACK, |_| {}) {
+        match transact(&socket, family, delete, NLM_F_ACK, |_| {}) {
             // The entry has already expired.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             outcome => outcome?,
@@ -52,7 +52,7 @@ pub fn forget_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<us
 }
 
 /// Sends a request and reads the whole response.
-fn ask(
+fn transact(
     socket: &Socket,
     family: Family,
     request: ConntrackMessage,
@@ -73,8 +73,8 @@ fn ask(
     message.serialize(&mut buffer);
     socket.send(&buffer, 0)?;
     loop {
-        let (answer, _) = socket.recv_from_full()?;
-        let mut rest = &answer[..];
+        let (response, _) = socket.recv_from_full()?;
+        let mut rest = &response[..];
         while !rest.is_empty() {
             let message =
                 NetlinkMessage::<NetfilterMessage>::deserialize(rest).map_err(Error::other)?;

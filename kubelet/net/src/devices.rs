@@ -15,7 +15,7 @@ pub const VXLAN: &str = "rkube.vxlan";
 /// The WireGuard interface.
 pub const WIREGUARD: &str = "rkube.wg";
 /// The default Ethernet MTU.
-const ETHERNET: u32 = 1500;
+const DEFAULT_MTU: u32 = 1500;
 
 /// Whether an interface leads to the machine itself or to pods.
 pub fn is_inner(name: &str) -> bool {
@@ -47,7 +47,7 @@ impl Links {
             nets.filter(|net| net.prefix_len() < net.max_prefix_len() && !is_link_local(net));
         let own = with_address(all, node_ip).filter(is_outer);
         let mtu = own.and_then(|device| device["mtu"].as_u64()?.try_into().ok());
-        Links { nets: nets.map(|net| net.trunc()).collect(), mtu: mtu.unwrap_or(ETHERNET) }
+        Links { nets: nets.map(|net| net.trunc()).collect(), mtu: mtu.unwrap_or(DEFAULT_MTU) }
     }
 }
 
@@ -60,12 +60,12 @@ pub async fn name_with(ip: IpAddr) -> Result<Option<String>, NetError> {
 
 /// Pairs an address of this machine with a stable address of the other IP family on the same interface.
 pub async fn with_other_family(ip: IpAddr) -> Result<Dual<IpAddr>, NetError> {
-    let other = lasting(&read().await?, ip, ip.family().other());
+    let other = stable_address(&read().await?, ip, ip.family().other());
     Ok(Dual::first_of([ip].into_iter().chain(other)).unwrap_or(ip.into()))
 }
 
 /// An address of `family` on the interface that has `ip`, excluding temporary addresses (RFC 8981).
-fn lasting(all: &Value, ip: IpAddr, family: Family) -> Option<IpAddr> {
+fn stable_address(all: &Value, ip: IpAddr, family: Family) -> Option<IpAddr> {
     let device = with_address(all, ip).filter(|device| device["ifname"] != "lo")?;
     let stays =
         |a: &&Value| a["scope"] == "global" && a["temporary"] != true && a["deprecated"] != true;
@@ -121,8 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_second_address_is_one_that_stays() {
-        assert_eq!(lasting(&machine(), [10, 0, 0, 1].into(), Family::V6), "fd00::1".parse().ok());
-        assert_eq!(lasting(&machine(), [10, 7, 0, 1].into(), Family::V6), None);
+    fn second_node_ip_is_not_a_temporary_address() {
+        assert_eq!(
+            stable_address(&machine(), [10, 0, 0, 1].into(), Family::V6),
+            "fd00::1".parse().ok()
+        );
+        assert_eq!(stable_address(&machine(), [10, 7, 0, 1].into(), Family::V6), None);
     }
 }

@@ -11,7 +11,7 @@ pub trait Spelling: Sized {
     /// The loopback range.
     fn loopback(self) -> &'static str;
     /// The suffix for `ip addr add` that makes an address usable immediately.
-    fn at_once(self) -> &'static str;
+    fn nodad(self) -> &'static str;
 
     /// The qualified name of this family's table.
     fn table(self, name: &str) -> String {
@@ -39,7 +39,7 @@ impl Spelling for Family {
         either(self, "127.0.0.0/8", "::1")
     }
 
-    fn at_once(self) -> &'static str {
+    fn nodad(self) -> &'static str {
         either(self, "", " nodad")
     }
 }

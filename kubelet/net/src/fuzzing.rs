@@ -1,42 +1,46 @@
 //! The fuzz targets for packets from pods and from the node's network. Each checks what holds for any input.
 
-use crate::addresses::message::{Heard, Mac};
+use crate::addresses::message::{Mac, Received};
 use crate::addresses::{arp, ndp};
-use crate::dns::message::{Code, Foreign, Question, Reply};
+use crate::dns::message::{Code, Question, Reply, UpstreamResponse};
 
 /// DNS queries of pods, and responses of upstream servers.
 pub fn dns(message: &[u8]) {
-    if let Some(response) = Foreign::read(message) {
-        assert!(response.times.iter().all(|at| at + 4 <= message.len()), "a TTL is out of bounds");
+    if let Some(response) = UpstreamResponse::read(message) {
+        assert!(
+            response.ttl_offsets.iter().all(|at| at + 4 <= message.len()),
+            "a TTL is out of bounds"
+        );
     }
     let Ok(question) = Question::read(message) else { return };
-    let reply = Reply { domain: "cluster.local", ttl: 5, room: question.room(), records: &[] };
-    let mut response = question.answer(message, Code::NameError, &reply);
+    let reply =
+        Reply { domain: "cluster.local", ttl: 5, max_size: question.max_udp_size(), records: &[] };
+    let mut response = question.respond(message, Code::NameError, &reply);
     question.put_into(message, &mut response);
     assert!(question.is_answered_by(message, &response));
-    assert_eq!(Foreign::read(&response).expect("our own response").ttl, Some(5));
-    let cache_key = [&message[..2], &question.essence(message)].concat();
+    assert_eq!(UpstreamResponse::read(&response).expect("our own response").ttl, Some(5));
+    let cache_key = [&message[..2], &question.cache_key(message)].concat();
     assert_eq!(Question::read(&cache_key), Ok(question), "the cache key is another question");
 }
 
 /// ARP frames.
 pub fn arp(frame: &[u8]) {
-    check_reply(arp::hear, frame);
+    check_reply(arp::parse, frame);
 }
 
 /// Neighbor discovery frames.
 pub fn ndp(frame: &[u8]) {
-    check_reply(ndp::hear, frame);
+    check_reply(ndp::parse, frame);
 }
 
 /// A reply is well-formed, names the requested address, and does not cause another reply.
-fn check_reply(parse: fn(&[u8], Mac) -> Option<Heard>, frame: &[u8]) {
+fn check_reply(parse: fn(&[u8], Mac) -> Option<Received>, frame: &[u8]) {
     let (own, other) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
-    let Some((ip, reply)) = parse(frame, own).and_then(|heard| heard.question) else { return };
-    let heard = parse(&reply, other).expect("our own reply");
-    assert_eq!(heard.question, None);
+    let Some((ip, reply)) = parse(frame, own).and_then(|received| received.request) else { return };
+    let parsed_reply = parse(&reply, other).expect("our own reply");
+    assert_eq!(parsed_reply.request, None);
     if !ip.is_unspecified() {
-        assert_eq!(heard.message.map(|message| (message.from, message.ip)), Some((own, ip)));
+        assert_eq!(parsed_reply.message.map(|message| (message.from, message.ip)), Some((own, ip)));
     }
 }
 

@@ -104,8 +104,8 @@ fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
 
 /// Whether the bridge has an address in the pod CIDR. Other network plugins use the name `cni0` too.
 async fn is_of_pods(pod_cidr: IpNet) -> Result<bool, NetError> {
-    let answer = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
-    Ok(addresses(&answer[0]).any(|address| pod_cidr.contains(&address.addr())))
+    let output = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
+    Ok(addresses(&output[0]).any(|address| pod_cidr.contains(&address.addr())))
 }
 
 /// Whether the output of `ip link` has this interface.
@@ -125,7 +125,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_bridge_is_bare_once_no_pod_hangs_on_it() {
+    fn bridge_is_unplugged_once_no_pod_is_attached() {
         let plugged = json!([{"ifname": "cni0"}, {"ifname": "veth1", "master": "cni0"}]);
         assert!(!is_unplugged(&plugged, "cni0"));
         assert!(is_unplugged(&json!([{"ifname": "cni0"}, {"ifname": "veth1"}]), "cni0"));

@@ -4,7 +4,7 @@ use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use std::io;
 
 /// The header (length, type, flags, sequence number and port) plus at least four bytes of payload.
-const SHORTEST: usize = 20;
+const MIN_MESSAGE: usize = 20;
 
 /// A subscription to multicast groups.
 pub struct Listener(TokioSocket);
@@ -20,7 +20,7 @@ impl Listener {
     /// The next batch of messages; `None` if the receive buffer overflowed.
     pub async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         match self.0.recv_from_full().await {
-            Ok((told, _)) => Ok(Some(told)),
+            Ok((batch, _)) => Ok(Some(batch)),
             Err(error) if error.raw_os_error() == Some(nix::errno::Errno::ENOBUFS as i32) => {
                 Ok(None)
             }
@@ -30,11 +30,11 @@ impl Listener {
 }
 
 /// Splits a batch into messages, and stops at a malformed one.
-pub fn messages(mut told: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn messages(mut batch: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let length = u32::from_ne_bytes(*told.first_chunk()?) as usize;
-        let message = told.get(..length).filter(|message| message.len() >= SHORTEST)?;
-        told = &told[length.next_multiple_of(4).min(told.len())..];
+        let length = u32::from_ne_bytes(*batch.first_chunk()?) as usize;
+        let message = batch.get(..length).filter(|message| message.len() >= MIN_MESSAGE)?;
+        batch = &batch[length.next_multiple_of(4).min(batch.len())..];
         Some(message)
     })
 }

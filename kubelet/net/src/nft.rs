@@ -126,7 +126,7 @@ type Wanted = BTreeMap<String, (Dual<IpAddr>, Vec<PortMapping>)>;
 
 /// Pairs each host port with each pod IP that it forwards to. Only a loopback host IP may forward to the other IP
 /// family.
-fn led(wanted: &Wanted) -> impl Iterator<Item = (IpAddr, &PortMapping)> {
+fn pairs(wanted: &Wanted) -> impl Iterator<Item = (IpAddr, &PortMapping)> {
     let ports = wanted.values().flat_map(|(ips, ports)| ports.iter().map(move |port| (ips, port)));
     ports.flat_map(|(ips, port)| {
         let fits = |pod: &IpAddr| {
@@ -148,7 +148,7 @@ fn element_script(wanted: &Wanted, family: Family) -> String {
     let table = family.table(NAME);
     let mut any = BTreeMap::new();
     let mut by_ip = BTreeMap::new();
-    for (pod_ip, port) in led(wanted).filter(|(ip, _)| ip.family() == family) {
+    for (pod_ip, port) in pairs(wanted).filter(|(ip, _)| ip.family() == family) {
         let to = format!("{pod_ip} . {}", port.container_port);
         let key = format!("{} . {}", port.protocol.name(), port.host_port);
         match port.host_ip {
@@ -168,13 +168,13 @@ fn element_script(wanted: &Wanted, family: Family) -> String {
 }
 
 /// Host ports, each with the pod IP that it forwards to.
-pub type Led = Vec<(IpAddr, PortMapping)>;
+pub type HostPortList = Vec<(IpAddr, PortMapping)>;
 
 /// The host ports of a node's pods.
 #[derive(Default)]
 pub struct HostPorts {
     state: Mutex<State>,
-    led: watch::Sender<Led>,
+    published: watch::Sender<HostPortList>,
 }
 
 #[derive(Default)]
@@ -186,12 +186,13 @@ struct State {
 
 impl HostPorts {
     /// Subscribes to the list of all host ports, for [`crate::loopback`].
-    pub fn watch(&self) -> watch::Receiver<Led> {
-        self.led.subscribe()
+    pub fn watch(&self) -> watch::Receiver<HostPortList> {
+        self.published.subscribe()
     }
 
     async fn write(&self, state: &mut State, families: Dual<Family>) -> Result<(), NetError> {
-        self.led.send_replace(led(&state.wanted).map(|(ip, port)| (ip, port.clone())).collect());
+        self.published
+            .send_replace(pairs(&state.wanted).map(|(ip, port)| (ip, port.clone())).collect());
         state.is_written = false;
         let script = |family| flush_script(family) + &element_script(&state.wanted, family);
         let script: String = families.iter().map(script).collect();
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_at_one_address_leads_on_in_that_family_alone() {
+    fn host_ip_limits_a_port_to_its_family() {
         let ports = vec![mapping(Some("fd00::1"), 80, 81)];
         let wanted = Wanted::from([("a".into(), ("10.42.0.5,fd42::5".parse().unwrap(), ports))]);
         assert_eq!(

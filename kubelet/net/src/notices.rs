@@ -29,7 +29,7 @@ pub enum Notice {
 
 impl Notice {
     /// Whether one of these tables may have been deleted.
-    fn may_end(&self, tables: &[String]) -> bool {
+    fn may_delete(&self, tables: &[String]) -> bool {
         match self {
             Notice::Gone(gone) => tables.contains(gone),
             Notice::Changed(_) => false,
@@ -49,8 +49,8 @@ impl Notices {
 
     /// The next batch of notifications, which may be empty.
     pub async fn next(&mut self) -> io::Result<Vec<Notice>> {
-        let told = self.0.next().await?;
-        Ok(told.map_or_else(|| vec![Notice::Missed], |told| parse(&told)))
+        let batch = self.0.next().await?;
+        Ok(batch.map_or_else(|| vec![Notice::Missed], |told| parse(&told)))
     }
 }
 
@@ -96,7 +96,9 @@ impl Guard {
                 }
             }
             match notices.next().await {
-                Ok(all) => self.may_be_lost = all.iter().any(|notice| notice.may_end(&self.tables)),
+                Ok(all) => {
+                    self.may_be_lost = all.iter().any(|notice| notice.may_delete(&self.tables))
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to receive nftables notifications");
                     return std::future::pending().await;
@@ -106,8 +108,8 @@ impl Guard {
     }
 }
 
-fn parse(told: &[u8]) -> Vec<Notice> {
-    let mut notices: Vec<Notice> = messages(told).filter_map(notice).collect();
+fn parse(batch: &[u8]) -> Vec<Notice> {
+    let mut notices: Vec<Notice> = messages(batch).filter_map(notice).collect();
     notices.dedup();
     notices
 }
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_tell_which_table() {
+    fn messages_identify_the_table() {
         let all = [
             message(6, 2, "filter"),
             message(6, 2, "filter"),
@@ -162,8 +164,8 @@ mod tests {
             message(12, 2, "rkube"),
             message(2, 1, "firewalld"),
         ];
-        let told = [Notice::Changed("ip filter".into()), Notice::Gone("inet firewalld".into())];
-        assert_eq!(parse(&all.concat()), told);
+        let expected = [Notice::Changed("ip filter".into()), Notice::Gone("inet firewalld".into())];
+        assert_eq!(parse(&all.concat()), expected);
         let all = all.concat();
         for end in 0..all.len() {
             assert!(parse(&all[..end]).len() <= 2);

@@ -34,7 +34,7 @@ impl RouteNotices {
         let Some(listener) = &mut self.0 else { return std::future::pending().await };
         loop {
             match listener.next().await {
-                Ok(Some(told)) if !messages(&told).any(concerns) => {}
+                Ok(Some(batch)) if !messages(&batch).any(concerns) => {}
                 Ok(_) => return,
                 Err(error) => {
                     tracing::warn!(%error, "failed to receive route notifications");
@@ -82,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_come_and_go_and_routes_of_others_mean_nothing() {
+    fn pod_interfaces_and_foreign_routes_are_ignored() {
         let route = |protocol: u8| message(ROUTE_GONE, &[2, 24, 0, 0, 254, protocol, 0, 1]);
-        let concerns = |told: &[u8]| messages(told).any(concerns);
+        let concerns = |batch: &[u8]| messages(batch).any(concerns);
         let quiet = [device("veth1234"), route(4), message(24, &[0; 12])].concat();
         assert!(!concerns(&quiet));
         assert!(concerns(&[quiet.clone(), route(PROTO)].concat()));

@@ -12,8 +12,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// How many times, and at what interval, the bridge is checked before it is assumed to belong to other software.
-const LOOKS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const MAX_POLLS: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Removes rules, interfaces, routes and the cluster DNS address, and returns a description of each. `pods` is the
 /// cluster's pod CIDR.
@@ -50,7 +50,7 @@ pub async fn remove(
         done.push(format!("rules of table {table}"));
     }
     let pods: Vec<_> = pods.into_iter().flat_map(Dual::iter).map(firewall::Pass::Through).collect();
-    if firewall::take_back(firewall::OF_NODE, &pods).await? {
+    if firewall::revoke(firewall::NODE_MARK, &pods).await? {
         done.push("rkube's rules from the host firewall".into());
     }
     let loopback = ip_json(&["addr", "show", "dev", "lo"]).await?;
@@ -66,11 +66,11 @@ pub async fn remove(
 /// pod's last process exits.
 async fn links_when_pods_are_gone() -> Result<Value, NetError> {
     let mut links = ip_json(&["link", "show"]).await?;
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_POLLS {
         if !has(&links, BRIDGE) || is_unplugged(&links, BRIDGE) {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         links = ip_json(&["link", "show"]).await?;
     }
     Ok(links)

@@ -1,7 +1,7 @@
 //! Tests with two simulated machines: network namespaces that are connected by a veth pair.
 
 use nix::sched::{CloneFlags, setns, unshare};
-use rkube_net::addresses::{Addresses, News, Redirect};
+use rkube_net::addresses::{Addresses, ClaimEvent, Redirect};
 use rkube_net::command::{ip_batch, run};
 use rkube_net::routes::{Routes, WireguardEnd, wireguard};
 use rkube_net::{Links, Local, Mode, Peer, links};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Machine {
     network: File,
@@ -75,7 +75,7 @@ async fn a_node_behind_a_router_is_reached_by_the_kernels_wireguard() {
     home.meet(std::slice::from_ref(&of_cloud)).await;
     cloud.enter();
     for (to, from) in [("10.42.2.0:80", "10.42.1.0"), ("[fd42:2::]:80", "fd42:1::")] {
-        timeout(PATIENCE, TcpStream::connect(to)).await.expect(to).expect(to);
+        timeout(TIMEOUT, TcpStream::connect(to)).await.expect(to).expect(to);
         assert_eq!(listener.accept().await.unwrap().1.ip().to_canonical().to_string(), from);
         assert_eq!(
             cloud.meet(std::slice::from_ref(&of_home)).await,
@@ -89,33 +89,36 @@ async fn a_node_behind_a_router_is_reached_by_the_kernels_wireguard() {
 }
 
 #[tokio::test]
-async fn a_process_answers_for_an_address_of_ipv6_and_leaves_anothers_alone() {
+async fn process_claims_a_free_ipv6_address_and_reports_a_conflict() {
     let [client, server] = Machine::pair().await;
     let shared: SocketAddr = "[fd00::99]:443".parse().unwrap();
     let listener = TcpListener::bind((server.ip(), 0)).await.unwrap();
     let _redirect = Redirect::start(shared, listener.local_addr().unwrap()).await.unwrap();
     // Wait until the link is up, because no conflict can be detected before that.
-    timeout(PATIENCE, TcpStream::connect((client.ip(), 9))).await.unwrap().unwrap_err();
+    timeout(TIMEOUT, TcpStream::connect((client.ip(), 9))).await.unwrap().unwrap_err();
     let mut addresses = Addresses::of_process();
     addresses.set([shared.ip(), client.ip()].into()).await.unwrap();
     client.enter();
     let socket = tokio::net::TcpSocket::new_v6().unwrap();
     server.enter();
     let mut connect = std::pin::pin!(socket.connect(shared));
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     let mut is_connected = false;
     let work = async {
-        while !is_connected || told.len() < 2 {
+        while !is_connected || reported.len() < 2 {
             tokio::select! {
-                event = addresses.wait() => told.extend(addresses.act(event).await.unwrap()),
-                made = &mut connect, if !is_connected && !told.is_empty() => {
+                event = addresses.wait() => reported.extend(addresses.act(event).await.unwrap()),
+                made = &mut connect, if !is_connected && !reported.is_empty() => {
                     made.unwrap();
                     is_connected = true;
                 }
             }
         }
     };
-    timeout(PATIENCE, work).await.unwrap();
-    assert_eq!(told[0], News::Took(shared.ip()));
-    assert!(matches!(told[1], News::Strange(ip, _) if ip == client.ip()), "{told:?}");
+    timeout(TIMEOUT, work).await.unwrap();
+    assert_eq!(reported[0], ClaimEvent::Claimed(shared.ip()));
+    assert!(
+        matches!(reported[1], ClaimEvent::Conflict(ip, _) if ip == client.ip()),
+        "{reported:?}"
+    );
 }

@@ -1,8 +1,8 @@
 //! Removes a node's containers, mounts and network from its machine.
 
 use crate::containerd::Containerd;
+use crate::external_runtime;
 use crate::files::NodeFiles;
-use crate::stock;
 use anyhow::{Context, Result};
 use rkube_kubelet::leftovers::{Machine, Stopped};
 use rkube_kubelet::{KubeletConfig, as_slice, var_log};
@@ -19,14 +19,16 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
     let pods = membership.map(|m| m.cluster_cidr);
     let mut done = Vec::new();
     let mut roots = vec![cgroup_root.to_owned()];
-    if let Some(socket) = stock::noted(dir) {
-        done.extend(stop_in_stock(&socket.to_string_lossy(), &config.pods_dir(), forget).await?);
+    if let Some(socket) = external_runtime::recorded_socket(dir) {
+        done.extend(
+            stop_in_external_runtime(&socket.to_string_lossy(), &config.pods_dir(), forget).await?,
+        );
         roots.extend(as_slice(cgroup_root));
     }
     for cgroup_root in roots {
         let machine = Machine::of_config(&KubeletConfig { cgroup_root, ..config.clone() });
         let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
-        done.extend(told(stopped.context("failed to stop the node's containers")?));
+        done.extend(describe(stopped.context("failed to stop the node's containers")?));
     }
     let logs = var_log::withdraw(&config, Path::new(var_log::ROOT));
     let logs = logs.context("failed to unmount container logs")?;
@@ -35,14 +37,18 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
     let network = network.context("failed to tear down the pod network")?;
     done.extend(network.into_iter().map(|what| format!("removed {what}")));
     let ipam_dir = Containerd::new(dir.join("containerd"), Vec::new()).ipam_dir();
-    if cni::remove(Path::new(cni::STOCK_CONF_DIR), &ipam_dir)? {
-        done.push(format!("removed the pod network from {}", cni::STOCK_CONF_DIR));
+    if cni::remove(Path::new(cni::DEFAULT_CONF_DIR), &ipam_dir)? {
+        done.push(format!("removed the pod network from {}", cni::DEFAULT_CONF_DIR));
     }
     Ok(done)
 }
 
-async fn stop_in_stock(socket: &str, pods: &Path, forget: bool) -> Result<Option<String>> {
-    match stock::stop_pods(&rkube_cri::Containerd::new(socket), pods, forget).await {
+async fn stop_in_external_runtime(
+    socket: &str,
+    pods: &Path,
+    forget: bool,
+) -> Result<Option<String>> {
+    match external_runtime::stop_pods(&rkube_cri::Containerd::new(socket), pods, forget).await {
         Ok(count) => {
             Ok((count > 0).then(|| format!("stopped {count} pods of the runtime at {socket}")))
         }
@@ -54,7 +60,7 @@ async fn stop_in_stock(socket: &str, pods: &Path, forget: bool) -> Result<Option
     }
 }
 
-fn told(stopped: Stopped) -> Vec<String> {
+fn describe(stopped: Stopped) -> Vec<String> {
     let Stopped { processes, mounts, pods } = stopped;
     let counts = [
         (processes, "ended", "processes of containerd and containers"),

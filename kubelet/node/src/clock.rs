@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 /// Events expire after an hour.
-const AGAIN: Duration = Duration::from_secs(1800);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
 
 /// Monitors the clock skew forever.
 pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
@@ -18,15 +18,15 @@ pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
         let Ok(seconds) = ahead.wait_for(|ahead| *ahead != 0).await.map(|ahead| *ahead) else {
             return std::future::pending().await;
         };
-        let message = told(seconds);
+        let message = skew_message(seconds);
         tracing::warn!("{message}");
         recorder.event_about(node_reference(node), EventType::Warning, "ClockSkew", &message);
         // Report again after the interval, or when the skew changes.
-        let _ = tokio::time::timeout(AGAIN, ahead.changed()).await;
+        let _ = tokio::time::timeout(REPEAT_INTERVAL, ahead.changed()).await;
     }
 }
 
-fn told(ahead: i64) -> String {
+fn skew_message(ahead: i64) -> String {
     let way = if ahead > 0 { "behind" } else { "ahead of" };
     format!(
         "this machine's clock is {} s {way} the API server's: certificates, leases and tokens depend on \
@@ -40,8 +40,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_directions_are_told() {
-        assert!(told(90).starts_with("this machine's clock is 90 s behind the API server's"));
-        assert!(told(-7).starts_with("this machine's clock is 7 s ahead of the API server's"));
+    fn skew_message_gives_the_direction() {
+        assert!(
+            skew_message(90).starts_with("this machine's clock is 90 s behind the API server's")
+        );
+        assert!(
+            skew_message(-7).starts_with("this machine's clock is 7 s ahead of the API server's")
+        );
     }
 }

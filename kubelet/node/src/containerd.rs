@@ -22,13 +22,13 @@ use tokio::time::Instant;
 
 /// How long containerd may take to start listening. It typically takes 0.1 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The back-off between restarts of a containerd that keeps exiting. It doubles up to a low maximum, because no pod can
 /// start or stop meanwhile.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(500);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
 /// A containerd that ran for this long is restarted without delay.
-const GOOD_RUN: Duration = Duration::from_secs(5);
+const STABLE_UPTIME: Duration = Duration::from_secs(5);
 /// The Node Resource Interface plugin, which is enabled by default since containerd 2.
 const NRI: &str = "io.containerd.nri.v1.nri";
 
@@ -84,12 +84,12 @@ impl Containerd {
         loop {
             let outcome = async {
                 self.ensure().await?;
-                self.while_it_lives(self.import_pause()).await
+                self.while_running(self.import_pause()).await
             };
             match outcome.await {
                 Err(error) if began.elapsed() < START_TIMEOUT && !is_missing(&error) => {
                     tracing::warn!("failed to set up containerd, will retry: {error:#}");
-                    tokio::time::sleep(FIRST_PAUSE).await;
+                    tokio::time::sleep(MIN_RESTART_DELAY).await;
                 }
                 outcome => return outcome,
             }
@@ -99,12 +99,12 @@ impl Containerd {
     /// Starts containerd unless it is running, and returns once it listens. Restarts it if its configuration has
     /// changed.
     async fn ensure(&self) -> Result<()> {
-        let is_news = self.write_config()?;
+        let is_changed = self.write_config()?;
         if self.wait_for_present().await {
-            if !is_news {
+            if !is_changed {
                 return Ok(());
             }
-            self.end().await?;
+            self.stop().await?;
         }
         let log = self.dir.join("containerd.log");
         if log.exists() {
@@ -142,13 +142,13 @@ impl Containerd {
                     log.display()
                 );
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Stops the running containerd. Containers keep running.
-    async fn end(&self) -> Result<()> {
+    async fn stop(&self) -> Result<()> {
         let present = self.present();
         tracing::info!(?present, "containerd's configuration has changed, restarting containerd");
         for pid in present {
@@ -156,7 +156,7 @@ impl Containerd {
         }
         let gone = async {
             while !self.present().is_empty() {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(START_TIMEOUT, gone)
@@ -178,9 +178,9 @@ impl Containerd {
             }
             if Instant::now() > deadline {
                 tracing::warn!(?present, "containerd is not listening on its socket, killing it");
-                processes::end(&present);
+                processes::kill_and_wait(&present);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -202,8 +202,8 @@ impl Containerd {
     pub async fn supervise(&self) {
         let mut last = None;
         loop {
-            let ran = self.ended().await;
-            let pause = next_pause(last, ran);
+            let ran = self.wait_for_exit().await;
+            let pause = next_delay(last, ran);
             last = Some(pause);
             tracing::warn!(?ran, ?pause, "containerd exited, restarting it");
             tokio::time::sleep(pause).await;
@@ -215,10 +215,10 @@ impl Containerd {
 
     /// Runs `work`, and fails if containerd exits first. Some clients would wait forever for the next containerd, which
     /// nothing starts meanwhile.
-    async fn while_it_lives<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn while_running<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             done = work => done,
-            ran = self.ended() => bail!("containerd exited {ran:?} after it started"),
+            ran = self.wait_for_exit() => bail!("containerd exited {ran:?} after it started"),
         }
     }
 
@@ -226,7 +226,7 @@ impl Containerd {
     ///
     /// An open connection detects an exit immediately, regardless of which process started containerd. containerd also
     /// closes an idle connection after two minutes, so a new connection must fail as well.
-    async fn ended(&self) -> Duration {
+    async fn wait_for_exit(&self) -> Duration {
         let began = Instant::now();
         while let Ok(mut connection) = UnixStream::connect(self.socket()).await {
             let mut greeting = [0; 256];
@@ -320,9 +320,9 @@ fn is_missing(error: &anyhow::Error) -> bool {
 }
 
 /// The delay before the next restart, given the previous delay and how long the process ran.
-fn next_pause(last: Option<Duration>, ran: Duration) -> Duration {
+fn next_delay(last: Option<Duration>, ran: Duration) -> Duration {
     match last {
-        Some(last) if ran < GOOD_RUN => (last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE),
+        Some(last) if ran < STABLE_UPTIME => (last * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY),
         _ => Duration::ZERO,
     }
 }
@@ -384,20 +384,20 @@ mod tests {
     use std::os::unix::process::CommandExt;
 
     #[test]
-    fn pauses_grow_until_a_good_run() {
+    fn restart_delay_doubles_until_a_stable_run() {
         let second = Duration::from_secs(1);
         let mut last = None;
         let mut pause = || {
-            last = Some(next_pause(last, second));
+            last = Some(next_delay(last, second));
             last.unwrap().as_millis()
         };
         let pauses: Vec<u128> = (0..10).map(|_| pause()).collect();
         assert_eq!(pauses, [0, 500, 1000, 2000, 4000, 5000, 5000, 5000, 5000, 5000]);
-        assert_eq!(next_pause(Some(second), GOOD_RUN + second), Duration::ZERO);
+        assert_eq!(next_delay(Some(second), STABLE_UPTIME + second), Duration::ZERO);
     }
 
     #[test]
-    fn added_files_follow_our_own() {
+    fn drop_in_files_are_appended_to_the_config() {
         let dir = tempfile::tempdir().unwrap();
         let containerd = Containerd::new(dir.path().to_owned(), Vec::new());
         assert!(!containerd.write_config().unwrap(), "a first configuration replaces none");
@@ -410,12 +410,15 @@ mod tests {
         add(&format!("[plugins.'{NRI}']\n  disable = true\n"));
         assert_eq!(containerd.config().unwrap().matches(NRI).count(), 1, "it replaces ours");
         add("root = '/'\n[x]\n");
-        let told = format!("{:#}", containerd.write_config().unwrap_err());
-        assert!(told.contains("vm.toml: \"root = '/'\" is outside of any TOML table"), "{told}");
+        let message = format!("{:#}", containerd.write_config().unwrap_err());
+        assert!(
+            message.contains("vm.toml: \"root = '/'\" is outside of any TOML table"),
+            "{message}"
+        );
     }
 
     #[tokio::test]
-    async fn one_that_is_about_to_listen_is_waited_for() {
+    async fn starting_containerd_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let containerd = Containerd::new(dir.path().to_owned(), Vec::new());
         assert!(!containerd.wait_for_present().await, "none runs");
@@ -436,17 +439,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_is_noticed() {
+    async fn work_fails_when_containerd_exits() {
         let dir = tempfile::tempdir().unwrap();
         let containerd = Containerd::new(dir.path().to_owned(), Vec::new());
         let listener = tokio::net::UnixListener::bind(containerd.socket()).unwrap();
         let for_ever = std::future::pending::<Result<()>>();
-        let working = tokio::spawn(async move { containerd.while_it_lives(for_ever).await });
+        let working = tokio::spawn(async move { containerd.while_running(for_ever).await });
         let (connection, _) = listener.accept().await.unwrap();
         assert!(!working.is_finished());
         drop(listener);
         drop(connection);
-        let told = working.await.unwrap().unwrap_err().to_string();
-        assert!(told.starts_with("containerd exited"), "{told}");
+        let message = working.await.unwrap().unwrap_err().to_string();
+        assert!(message.starts_with("containerd exited"), "{message}");
     }
 }

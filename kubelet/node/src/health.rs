@@ -7,8 +7,8 @@ use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rkube_net::services::Name;
-use rkube_process::Door;
-use rkube_process::door::Room;
+use rkube_process::LimitedListener;
+use rkube_process::listener::ConnectionLimits;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,11 +20,11 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The connection limit for each port.
-const ASKERS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// How long a client may take to send its request headers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before binding a port again that another process is using.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The health of a Service on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,13 +47,13 @@ impl HealthPorts {
         self.open.retain(|port, _| wanted.contains_key(port));
         for (port, health) in wanted {
             match self.open.get(&port) {
-                Some((told, _)) => {
-                    told.send_replace(health);
+                Some((sender, _)) => {
+                    sender.send_replace(health);
                 }
                 None => {
-                    let (told, known) = watch::channel(health);
+                    let (new_sender, known) = watch::channel(health);
                     let task = tokio::spawn(serve(port, known));
-                    self.open.insert(port, (told, AbortOnDropHandle::new(task)));
+                    self.open.insert(port, (new_sender, AbortOnDropHandle::new(task)));
                 }
             }
         }
@@ -61,16 +61,19 @@ impl HealthPorts {
 }
 
 async fn serve(port: u16, known: watch::Receiver<Health>) {
-    let door = Door::new(listen(port).await, Room { all: ASKERS, strangers: ASKERS });
-    let mut askers = JoinSet::new();
+    let listener = LimitedListener::new(
+        listen(port).await,
+        ConnectionLimits { total: MAX_CONNECTIONS, unauthenticated: MAX_CONNECTIONS },
+    );
+    let mut connections = JoinSet::new();
     loop {
-        let (stream, _, visit) = door.next().await;
-        while askers.try_join_next().is_some() {}
+        let (stream, _, permit) = listener.next().await;
+        while connections.try_join_next().is_some() {}
         let known = known.clone();
-        askers.spawn(async move {
+        connections.spawn(async move {
             tokio::select! {
-                () = answer(stream, known) => {}
-                () = visit.is_over() => {}
+                () = respond(stream, known) => {}
+                () = permit.should_close() => {}
             }
         });
     }
@@ -78,7 +81,7 @@ async fn serve(port: u16, known: watch::Receiver<Health>) {
 
 /// Binds the port on all addresses, retrying until it succeeds.
 async fn listen(port: u16) -> TcpListener {
-    let mut told = false;
+    let mut is_logged = false;
     loop {
         let both = TcpListener::bind(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))).await;
         let listener = match both {
@@ -88,22 +91,22 @@ async fn listen(port: u16) -> TcpListener {
         };
         match listener {
             Ok(listener) => return listener,
-            Err(error) if !std::mem::replace(&mut told, true) => {
+            Err(error) if !std::mem::replace(&mut is_logged, true) => {
                 tracing::warn!(%error, port, "failed to listen on the health check node port, will retry");
             }
             Err(_) => {}
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn answer(stream: TcpStream, known: watch::Receiver<Health>) {
+async fn respond(stream: TcpStream, known: watch::Receiver<Health>) {
     let service = service_fn(move |_: Request<Incoming>| {
         let response = response(&known.borrow());
         async move { Ok::<_, Infallible>(response) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+    server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     // An error means that the client has disconnected.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
@@ -130,7 +133,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn ask(port: u16) -> String {
+    async fn get_health(port: u16) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.unwrap();
         let mut text = String::new();
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_says_how_many_endpoints_it_has_as_long_as_it_is_to() {
+    async fn port_reports_local_endpoints_until_removed() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let health = |endpoints| {
             BTreeMap::from([(free, Health { service: ("shop".into(), "web".into()), endpoints })])
@@ -149,11 +152,11 @@ mod tests {
         while TcpStream::connect(("127.0.0.1", free)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let text = ask(free).await;
+        let text = get_health(free).await;
         assert!(text.starts_with("HTTP/1.0 200 ") && text.contains("weight: 2\r\n"), "{text}");
         assert!(text.contains("\"localEndpoints\":2"), "{text}");
         ports.set(health(0));
-        assert!(ask(free).await.starts_with("HTTP/1.0 503 "));
+        assert!(get_health(free).await.starts_with("HTTP/1.0 503 "));
         ports.set(BTreeMap::new());
         while TcpStream::connect(("127.0.0.1", free)).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(2)).await;

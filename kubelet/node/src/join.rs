@@ -3,7 +3,7 @@
 
 use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
-use crate::token::{Token, fetch_ca, post, refused};
+use crate::token::{Token, fetch_ca, join_error, post};
 use anyhow::{Result, bail, ensure};
 use kube::config::{AuthInfo, Config};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -60,9 +60,9 @@ pub async fn ensure_member(
 }
 
 /// Records the ID of a token that belongs to the node's cluster, for [`is_outdated`].
-pub fn note_token(files: &NodeFiles, membership: &Membership, token: &str) -> Result<()> {
+pub fn record_token(files: &NodeFiles, membership: &Membership, token: &str) -> Result<()> {
     match token.parse::<Token>() {
-        Ok(token) if membership.is_of(&token.ca_hash) && !is_noted(files, &token)? => {
+        Ok(token) if membership.is_of(&token.ca_hash) && !is_recorded(files, &token)? => {
             files.save_token_id(token.id())
         }
         _ => Ok(()),
@@ -75,10 +75,10 @@ pub fn is_outdated(files: &NodeFiles, token: &str) -> Result<bool> {
     let (Ok(token), Some(membership)) = (token.parse::<Token>(), files.membership()?) else {
         return Ok(false);
     };
-    Ok(!membership.is_of(&token.ca_hash) && is_noted(files, &token)?)
+    Ok(!membership.is_of(&token.ca_hash) && is_recorded(files, &token)?)
 }
 
-fn is_noted(files: &NodeFiles, token: &Token) -> Result<bool> {
+fn is_recorded(files: &NodeFiles, token: &Token) -> Result<bool> {
     Ok(files.token_id()?.as_deref() == Some(token.id()))
 }
 
@@ -105,19 +105,19 @@ pub async fn join(
 ) -> Result<Membership> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let csr = signing_request(&key)?;
-    let mut answer = Err(anyhow::anyhow!("no API server is configured"));
+    let mut result = Err(anyhow::anyhow!("no API server is configured"));
     for server in servers {
-        let ask = async {
+        let attempt = async {
             let ca = fetch_ca(server, token).await?;
             request(server, token, ca, node_name, addresses, &csr).await
         };
-        answer = ask.await;
-        match &answer {
+        result = attempt.await;
+        match &result {
             Ok(_) => break,
             Err(error) => tracing::info!("{error:#}"),
         }
     }
-    let membership = answer?;
+    let membership = result?;
     files.save(&key.serialize_pem(), &membership)?;
     Ok(membership)
 }
@@ -136,9 +136,9 @@ async fn request(
     csr: &str,
 ) -> Result<Membership> {
     let body = serde_json::json!({"nodeName": node_name, "addresses": addresses, "csr": csr});
-    let answer = post(server, token, ca, "/rkube/v1/join", &body).await;
-    let doing = format!("failed to join the cluster at {server} as {node_name}");
-    answer.map_err(|error| refused(error, doing, "rkube token create --role node"))
+    let response = post(server, token, ca, "/rkube/v1/join", &body).await;
+    let context = format!("failed to join the cluster at {server} as {node_name}");
+    response.map_err(|error| join_error(error, context, "rkube token create --role node"))
 }
 
 /// The node's client configuration, with a placeholder for the server URL.

@@ -8,7 +8,7 @@ use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
 use crate::renewal::Renewal;
-use crate::{clock, join, pod_network, policies, servers, services, stock};
+use crate::{clock, external_runtime, join, pod_network, policies, servers, services};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures::FutureExt;
@@ -17,7 +17,7 @@ use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
 use rkube_kubelet::{KubeletConfig, image_archives, var_log};
 use rkube_net::{cni, devices};
-use rkube_process::{Tasks, folder, host};
+use rkube_process::{Tasks, dir, host};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Node {
     pub fn new(args: &NodeArgs, data_dir: &Path, servers: Vec<String>) -> Result<Self> {
         let first = servers.first().context("no API server is configured")?;
         let dir = data_dir.join("agent");
-        folder::make_private(&dir)?;
+        dir::make_private(&dir)?;
         let dir = dir.canonicalize()?;
         let files = NodeFiles::new(&dir);
         let name = match files.membership()? {
@@ -132,7 +132,7 @@ impl Node {
             };
             let config = self.kubelet_config(&endpoint, root?, &joined);
             self.update_log_mounts(&config);
-            image_archives::import_folder(&endpoint, &self.dir.join("images")).await;
+            image_archives::import_dir(&endpoint, &self.dir.join("images")).await;
             let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
             self.work(config, &joined, servers, token, tasks, stop).await
         };
@@ -149,7 +149,7 @@ impl Node {
         let membership =
             join::ensure_member(&self.files, &self.servers, token, &self.name, &addresses).await?;
         if let Some(token) = token {
-            join::note_token(&self.files, &membership, token)?;
+            join::record_token(&self.files, &membership, token)?;
         }
         if is_new {
             self.clear_earlier().await;
@@ -208,7 +208,8 @@ impl Node {
     async fn start_containerd(&self, joined: &Joined) -> Result<PathBuf> {
         let named = self.args.container_runtime_endpoint.as_deref();
         let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
-        stock::note(&self.dir, named).context("failed to record the container runtime endpoint")?;
+        external_runtime::record_socket(&self.dir, named)
+            .context("failed to record the container runtime endpoint")?;
         if let Some(socket) = named {
             return Ok(socket.to_owned());
         }
@@ -220,7 +221,7 @@ impl Node {
     async fn cgroup_root(&self, endpoint: &Path) -> Result<String> {
         let root = &self.args.kubelet.cgroup_root;
         match self.args.container_runtime_endpoint {
-            Some(_) => stock::cgroup_root(endpoint, root).await,
+            Some(_) => external_runtime::cgroup_root(endpoint, root).await,
             None => Ok(root.clone()),
         }
     }
@@ -237,14 +238,14 @@ impl Node {
         let (client, membership) = (servers.client(), &joined.membership);
         let containerd = self.containerd(joined)?;
         let pods = Arc::new(pod_network::Pods::default());
-        let stock =
-            self.args.container_runtime_endpoint.as_ref().map(|_| cni::STOCK_CONF_DIR.into());
+        let external_conf_dir =
+            self.args.container_runtime_endpoint.as_ref().map(|_| cni::DEFAULT_CONF_DIR.into());
         let network = NodeNetwork {
             name: self.name.clone(),
             ips: joined.ips,
             args: self.args.pod_network.clone(),
             cluster_cidr: membership.cluster_cidr,
-            conf_dirs: [containerd.cni_conf_dir()].into_iter().chain(stock).collect(),
+            conf_dirs: [containerd.cni_conf_dir()].into_iter().chain(external_conf_dir).collect(),
             ipam_dir: containerd.ipam_dir(),
             pods: pods.clone(),
             own_range: watch::Sender::default(),
@@ -253,7 +254,7 @@ impl Node {
             paths: watch::Sender::default(),
         };
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
-        let around = services::Around {
+        let around = services::NodeState {
             name: self.name.clone(),
             ips: joined.ips,
             here: network.here.subscribe(),
@@ -274,7 +275,8 @@ impl Node {
         let keep_policies = || async {
             match policies::follow(client.clone(), &network, membership.cluster_dns).await {}
         };
-        let keep_passage = || async { match network.keep_passage(membership.cluster_dns).await {} };
+        let keep_firewall =
+            || async { match network.keep_firewall_open(membership.cluster_dns).await {} };
         let check_network = || async {
             let (paths, kubelets) = (network.paths.subscribe(), self.args.kubelet.kubelet_port);
             let chosen = self.args.pod_network.pod_network;
@@ -301,7 +303,7 @@ impl Node {
                 tasks.supervise("pod-network", keep_network),
                 tasks.supervise("pod-network-check", check_network),
                 tasks.supervise("policies", keep_policies),
-                tasks.supervise("firewall", keep_passage),
+                tasks.supervise("firewall", keep_firewall),
                 services::follow(client.clone(), around, membership, &self.args.ingress, tasks),
                 keep_runtime,
             )

@@ -12,7 +12,7 @@ pub struct OtherCluster<'a> {
     own: &'a Membership,
     token: Option<Token>,
     /// The hash of the CA that was last reported.
-    told: String,
+    reported: String,
 }
 
 /// What to do about the CA that a server presents.
@@ -28,11 +28,11 @@ impl<'a> OtherCluster<'a> {
     /// `token` is the token that the node was started with, if any.
     pub fn new(own: &'a Membership, token: Option<&str>) -> Self {
         let token = token.and_then(|token| token.parse().ok());
-        OtherCluster { own, token, told: String::new() }
+        OtherCluster { own, token, reported: String::new() }
     }
 
     /// Checks the servers' CAs after a request failed with `error`.
-    pub async fn look(&mut self, error: &str, servers: &[String]) {
+    pub async fn check(&mut self, error: &str, servers: &[String]) {
         if !error.contains("invalid peer certificate") {
             return;
         }
@@ -40,33 +40,33 @@ impl<'a> OtherCluster<'a> {
             let Ok(claimed) = Authority::claimed_by(server).await else { continue };
             match self.judge(&claimed.hash) {
                 Verdict::Known => {}
-                Verdict::New => self.tell(server, claimed.hash),
-                Verdict::Joins => start_again(),
+                Verdict::New => self.report(server, claimed.hash),
+                Verdict::Joins => restart(),
             }
         }
     }
 
     fn judge(&self, claimed: &str) -> Verdict {
         match &self.token {
-            _ if self.own.is_of(claimed) || self.told == claimed => Verdict::Known,
+            _ if self.own.is_of(claimed) || self.reported == claimed => Verdict::Known,
             Some(token) if token.ca_hash == claimed => Verdict::Joins,
             _ => Verdict::New,
         }
     }
 
-    fn tell(&mut self, server: &str, claimed: String) {
+    fn report(&mut self, server: &str, claimed: String) {
         tracing::error!(
             "{server} belongs to a different cluster than the one this node joined (its certificate \
              authority is {claimed}): the cluster was recreated or restored from a snapshot. To join it, \
              run `rkube token create --role node` there, and restart this agent with --token TOKEN. \
              Until then this node's pods keep running unchanged"
         );
-        self.told = claimed;
+        self.reported = claimed;
     }
 }
 
 /// Re-executes the agent, which then joins during startup. Containers are not affected.
-fn start_again() {
+fn restart() {
     tracing::warn!("the server's CA matches this node's token; restarting to join that cluster");
     let program = std::env::current_exe();
     let error =
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_cluster_is_told_of_once_and_joined_with_its_token() {
+    fn other_cluster_is_reported_once_and_joined_with_its_token() {
         let pem = || {
             let key = rkube_apiserver::pki::private_key::generate().unwrap();
             rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
@@ -98,7 +98,7 @@ mod tests {
         let mut without = OtherCluster::new(&own, None);
         assert_eq!(without.judge(&own_hash), Verdict::Known);
         assert_eq!(without.judge(&other), Verdict::New);
-        without.tell("https://h", other.clone());
+        without.report("https://h", other.clone());
         assert_eq!(without.judge(&other), Verdict::Known);
         for (hash, verdict) in [(&other, Verdict::Joins), (&own_hash, Verdict::New)] {
             let token = format!("abcdef.0123:sha256:{hash}");

@@ -142,7 +142,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
 
     #[test]
-    fn the_program_waits_and_ends_on_term() {
+    fn pause_waits_and_exits_on_sigterm() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pause");
         std::fs::write(&path, elf()).unwrap();

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
 use rkube_kubelet::PodNetwork;
-use rkube_net::nft::Led;
+use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
 use rkube_net::{HostPorts, NetError, PortMapping};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// How long a new pod waits for the policies. After that its sandbox is recreated.
-const PATIENCE: Duration = Duration::from_secs(30);
+const POLICY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The network of the pods that were started here.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct Pods {
     started: Mutex<Started>,
     /// Wakes the task that syncs the policies.
     pub changed: Notify,
-    in_force: watch::Sender<InForce>,
+    enforced: watch::Sender<Enforced>,
     /// Why the network could not be set up since the agent started.
     pub setup_error: Mutex<Option<String>>,
 }
@@ -38,14 +38,14 @@ struct Started {
 
 /// The generation up to which policies are enforced, and the error that blocks progress.
 #[derive(Clone, Default)]
-struct InForce {
+struct Enforced {
     at: u64,
-    fault: String,
+    error: String,
 }
 
 impl Pods {
     /// The host ports of all pods, as they change.
-    pub fn host_ports(&self) -> watch::Receiver<Led> {
+    pub fn host_ports(&self) -> watch::Receiver<HostPortList> {
         self.ports.watch()
     }
 
@@ -61,17 +61,17 @@ impl Pods {
     }
 
     /// Records that policies are enforced for the pods up to this generation.
-    pub fn hold(&self, at: u64) {
-        self.in_force.send_if_modified(|now| {
+    pub fn set_enforced(&self, at: u64) {
+        self.enforced.send_if_modified(|now| {
             let is_new = now.at != at;
-            *now = InForce { at, fault: String::new() };
+            *now = Enforced { at, error: String::new() };
             is_new
         });
     }
 
     /// Records why policies are not enforced yet.
-    pub fn fail(&self, fault: String) {
-        self.in_force.send_modify(|now| now.fault = fault);
+    pub fn fail(&self, message: String) {
+        self.enforced.send_modify(|now| now.error = message);
     }
 
     fn change(&self, what: impl FnOnce(&mut BTreeMap<String, (Name, objects::Pod)>)) {
@@ -98,14 +98,14 @@ impl PodNetwork for Pods {
 
     async fn guard(&self, _pod_uid: &str) -> Result<(), String> {
         let at = self.started.lock().at;
-        let mut in_force = self.in_force.subscribe();
+        let mut in_force = self.enforced.subscribe();
         let held = in_force.wait_for(|now| now.at >= at);
-        if tokio::time::timeout(PATIENCE, held).await.is_ok() {
+        if tokio::time::timeout(POLICY_TIMEOUT, held).await.is_ok() {
             return Ok(());
         }
-        let why = match self.in_force.borrow().fault.as_str() {
+        let why = match self.enforced.borrow().error.as_str() {
             "" => "they have not been received from the API server yet".to_owned(),
-            fault => fault.to_owned(),
+            message => message.to_owned(),
         };
         Err(format!("the NetworkPolicies of this node are not enforced: {why}"))
     }

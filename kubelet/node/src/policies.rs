@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::{Api, Client, Resource};
 use rkube_net::notices::Guard;
-use rkube_net::policy::kernel::{Place, TABLE};
+use rkube_net::policy::kernel::{LocalNode, TABLE};
 use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
 use rkube_runtime::decode::Undecodable;
 use rkube_runtime::list_watch::{Event, ListWatch};
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The delay before a failed sync is retried, unless an update arrives first.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Keeps the rules for this node's pods in sync. `dns` is the address on which the node serves cluster DNS.
 pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infallible {
@@ -29,7 +29,7 @@ pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infal
     loop {
         let known = range.wait_for(Option::is_some).await.map(|range| *range);
         let Ok(Some(own)) = known else { std::future::pending().await };
-        let place = Place {
+        let place = LocalNode {
             pods: own.iter().collect(),
             dns: vec![dns],
             node: network.ips.iter().collect(),
@@ -44,7 +44,7 @@ pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infal
 }
 
 /// What is watched once there is a policy.
-struct Others {
+struct PeerWatches {
     namespaces: ListWatch<Namespace>,
     pods: ListWatch<PodPeer>,
     has_namespaces: bool,
@@ -52,9 +52,9 @@ struct Others {
     guard: Guard,
 }
 
-impl Others {
+impl PeerWatches {
     fn new(client: &Client) -> Self {
-        Others {
+        PeerWatches {
             namespaces: ListWatch::new(Api::all(client.clone())),
             pods: ListWatch::new(Api::all(client.clone())),
             has_namespaces: false,
@@ -64,7 +64,7 @@ impl Others {
     }
 }
 
-enum News {
+enum Update {
     Policy(Box<Event<NetworkPolicy>>),
     Namespace(Box<Event<Namespace>>),
     Pod(Box<Event<PodPeer>>),
@@ -75,13 +75,13 @@ enum News {
 
 struct Node<'a> {
     client: Client,
-    place: Place,
+    place: LocalNode,
     started: &'a Pods,
     proxies: watch::Receiver<Vec<IpAddr>>,
     watched: ListWatch<NetworkPolicy>,
     /// Whether the policies have been listed.
-    is_told: bool,
-    others: Option<Others>,
+    is_listed: bool,
+    others: Option<PeerWatches>,
     known: Policies,
     kernel: Kernel,
     /// Whether our nftables table may exist.
@@ -89,7 +89,7 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(client: Client, place: Place, network: &'a NodeNetwork) -> Self {
+    fn new(client: Client, place: LocalNode, network: &'a NodeNetwork) -> Self {
         Node {
             watched: ListWatch::new(Api::all(client.clone())),
             known: Policies::new(place.clone()),
@@ -97,7 +97,7 @@ impl<'a> Node<'a> {
             place,
             started: &network.pods,
             proxies: network.proxies.subscribe(),
-            is_told: false,
+            is_listed: false,
             others: None,
             kernel: Kernel::default(),
             may_have_table: true,
@@ -105,50 +105,50 @@ impl<'a> Node<'a> {
     }
 
     async fn follow(&mut self) -> Infallible {
-        let mut patience = Duration::MAX;
+        let mut retry_delay = Duration::MAX;
         loop {
-            let mut next = tokio::time::timeout(patience, self.next()).await.ok();
+            let mut next = tokio::time::timeout(retry_delay, self.next()).await.ok();
             // Batch the updates that have arrived meanwhile into one transaction.
-            while let Some(news) = next {
-                self.take(news);
+            while let Some(update) = next {
+                self.take(update);
                 next = self.next().now_or_never();
             }
-            patience = match self.apply().await {
+            retry_delay = match self.apply().await {
                 Ok(()) => Duration::MAX,
                 Err(error) => {
                     tracing::error!(%error, "failed to apply nftables rules for NetworkPolicies, will retry");
                     self.started.fail(error.to_string());
-                    RETRY
+                    RETRY_DELAY
                 }
             };
         }
     }
 
-    async fn next(&mut self) -> News {
+    async fn next(&mut self) -> Update {
         let started = self.started.changed.notified();
         let Some(others) = &mut self.others else {
             return tokio::select! {
-                event = self.watched.next() => News::Policy(Box::new(event)),
-                () = started => News::Started,
+                event = self.watched.next() => Update::Policy(Box::new(event)),
+                () = started => Update::Started,
             };
         };
         tokio::select! {
-            event = self.watched.next() => News::Policy(Box::new(event)),
-            event = others.namespaces.next() => News::Namespace(Box::new(event)),
-            event = others.pods.next() => News::Pod(Box::new(event)),
-            Ok(()) = self.proxies.changed() => News::Proxies,
-            () = others.guard.lost() => News::TableLost,
-            () = started => News::Started,
+            event = self.watched.next() => Update::Policy(Box::new(event)),
+            event = others.namespaces.next() => Update::Namespace(Box::new(event)),
+            event = others.pods.next() => Update::Pod(Box::new(event)),
+            Ok(()) = self.proxies.changed() => Update::Proxies,
+            () = others.guard.lost() => Update::TableLost,
+            () = started => Update::Started,
         }
     }
 
-    fn take(&mut self, news: News) {
-        match news {
-            News::Started | News::Proxies => {}
-            News::TableLost => self.kernel.forget(),
-            News::Policy(event) => self.take_policy(*event),
-            News::Namespace(event) => self.take_namespace(*event),
-            News::Pod(event) => self.take_pod(*event),
+    fn take(&mut self, update: Update) {
+        match update {
+            Update::Started | Update::Proxies => {}
+            Update::TableLost => self.kernel.forget(),
+            Update::Policy(event) => self.take_policy(*event),
+            Update::Namespace(event) => self.take_namespace(*event),
+            Update::Pod(event) => self.take_pod(*event),
         }
     }
 
@@ -160,7 +160,7 @@ impl<'a> Node<'a> {
                 for Undecodable { namespace, name, uid, .. } in skipped.0 {
                     self.known.deny_if_unknown((namespace, name), uid);
                 }
-                self.is_told = true;
+                self.is_listed = true;
             }
             Event::Applied(policy) => {
                 if let Some(name) = name_of(&policy) {
@@ -231,7 +231,7 @@ impl<'a> Node<'a> {
 
     /// Syncs the kernel's rules, and records for which pods they are enforced.
     async fn apply(&mut self) -> Result<(), rkube_net::NetError> {
-        if !self.is_told {
+        if !self.is_listed {
             return Ok(());
         }
         let (at, started) = self.started.started();
@@ -241,16 +241,16 @@ impl<'a> Node<'a> {
                 self.known = Policies::new(self.place.clone());
                 (self.others, self.may_have_table) = (None, false);
             }
-            self.started.hold(at);
+            self.started.set_enforced(at);
             return Ok(());
         }
         self.may_have_table = true;
-        let others = self.others.get_or_insert_with(|| Others::new(&self.client));
+        let others = self.others.get_or_insert_with(|| PeerWatches::new(&self.client));
         if others.has_namespaces && others.has_pods {
             self.known.set_proxies(&self.proxies.borrow_and_update());
             self.known.set_started(&started);
             self.kernel.sync(&self.place, self.known.table()).await?;
-            self.started.hold(at);
+            self.started.set_enforced(at);
         }
         Ok(())
     }

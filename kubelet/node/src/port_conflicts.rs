@@ -2,7 +2,7 @@
 //! in an annotation of the Node.
 
 use crate::annotate::Annotation;
-use crate::words::Words;
+use crate::service_events::ServiceEvents;
 use kube::Client;
 use rkube_api::balancer::PORTS_IN_USE;
 use rkube_net::listeners;
@@ -24,7 +24,7 @@ type Port = (Protocol, u16);
 /// The ports of load balancers that processes of this node use.
 pub struct PortConflicts {
     node: String,
-    events: Words,
+    events: ServiceEvents,
     /// The Service that needs each port, and the start of the conflict.
     conflicts: BTreeMap<Port, (Name, Instant)>,
     annotation: Annotation,
@@ -32,7 +32,7 @@ pub struct PortConflicts {
 
 impl PortConflicts {
     pub fn new(client: Client, node: &str) -> Self {
-        let events = Words::new(client.clone(), node);
+        let events = ServiceEvents::new(client.clone(), node);
         let annotation = Annotation::new(client, node, PORTS_IN_USE);
         Self { node: node.into(), events, conflicts: BTreeMap::new(), annotation }
     }
@@ -77,10 +77,10 @@ impl PortConflicts {
                  `ss -lnp sport = :{port}` there to identify it (rkube for Ingresses and Gateways), \
                  then stop it or choose another port"
             );
-            self.events.tell(service, EventType::Warning, "PortTakenOnNode", &message).await;
+            self.events.record(service, EventType::Warning, "PortTakenOnNode", &message).await;
         } else {
             let message = format!("{subject} is available to the Service again");
-            self.events.tell(service, EventType::Normal, "PortServedOnNode", &message).await;
+            self.events.record(service, EventType::Normal, "PortServedOnNode", &message).await;
         }
     }
 }

@@ -26,9 +26,9 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 /// Timers do not notice clock changes or system suspend.
-const CHECK_CLOCK_EVERY: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay when the clock is so wrong that even a new certificate is due for renewal.
-const WRONG_CLOCK: Duration = Duration::from_secs(3600);
+const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(3600);
 
 /// The parts of a node that renewal needs.
 pub struct Renewal<'a> {
@@ -40,20 +40,20 @@ pub struct Renewal<'a> {
 impl Renewal<'_> {
     /// Keeps the certificate valid. Returns only if the node's files are unreadable.
     pub async fn keep(&self) -> Result<Infallible> {
-        let (tell, told) = watch::channel(None);
+        let (sender, receiver) = watch::channel(None);
         tokio::select! {
-            never = self.follow_cas(&tell) => Ok(never),
-            ended = self.renew_when_due(told) => ended,
+            never = self.follow_cas(&sender) => Ok(never),
+            ended = self.renew_when_due(receiver) => ended,
         }
     }
 
     /// Publishes the hashes of the cluster's CAs, if they were ever rotated.
-    async fn follow_cas(&self, tell: &watch::Sender<Option<String>>) -> Infallible {
+    async fn follow_cas(&self, sender: &watch::Sender<Option<String>>) -> Infallible {
         let api = Api::<Service>::namespaced(self.servers.client(), "default");
         let mut services = ListWatch::new(api).fields("metadata.name=kubernetes");
         let hashes = |service: &Service| service.annotations().get(CA_HASHES).cloned();
         loop {
-            tell.send_replace(match services.next().await {
+            sender.send_replace(match services.next().await {
                 Event::Listed { skipped, .. } if !skipped.0.is_empty() => continue,
                 Event::Listed { items, .. } => items.first().and_then(hashes),
                 Event::Applied(service) => hashes(&service),
@@ -66,17 +66,17 @@ impl Renewal<'_> {
         let mut membership =
             self.files.membership()?.context("this node has not joined a cluster")?;
         let mut certificate = Certificate::parse(&membership.certificate)?;
-        let mut is_named = false;
+        let mut is_annotated = false;
         loop {
             let is_rotated = cas
                 .borrow_and_update()
                 .as_ref()
                 .is_some_and(|cas| *cas != ca_hashes(&membership.ca));
-            let asked = SystemTime::now();
-            let is_due = is_rotated || certificate.is_due(asked);
+            let checked_at = SystemTime::now();
+            let is_due = is_rotated || certificate.is_due(checked_at);
             // Also before a renewal, because the Node may have been recreated.
-            if is_due || !is_named {
-                is_named = self.annotate(&certificate, &membership).await;
+            if is_due || !is_annotated {
+                is_annotated = self.annotate(&certificate, &membership).await;
             }
             if is_due {
                 match self.renew(&membership).await {
@@ -84,10 +84,10 @@ impl Renewal<'_> {
                         tracing::info!("renewed this node's certificate");
                         certificate = Certificate::parse(&renewed.certificate)?;
                         membership = renewed;
-                        is_named = self.annotate(&certificate, &membership).await;
+                        is_annotated = self.annotate(&certificate, &membership).await;
                         // Check both times, so that a clock that was corrected in between does not count as wrong.
-                        if certificate.is_due(asked) && certificate.is_due(SystemTime::now()) {
-                            tokio::time::sleep(WRONG_CLOCK).await;
+                        if certificate.is_due(checked_at) && certificate.is_due(SystemTime::now()) {
+                            tokio::time::sleep(WRONG_CLOCK_DELAY).await;
                         }
                     }
                     Err(error) => tracing::warn!(
@@ -96,7 +96,7 @@ impl Renewal<'_> {
                     ),
                 }
             }
-            let _ = tokio::time::timeout(CHECK_CLOCK_EVERY, cas.changed()).await;
+            let _ = tokio::time::timeout(CLOCK_CHECK_INTERVAL, cas.changed()).await;
         }
     }
 
@@ -117,15 +117,15 @@ impl Renewal<'_> {
             json!({"certificate": last.certificate, "csr": csr, "addresses": self.addresses});
         let request = http::Request::post("/rkube/v1/renew").body(serde_json::to_vec(&body)?)?;
         // Connect anonymously, because every request with an expired certificate is rejected.
-        let mut stranger = join::node_config(self.files, last)?;
-        stranger.auth_info = AuthInfo::default();
+        let mut anonymous = join::node_config(self.files, last)?;
+        anonymous.auth_info = AuthInfo::default();
         let mut urls = self.servers.urls();
         // Vary the server: during an upgrade, some may not support renewal yet.
         urls.shuffle(&mut rand::rng());
-        let answer: Value = Endpoints::new(stranger, &urls)?.client().request(request).await?;
+        let response: Value = Endpoints::new(anonymous, &urls)?.client().request(request).await?;
         let certificate =
-            answer["certificate"].as_str().context("the response contains no certificate")?;
-        let ca = answer["ca"].as_str().unwrap_or(&last.ca).into();
+            response["certificate"].as_str().context("the response contains no certificate")?;
+        let ca = response["ca"].as_str().unwrap_or(&last.ca).into();
         let renewed = Membership { certificate: certificate.into(), ca, ..last.clone() };
         self.files.save(&key, &renewed)?;
         self.servers.reconnect(join::node_config(self.files, &renewed)?);

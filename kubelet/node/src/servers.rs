@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 /// Selects the EndpointSlices of the `kubernetes` Service.
-const OF_KUBERNETES: &str = "kubernetes.io/service-name=kubernetes";
+const KUBERNETES_SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 
 /// Creates a client that fails over between the control plane members. The servers in `given` are tried first.
 pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Result<Endpoints> {
@@ -24,7 +24,7 @@ pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Resu
     let config = join::node_config(files, member)?;
     let endpoints = Endpoints::new(config, given).context("failed to create the API client")?;
     match files.servers() {
-        Ok(learned) => endpoints.learn(&learned),
+        Ok(learned) => endpoints.set_discovered(&learned),
         Err(error) => tracing::warn!("failed to load the saved list of API servers: {error:#}"),
     }
     Ok(endpoints)
@@ -37,18 +37,18 @@ pub async fn follow(
     mut other: OtherCluster<'_>,
 ) -> Infallible {
     let api = Api::<EndpointSlice>::namespaced(endpoints.client(), "default");
-    let mut slices = ListWatch::new(api).labels(OF_KUBERNETES);
+    let mut slices = ListWatch::new(api).labels(KUBERNETES_SELECTOR);
     let mut known = Known::default();
     loop {
         let event = slices.next().await;
         if let Event::Failed(error) = &event {
             let error = rkube_client::chain(error);
             tracing::warn!(error, "failed to watch the API server endpoints");
-            other.look(&error, &endpoints.urls()).await;
+            other.check(&error, &endpoints.urls()).await;
         }
         let Some(urls) = known.take(event) else { continue };
         tracing::info!(?urls, "updated the list of API servers");
-        endpoints.learn(&urls);
+        endpoints.set_discovered(&urls);
         // The list only helps the next start, so a failure is not fatal.
         if let Err(error) = files.save_servers(&urls) {
             tracing::warn!("failed to save the list of API servers: {error:#}");
@@ -60,7 +60,7 @@ pub async fn follow(
 #[derive(Default)]
 struct Known {
     slices: BTreeMap<String, Vec<String>>,
-    told: Vec<String>,
+    published: Vec<String>,
 }
 
 impl Known {
@@ -82,8 +82,8 @@ impl Known {
             Event::Undecodable(_) | Event::Failed(_) => return None,
         }
         let urls: Vec<String> = self.slices.values().flatten().cloned().collect();
-        let news = !urls.is_empty() && urls != self.told;
-        news.then(|| self.told.clone_from(&urls)).map(|()| urls)
+        let is_changed = !urls.is_empty() && urls != self.published;
+        is_changed.then(|| self.published.clone_from(&urls)).map(|()| urls)
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_goes_on_past_a_dead_and_a_silent_server_and_learns_the_members() {
+    async fn node_skips_dead_and_silent_servers_and_discovers_members() {
         let (cluster, node) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (server, live) = serve(cluster.path()).await;
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_of_another_cluster_means_that_one_if_it_is_there() {
+    async fn token_of_another_cluster_joins_it_if_reachable() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let (old, old_url) = serve(dirs[0].path()).await;
         let (new, new_url) = serve(dirs[1].path()).await;
@@ -205,9 +205,9 @@ mod tests {
 
         // The new cluster's certificate is not trusted, whatever its name.
         let member = files.membership().unwrap().unwrap();
-        let stranger = connect(std::slice::from_ref(&new_url), &files, &member).unwrap();
-        let refused = Api::<Node>::all(stranger.client()).list(&ListParams::default()).await;
-        let error = rkube_client::chain(&refused.unwrap_err());
+        let untrusted = connect(std::slice::from_ref(&new_url), &files, &member).unwrap();
+        let rejected = Api::<Node>::all(untrusted.client()).list(&ListParams::default()).await;
+        let error = rkube_client::chain(&rejected.unwrap_err());
         assert!(error.contains("invalid peer certificate"), "{error}");
 
         assert_eq!(joins(&new_url, None).await, old.ca_pem(), "no token was given");

@@ -3,11 +3,11 @@
 
 use crate::addresses;
 use crate::annotate::annotate;
+use crate::cluster_dns;
 use crate::files::Membership;
 use crate::ingress::{self, IngressArgs};
-use crate::names;
+use crate::service_events::ServiceEvents;
 use crate::serving::Serving;
-use crate::words::Words;
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -16,8 +16,8 @@ use parking_lot::RwLock;
 use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
 use rkube_net::dns;
-use rkube_net::nft::Led;
-use rkube_net::services::{Here, Services};
+use rkube_net::nft::HostPortList;
+use rkube_net::services::{NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::convert::Infallible;
@@ -27,22 +27,22 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The delay before a failed sync is retried, unless an update arrives first.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The node state that, besides the Services, determines the node's ports.
 #[derive(Clone)]
-pub struct Around {
+pub struct NodeState {
     /// The node's name.
     pub name: String,
     /// The node's IPs.
     pub ips: Dual<IpAddr>,
     /// This node as the cluster sees it.
-    pub here: watch::Receiver<Here>,
+    pub here: watch::Receiver<NodeInfo>,
     /// The host ports of its pods.
-    pub host_ports: watch::Receiver<Led>,
+    pub host_ports: watch::Receiver<HostPortList>,
 }
 
-impl Around {
+impl NodeState {
     /// Waits until something changes.
     async fn changed(&mut self) {
         let (here, ports) = (self.here.changed(), self.host_ports.changed());
@@ -57,9 +57,9 @@ impl Around {
 /// Keeps Services in sync for as long as it is polled.
 pub async fn follow(
     client: Client,
-    around: Around,
+    state: NodeState,
     membership: &Membership,
-    entrance: &IngressArgs,
+    ingress_args: &IngressArgs,
     tasks: &Tasks,
 ) {
     let services = Arc::new(RwLock::new(Services::default()));
@@ -67,28 +67,34 @@ pub async fn follow(
     let resolver = dns::Resolver::new(address, &membership.cluster_domain, services.clone());
     let resolver = Arc::new(resolver);
     // Signalled on each change, once the initial lists are complete.
-    let news = watch::Sender::new(());
+    let changes = watch::Sender::new(());
     // The virtual IP of all Ingresses.
-    let entrance_at = watch::Sender::new(None);
+    let ingress_address = watch::Sender::new(None);
     let rules = || async {
-        let serving = Serving::new(client.clone(), &around.name, around.ips, membership);
-        match keep_rules(client.clone(), around.clone(), serving, &services, &news).await {}
+        let serving = Serving::new(client.clone(), &state.name, state.ips, membership);
+        match keep_rules(client.clone(), state.clone(), serving, &services, &changes).await {}
     };
     let ingresses = || async {
-        let (here, news) = (around.here.clone(), news.subscribe());
-        let known = ingress::Known { services: &services, here, news, address: &entrance_at };
-        match ingress::follow(client.clone(), &around.name, entrance, known, tasks).await {}
+        let (here, changed) = (state.here.clone(), changes.subscribe());
+        let known = ingress::Known {
+            services: &services,
+            here,
+            updates: changed,
+            address: &ingress_address,
+        };
+        match ingress::follow(client.clone(), &state.name, ingress_args, known, tasks).await {}
     };
     let taken = || async {
-        let words = Words::new(client.clone(), &around.name);
-        let (news, of_ingresses) = (news.subscribe(), entrance_at.subscribe());
-        match addresses::keep(&around.name, &services, &around.here, news, of_ingresses, words)
+        let events = ServiceEvents::new(client.clone(), &state.name);
+        let (changed, of_ingresses) = (changes.subscribe(), ingress_address.subscribe());
+        match addresses::keep(&state.name, &services, &state.here, changed, of_ingresses, events)
             .await {}
     };
-    let names = || async { match names::answer(address, &resolver).await {} };
-    let settings = || async { match names::follow_settings(client.clone(), &resolver).await {} };
+    let names = || async { match cluster_dns::serve(address, &resolver).await {} };
+    let settings =
+        || async { match cluster_dns::follow_settings(client.clone(), &resolver).await {} };
     let ports =
-        || publish_ingress_ports(client.clone(), &around.name, entrance, around.here.clone());
+        || publish_ingress_ports(client.clone(), &state.name, ingress_args, state.here.clone());
     let ports = || async { match ports().await {} };
     tokio::join!(
         tasks.supervise("ingress-ports", ports),
@@ -105,7 +111,7 @@ async fn publish_ingress_ports(
     client: Client,
     node: &str,
     args: &IngressArgs,
-    mut here: watch::Receiver<Here>,
+    mut here: watch::Receiver<NodeInfo>,
 ) -> Infallible {
     let ports = (args.ingress_http_port, args.ingress_https_port);
     let value = (ports != (80, 443)).then(|| format!("{},{}", ports.0, ports.1));
@@ -116,14 +122,14 @@ async fn publish_ingress_ports(
             && let Err(error) = annotate(&client, node, INGRESS_PORTS, value.as_deref()).await
         {
             tracing::warn!(%error, "failed to annotate the node with its Ingress ports, will retry");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         } else if here.changed().await.is_err() {
             return std::future::pending().await;
         }
     }
 }
 
-enum News {
+enum Update {
     Service(Box<Event<Service>>),
     Slice(Box<Event<EndpointSlice>>),
 }
@@ -142,58 +148,58 @@ impl Source {
         }
     }
 
-    async fn next(&mut self) -> News {
+    async fn next(&mut self) -> Update {
         tokio::select! {
-            event = self.services.next() => News::Service(Box::new(event)),
-            event = self.slices.next() => News::Slice(Box::new(event)),
+            event = self.services.next() => Update::Service(Box::new(event)),
+            event = self.slices.next() => Update::Slice(Box::new(event)),
         }
     }
 }
 
 async fn keep_rules(
     client: Client,
-    mut around: Around,
+    mut state: NodeState,
     mut serving: Serving,
     services: &RwLock<Services>,
-    news: &watch::Sender<()>,
+    updates: &watch::Sender<()>,
 ) -> Infallible {
     let mut source = Source::new(client);
-    let mut patience = Duration::MAX;
+    let mut retry_delay = Duration::MAX;
     loop {
         let mut next = tokio::select! {
-            news = source.next() => Some(news),
-            () = around.changed() => None,
+            update = source.next() => Some(update),
+            () = state.changed() => None,
             () = serving.lost() => None,
-            () = tokio::time::sleep(patience) => None,
+            () = tokio::time::sleep(retry_delay) => None,
         };
         // Batch the updates that have arrived meanwhile into one transaction.
         while let Some(event) = next {
-            take(event, &around.name, &mut services.write());
+            take(event, &state.name, &mut services.write());
             next = source.next().now_or_never();
         }
-        let here = around.here.borrow_and_update().clone();
+        let here = state.here.borrow_and_update().clone();
         // Rules built from Services without their endpoints would break connections that must survive a restart.
         if !services.read().are_complete() {
             continue;
         }
-        news.send_replace(());
+        updates.send_replace(());
         if here.addresses.is_empty() {
             continue;
         }
-        let host_ports = around.host_ports.borrow_and_update().clone();
-        patience = match serving.apply(services, &here, &host_ports).await {
+        let host_ports = state.host_ports.borrow_and_update().clone();
+        retry_delay = match serving.apply(services, &here, &host_ports).await {
             Ok(later) => later,
             Err(error) => {
                 tracing::error!(%error, "failed to apply nftables rules for Services, will retry");
-                RETRY
+                RETRY_DELAY
             }
         };
     }
 }
 
-fn take(news: News, node: &str, known: &mut Services) {
-    match news {
-        News::Service(event) => match *event {
+fn take(update: Update, node: &str, known: &mut Services) {
+    match update {
+        Update::Service(event) => match *event {
             Event::Listed { items, skipped, .. } => {
                 known.set_services(&items, |name| skipped.contains(&name.0, &name.1));
             }
@@ -202,7 +208,7 @@ fn take(news: News, node: &str, known: &mut Services) {
             Event::Deleted(service) => known.delete_service(&service),
             Event::Failed(error) => tracing::warn!(%error, "failed to watch Services"),
         },
-        News::Slice(event) => match *event {
+        Update::Slice(event) => match *event {
             Event::Listed { items, skipped, .. } => {
                 known.set_slices(&items, node, |name| skipped.contains(&name.0, &name.1));
             }
@@ -265,12 +271,12 @@ mod tests {
 
     /// Applies updates until a Service of this name is known.
     async fn learn(source: &mut Source, known: &mut Services, name: &str) {
-        let heard = async {
+        let received = async {
             while known.get(&("default".into(), name.into())).is_none() {
                 take(source.next().await, "n1", known);
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), heard).await.expect(name);
+        tokio::time::timeout(Duration::from_secs(30), received).await.expect(name);
     }
 
     #[tokio::test]

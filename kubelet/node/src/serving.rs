@@ -8,14 +8,14 @@ use ipnet::IpNet;
 use kube::Client;
 use parking_lot::RwLock;
 use rkube_api::family::Dual;
-use rkube_net::loopback::{self, Loopback, Ways, to_pods};
-use rkube_net::nft::Led;
+use rkube_net::loopback::{self, Forwards, Loopback, to_pods};
+use rkube_net::nft::HostPortList;
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
-use rkube_net::services::fronts::Fronts;
+use rkube_net::services::frontends::Frontends;
+use rkube_net::services::node_ports::{balanced, forwards};
 use rkube_net::services::proxy::{self, Proxy, Ranges};
-use rkube_net::services::ways::{balanced, ways};
-use rkube_net::services::{Here, Services, Target, rules};
+use rkube_net::services::{NodeInfo, Services, Target, rules};
 use rkube_net::{NetError, conntrack, routes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ pub struct Serving {
     routed: Option<Vec<BTreeSet<IpAddr>>>,
     /// One for each IP family.
     proxies: Vec<Proxy>,
-    fronts: Fronts,
+    fronts: Frontends,
     loopback: Loopback,
     health: HealthPorts,
     conflicts: PortConflicts,
@@ -53,7 +53,7 @@ impl Serving {
             service_cidrs,
             routed: None,
             proxies: service_cidrs.zip(membership.cluster_cidr).map(proxy).collect(),
-            fronts: Fronts::default(),
+            fronts: Frontends::default(),
             loopback: Loopback::except(dns),
             health: HealthPorts::default(),
             conflicts: PortConflicts::new(client, node),
@@ -69,13 +69,13 @@ impl Serving {
     pub async fn apply(
         &mut self,
         services: &RwLock<Services>,
-        here: &Here,
-        host_ports: &Led,
+        here: &NodeInfo,
+        host_ports: &HostPortList,
     ) -> Result<Duration, NetError> {
         let (rules, further, fronts, ways, ports, health) = {
             let services = services.read();
-            let fronts = Fronts::new(&services, here, host_ports);
-            let ways = joined(to_pods(host_ports), ways(&services, here));
+            let fronts = Frontends::new(&services, here, host_ports);
+            let ways = joined(to_pods(host_ports), forwards(&services, here));
             let rules: Vec<_> =
                 self.proxies.iter().map(|proxy| rules(&services, here, proxy.family())).collect();
             let further =
@@ -92,7 +92,7 @@ impl Serving {
         for ((proxy, rules), further) in self.proxies.iter_mut().zip(rules).zip(&further) {
             proxy.sync(rules, further).await?;
         }
-        self.forget_clients(fronts, here).await;
+        self.clear_stale_conntrack(fronts, here).await;
         self.health.set(health);
         if let Err(error) = self.loopback.set(ways).await {
             tracing::warn!(%error, "failed to serve host ports and Service ports on this node's 127.0.0.1");
@@ -111,7 +111,7 @@ impl Serving {
 
     /// Deletes the UDP conntrack entries that point to removed endpoints, or that were created while there was no
     /// endpoint.
-    async fn forget_clients(&mut self, fronts: Fronts, here: &Here) {
+    async fn clear_stale_conntrack(&mut self, fronts: Frontends, here: &NodeInfo) {
         if fronts == self.fronts {
             return;
         }
@@ -121,7 +121,7 @@ impl Serving {
         let forget = move || -> std::io::Result<usize> {
             families
                 .iter()
-                .map(|family| conntrack::forget_udp(family, |flow| changed.is_stale(flow, &here)))
+                .map(|family| conntrack::delete_udp(family, |flow| changed.is_stale(flow, &here)))
                 .sum()
         };
         match tokio::task::spawn_blocking(forget).await {
@@ -148,7 +148,7 @@ fn outside(services: &Services, range: IpNet) -> BTreeSet<IpAddr> {
 }
 
 /// Merges both maps; the entries of `first` take precedence.
-fn joined(mut first: Ways, second: Ways) -> Ways {
+fn joined(mut first: Forwards, second: Forwards) -> Forwards {
     for (port, ways) in second {
         first.entry(port).or_default().extend(ways);
     }
@@ -157,24 +157,24 @@ fn joined(mut first: Ways, second: Ways) -> Ways {
 
 /// The health check responses, by `healthCheckNodePort`.
 fn health(services: &Services) -> BTreeMap<u16, Health> {
-    let asked = services.iter().filter_map(|(name, service)| Some((name, service.health_port?)));
-    let answers = asked.map(|(name, port)| {
+    let checked = services.iter().filter_map(|(name, service)| Some((name, service.health_port?)));
+    let responses = checked.map(|(name, port)| {
         let endpoints = services.local_endpoints(name);
         (port, Health { service: name.clone(), endpoints })
     });
-    answers.collect()
+    responses.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_net::loopback::Way;
+    use rkube_net::loopback::Forward;
     use rkube_net::nft::Protocol;
 
     #[test]
     fn host_ports_come_before_those_of_services() {
-        let way = |to: &str| Way { at: None, to: vec![to.parse().unwrap()], is_sticky: false };
-        let ways = |to: &str| Ways::from([((Protocol::Tcp, 80), vec![way(to)])]);
+        let way = |to: &str| Forward { at: None, to: vec![to.parse().unwrap()], is_sticky: false };
+        let ways = |to: &str| Forwards::from([((Protocol::Tcp, 80), vec![way(to)])]);
         let both = joined(ways("10.42.0.5:80"), ways("10.42.0.6:80"));
         assert_eq!(both[&(Protocol::Tcp, 80)], [way("10.42.0.5:80"), way("10.42.0.6:80")]);
     }

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 /// Short, because there may be another server to try.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed join token.
 pub struct Token {
@@ -74,7 +74,7 @@ impl Authority {
 
 fn config(server: &str) -> Result<Config> {
     let mut config = Config::new(https_url(server)?);
-    config.connect_timeout = Some(CONNECT);
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.default_retry = false;
     Ok(config)
 }
@@ -105,15 +105,15 @@ pub async fn fetch_ca(server: &str, token: &Token) -> Result<Vec<u8>> {
 
 /// Explains a failed join to the user. `context` describes the failure, and `create_command` is the command that
 /// creates a new token.
-pub fn refused(error: anyhow::Error, doing: String, makes_one: &str) -> anyhow::Error {
+pub fn join_error(error: anyhow::Error, context: String, create_command: &str) -> anyhow::Error {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) if status.code == 401 => {
             anyhow::anyhow!(
-                "{doing}: the join token is invalid or has expired; create a new one with `{makes_one}`"
+                "{context}: the join token is invalid or has expired; create a new one with `{create_command}`"
             )
         }
-        Some(kube::Error::Api(status)) => anyhow::anyhow!("{doing}: {}", status.message),
-        _ => error.context(doing),
+        Some(kube::Error::Api(status)) => anyhow::anyhow!("{context}: {}", status.message),
+        _ => error.context(context),
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_without_its_hash_is_refused() {
+    fn token_without_hash_is_rejected() {
         assert!("abcdef.0123".parse::<Token>().is_err());
         assert!("abcdef:sha256:00".parse::<Token>().is_err());
         let hash = "0A".repeat(32);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_goes_over_tls_alone() {
+    fn server_url_must_be_https() {
         for bad in ["http://h:6443", "h:6443", "h", "", "https://", "ftp://h", "a b"] {
             let error = config(bad).err().unwrap_or_else(|| panic!("{bad}")).to_string();
             assert!(error.contains("https://HOST:6443"), "{bad}: {error}");

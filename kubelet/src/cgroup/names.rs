@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_back_to_pod_and_container() {
+    fn pod_uid_and_container_id_are_parsed_from_cgroup_names() {
         for (root, pod, container) in [
             ("/rkube", "pod1-2", "c0"),
             ("/rkube.slice", "rkube-pod1_2.slice", "cri-containerd-c0.scope"),

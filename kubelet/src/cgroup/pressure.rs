@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_lines_or_the_first_alone() {
+    fn psi_is_parsed_with_or_without_the_full_line() {
         let first = "some avg10=1.50 avg60=0.25 avg300=0.10 total=900\n";
         let both = parse(&format!("{first}full avg10=0.00 avg60=0.00 avg300=0.00 total=7\n"));
         assert_eq!(both.unwrap().full.total, 7);

@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn a_quota_is_rounded_up_and_no_limit_is_the_largest_number() {
-        let told =
+        let arguments =
             |quota, memory| array(&limits(&PodLimits { shares: 2, quota, memory })).join(" ");
-        assert_eq!(told(Some(50_000), Some(7)), "2 CPUQuotaPerSecUSec t 500000 MemoryMax t 7");
+        assert_eq!(arguments(Some(50_000), Some(7)), "2 CPUQuotaPerSecUSec t 500000 MemoryMax t 7");
         let rounded = format!("2 CPUQuotaPerSecUSec t 130000 MemoryMax t {}", u64::MAX);
-        assert_eq!(told(Some(12_100), None), rounded);
+        assert_eq!(arguments(Some(12_100), None), rounded);
     }
 }

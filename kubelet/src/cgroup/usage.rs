@@ -120,7 +120,7 @@ mod tests {
     const USAGE: Usage = Usage { cpu_nanoseconds: 5000, memory: 900, working_set: 600, rss: 500 };
 
     #[test]
-    fn v2() {
+    fn usage_and_limits_are_read_from_v2() {
         let root = tempfile::tempdir().unwrap();
         let files = [
             ("cpu.stat", "usage_usec 5\nuser_usec 3\n"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn hybrid_with_a_hierarchy_for_each_controller() {
+    fn usage_and_limits_are_read_from_separate_v1_hierarchies() {
         let root = tempfile::tempdir().unwrap();
         let dir = |name: &str| root.path().join(name);
         write(&dir("cpuacct/podx"), &[("cpuacct.usage", "5000\n")]);

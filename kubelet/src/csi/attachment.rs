@@ -1,6 +1,6 @@
 //! Waits until the attach/detach controller has attached a volume to this node.
 
-use super::{Csi, PATIENCE};
+use super::{Csi, WAIT_TIMEOUT};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::api::Api;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// How often the VolumeAttachment is polled while the Node object does not change.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The publish context from the driver's controller plugin; `None` until the volume is attached.
 ///
@@ -54,11 +54,11 @@ impl Csi {
     ) -> Result<BTreeMap<String, String>, String> {
         let (name, unique) =
             (attachment_name(driver, handle, &self.node), unique_name(driver, handle));
-        let deadline = Instant::now() + PATIENCE;
-        let mut told = self.told_in_use.subscribe();
-        let is_told =
-            timeout_at(deadline, told.wait_for(|names| names.contains(&unique))).await.is_ok();
-        if !is_told {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let mut reported = self.reported_in_use.subscribe();
+        let is_reported =
+            timeout_at(deadline, reported.wait_for(|names| names.contains(&unique))).await.is_ok();
+        if !is_reported {
             return Err(format!(
                 "volume {unique} has not yet been added to the node's status.volumesInUse"
             ));
@@ -81,7 +81,7 @@ impl Csi {
                     "volume attachment {name} of driver {driver} is not attached yet{why}"
                 ));
             }
-            let _ = timeout(PAUSE, attached.changed()).await;
+            let _ = timeout(POLL_INTERVAL, attached.changed()).await;
         }
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn an_attachment_counts_once_it_is_there_to_stay() {
+    fn publish_context_requires_an_attached_volume_that_is_not_being_deleted() {
         let of = |more: Value| {
             let mut all = json!({"metadata": {}, "spec": {"attacher": "d", "nodeName": "n",
                 "source": {"persistentVolumeName": "v"}}});
@@ -108,8 +108,8 @@ mod tests {
         );
         let error = json!({"attached": false, "attachError": {"message": "no room"}});
         assert_eq!(of(json!({"status": error})), Err("no room".to_owned()));
-        let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
+        let deleting = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
             "status": {"attached": true}});
-        assert_eq!(of(going), Err("volume attachment is being deleted".to_owned()));
+        assert_eq!(of(deleting), Err("volume attachment is being deleted".to_owned()));
     }
 }

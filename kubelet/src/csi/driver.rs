@@ -1,6 +1,6 @@
 //! gRPC client for the node service of a CSI driver.
 
-use crate::calls::{CallError, answer};
+use crate::calls::{CallError, await_response};
 use rkube_cri::channel;
 use rkube_proto::csi::node_client::NodeClient;
 use rkube_proto::csi::node_service_capability::{Type, rpc::Type as Offer};
@@ -15,18 +15,18 @@ use tonic::transport::Channel;
 
 /// The optional node capabilities of a driver.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Abilities {
+pub struct Capabilities {
     /// Volumes are staged once for all pods of the node.
     pub stage: bool,
     pub stats: bool,
     pub expand: bool,
     /// `SINGLE_NODE_MULTI_WRITER`: the driver distinguishes one pod from several pods on a node.
-    pub many_writers: bool,
+    pub multi_writer: bool,
     /// `VOLUME_MOUNT_GROUP`: the driver applies the pod's `fsGroup` itself.
     pub mount_group: bool,
 }
 
-impl Abilities {
+impl Capabilities {
     fn of(offers: &[NodeServiceCapability]) -> Self {
         let has = |wanted: Offer| {
             offers.iter().any(|offer| match &offer.r#type {
@@ -38,7 +38,7 @@ impl Abilities {
             stage: has(Offer::StageUnstageVolume),
             stats: has(Offer::GetVolumeStats),
             expand: has(Offer::ExpandVolume),
-            many_writers: has(Offer::SingleNodeMultiWriter),
+            multi_writer: has(Offer::SingleNodeMultiWriter),
             mount_group: has(Offer::VolumeMountGroup),
         }
     }
@@ -48,25 +48,25 @@ impl Abilities {
 #[derive(Debug, Clone)]
 pub struct Driver {
     node: NodeClient<Channel>,
-    pub abilities: Abilities,
+    pub capabilities: Capabilities,
 }
 
 /// One call of a driver's node service.
 macro_rules! call {
     ($self:ident, $name:literal, $method:ident, $request:expr) => {
-        answer($name, $self.node.clone().$method($request)).await
+        await_response($name, $self.node.clone().$method($request)).await
     };
 }
 
 impl Driver {
     /// Connects to the driver at `socket` and queries its node info and capabilities.
-    pub async fn meet(socket: &Path) -> Result<(Self, NodeGetInfoResponse), CallError> {
+    pub async fn connect(socket: &Path) -> Result<(Self, NodeGetInfoResponse), CallError> {
         let node = NodeClient::new(channel(PathBuf::from(socket)));
-        let mut driver = Self { node, abilities: Abilities::default() };
+        let mut driver = Self { node, capabilities: Capabilities::default() };
         let info = call!(driver, "NodeGetInfo", node_get_info, NodeGetInfoRequest {})?;
         let request = NodeGetCapabilitiesRequest {};
         let offers = call!(driver, "NodeGetCapabilities", node_get_capabilities, request)?;
-        driver.abilities = Abilities::of(&offers.capabilities);
+        driver.capabilities = Capabilities::of(&offers.capabilities);
         Ok((driver, info))
     }
 

@@ -4,11 +4,11 @@
 //! ([`node`]), and is called to stage and publish volumes ([`volumes`]). Each call is checkpointed before it is made
 //! ([`record`]), and all calls are idempotent: if the agent or the driver dies during a call, the call is repeated.
 
+mod api_objects;
 mod attachment;
 mod driver;
-mod facts;
-mod folders;
-mod growth;
+mod expansion;
+mod kubelet_root;
 mod node;
 mod record;
 mod registry;
@@ -18,15 +18,15 @@ mod volumes;
 
 pub use registry::{Failure, install};
 pub use volume::Volume;
-pub use volumes::{Published, Wanted};
+pub use volumes::{PublishRequest, Published};
 
 use crate::config::KubeletConfig;
+use crate::keyed_locks::KeyedLocks;
 use crate::objects::Objects;
 use crate::recorder::Recorder;
-use crate::turns::Turns;
 use driver::Driver;
-use folders::Folders;
 use kube::Client;
+use kubelet_root::KubeletRoot;
 use parking_lot::Mutex;
 use record::Records;
 use rkube_process::Tasks;
@@ -40,7 +40,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long a pod waits for a driver or an attachment before an event reports the cause. The pod keeps waiting
 /// afterwards.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A registered driver and its registration socket.
 #[derive(Debug, Clone)]
@@ -56,23 +56,23 @@ pub struct Csi {
     client: Client,
     objects: Arc<Objects>,
     recorder: Recorder,
-    notes: PathBuf,
-    folders: Folders,
+    state_dir: PathBuf,
+    root: KubeletRoot,
     drivers: watch::Sender<BTreeMap<String, Registered>>,
     records: Mutex<Records>,
     /// Volumes that this agent process has staged. Volumes staged before a restart are staged again.
     staged: Mutex<BTreeSet<String>>,
     /// Per-volume locks, held during calls to the driver.
-    turns: Turns,
+    locks: KeyedLocks,
     /// Volumes that must not be detached, and those that the Node's status already reports as in use.
     in_use: watch::Sender<BTreeSet<String>>,
-    told_in_use: watch::Sender<BTreeSet<String>>,
+    reported_in_use: watch::Sender<BTreeSet<String>>,
     /// The Node's `status.volumesAttached`.
     attached: watch::Sender<BTreeSet<String>>,
     /// The node info that each driver reported.
     infos: Mutex<BTreeMap<String, node::Info>>,
     /// Held while the Node and CSINode are updated.
-    telling: tokio::sync::Mutex<()>,
+    update_lock: tokio::sync::Mutex<()>,
     /// The Node's uid; empty until it has registered.
     node_uid: watch::Sender<String>,
     /// A volume may have lost its last pod.
@@ -87,45 +87,45 @@ impl Csi {
         objects: Arc<Objects>,
         recorder: Recorder,
     ) -> Self {
-        let notes = notes(config);
-        let records = Records::open(&notes);
+        let state_dir = state_dir(config);
+        let records = Records::open(&state_dir);
         Self {
             node: config.node_name.clone(),
             client,
             objects,
             recorder,
-            folders: Folders::new(&config.kubelet_root_dir),
+            root: KubeletRoot::new(&config.kubelet_root_dir),
             drivers: watch::Sender::default(),
             staged: Mutex::default(),
-            turns: Turns::default(),
+            locks: KeyedLocks::default(),
             in_use: watch::Sender::new(records.in_use()),
-            told_in_use: watch::Sender::default(),
+            reported_in_use: watch::Sender::default(),
             attached: watch::Sender::default(),
             infos: Mutex::default(),
-            telling: tokio::sync::Mutex::default(),
+            update_lock: tokio::sync::Mutex::default(),
             node_uid: watch::Sender::default(),
             released: tokio::sync::Notify::new(),
             records: Mutex::new(records),
-            notes,
+            state_dir,
         }
     }
 
     /// Starts the tasks that maintain the CSINode and unstage unused volumes. They run until dropped.
     pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 2] {
-        if let Err(error) = self.folders.prepare(&self.notes) {
-            let root = self.folders.registry();
+        if let Err(error) = self.root.prepare(&self.state_dir) {
+            let root = self.root.registry();
             tracing::warn!(%error, folder = %root.display(), "failed to prepare the CSI directories; CSI drivers cannot run on this node");
         }
         let (node, unused) = (self.clone(), self.clone());
         [
-            tasks.spawn("csi-node", move || node.clone().keep_node()),
+            tasks.spawn("csi-node", move || node.clone().maintain_csi_node()),
             tasks.spawn("csi-unstage", move || unused.clone().unstage_unused()),
         ]
     }
 
     /// The directory in which plugins create their registration sockets.
     pub fn registry(&self) -> PathBuf {
-        self.folders.registry()
+        self.root.registry()
     }
 
     /// The node has registered under this uid.
@@ -135,7 +135,7 @@ impl Csi {
 
     /// Records the volumes that the Node lists as attached.
     pub fn on_attached(&self, names: BTreeSet<String>) {
-        tell(&self.attached, names);
+        send_if_changed(&self.attached, names);
     }
 
     /// Names of volumes that the controller must leave attached.
@@ -144,15 +144,15 @@ impl Csi {
     }
 
     /// Records the volumes that were reported as in use in the Node's status.
-    pub fn on_told(&self, names: BTreeSet<String>) {
-        self.told_in_use.send_replace(names);
+    pub fn on_reported(&self, names: BTreeSet<String>) {
+        self.reported_in_use.send_replace(names);
     }
 
     /// Returns once the Node's status reports the current volumes in use.
-    pub async fn until_told(&self) {
-        let is_current = |told: &BTreeSet<String>| *told == *self.in_use.borrow();
+    pub async fn until_reported(&self) {
+        let is_current = |reported: &BTreeSet<String>| *reported == *self.in_use.borrow();
         // Cannot fail: `self` owns the sender.
-        let _ = self.told_in_use.subscribe().wait_for(is_current).await;
+        let _ = self.reported_in_use.subscribe().wait_for(is_current).await;
     }
 
     fn remember(&self, name: &str, socket: &Path, driver: Driver) {
@@ -173,10 +173,10 @@ impl Csi {
     }
 
     /// Returns a driver, waiting briefly for it to register.
-    async fn driver_soon(&self, name: &str) -> Result<Driver, String> {
+    async fn wait_for_driver(&self, name: &str) -> Result<Driver, String> {
         let mut drivers = self.drivers.subscribe();
         let coming = drivers.wait_for(|drivers| drivers.contains_key(name));
-        drop(tokio::time::timeout(PATIENCE, coming).await);
+        drop(tokio::time::timeout(WAIT_TIMEOUT, coming).await);
         self.driver(name)
     }
 
@@ -190,27 +190,27 @@ impl Csi {
 }
 
 /// Publishes `names` if they changed.
-fn tell(who: &watch::Sender<BTreeSet<String>>, names: BTreeSet<String>) {
-    who.send_if_modified(|known| {
-        let is_news = *known != names;
+fn send_if_changed(sender: &watch::Sender<BTreeSet<String>>, names: BTreeSet<String>) {
+    sender.send_if_modified(|known| {
+        let is_changed = *known != names;
         *known = names;
-        is_news
+        is_changed
     });
 }
 
 /// The agent's directory for CSI state.
-pub fn notes(config: &KubeletConfig) -> PathBuf {
+pub fn state_dir(config: &KubeletConfig) -> PathBuf {
     config.data_dir.join("csi")
 }
 
 /// UIDs of the pods that may have CSI volumes.
-pub fn pods(notes: &Path) -> BTreeSet<String> {
-    Records::open(notes).pods()
+pub fn pods(dir: &Path) -> BTreeSet<String> {
+    Records::open(dir).pods()
 }
 
 /// Unmounts everything that drivers have mounted for a node, as a reboot would. Returns the number of mounts.
-pub fn unmount_all(notes: &Path) -> io::Result<usize> {
-    let records = Records::open(notes);
+pub fn unmount_all(dir: &Path) -> io::Result<usize> {
+    let records = Records::open(dir);
     let paths = records.all().flat_map(|(_, record)| record.paths());
-    Ok(folders::unmount_all(paths)? + folders::unshare(notes)?)
+    Ok(kubelet_root::unmount_all(paths)? + kubelet_root::unshare(dir)?)
 }

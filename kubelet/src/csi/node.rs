@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The node info that a driver reports.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,7 +32,7 @@ pub struct Info {
 pub enum NodeError {
     /// The driver's node info is invalid.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// A retryable API error.
     #[error("{0}")]
     Api(String),
@@ -42,7 +42,7 @@ impl From<kube::Error> for NodeError {
     fn from(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422) => {
-                Self::Refused(status.message.clone())
+                Self::Rejected(status.message.clone())
             }
             error => Self::Api(error.to_string()),
         }
@@ -129,39 +129,39 @@ impl Csi {
     pub async fn announce(&self, info: Info) -> Result<(), NodeError> {
         let name = info.entry.name.clone();
         self.infos.lock().insert(name.clone(), info.clone());
-        let told = self.tell(&name, Some(&info)).await;
-        if told.is_err() {
+        let updated = self.update_objects(&name, Some(&info)).await;
+        if updated.is_err() {
             self.infos.lock().remove(&name);
         }
-        told
+        updated
     }
 
     /// Removes a driver from the Node and CSINode, unless it has registered again.
     pub async fn withdraw(self: Arc<Self>, driver: String) {
         while !self.infos.lock().contains_key(&driver) {
-            match self.tell(&driver, None).await {
+            match self.update_objects(&driver, None).await {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::warn!(%error, driver, "failed to remove an unregistered CSI driver from the Node and CSINode")
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Ensures that the CSINode exists, and publishes all drivers again whenever the node re-registers.
-    pub async fn keep_node(self: Arc<Self>) {
+    pub async fn maintain_csi_node(self: Arc<Self>) {
         let mut uids = self.node_uid.subscribe();
         loop {
             while !uids.borrow_and_update().is_empty() {
                 let infos = self.infos.lock().clone();
-                let mut told = self.csi_node().await.map(drop);
+                let mut updated = self.csi_node().await.map(drop);
                 for (name, info) in &infos {
-                    told = told.and(self.tell(name, Some(info)).await);
+                    updated = updated.and(self.update_objects(name, Some(info)).await);
                 }
-                let Err(error) = told else { break };
+                let Err(error) = updated else { break };
                 tracing::warn!(%error, "failed to write CSINode, will retry");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             if uids.changed().await.is_err() {
                 return;
@@ -169,12 +169,12 @@ impl Csi {
         }
     }
 
-    async fn tell(&self, driver: &str, info: Option<&Info>) -> Result<(), NodeError> {
-        let _turn = self.telling.lock().await;
+    async fn update_objects(&self, driver: &str, info: Option<&Info>) -> Result<(), NodeError> {
+        let _guard = self.update_lock.lock().await;
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.node).await?;
         let params = PatchParams::default();
-        if let Some(patch) = patch(&node, driver, info).map_err(NodeError::Refused)? {
+        if let Some(patch) = patch(&node, driver, info).map_err(NodeError::Rejected)? {
             nodes.patch(&self.node, &params, &Patch::Merge(patch)).await?;
         }
         let csi_nodes: Api<CSINode> = Api::all(self.client.clone());
@@ -223,21 +223,21 @@ mod tests {
     use super::*;
     use rkube_proto::csi::Topology;
 
-    fn info(name: &str, id: &str, zone: &str, most: i64) -> Info {
+    fn info(name: &str, id: &str, zone: &str, max_volumes: i64) -> Info {
         let segments = match zone {
             "" => BTreeMap::new(),
             zone => [("example.com/zone".to_owned(), zone.to_owned())].into(),
         };
-        let answer = NodeGetInfoResponse {
+        let response = NodeGetInfoResponse {
             node_id: id.into(),
-            max_volumes_per_node: most,
+            max_volumes_per_node: max_volumes,
             accessible_topology: Some(Topology { segments }),
         };
-        Info::of(name, &answer).unwrap()
+        Info::of(name, &response).unwrap()
     }
 
     #[test]
-    fn an_entry_has_what_the_driver_says() {
+    fn csi_node_entry_matches_the_reported_node_info() {
         let entry = json!(info("d", "i-1", "a", 1 << 40).entry);
         let expected = json!({"name": "d", "nodeID": "i-1", "topologyKeys": ["example.com/zone"],
             "allocatable": {"count": i32::MAX}});
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_entry_goes_and_comes_back() {
+    fn changed_entry_is_removed_and_added_again() {
         let entry = |name: &str, id: &str| info(name, id, "", 0).entry;
         let (a, b) = (entry("a", "1"), entry("b", "1"));
         let both = [a.clone(), b.clone()];
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_labelled_once_and_never_moved() {
+    fn topology_labels_are_added_but_never_changed() {
         let mut node = Node::default();
         let first = patch(&node, "d", Some(&info("d", "i-1", "a", 0))).unwrap().unwrap();
         let expected = json!({"metadata": {"labels": {"example.com/zone": "a"},

@@ -15,7 +15,7 @@ const VERSION: u32 = 1;
 
 /// Where a volume is published to a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Publication {
     /// The volume's name in the pod's spec.
     pub volume: String,
     pub path: PathBuf,
@@ -37,7 +37,7 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<PathBuf>,
     /// Publications by pod UID; `None` while the pod waits for the volume.
-    pub published: BTreeMap<String, Option<Place>>,
+    pub published: BTreeMap<String, Option<Publication>>,
 }
 
 impl Record {
@@ -79,8 +79,8 @@ pub struct Records {
 
 impl Records {
     /// Loads the records from the agent's CSI state directory.
-    pub fn open(notes: &Path) -> Self {
-        let dir = notes.join("volumes");
+    pub fn open(state_dir: &Path) -> Self {
+        let dir = state_dir.join("volumes");
         let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
         let files = files.filter(|file| file.extension().is_some_and(|end| end == "json"));
         let read = |file: PathBuf| {
@@ -148,13 +148,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_agent_knows_as_much() {
+    fn records_survive_an_agent_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut records = Records::open(dir.path());
         let mut record = Record::new("d", "h");
         record.is_attached = true;
         record.staged = Some("/k/staged".into());
-        let place = Place { volume: "v".into(), path: "/k/u1".into() };
+        let place = Publication { volume: "v".into(), path: "/k/u1".into() };
         record.published.insert("u1".into(), Some(place));
         record.published.insert("waits".into(), None);
         records.put("a", record.clone()).unwrap();

@@ -9,9 +9,9 @@ use std::path::Path;
 /// Why a driver was not registered.
 pub enum Failure {
     /// The driver is at fault and must be notified of the error.
-    Theirs(String),
+    Rejected(String),
     /// Registration is retried.
-    Ours(String),
+    Retryable(String),
 }
 
 /// Registers the driver at `endpoint`. It stays registered while its `socket` exists.
@@ -21,16 +21,16 @@ pub async fn install(
     endpoint: &Path,
     info: &PluginInfo,
 ) -> Result<(), Failure> {
-    check(info).map_err(Failure::Theirs)?;
+    check(info).map_err(Failure::Rejected)?;
     let (driver, node) =
-        Driver::meet(endpoint).await.map_err(|error| match error.is_unanswered() {
-            true => Failure::Ours(format!("{}: {error}", endpoint.display())),
-            false => Failure::Theirs(error.to_string()),
+        Driver::connect(endpoint).await.map_err(|error| match error.is_unanswered() {
+            true => Failure::Retryable(format!("{}: {error}", endpoint.display())),
+            false => Failure::Rejected(error.to_string()),
         })?;
-    let node = Info::of(&info.name, &node).map_err(Failure::Theirs)?;
+    let node = Info::of(&info.name, &node).map_err(Failure::Rejected)?;
     csi.announce(node).await.map_err(|error| match error {
-        NodeError::Refused(why) => Failure::Theirs(why),
-        NodeError::Api(why) => Failure::Ours(why),
+        NodeError::Rejected(why) => Failure::Rejected(why),
+        NodeError::Api(why) => Failure::Retryable(why),
     })?;
     csi.remember(&info.name, socket, driver);
     Ok(())
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_plugin_is_named() {
+    fn invalid_plugin_is_rejected_with_the_cause() {
         let plugin = |name: &str, version: &str| PluginInfo {
             r#type: "CSIPlugin".into(),
             name: name.into(),
@@ -66,14 +66,14 @@ mod tests {
         };
         assert_eq!(check(&plugin("d", "1.0.0")), Ok(()));
         assert_eq!(check(&plugin("d", "v1.11.0")), Ok(()));
-        let refused = [
+        let rejected = [
             (plugin("", "1.0.0"), "the plugin has no name"),
             (
                 plugin("d", "10.0.0"),
                 "unsupported CSI versions [\"0.3.0\", \"10.0.0\"]; only 1.x is supported",
             ),
         ];
-        for (plugin, why) in refused {
+        for (plugin, why) in rejected {
             assert_eq!(check(&plugin), Err(why.to_owned()));
         }
     }

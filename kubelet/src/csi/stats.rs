@@ -9,12 +9,12 @@ use rkube_proto::csi::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse};
 use std::time::Duration;
 
 /// The caller waits for all drivers, so each call is limited to this time.
-const LIMIT: Duration = Duration::from_secs(5);
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Converts a driver's response.
-fn usage(told: &NodeGetVolumeStatsResponse) -> VolumeUsage {
+fn usage(response: &NodeGetVolumeStatsResponse) -> VolumeUsage {
     let amount = |unit: Unit| {
-        let one = told.usage.iter().find(|usage| usage.unit() == unit)?;
+        let one = response.usage.iter().find(|usage| usage.unit() == unit)?;
         let number = |value: i64| u64::try_from(value).unwrap_or(0);
         Some(Amount {
             total: number(one.total),
@@ -25,7 +25,7 @@ fn usage(told: &NodeGetVolumeStatsResponse) -> VolumeUsage {
     VolumeUsage {
         bytes: amount(Unit::Bytes),
         inodes: amount(Unit::Inodes),
-        trouble: told
+        abnormal: response
             .volume_condition
             .as_ref()
             .map(|condition| condition.abnormal.then(|| condition.message.clone())),
@@ -43,37 +43,38 @@ impl Csi {
     pub(super) async fn usage_of(&self, id: &str, uid: &str) -> Option<(String, VolumeUsage)> {
         let record = self.records.lock().get(id).cloned()?;
         let place = record.published.get(uid)?.clone()?;
-        let driver = self.driver(&record.driver).ok().filter(|one| one.abilities.stats)?;
+        let driver = self.driver(&record.driver).ok().filter(|one| one.capabilities.stats)?;
         let request = NodeGetVolumeStatsRequest {
             volume_id: record.handle.clone(),
             volume_path: text(&place.path),
             staging_target_path: record.staged.as_deref().map(text).unwrap_or_default(),
         };
-        let told = tokio::time::timeout(LIMIT, driver.stats(request)).await.ok()?;
-        let told = told.inspect_err(|error| {
+        let response = tokio::time::timeout(STATS_TIMEOUT, driver.stats(request)).await.ok()?;
+        let stats = response.inspect_err(|error| {
             tracing::debug!(%error, volume = record.handle, "failed to get volume stats");
         });
-        Some((place.volume, usage(&told.ok()?)))
+        Some((place.volume, usage(&stats.ok()?)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_proto::csi::{VolumeCondition, VolumeUsage as Told};
+    use rkube_proto::csi::{VolumeCondition, VolumeUsage as WireUsage};
 
     #[test]
-    fn amounts_are_told_by_their_units() {
-        let told = |unit: Unit, total| Told { unit: unit.into(), total, available: 3, used: -1 };
-        let answer = NodeGetVolumeStatsResponse {
-            usage: vec![told(Unit::Inodes, 7), told(Unit::Bytes, 9)],
+    fn usage_is_converted_by_unit() {
+        let entry =
+            |unit: Unit, total| WireUsage { unit: unit.into(), total, available: 3, used: -1 };
+        let response = NodeGetVolumeStatsResponse {
+            usage: vec![entry(Unit::Inodes, 7), entry(Unit::Bytes, 9)],
             volume_condition: Some(VolumeCondition { abnormal: true, message: "worn".into() }),
         };
         let expected = VolumeUsage {
             bytes: Some(Amount { total: 9, free: 3, used: 0 }),
             inodes: Some(Amount { total: 7, free: 3, used: 0 }),
-            trouble: Some(Some("worn".into())),
+            abnormal: Some(Some("worn".into())),
         };
-        assert_eq!(usage(&answer), expected);
+        assert_eq!(usage(&response), expected);
     }
 }

@@ -1,6 +1,6 @@
 //! Describes a pod's volume in CSI terms. Pure.
 
-use super::driver::Abilities;
+use super::driver::Capabilities;
 use k8s_openapi::api::core::v1::{CSIVolumeSource, PersistentVolume, Pod, SecretReference};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kube::ResourceExt;
@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 
 /// Which component applies the pod's `fsGroup` to a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GroupBy {
+pub enum FsGroupHandler {
     /// `fsGroup` is not applied.
-    Nobody,
+    Skipped,
     /// The driver applies it.
     Driver,
     /// The kubelet applies it.
-    Us,
+    Kubelet,
 }
 
 /// A CSI volume that a pod uses.
@@ -97,10 +97,10 @@ impl Volume {
     ///
     /// # Errors
     /// The mode is unsupported; the message is upstream's.
-    pub fn check(&self, rules: &CSIDriverSpec) -> Result<(), String> {
+    pub fn check(&self, driver_spec: &CSIDriverSpec) -> Result<(), String> {
         let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
         let usual = ["Persistent".to_owned()];
-        let modes = rules.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty());
+        let modes = driver_spec.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty());
         match modes.unwrap_or(&usual).iter().any(|known| known == mode) {
             true => Ok(()),
             false => Err(format!(
@@ -112,22 +112,26 @@ impl Volume {
     }
 
     /// Which component applies the pod's `fsGroup`, if it has one.
-    pub fn group_by(&self, abilities: &Abilities, rules: &CSIDriverSpec) -> GroupBy {
+    pub fn fs_group_handler(
+        &self,
+        capabilities: &Capabilities,
+        driver_spec: &CSIDriverSpec,
+    ) -> FsGroupHandler {
         let is_for_one = |mode: &String| mode == "ReadWriteOnce" || mode == "ReadWriteOncePod";
-        match rules.fs_group_policy.as_deref() {
-            _ if self.is_block => GroupBy::Nobody,
-            _ if abilities.mount_group => GroupBy::Driver,
-            _ if self.read_only => GroupBy::Nobody,
-            Some("None") => GroupBy::Nobody,
-            Some("File") => GroupBy::Us,
-            _ if self.fs_type.is_empty() => GroupBy::Nobody,
-            _ if self.access_modes.iter().any(is_for_one) => GroupBy::Us,
-            _ => GroupBy::Nobody,
+        match driver_spec.fs_group_policy.as_deref() {
+            _ if self.is_block => FsGroupHandler::Skipped,
+            _ if capabilities.mount_group => FsGroupHandler::Driver,
+            _ if self.read_only => FsGroupHandler::Skipped,
+            Some("None") => FsGroupHandler::Skipped,
+            Some("File") => FsGroupHandler::Kubelet,
+            _ if self.fs_type.is_empty() => FsGroupHandler::Skipped,
+            _ if self.access_modes.iter().any(is_for_one) => FsGroupHandler::Kubelet,
+            _ => FsGroupHandler::Skipped,
         }
     }
 
     /// The CSI capability with which the volume is used. `group` is an `fsGroup` for the driver to apply.
-    pub fn capability(&self, abilities: &Abilities, group: Option<u32>) -> VolumeCapability {
+    pub fn capability(&self, capabilities: &Capabilities, group: Option<u32>) -> VolumeCapability {
         let access_type = match self.is_block {
             true => AccessType::Block(BlockVolume {}),
             false => AccessType::Mount(MountVolume {
@@ -136,7 +140,8 @@ impl Volume {
                 volume_mount_group: group.map(|id| id.to_string()).unwrap_or_default(),
             }),
         };
-        let mode = match (self.access_modes.first().map(String::as_str), abilities.many_writers) {
+        let mode = match (self.access_modes.first().map(String::as_str), capabilities.multi_writer)
+        {
             (Some("ReadOnlyMany"), _) => Mode::MultiNodeReaderOnly,
             (Some("ReadWriteMany"), _) => Mode::MultiNodeMultiWriter,
             (Some("ReadWriteOncePod"), true) => Mode::SingleNodeSingleWriter,
@@ -150,9 +155,9 @@ impl Volume {
     }
 
     /// The volume's attributes, plus pod information if the driver sets `podInfoOnMount`.
-    pub fn context(&self, pod: &Pod, rules: &CSIDriverSpec) -> BTreeMap<String, String> {
+    pub fn context(&self, pod: &Pod, driver_spec: &CSIDriverSpec) -> BTreeMap<String, String> {
         let mut context = self.attributes.clone();
-        if rules.pod_info_on_mount == Some(true) {
+        if driver_spec.pod_info_on_mount == Some(true) {
             let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone());
             let entries = [
                 ("pod.name", pod.name_any()),
@@ -199,9 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn access_modes_are_upstreams() {
+    fn access_modes_are_mapped_as_upstream() {
         let mode = |name: &str, many_writers| {
-            let abilities = Abilities { many_writers, ..Abilities::default() };
+            let abilities = Capabilities { multi_writer: many_writers, ..Capabilities::default() };
             let volume = volume(json!({"accessModes": [name]}));
             volume.capability(&abilities, None).access_mode.unwrap().mode()
         };
@@ -216,7 +221,7 @@ mod tests {
     #[test]
     fn files_are_mounted_with_options_and_devices_without() {
         let used = |more: Value, group| {
-            volume(more).capability(&Abilities::default(), group).access_type.unwrap()
+            volume(more).capability(&Capabilities::default(), group).access_type.unwrap()
         };
         let mount = MountVolume {
             fs_type: "ext4".into(),
@@ -229,27 +234,27 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_says_who_cares_for_the_group() {
+    fn fs_group_policy_selects_who_applies_fs_group() {
         let by = |more: Value, policy: Option<&str>, mount_group| {
-            let abilities = Abilities { mount_group, ..Abilities::default() };
+            let abilities = Capabilities { mount_group, ..Capabilities::default() };
             let rules = CSIDriverSpec {
                 fs_group_policy: policy.map(str::to_owned),
                 ..CSIDriverSpec::default()
             };
-            volume(more).group_by(&abilities, &rules)
+            volume(more).fs_group_handler(&abilities, &rules)
         };
         let shared = || json!({"accessModes": ["ReadWriteMany"]});
-        assert_eq!(by(json!({}), None, false), GroupBy::Us);
-        assert_eq!(by(json!({"csi": {"fsType": ""}}), None, false), GroupBy::Nobody);
-        assert_eq!(by(shared(), Some("ReadWriteOnceWithFSType"), false), GroupBy::Nobody);
-        assert_eq!(by(shared(), Some("File"), false), GroupBy::Us);
-        assert_eq!(by(json!({}), Some("None"), false), GroupBy::Nobody);
-        assert_eq!(by(json!({}), Some("None"), true), GroupBy::Driver);
-        assert_eq!(by(json!({"volumeMode": "Block"}), Some("File"), true), GroupBy::Nobody);
+        assert_eq!(by(json!({}), None, false), FsGroupHandler::Kubelet);
+        assert_eq!(by(json!({"csi": {"fsType": ""}}), None, false), FsGroupHandler::Skipped);
+        assert_eq!(by(shared(), Some("ReadWriteOnceWithFSType"), false), FsGroupHandler::Skipped);
+        assert_eq!(by(shared(), Some("File"), false), FsGroupHandler::Kubelet);
+        assert_eq!(by(json!({}), Some("None"), false), FsGroupHandler::Skipped);
+        assert_eq!(by(json!({}), Some("None"), true), FsGroupHandler::Driver);
+        assert_eq!(by(json!({"volumeMode": "Block"}), Some("File"), true), FsGroupHandler::Skipped);
     }
 
     #[test]
-    fn a_driver_that_asks_is_told_of_the_pod() {
+    fn pod_info_on_mount_adds_pod_info_to_the_context() {
         let source = CSIVolumeSource { driver: "d".into(), ..CSIVolumeSource::default() };
         let inline = Volume::inline(&pod(), "scratch", &source);
         let mut rules = CSIDriverSpec::default();
@@ -258,15 +263,15 @@ mod tests {
             [("kind".into(), "fast".into())].into()
         );
         rules.pod_info_on_mount = Some(true);
-        let told = json!({
+        let expected = json!({
             "csi.storage.k8s.io/pod.name": "p", "csi.storage.k8s.io/pod.namespace": "n",
             "csi.storage.k8s.io/pod.uid": "u1", "csi.storage.k8s.io/serviceAccount.name": "sa",
             "csi.storage.k8s.io/ephemeral": "true"});
-        assert_eq!(json!(inline.context(&pod(), &rules)), told);
+        assert_eq!(json!(inline.context(&pod(), &rules)), expected);
     }
 
     #[test]
-    fn a_driver_takes_the_volumes_that_it_is_made_for() {
+    fn volume_must_match_the_drivers_lifecycle_modes() {
         let source = CSIVolumeSource { driver: "d".into(), ..CSIVolumeSource::default() };
         let inline = Volume::inline(&pod(), "scratch", &source);
         let rules = |modes: &[&str]| CSIDriverSpec {
@@ -276,9 +281,9 @@ mod tests {
         let persistent = volume(json!({}));
         assert_eq!(persistent.check(&CSIDriverSpec::default()), Ok(()));
         assert_eq!(inline.check(&rules(&["Persistent", "Ephemeral"])), Ok(()));
-        let refused = "volume mode \"Ephemeral\" not supported by driver d \
+        let rejected = "volume mode \"Ephemeral\" not supported by driver d \
             (only supports [\"Persistent\"])";
-        assert_eq!(inline.check(&rules(&[])), Err(refused.to_owned()));
+        assert_eq!(inline.check(&rules(&[])), Err(rejected.to_owned()));
         assert!(persistent.check(&rules(&["Ephemeral"])).is_err());
     }
 }

@@ -1,10 +1,10 @@
 //! Stages, publishes, unpublishes and unstages CSI volumes.
 
+use super::api_objects::StringMap;
 use super::driver::text;
-use super::facts::Texts;
-use super::record::{Place, Record};
-use super::volume::{GroupBy, Volume};
-use super::{Csi, tell};
+use super::record::{Publication, Record};
+use super::volume::{FsGroupHandler, Volume};
+use super::{Csi, send_if_changed};
 use crate::mounts::kind_of;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay between attempts to unstage a volume; doubles each time, up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Upstream's pod sync period. Where the node may watch claims, an expansion is noticed earlier.
 const REFRESH_SECONDS: i64 = 60;
 
 /// A volume that a pod requests.
-pub struct Wanted<'a> {
+pub struct PublishRequest<'a> {
     pub pod: &'a Pod,
     /// The volume's name in the pod's spec.
     pub name: &'a str,
@@ -47,38 +47,39 @@ impl Csi {
     ///
     /// # Errors
     /// A prerequisite is missing, or the driver returns an error.
-    pub async fn publish(&self, wanted: &Wanted<'_>) -> Result<Published, String> {
+    pub async fn publish(&self, wanted: &PublishRequest<'_>) -> Result<Published, String> {
         let volume = &wanted.volume;
-        let driver = self.driver_soon(&volume.driver).await?;
-        let rules = self.rules(&volume.driver).await?;
-        volume.check(&rules)?;
-        let attaches = !volume.is_inline && rules.attach_required != Some(false);
-        let context = if attaches { self.await_attachment(wanted).await? } else { Texts::new() };
+        let driver = self.wait_for_driver(&volume.driver).await?;
+        let driver_spec = self.driver_spec(&volume.driver).await?;
+        volume.check(&driver_spec)?;
+        let attaches = !volume.is_inline && driver_spec.attach_required != Some(false);
+        let context =
+            if attaches { self.await_attachment(wanted).await? } else { StringMap::new() };
 
         let (id, uid) = (volume.id(), wanted.pod.uid().unwrap_or_default());
-        let target = self.folders.target(volume, &uid);
-        let is_staged = driver.abilities.stage && !volume.is_inline;
-        let staging = is_staged.then(|| self.folders.staging(volume));
-        let group_by = volume.group_by(&driver.abilities, &rules);
-        let group = wanted.group.filter(|_| group_by == GroupBy::Driver);
-        let capability = volume.capability(&driver.abilities, group);
+        let target = self.root.target(volume, &uid);
+        let is_staged = driver.capabilities.stage && !volume.is_inline;
+        let staging = is_staged.then(|| self.root.staging(volume));
+        let group_by = volume.fs_group_handler(&driver.capabilities, &driver_spec);
+        let group = wanted.group.filter(|_| group_by == FsGroupHandler::Driver);
+        let capability = volume.capability(&driver.capabilities, group);
 
-        let _turn = self.turns.take(&id).await;
+        let _guard = self.locks.acquire(&id).await;
         let was_mounted = self.records.lock().get(&id).is_some_and(|r| r.paths().next().is_some());
         let must_stage = staging.as_deref().filter(|_| !self.staged.lock().contains(&id));
         let secrets = match must_stage {
             Some(_) => self.secret(volume.stage_secret.as_ref()).await?,
-            None => Texts::new(),
+            None => StringMap::new(),
         };
-        self.note(volume, |record| {
+        self.checkpoint(volume, |record| {
             // An earlier attempt may have waited for an attachment before the CSIDriver existed.
             record.is_attached &= attaches || was_mounted;
             record.staged = record.staged.take().or_else(|| staging.clone());
-            let place = Place { volume: wanted.name.to_owned(), path: target.clone() };
+            let place = Publication { volume: wanted.name.to_owned(), path: target.clone() };
             record.published.insert(uid.clone(), Some(place));
         })?;
         if let Some(staging) = must_stage {
-            make(staging)?;
+            create_dir(staging)?;
             let request = NodeStageVolumeRequest {
                 volume_id: volume.handle.clone(),
                 publish_context: context.clone(),
@@ -90,8 +91,8 @@ impl Csi {
             if let Err(error) = driver.stage(request).await {
                 // There is nothing to undo, and the driver may reject calls that try to. That would
                 // keep the pod from being deleted and the volume from being detached.
-                if error.is_final() && !was_mounted && self.folders.remove(staging).is_ok() {
-                    self.note(volume, |record| {
+                if error.is_final() && !was_mounted && self.root.remove(staging).is_ok() {
+                    self.checkpoint(volume, |record| {
                         record.staged = None;
                         record.published.insert(uid, None);
                     })?;
@@ -100,7 +101,7 @@ impl Csi {
             }
             self.staged.lock().insert(id);
         }
-        make(target.parent().unwrap_or(&target))?;
+        create_dir(target.parent().unwrap_or(&target))?;
         let mut request = NodePublishVolumeRequest {
             volume_id: volume.handle.clone(),
             publish_context: context,
@@ -109,29 +110,29 @@ impl Csi {
             volume_capability: Some(capability),
             readonly: volume.read_only,
             secrets: self.secret(volume.publish_secret.as_ref()).await?,
-            volume_context: volume.context(wanted.pod, &rules),
+            volume_context: volume.context(wanted.pod, &driver_spec),
         };
-        match rules.service_account_token_in_secrets {
-            Some(true) => request.secrets.extend(self.tokens(wanted.pod, &rules).await?),
-            _ => request.volume_context.extend(self.tokens(wanted.pod, &rules).await?),
+        match driver_spec.service_account_token_in_secrets {
+            Some(true) => request.secrets.extend(self.tokens(wanted.pod, &driver_spec).await?),
+            _ => request.volume_context.extend(self.tokens(wanted.pod, &driver_spec).await?),
         }
         driver.publish(request).await.map_err(|error| error.to_string())?;
         if !volume.is_inline && !volume.is_block {
             check_mounted(&target)?;
         }
-        self.grow(&driver, wanted, &target, staging.as_deref()).await;
-        Ok(Published { path: target, takes_group: group_by == GroupBy::Us })
+        self.expand_if_needed(&driver, wanted, &target, staging.as_deref()).await;
+        Ok(Published { path: target, takes_group: group_by == FsGroupHandler::Kubelet })
     }
 
     /// Reports a volume as in use on this node and waits until it is attached.
-    async fn await_attachment(&self, wanted: &Wanted<'_>) -> Result<Texts, String> {
+    async fn await_attachment(&self, wanted: &PublishRequest<'_>) -> Result<StringMap, String> {
         let (volume, uid) = (&wanted.volume, wanted.pod.uid().unwrap_or_default());
-        let turn = self.turns.take(&volume.id()).await;
-        self.note(volume, |record| {
+        let guard = self.locks.acquire(&volume.id()).await;
+        self.checkpoint(volume, |record| {
             record.is_attached = true;
             record.published.entry(uid).or_default();
         })?;
-        drop(turn);
+        drop(guard);
         self.attached(&volume.driver, &volume.handle).await
     }
 
@@ -139,9 +140,9 @@ impl Csi {
     ///
     /// # Errors
     /// Those of [`Csi::publish`]. The pod keeps the volume as it was.
-    pub async fn refresh(&self, wanted: &Wanted<'_>) -> Result<(), String> {
-        if self.need_of_growth(wanted).is_some()
-            || self.rules(&wanted.volume.driver).await?.requires_republish == Some(true)
+    pub async fn refresh(&self, wanted: &PublishRequest<'_>) -> Result<(), String> {
+        if self.needs_expansion(wanted).is_some()
+            || self.driver_spec(&wanted.volume.driver).await?.requires_republish == Some(true)
         {
             self.publish(wanted).await?;
         }
@@ -150,10 +151,10 @@ impl Csi {
     }
 
     /// Records an event if the driver reports an abnormal volume condition.
-    async fn check(&self, wanted: &Wanted<'_>) {
+    async fn check(&self, wanted: &PublishRequest<'_>) {
         let (id, uid) = (wanted.volume.id(), wanted.pod.uid().unwrap_or_default());
         let usage = self.usage_of(&id, &uid).await;
-        if let Some(trouble) = usage.and_then(|(_, usage)| usage.trouble.flatten()) {
+        if let Some(trouble) = usage.and_then(|(_, usage)| usage.abnormal.flatten()) {
             let message = format!("Volume {}: {trouble}", wanted.name);
             let reason = "VolumeConditionAbnormal";
             self.recorder.pod(wanted.pod, None, EventType::Warning, reason, message);
@@ -182,17 +183,17 @@ impl Csi {
     }
 
     async fn unpublish(&self, id: &str, uid: &str) -> Result<(), String> {
-        let _turn = self.turns.take(id).await;
+        let _guard = self.locks.acquire(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(mut record) = record else { return Ok(()) };
-        if let Some(Place { path, .. }) = record.published.remove(uid).flatten() {
+        if let Some(Publication { path, .. }) = record.published.remove(uid).flatten() {
             let failed = |why: String| {
                 format!("UnmountVolume.TearDown failed for volume {:?} : {why}", record.handle)
             };
             let driver = self.driver(&record.driver).map_err(failed)?;
             let unpublished = driver.unpublish(&record.handle, &path).await;
             unpublished.map_err(|error| failed(error.to_string()))?;
-            self.folders.remove(&path).map_err(|error| failed(error.to_string()))?;
+            self.root.remove(&path).map_err(|error| failed(error.to_string()))?;
         }
         self.put(id, record)
     }
@@ -201,11 +202,11 @@ impl Csi {
     pub(super) async fn unstage_unused(self: Arc<Self>) {
         let mut drivers = self.drivers.subscribe();
         loop {
-            let mut pause = FIRST_PAUSE;
+            let mut delay = INITIAL_RETRY_DELAY;
             while !self.unstage_all().await {
                 drivers.mark_unchanged();
                 tokio::select! {
-                    () = tokio::time::sleep(pause) => pause = (pause * 2).min(LONGEST_PAUSE),
+                    () = tokio::time::sleep(delay) => delay = (delay * 2).min(MAX_RETRY_DELAY),
                     () = self.released.notified() => {}
                     _ = drivers.changed() => {}
                 }
@@ -230,7 +231,7 @@ impl Csi {
     }
 
     async fn unstage(&self, id: &str) -> Result<(), String> {
-        let _turn = self.turns.take(id).await;
+        let _guard = self.locks.acquire(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(record) = record.filter(|record| record.published.is_empty()) else {
             return Ok(());
@@ -242,24 +243,24 @@ impl Csi {
             self.staged.lock().remove(id);
             let unstaged = driver.unstage(&record.handle, staging).await;
             unstaged.map_err(|error| failed(error.to_string()))?;
-            self.folders.remove(staging).map_err(|error| failed(error.to_string()))?;
+            self.root.remove(staging).map_err(|error| failed(error.to_string()))?;
         }
         let mut records = self.records.lock();
         records.remove(id).map_err(|error| failed(error.to_string()))?;
-        tell(&self.in_use, records.in_use());
+        send_if_changed(&self.in_use, records.in_use());
         Ok(())
     }
 
     /// Updates and persists a volume's record, before the call to the driver that it describes.
-    pub(super) fn note(
+    pub(super) fn checkpoint(
         &self,
         volume: &Volume,
-        begun: impl FnOnce(&mut Record),
+        update: impl FnOnce(&mut Record),
     ) -> Result<(), String> {
         let id = volume.id();
         let known = self.records.lock().get(&id).cloned();
         let mut record = known.unwrap_or_else(|| Record::new(&volume.driver, &volume.handle));
-        begun(&mut record);
+        update(&mut record);
         self.put(&id, record)
     }
 
@@ -267,9 +268,9 @@ impl Csi {
         let mut records = self.records.lock();
         let put = records.put(id, record);
         put.map_err(|error| {
-            format!("failed to write CSI volume record in {}: {error}", self.notes.display())
+            format!("failed to write CSI volume record in {}: {error}", self.state_dir.display())
         })?;
-        tell(&self.in_use, records.in_use());
+        send_if_changed(&self.in_use, records.in_use());
         Ok(())
     }
 }
@@ -286,7 +287,6 @@ fn check_mounted(target: &Path) -> Result<(), String> {
     }
 }
 
-fn make(folder: &Path) -> Result<(), String> {
-    fs::create_dir_all(folder)
-        .map_err(|error| format!("failed to create {}: {error}", folder.display()))
+fn create_dir(dir: &Path) -> Result<(), String> {
+    fs::create_dir_all(dir).map_err(|error| format!("failed to create {}: {error}", dir.display()))
 }

@@ -6,13 +6,13 @@
 use crate::pod::containers::{Role, specs};
 use crate::pod::resources::whole;
 use k8s_openapi::api::core::v1::Pod;
-use rkube_api::selector::qualified_name_fault;
+use rkube_api::selector::qualified_name_error;
 use rkube_proto::devices::ContainerPreferredAllocationRequest as Question;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One container's request for one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Want<'a> {
+pub struct DeviceRequest<'a> {
     pub container: &'a str,
     role: Role,
     count: usize,
@@ -21,17 +21,17 @@ pub struct Want<'a> {
 /// Whether a name is a valid extended resource name.
 pub fn is_extended(name: &str) -> bool {
     let is_reserved = name.contains("kubernetes.io/") || name.starts_with("requests.");
-    name.contains('/') && !is_reserved && qualified_name_fault(name).is_none()
+    name.contains('/') && !is_reserved && qualified_name_error(name).is_none()
 }
 
 /// The pod's requests by extended resource, in the order in which the containers start.
-pub fn wants(pod: &Pod) -> BTreeMap<&str, Vec<Want<'_>>> {
+pub fn device_requests(pod: &Pod) -> BTreeMap<&str, Vec<DeviceRequest<'_>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for (spec, role) in specs(pod) {
         let limits = spec.resources.iter().flat_map(|amounts| amounts.limits.iter().flatten());
         for (name, amount) in limits.filter(|(name, _)| is_extended(name)) {
             if let Some(Ok(count @ 1..)) = whole(&amount.0).map(usize::try_from) {
-                let want = Want { container: &spec.name, role, count };
+                let want = DeviceRequest { container: &spec.name, role, count };
                 all.entry(name.as_str()).or_default().push(want);
             }
         }
@@ -40,8 +40,8 @@ pub fn wants(pod: &Pod) -> BTreeMap<&str, Vec<Want<'_>>> {
 }
 
 /// Whether a pod requests an extended resource, which a plugin may provide.
-pub fn may_ask(pod: &Pod) -> bool {
-    !wants(pod).is_empty()
+pub fn requests_extended_resources(pod: &Pod) -> bool {
+    !device_requests(pod).is_empty()
 }
 
 /// The devices of one resource that a pod's next container can get.
@@ -57,7 +57,7 @@ impl Pool {
     ///
     /// # Errors
     /// Too few devices are free.
-    pub fn new(free: BTreeSet<String>, wants: &[Want]) -> Result<Self, String> {
+    pub fn new(free: BTreeSet<String>, wants: &[DeviceRequest]) -> Result<Self, String> {
         let (mut kept, mut most) = (0, 0);
         for want in wants {
             let at_once = want.count.saturating_add(kept);
@@ -76,7 +76,7 @@ impl Pool {
     }
 
     /// The GetPreferredAllocation request for a container; `None` if reusable devices suffice.
-    pub fn question(&self, want: Want) -> Option<Question> {
+    pub fn preference_request(&self, want: DeviceRequest) -> Option<Question> {
         (want.count > self.reusable.len()).then(|| Question {
             available_device_ids: self.free.union(&self.reusable).cloned().collect(),
             must_include_device_ids: self.reusable.iter().cloned().collect(),
@@ -85,7 +85,7 @@ impl Pool {
     }
 
     /// Takes a container's devices. Preferred devices are used if they are free.
-    pub fn take(&mut self, want: Want, preferred: &[String]) -> Vec<String> {
+    pub fn take(&mut self, want: DeviceRequest, preferred: &[String]) -> Vec<String> {
         let mut preferred = preferred.iter();
         let next = || {
             let reused = self.reusable.pop_first();
@@ -107,8 +107,11 @@ mod tests {
 
     /// Devices are letters here.
     fn given(free: &str, preferred: &str, wants: &[(Role, usize)]) -> String {
-        let wants =
-            Vec::from_iter(wants.iter().map(|&(role, count)| Want { container: "", role, count }));
+        let wants = Vec::from_iter(wants.iter().map(|&(role, count)| DeviceRequest {
+            container: "",
+            role,
+            count,
+        }));
         let preferred = Vec::from_iter(preferred.chars().map(String::from));
         match Pool::new(free.chars().map(String::from).collect(), &wants) {
             Ok(mut pool) => {
@@ -120,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_hand_their_devices_on_and_sidecars_keep_theirs() {
+    fn init_container_devices_are_reused_but_sidecar_devices_are_not() {
         assert_eq!(given("abcd", "", &[(Init, 2), (Main, 1), (Main, 2)]), "ab a bc");
         let wants = [(Init, 1), (Sidecar, 1), (Init, 2), (Main, 1)];
         assert_eq!(given("abc", "", &wants), "a a bc b");
@@ -131,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn a_preference_gives_nothing_twice_and_nothing_that_is_not_free() {
+    fn duplicate_and_unavailable_preferred_devices_are_ignored() {
         assert_eq!(given("abcd", "xdd", &[(Main, 2), (Main, 1)]), "da b");
     }
 
     #[test]
-    fn no_plugin_speaks_for_what_is_the_nodes_own() {
+    fn native_and_invalid_names_are_not_extended_resources() {
         assert!(is_extended("example.com/gpu"));
         for name in ["cpu", "kubernetes.io/x", "a.kubernetes.io/x", "requests.a.b/c", "a/b/c", ""] {
             assert!(!is_extended(name), "{name}");

@@ -81,7 +81,7 @@ impl Edits {
 }
 
 impl From<ContainerAllocateResponse> for Edits {
-    fn from(answer: ContainerAllocateResponse) -> Self {
+    fn from(response: ContainerAllocateResponse) -> Self {
         let mount = |m: wire::Mount| Mount {
             host: m.host_path,
             inside: m.container_path,
@@ -93,11 +93,11 @@ impl From<ContainerAllocateResponse> for Edits {
             permissions: d.permissions,
         };
         Self {
-            env: answer.envs,
-            annotations: answer.annotations,
-            mounts: answer.mounts.into_iter().map(mount).collect(),
-            files: answer.devices.into_iter().map(file).collect(),
-            cdi: answer.cdi_devices.into_iter().map(|device| device.name).collect(),
+            env: response.envs,
+            annotations: response.annotations,
+            mounts: response.mounts.into_iter().map(mount).collect(),
+            files: response.devices.into_iter().map(file).collect(),
+            cdi: response.cdi_devices.into_iter().map(|device| device.name).collect(),
         }
     }
 }

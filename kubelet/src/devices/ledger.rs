@@ -5,7 +5,7 @@
 //! valid until the next boot, after which nothing runs and device IDs may differ.
 
 use super::grant::Grant;
-use crate::files::{read_versioned, remove_if_there};
+use crate::files::{read_versioned, remove_if_exists};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +16,13 @@ const FILE: &str = "devices.json";
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct OfNode {
+struct NodeCheckpoint {
     version: u32,
     resources: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct OfPod {
+struct PodCheckpoint {
     version: u32,
     boot: String,
     grants: Vec<Grant>,
@@ -41,15 +41,16 @@ pub struct Ledger {
 impl Ledger {
     pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
         let file = data_dir.join(FILE);
-        let node = read_versioned::<OfNode>(&file, VERSION).unwrap_or_else(|error| {
+        let node = read_versioned::<NodeCheckpoint>(&file, VERSION).unwrap_or_else(|error| {
             tracing::error!(error, "failed to read the device checkpoint; resources are unknown until their device plugins \
                  register");
             None
         });
-        let of_pod = |folder: fs::DirEntry| {
-            let found = read_versioned::<OfPod>(&folder.path().join(FILE), VERSION).transpose()?;
+        let of_pod = |pod_dir: fs::DirEntry| {
+            let found =
+                read_versioned::<PodCheckpoint>(&pod_dir.path().join(FILE), VERSION).transpose()?;
             let grants = found.map(|pod| if pod.boot == boot { pod.grants } else { Vec::new() });
-            Some((folder.file_name().into_string().ok()?, grants))
+            Some((pod_dir.file_name().into_string().ok()?, grants))
         };
         Self {
             file,
@@ -98,7 +99,7 @@ impl Ledger {
     }
 
     pub fn add_resource(&mut self, name: &str) -> io::Result<()> {
-        let mut node = OfNode { version: VERSION, resources: self.resources.clone() };
+        let mut node = NodeCheckpoint { version: VERSION, resources: self.resources.clone() };
         if node.resources.insert(name.to_owned()) {
             file::write(&self.file, &serde_json::to_vec(&node)?, file::PUBLIC)?;
             self.resources = node.resources;
@@ -108,14 +109,14 @@ impl Ledger {
 
     pub fn add(&mut self, uid: &str, more: Vec<Grant>) -> io::Result<()> {
         let grants = self.of_pod(uid).cloned().chain(more).collect();
-        let pod = OfPod { version: VERSION, boot: self.boot.clone(), grants };
+        let pod = PodCheckpoint { version: VERSION, boot: self.boot.clone(), grants };
         file::write(&self.pods_dir.join(uid).join(FILE), &serde_json::to_vec(&pod)?, file::PUBLIC)?;
         self.pods.insert(uid.to_owned(), Ok(pod.grants));
         Ok(())
     }
 
     pub fn remove(&mut self, uid: &str) -> io::Result<()> {
-        remove_if_there(&self.pods_dir.join(uid).join(FILE))?;
+        remove_if_exists(&self.pods_dir.join(uid).join(FILE))?;
         self.pods.remove(uid);
         Ok(())
     }

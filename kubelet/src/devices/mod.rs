@@ -12,11 +12,11 @@ mod plugin;
 mod relay;
 pub mod socket;
 
-pub use choice::{is_extended, may_ask};
+pub use choice::{is_extended, requests_extended_resources};
 pub use plugin::Count;
 
 use crate::config::KubeletConfig;
-use choice::{Pool, Want};
+use choice::{DeviceRequest, Pool};
 use grant::Grant;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -38,7 +38,7 @@ pub struct Devices {
     plugins: Mutex<BTreeMap<String, Plugin>>,
     ledger: Mutex<Ledger>,
     /// Held from reading the free devices until the allocation is checkpointed.
-    turn: tokio::sync::Mutex<()>,
+    allocation_lock: tokio::sync::Mutex<()>,
     changed: watch::Sender<()>,
 }
 
@@ -48,7 +48,7 @@ impl Devices {
         Self {
             plugins: Mutex::default(),
             ledger: Mutex::new(Ledger::open(&config.data_dir, &config.pods_dir(), boot_id)),
-            turn: tokio::sync::Mutex::default(),
+            allocation_lock: tokio::sync::Mutex::default(),
             changed: watch::Sender::default(),
         }
     }
@@ -73,8 +73,8 @@ impl Devices {
                 "{resource:?} is not a valid extended resource name, such as example.com/gpu"
             ));
         }
-        let noted = self.ledger.lock().add_resource(resource);
-        noted.map_err(|error| format!("failed to checkpoint resource {resource}: {error}"))?;
+        let recorded = self.ledger.lock().add_resource(resource);
+        recorded.map_err(|error| format!("failed to checkpoint resource {resource}: {error}"))?;
         let mut plugins = self.plugins.lock();
         plugins.retain(|_, plugin| plugin.socket != socket);
         plugins.insert(resource.to_owned(), Plugin::follow(socket, self.changed.clone()));
@@ -100,12 +100,12 @@ impl Devices {
     /// # Errors
     /// The reason why the pod must wait.
     pub async fn assign(&self, pod: &Pod) -> Result<(), String> {
-        let (uid, mut wanted) = (pod.uid().unwrap_or_default(), choice::wants(pod));
+        let (uid, mut wanted) = (pod.uid().unwrap_or_default(), choice::device_requests(pod));
         wanted.retain(|resource, _| self.ledger.lock().lacks(&uid, resource));
         if wanted.is_empty() {
             return Ok(());
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.allocation_lock.lock().await;
         // No plugin is called unless every resource has enough free devices.
         let mut found = Vec::new();
         for (resource, wants) in wanted {
@@ -131,7 +131,7 @@ impl Devices {
     ///
     /// # Errors
     /// The container must not start yet.
-    pub async fn equip(
+    pub async fn configure_container(
         &self,
         uid: &str,
         container: &str,
@@ -174,9 +174,9 @@ async fn grant(
     resource: &str,
     offer: &Offer,
     pool: &mut Pool,
-    want: Want<'_>,
+    want: DeviceRequest<'_>,
 ) -> Result<Grant, String> {
-    let preferred = match pool.question(want) {
+    let preferred = match pool.preference_request(want) {
         Some(question) => offer.prefer(question).await?,
         None => Vec::new(),
     };

@@ -1,6 +1,6 @@
 //! gRPC client for a device plugin.
 
-use crate::calls::answer_within;
+use crate::calls::await_response_within;
 use parking_lot::Mutex;
 use rkube_process::backoff::RECONNECT;
 use rkube_proto::devices::device_plugin_client::DevicePluginClient;
@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 /// The timeout of one call to a plugin. Other pods wait for their devices meanwhile.
-const LIMIT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A registered plugin. Its device list is watched until this is dropped.
 pub struct Plugin {
@@ -83,31 +83,31 @@ impl Offer {
     /// The plugin's preferred devices; empty if it has no preferences.
     pub async fn prefer(
         &self,
-        question: ContainerPreferredAllocationRequest,
+        container_request: ContainerPreferredAllocationRequest,
     ) -> Result<Vec<String>, String> {
         if !self.options.get_preferred_allocation_available {
             return Ok(Vec::new());
         }
-        let request = PreferredAllocationRequest { container_requests: vec![question] };
+        let request = PreferredAllocationRequest { container_requests: vec![container_request] };
         let mut client = self.client.clone();
-        let said =
-            answer("GetPreferredAllocation", client.get_preferred_allocation(request)).await?;
-        Ok(said.container_responses.into_iter().flat_map(|one| one.device_ids).collect())
+        let response =
+            call_plugin("GetPreferredAllocation", client.get_preferred_allocation(request)).await?;
+        Ok(response.container_responses.into_iter().flat_map(|one| one.device_ids).collect())
     }
 
     /// What a container needs to use these devices.
     pub async fn allocate(&self, ids: &[String]) -> Result<ContainerAllocateResponse, String> {
         let container = ContainerAllocateRequest { devices_ids: ids.to_vec() };
         let request = AllocateRequest { container_requests: vec![container] };
-        let said = answer("Allocate", self.client.clone().allocate(request)).await?;
-        let first = said.container_responses.into_iter().next();
+        let response = call_plugin("Allocate", self.client.clone().allocate(request)).await?;
+        let first = response.container_responses.into_iter().next();
         first.ok_or_else(|| "Allocate: the response has no container_responses".to_owned())
     }
 
     /// Calls PreStartContainer for these devices.
     pub async fn pre_start(&self, ids: &[String]) -> Result<(), String> {
         let request = PreStartContainerRequest { devices_ids: ids.to_vec() };
-        answer("PreStartContainer", self.client.clone().pre_start_container(request))
+        call_plugin("PreStartContainer", self.client.clone().pre_start_container(request))
             .await
             .map(drop)
     }
@@ -120,7 +120,7 @@ async fn listen(
 ) -> Result<Infallible, String> {
     let mut client = DevicePluginClient::new(rkube_cri::channel(socket.to_owned()));
     let options =
-        answer("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
+        call_plugin("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
     // No timeout: a plugin sends nothing until it has discovered its devices.
     let broken = |status: Status| format!("ListAndWatch: {}", status.message());
     let mut lists = client.list_and_watch(Empty {}).await.map_err(broken)?.into_inner();
@@ -134,9 +134,9 @@ async fn listen(
     Err("the ListAndWatch stream ended".to_owned())
 }
 
-async fn answer<T>(
+async fn call_plugin<T>(
     call: &'static str,
-    asked: impl Future<Output = Result<Response<T>, Status>>,
+    request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, String> {
-    answer_within(LIMIT, call, asked).await.map_err(|error| error.to_string())
+    await_response_within(CALL_TIMEOUT, call, request).await.map_err(|error| error.to_string())
 }

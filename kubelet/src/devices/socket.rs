@@ -42,7 +42,7 @@ impl Registrar {
     async fn listen(&self) -> io::Result<Infallible> {
         let (listener, mut connections) = (self.bind().await?, JoinSet::new());
         loop {
-            connections.spawn(self.clone().answer(listener.accept().await?.0));
+            connections.spawn(self.clone().handle_connection(listener.accept().await?.0));
             while connections.try_join_next().is_some() {}
         }
     }
@@ -64,7 +64,7 @@ impl Registrar {
         UnixListener::bind(path)
     }
 
-    async fn answer(self, mut connection: UnixStream) {
+    async fn handle_connection(self, mut connection: UnixStream) {
         let (mut from, back) = connection.split();
         let (relayed, mut to) = tokio::io::simplex(BUFFER_BYTES);
         let io = TokioIo::new(tokio::io::join(relayed, back));
@@ -82,8 +82,8 @@ impl Registration for Registrar {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
         let RegisterRequest { version, endpoint, resource_name } = request.into_inner();
         let name = Path::new(endpoint.trim_start_matches('/'));
-        let leads_out = name.components().any(|part| part == Component::ParentDir);
-        let outcome = match leads_out || name.file_name().is_none() {
+        let escapes_dir = name.components().any(|part| part == Component::ParentDir);
+        let outcome = match escapes_dir || name.file_name().is_none() {
             true => Err(format!(
                 "endpoint {endpoint:?} is not a socket path inside {}",
                 self.dir.display()

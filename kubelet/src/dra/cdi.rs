@@ -61,7 +61,7 @@ struct Mount {
 }
 
 /// Passes device names to a runtime that supports CDI. Before 1.7.2, containerd reads only the annotation.
-pub fn pass_on(devices: &[String], config: &mut ContainerConfig) {
+pub fn pass_to_runtime(devices: &[String], config: &mut ContainerConfig) {
     config.annotations.insert(ANNOTATION.into(), devices.join(","));
     config.cdi_devices.extend(devices.iter().cloned().map(|name| cri::CdiDevice { name }));
 }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_edits_of_a_spec_come_once_before_those_of_its_devices() {
+    fn spec_edits_are_applied_once_before_device_edits() {
         let config = injected(&SPEC_DIRS, &["0", "1"]).unwrap();
         assert_eq!(config.envs, [cri::KeyValue { key: "GPU".into(), value: "0".into() }]);
         let [container_path, host_path, permissions] =
@@ -188,15 +188,15 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_given_is_named() {
+    fn undefined_devices_and_unsupported_edits_are_reported() {
         for (dirs, name, why) in [
             (SPEC_DIRS, "2", "defines a.b/gpu=2"),
             (SPEC_DIRS, "hooked", "`hooks`"),
             (SPEC_DIRS, "strict", "\"noexec\""),
             (["/etc/cdi"; 2], "0", "twice in /etc/cdi"),
         ] {
-            let told = injected(&dirs, &[name]).unwrap_err();
-            assert!(told.contains(why), "{told}");
+            let error = injected(&dirs, &[name]).unwrap_err();
+            assert!(error.contains(why), "{error}");
         }
     }
 }

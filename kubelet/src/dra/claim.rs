@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
 use rkube_runtime::resource_claim::{
-    allocation, claim_name, entries, is_made_for, is_reserved_for, needs_claim, results,
+    allocation, claim_name, entries, is_controlled_by_pod, is_reserved_for, needs_claim, results,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -35,7 +35,9 @@ impl Claim {
     /// The pod may not use the claim, or not yet.
     pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self, String> {
         let uid = pod.uid().unwrap_or_default();
-        if entry.resource_claim_template_name.is_some() && !is_made_for(claim, &pod.metadata) {
+        if entry.resource_claim_template_name.is_some()
+            && !is_controlled_by_pod(claim, &pod.metadata)
+        {
             return Err("not created for this pod".into());
         }
         let allocation = allocation(claim).ok_or("not allocated")?;
@@ -138,13 +140,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_does_not_get_the_claim_of_another() {
+    fn pod_cannot_use_another_pods_claim() {
         assert_eq!(claim("other", "u").unwrap_err(), "not created for this pod");
         assert_eq!(claim("u", "other").unwrap_err(), "not reserved for this pod");
     }
 
     #[test]
-    fn a_container_gets_what_it_names_or_does_not_start() {
+    fn container_gets_its_requested_devices_or_fails_to_start() {
         let got = |devices: &Value, used: Value| {
             let held = Claim { devices: from_value(devices.clone()).unwrap(), ..claim("u", "u")? };
             let container = from_value(json!({"resources": {"claims": used}})).unwrap();

@@ -1,7 +1,7 @@
 //! Registered DRA drivers, and the NodePrepareResources and NodeUnprepareResources calls.
 
 use super::claim::{Claim, Device};
-use crate::calls::answer_within;
+use crate::calls::await_response_within;
 use rkube_proto::dra::v1::dra_plugin_client::DraPluginClient as V1;
 use rkube_proto::dra::v1::{
     self as wire, NodePrepareResourcesRequest, NodeUnprepareResourcesRequest,
@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 /// The timeout of one call to a driver, as upstream.
-const LIMIT: Duration = Duration::from_secs(45);
+const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
-const LEFT_OUT: &str = "the response has no result for the claim";
+const MISSING_CLAIM: &str = "the response has no result for the claim";
 
 /// Drivers in order of registration. During an upgrade two may have the same name; the later one is used.
 #[derive(Default)]
@@ -102,9 +102,9 @@ impl Driver {
                 Service::V1beta1(mut client) => client.node_prepare_resources(request).await,
             }
         };
-        let answer = answer_within(LIMIT, "NodePrepareResources", call).await;
-        let result = answer.map_err(|error| self.failed(error))?.claims.remove(&claim.uid);
-        let result = result.ok_or_else(|| self.failed(LEFT_OUT))?;
+        let response = await_response_within(CALL_TIMEOUT, "NodePrepareResources", call).await;
+        let result = response.map_err(|error| self.failed(error))?.claims.remove(&claim.uid);
+        let result = result.ok_or_else(|| self.failed(MISSING_CLAIM))?;
         if !result.error.is_empty() {
             return Err(self.failed(result.error));
         }
@@ -120,9 +120,9 @@ impl Driver {
                 Service::V1beta1(mut client) => client.node_unprepare_resources(request).await,
             }
         };
-        let answer = answer_within(LIMIT, "NodeUnprepareResources", call).await;
-        let result = answer.map_err(|error| self.failed(error))?.claims.remove(&claim.uid);
-        let result = result.ok_or_else(|| self.failed(LEFT_OUT))?;
+        let response = await_response_within(CALL_TIMEOUT, "NodeUnprepareResources", call).await;
+        let result = response.map_err(|error| self.failed(error))?.claims.remove(&claim.uid);
+        let result = result.ok_or_else(|| self.failed(MISSING_CLAIM))?;
         if result.error.is_empty() { Ok(()) } else { Err(self.failed(result.error)) }
     }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_service_is_refused_by_its_name() {
+    async fn unsupported_service_is_rejected_by_name() {
         let supported_versions = vec!["v1alpha4.Node".into()];
         let info = PluginInfo { name: "d".into(), supported_versions, ..PluginInfo::default() };
         let why = Drivers::default().register(Path::new("d"), Path::new("d"), &info).unwrap_err();

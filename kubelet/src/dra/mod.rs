@@ -14,7 +14,7 @@ pub mod slices;
 pub use claim::has_claims;
 
 use crate::config::KubeletConfig;
-use crate::turns::Turns;
+use crate::keyed_locks::KeyedLocks;
 use claim::Claim;
 use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -33,7 +33,7 @@ pub struct Dra {
     client: Client,
     records: Mutex<Records>,
     /// Locks by claim UID, so that no pod takes a claim between the check for other users and the driver's response.
-    turns: Turns,
+    locks: KeyedLocks,
     /// Uids of pods whose release has begun and not succeeded yet.
     releasing: Mutex<BTreeSet<String>>,
 }
@@ -46,7 +46,7 @@ impl Dra {
             drivers: Drivers::default(),
             client,
             records,
-            turns: Turns::default(),
+            locks: KeyedLocks::default(),
             releasing: Mutex::default(),
         }
     }
@@ -64,19 +64,22 @@ impl Dra {
         let mut wanted = Vec::new();
         for (entry, name) in claim::names(pod)? {
             if !held.iter().any(|claim| claim.name == name && claim.devices.is_some()) {
-                let found = decode::get(api.clone(), name).await.map_err(|e| about(name, e))?;
-                wanted.push(Claim::of(pod, entry, &found).map_err(|why| about(name, why))?);
+                let found =
+                    decode::get(api.clone(), name).await.map_err(|e| claim_error(name, e))?;
+                wanted.push(Claim::of(pod, entry, &found).map_err(|why| claim_error(name, why))?);
             }
         }
         for mut claim in wanted {
-            self.prepare_one(&uid, &mut claim).await.map_err(|why| about(&claim.name, why))?;
+            self.prepare_one(&uid, &mut claim)
+                .await
+                .map_err(|why| claim_error(&claim.name, why))?;
         }
         Ok(())
     }
 
     /// Prepares the claim for each pod separately: an earlier pod may have left it partially unprepared.
     async fn prepare_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {
-        let _turn = self.turns.take(&claim.uid).await;
+        let _guard = self.locks.acquire(&claim.uid).await;
         // Before anything is checkpointed, so that a pod whose driver never registered can be deleted.
         let drivers = self.drivers.of(claim)?;
         // A driver that tracks claims by name would undo this claim when it unprepares the old one.
@@ -99,7 +102,7 @@ impl Dra {
     ///
     /// # Errors
     /// A device cannot be added.
-    pub async fn equip(
+    pub async fn configure_container(
         &self,
         pod: &Pod,
         container: &Container,
@@ -112,7 +115,7 @@ impl Dra {
             return Ok(());
         }
         if runtime.features("").await.map_err(|error| error.message)?.cdi {
-            cdi::pass_on(&devices, config);
+            cdi::pass_to_runtime(&devices, config);
             return Ok(());
         }
         cdi::inject(&cdi::read_specs(), &devices, config).map_err(|why| {
@@ -128,7 +131,7 @@ impl Dra {
         self.releasing.lock().insert(pod.to_owned());
         let held = self.records.lock().of_pod(pod);
         for mut claim in held {
-            self.release_one(pod, &mut claim).await.map_err(|why| about(&claim.name, why))?;
+            self.release_one(pod, &mut claim).await.map_err(|why| claim_error(&claim.name, why))?;
         }
         self.releasing.lock().remove(pod);
         self.records.lock().forget(pod)
@@ -140,7 +143,7 @@ impl Dra {
     }
 
     async fn release_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {
-        let _turn = self.turns.take(&claim.uid).await;
+        let _guard = self.locks.acquire(&claim.uid).await;
         if !self.records.lock().is_shared(pod, claim)? {
             claim.devices = None;
             self.records.lock().put(pod, claim)?;
@@ -152,6 +155,6 @@ impl Dra {
     }
 }
 
-fn about(claim: &str, why: impl std::fmt::Display) -> String {
+fn claim_error(claim: &str, why: impl std::fmt::Display) -> String {
     format!("ResourceClaim {claim}: {why}")
 }

@@ -1,7 +1,7 @@
 //! Checkpoints the claims that drivers may have prepared for a pod, in `resource-claims.json` in the pod's directory.
 
 use super::claim::Claim;
-use crate::files::{read_versioned, remove_if_there};
+use crate::files::{read_versioned, remove_if_exists};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -39,12 +39,13 @@ pub struct Records {
 
 impl Records {
     pub fn open(pods_dir: &Path, boot: &str) -> Self {
-        let of_pod = |folder: fs::DirEntry| {
-            let found = read_versioned::<Record>(&folder.path().join(FILE), VERSION).transpose()?;
-            Some((folder.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
+        let of_pod = |pod_dir: fs::DirEntry| {
+            let found =
+                read_versioned::<Record>(&pod_dir.path().join(FILE), VERSION).transpose()?;
+            Some((pod_dir.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
         };
-        let folders = fs::read_dir(pods_dir).into_iter().flatten().flatten();
-        let pods = folders.filter_map(of_pod).collect();
+        let pod_dirs = fs::read_dir(pods_dir).into_iter().flatten().flatten();
+        let pods = pod_dirs.filter_map(of_pod).collect();
         Self { pods_dir: pods_dir.to_owned(), boot: boot.to_owned(), pods }
     }
 
@@ -105,7 +106,7 @@ impl Records {
             );
         }
         let file = self.pods_dir.join(pod).join(FILE);
-        remove_if_there(&file)
+        remove_if_exists(&file)
             .map_err(|error| format!("failed to remove {}: {error}", file.display()))
     }
 
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_boot_a_claim_is_still_the_pods_but_not_prepared() {
+    fn after_reboot_a_claim_is_still_held_but_not_prepared() {
         let dir = with_pods(&[("u1", FIRST_VERSION)]);
         let [same, next] = ["b1", "b2"].map(|boot| Records::open(dir.path(), boot).of_pod("u1"));
         assert_eq!(same[0].devices.as_ref().unwrap()[0].cdi, ["a.b/gpu=x"]);

@@ -22,7 +22,7 @@ pub async fn withdraw(
     let api: Api<ResourceSlice> = Api::all(client);
     loop {
         while let Ok(Ok(())) = tokio::time::timeout(grace, drivers.changed()).await {}
-        let absent = of_absent(&node, &drivers.borrow());
+        let absent = absent_drivers_selector(&node, &drivers.borrow());
         if let Err(error) = api.delete_collection(&DeleteParams::default(), &absent).await {
             tracing::warn!(%error, "failed to delete ResourceSlices of unregistered drivers, will retry");
         } else if drivers.changed().await.is_err() {
@@ -31,7 +31,7 @@ pub async fn withdraw(
     }
 }
 
-fn of_absent(node: &str, present: &[Driver]) -> ListParams {
+fn absent_drivers_selector(node: &str, present: &[Driver]) -> ListParams {
     let others: String = present.iter().flat_map(|one| [",spec.driver!=", &one.name]).collect();
     ListParams::default().fields(&format!("spec.nodeName={node}{others}"))
 }
@@ -48,10 +48,10 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test]
-    async fn slices_go_a_while_after_their_driver() {
-        let (tell, mut asked) = tokio::sync::mpsc::channel(1);
+    async fn slices_are_deleted_a_grace_period_after_their_driver_unregisters() {
+        let (sender, mut requests) = tokio::sync::mpsc::channel(1);
         let api = tower::service_fn(move |request: Request<Body>| {
-            tell.try_send(request.uri().to_string()).unwrap();
+            sender.try_send(request.uri().to_string()).unwrap();
             let list = br#"{"kind": "ResourceSliceList", "metadata": {}, "items": []}"#;
             async { Ok::<_, Infallible>(Response::new(Body::from(list.to_vec()))) }
         });
@@ -60,11 +60,13 @@ mod tests {
         tokio::spawn(withdraw(Client::new(api, ""), "n1".into(), drivers.watch(), grace));
         let info = PluginInfo { name: "d".into(), supported_versions, ..PluginInfo::default() };
         drivers.register(Path::new("d"), Path::new("d"), &info).unwrap();
-        assert!(asked.recv().await.unwrap().ends_with("=spec.nodeName%3Dn1%2Cspec.driver%21%3Dd"));
+        assert!(
+            requests.recv().await.unwrap().ends_with("=spec.nodeName%3Dn1%2Cspec.driver%21%3Dd")
+        );
 
         let left = Instant::now();
         drivers.forget(|_| true);
-        assert!(asked.recv().await.unwrap().ends_with("=spec.nodeName%3Dn1"));
+        assert!(requests.recv().await.unwrap().ends_with("=spec.nodeName%3Dn1"));
         assert!(left.elapsed() >= grace);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::signal::Pressure;
 use crate::pod::admission::Rejection;
-use crate::pod::resources::{CRITICAL, qos_class};
+use crate::pod::resources::{CRITICAL_PRIORITY, qos_class};
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use rkube_api::toleration::tolerates;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// # Errors
 /// Lists the conditions, if the pod would worsen them.
 pub fn admit(pod: &Pod, pressures: &BTreeMap<Pressure, String>) -> Result<(), Rejection> {
-    let is_critical = pod.spec.as_ref().and_then(|spec| spec.priority) >= Some(CRITICAL);
+    let is_critical = pod.spec.as_ref().and_then(|spec| spec.priority) >= Some(CRITICAL_PRIORITY);
     if pressures.is_empty() || is_critical {
         return Ok(());
     }
@@ -40,7 +40,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_node_without_memory_takes_pods_that_say_how_much_they_need() {
+    fn memory_pressure_rejects_only_best_effort_pods_without_a_toleration() {
         let admit = |spec: Value, pressures: &[Pressure]| {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
             let pressures = pressures.iter().map(|pressure| (*pressure, String::new())).collect();
@@ -54,14 +54,14 @@ mod tests {
         let tolerant = json!({"containers": [{"name": "a"}], "tolerations": tolerations});
         let critical = json!({"containers": [{"name": "a"}], "priority": 2_000_001_000});
         assert_eq!(admit(plain.clone(), &[]), Ok(()));
-        let told = Err("The node had condition: [MemoryPressure]. ".to_owned());
-        assert_eq!(admit(plain, &[Pressure::Memory]), told);
+        let expected = Err("The node had condition: [MemoryPressure]. ".to_owned());
+        assert_eq!(admit(plain, &[Pressure::Memory]), expected);
         for fine in [&sized, &tolerant, &critical] {
             assert_eq!(admit(fine.clone(), &[Pressure::Memory]), Ok(()));
         }
         let both = [Pressure::Memory, Pressure::Disk];
-        let told = Err("The node had condition: [MemoryPressure DiskPressure]. ".to_owned());
-        assert_eq!([admit(sized, &both), admit(tolerant, &both)], [told.clone(), told]);
+        let rejected = Err("The node had condition: [MemoryPressure DiskPressure]. ".to_owned());
+        assert_eq!([admit(sized, &both), admit(tolerant, &both)], [rejected.clone(), rejected]);
         assert_eq!(admit(critical, &both), Ok(()));
     }
 }

@@ -1,8 +1,8 @@
 //! Measures the ephemeral storage of pods (writable layers, logs and emptyDirs) and checks it against their limits.
 
-use super::rank::told;
+use super::rank::format_quantity;
 use crate::config::KubeletConfig;
-use crate::node::machine::{Taken, taken};
+use crate::node::machine::{DiskUsage, disk_usage};
 use crate::pod::containers::{Role, specs};
 use crate::pod::resources::whole;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
@@ -13,31 +13,32 @@ const RESOURCE: &str = "ephemeral-storage";
 
 /// One pod's ephemeral storage usage, by container and volume name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Written {
-    pub containers: BTreeMap<String, Taken>,
-    pub volumes: BTreeMap<String, Taken>,
+pub struct StorageUsage {
+    pub containers: BTreeMap<String, DiskUsage>,
+    pub volumes: BTreeMap<String, DiskUsage>,
 }
 
-impl Written {
+impl StorageUsage {
     /// Walks the pod's files. The sizes of writable layers come from the runtime.
-    pub fn look(config: &KubeletConfig, pod: &Pod, layers: &BTreeMap<String, u64>) -> Self {
+    pub fn measure(config: &KubeletConfig, pod: &Pod, layers: &BTreeMap<String, u64>) -> Self {
         let uid = pod.uid().unwrap_or_default();
         let logs = config.log_dir(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid);
         let of_container = |(container, _): (&Container, Role)| {
-            let logs = taken(&logs.join(&container.name));
+            let logs = disk_usage(&logs.join(&container.name));
             let layer = layers.get(&container.name).copied().unwrap_or(0);
-            (container.name.clone(), Taken { bytes: logs.bytes + layer, ..logs })
+            (container.name.clone(), DiskUsage { bytes: logs.bytes + layer, ..logs })
         };
         let volumes = config.pod_dir(&uid).join("volumes");
-        let on_disk =
-            empty_dirs(pod).map(|volume| (volume.name.clone(), taken(&volumes.join(&volume.name))));
+        let on_disk = empty_dirs(pod)
+            .map(|volume| (volume.name.clone(), disk_usage(&volumes.join(&volume.name))));
         Self { containers: specs(pod).map(of_container).collect(), volumes: on_disk.collect() }
     }
 
-    pub fn total(&self) -> Taken {
-        self.containers.values().chain(self.volumes.values()).fold(Taken::default(), |sum, one| {
-            Taken { bytes: sum.bytes + one.bytes, inodes: sum.inodes + one.inodes }
-        })
+    pub fn total(&self) -> DiskUsage {
+        self.containers.values().chain(self.volumes.values()).fold(
+            DiskUsage::default(),
+            |sum, one| DiskUsage { bytes: sum.bytes + one.bytes, inodes: sum.inodes + one.inodes },
+        )
     }
 }
 
@@ -87,27 +88,27 @@ fn pod_limit(pod: &Pod) -> Option<u64> {
 }
 
 /// The eviction message for a pod that exceeds a limit.
-pub fn excess(pod: &Pod, written: &Written) -> Option<String> {
+pub fn excess(pod: &Pod, written: &StorageUsage) -> Option<String> {
     for volume in empty_dirs(pod) {
         let (name, limit) = (&volume.name, size_limit(volume));
-        let used = written.volumes.get(name).map_or(0, |taken| taken.bytes);
+        let used = written.volumes.get(name).map_or(0, |usage| usage.bytes);
         if let Some(limit) = limit.filter(|limit| used > *limit) {
-            let limit = told(limit);
+            let limit = format_quantity(limit);
             return Some(format!(
                 "Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "
             ));
         }
     }
     if let Some(limit) = pod_limit(pod).filter(|limit| written.total().bytes > *limit) {
-        let limit = told(limit);
+        let limit = format_quantity(limit);
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
         ));
     }
     specs(pod).find_map(|(container, _)| {
         let name = &container.name;
-        let used = written.containers.get(name).map_or(0, |taken| taken.bytes);
-        let limit = told(limit(container).filter(|limit| used > *limit)?);
+        let used = written.containers.get(name).map_or(0, |usage| usage.bytes);
+        let limit = format_quantity(limit(container).filter(|limit| used > *limit)?);
         Some(format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". "))
     })
 }
@@ -134,26 +135,26 @@ mod tests {
     }
 
     #[test]
-    fn whoever_writes_too_much_is_told_of_what() {
-        let told = |a: u64, b: u64, small: u64, free: u64| {
+    fn eviction_message_names_the_exceeded_limit() {
+        let message = |a: u64, b: u64, small: u64, free: u64| {
             let of = |list: &[(&str, u64)]| {
-                let taken = |mib: u64| Taken { bytes: mib * MIB, inodes: 1 };
+                let taken = |mib: u64| DiskUsage { bytes: mib * MIB, inodes: 1 };
                 list.iter().map(|(name, mib)| ((*name).to_owned(), taken(*mib))).collect()
             };
-            let written = Written {
+            let written = StorageUsage {
                 containers: of(&[("a", a), ("b", b)]),
                 volumes: of(&[("small", small), ("free", free)]),
             };
             excess(&pod(), &written)
         };
-        assert_eq!(told(10, 10, 5, 5), None);
+        assert_eq!(message(10, 10, 5, 5), None);
         let expected = "Usage of EmptyDir volume \"small\" exceeds the limit \"5Mi\". ";
-        assert_eq!(told(0, 0, 6, 0).as_deref(), Some(expected));
+        assert_eq!(message(0, 0, 6, 0).as_deref(), Some(expected));
         let expected =
             "Pod ephemeral local storage usage exceeds the total limit of containers 30Mi. ";
-        assert_eq!(told(0, 0, 0, 31).as_deref(), Some(expected));
+        assert_eq!(message(0, 0, 0, 31).as_deref(), Some(expected));
         let expected = "Container a exceeded its local ephemeral storage limit \"10Mi\". ";
-        assert_eq!(told(11, 0, 0, 0).as_deref(), Some(expected));
+        assert_eq!(message(11, 0, 0, 0).as_deref(), Some(expected));
         assert!(is_limited(&pod()) && !is_limited(&Pod::default()));
     }
 
@@ -163,15 +164,15 @@ mod tests {
         let config = KubeletConfig { data_dir: dir.path().to_owned(), ..KubeletConfig::default() };
         let (logs, volume) =
             (config.log_dir("n", "p", "u"), config.pod_dir("u").join("volumes/free"));
-        for folder in [logs.join("a"), volume.clone()] {
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(folder.join("file"), vec![1; 2 * MIB as usize]).unwrap();
+        for subdir in [logs.join("a"), volume.clone()] {
+            std::fs::create_dir_all(&subdir).unwrap();
+            std::fs::write(subdir.join("file"), vec![1; 2 * MIB as usize]).unwrap();
         }
-        let written = Written::look(&config, &pod(), &[("b".to_owned(), 3 * MIB)].into());
+        let written = StorageUsage::measure(&config, &pod(), &[("b".to_owned(), 3 * MIB)].into());
         assert!(
             written.containers["a"].bytes >= 2 * MIB && written.volumes["free"].bytes >= 2 * MIB
         );
         assert_eq!(written.containers["b"].bytes, 3 * MIB);
-        assert_eq!((written.volumes["small"], written.total().inodes), (Taken::default(), 2));
+        assert_eq!((written.volumes["small"], written.total().inodes), (DiskUsage::default(), 2));
     }
 }

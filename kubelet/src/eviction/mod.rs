@@ -6,7 +6,7 @@
 
 pub mod admission;
 mod disk;
-mod judge;
+mod evaluator;
 mod rank;
 mod reclaim;
 pub mod signal;
@@ -19,14 +19,14 @@ use crate::pod::evicted::Eviction;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::resources::{pod_requests, requests};
 use crate::pod::status::already_terminal;
-use crate::pod::worker::{News, Order};
+use crate::pod::worker::{PodEvent, WorkerMessage};
 use crate::pods::Known;
 use crate::usage::measure;
-use disk::Written;
-use judge::{Judge, Observations, Seen, Verdict, is_passed};
+use disk::StorageUsage;
+use evaluator::{Evaluator, Observation, Observations, Verdict, is_met};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use rank::{Candidate, Part};
+use rank::{Candidate, ContainerUsage};
 use rkube_cri::ContainerState;
 use rkube_runtime::EventType;
 use signal::Signal;
@@ -38,64 +38,75 @@ use thresholds::Threshold;
 use tokio::sync::mpsc;
 
 /// The check interval while the node is not under pressure.
-const CALM: Duration = Duration::from_secs(10);
+const NORMAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The check interval under pressure.
-const UNEASY: Duration = Duration::from_secs(1);
+const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between checks is at least this multiple of a check's duration.
-const REST: u32 = 20;
+const MIN_IDLE_FACTOR: u32 = 20;
 /// How long to wait for an evicted pod to stop and free its resources.
-const END: Duration = Duration::from_secs(30);
+const POD_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The grace period of an immediate eviction.
-const AT_ONCE_SECONDS: i64 = 1;
+const IMMEDIATE_GRACE_SECONDS: i64 = 1;
 
 struct Manager {
     context: Arc<Context>,
     known: Arc<Known>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<WorkerMessage>,
     thresholds: Vec<Threshold>,
-    judge: Judge,
+    evaluator: Evaluator,
     /// The mount point of the image filesystem, once the runtime has reported it.
     images: Option<PathBuf>,
     /// The signal that was last reported as starved.
-    told: Option<Signal>,
+    reported: Option<Signal>,
 }
 
 /// Runs the eviction manager until dropped. Evictions are sent to `orders`.
-pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<Order>) {
+pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<WorkerMessage>) {
     // The thresholds were validated at startup.
     let thresholds = thresholds::thresholds(&context.config).unwrap_or_default();
-    let judge = Judge::default();
-    let mut manager =
-        Manager { context, known, orders, thresholds, judge, images: None, told: None };
+    let evaluator = Evaluator::default();
+    let mut manager = Manager {
+        context,
+        known,
+        orders,
+        thresholds,
+        evaluator: evaluator,
+        images: None,
+        reported: None,
+    };
     loop {
         let began = Instant::now();
-        let verdict = manager.look().await;
+        let verdict = manager.evaluate().await;
         let evicted = manager.act(&verdict).await;
         let took = began.elapsed();
         if let Some(uid) = &evicted {
-            manager.await_end(uid).await;
+            manager.wait_until_stopped(uid).await;
         }
         // Before the first pod list there is no pod to evict.
         let is_known = manager.known.is_complete();
-        let is_at_a_loss = verdict.starved.is_some() && evicted.is_none() && is_known;
-        let pause = if verdict.pressures.is_empty() || is_at_a_loss { CALM } else { UNEASY };
-        tokio::time::sleep(pause.max(took * REST)).await;
+        let has_no_candidate = verdict.starved.is_some() && evicted.is_none() && is_known;
+        let delay = if verdict.pressures.is_empty() || has_no_candidate {
+            NORMAL_INTERVAL
+        } else {
+            PRESSURE_INTERVAL
+        };
+        tokio::time::sleep(delay.max(took * MIN_IDLE_FACTOR)).await;
     }
 }
 
 impl Manager {
     /// Observes the node and publishes its pressure conditions.
-    async fn look(&mut self) -> Verdict {
+    async fn evaluate(&mut self) -> Verdict {
         if self.images.is_none() {
-            let told = self.context.runtime.image_fs().await.ok().flatten();
-            self.images = told.map(|fs| fs.mountpoint.into());
+            let image_fs = self.context.runtime.image_fs().await.ok().flatten();
+            self.images = image_fs.map(|fs| fs.mountpoint.into());
         }
         let seen = self.observe();
         let transition = Duration::from_secs(self.context.config.eviction_transition_seconds);
-        let verdict = self.judge.see(&self.thresholds, &seen, Instant::now(), transition);
-        self.context.pressures.send_if_modified(|told| {
-            let is_new = told.keys().ne(verdict.pressures.keys());
-            told.clone_from(&verdict.pressures);
+        let verdict = self.evaluator.evaluate(&self.thresholds, &seen, Instant::now(), transition);
+        self.context.pressures.send_if_modified(|published| {
+            let is_new = published.keys().ne(verdict.pressures.keys());
+            published.clone_from(&verdict.pressures);
             is_new
         });
         verdict
@@ -103,23 +114,23 @@ impl Manager {
 
     fn observe(&self) -> Observations {
         let config = &self.context.config;
-        let free = Free::look(&config.data_dir);
+        let free = Free::measure(&config.data_dir);
         let memory = crate::node::machine::meminfo("MemTotal");
         let mut seen = Observations::from([
-            (Signal::Memory, Seen { available: free.memory, capacity: memory }),
-            (Signal::NodeFs, Seen { available: free.disk, capacity: free.disk_size }),
-            (Signal::Pids, Seen { available: free.pids, capacity: free.most_pids }),
+            (Signal::Memory, Observation { available: free.memory, capacity: memory }),
+            (Signal::NodeFs, Observation { available: free.disk, capacity: free.disk_size }),
+            (Signal::Pids, Observation { available: free.pids, capacity: free.max_pids }),
         ]);
         let inodes = |dir: &std::path::Path| {
             let stat = nix::sys::statvfs::statvfs(dir).ok()?;
             let (available, capacity) = (stat.files_available(), stat.files());
             // Some filesystems allocate inodes dynamically and report none.
-            (capacity > 0).then_some(Seen { available, capacity })
+            (capacity > 0).then_some(Observation { available, capacity })
         };
         seen.extend(inodes(&config.data_dir).map(|seen| (Signal::NodeFsInodes, seen)));
         if let Some(dir) = &self.images {
             let bytes = crate::node::machine::storage(dir);
-            let bytes = bytes.map(|(capacity, available)| Seen { available, capacity });
+            let bytes = bytes.map(|(capacity, available)| Observation { available, capacity });
             seen.extend(bytes.map(|seen| (Signal::ImageFs, seen)));
             seen.extend(inodes(dir).map(|seen| (Signal::ImageFsInodes, seen)));
         }
@@ -129,7 +140,7 @@ impl Manager {
     /// Reclaims resources or evicts pods. Returns the UID of a pod evicted for node pressure.
     async fn act(&mut self, verdict: &Verdict) -> Option<String> {
         let short = verdict.starved.as_ref().map(|threshold| threshold.signal);
-        let is_news = std::mem::replace(&mut self.told, short) != short;
+        let is_new_signal = std::mem::replace(&mut self.reported, short) != short;
         if !self.known.is_complete() {
             return None;
         }
@@ -140,20 +151,20 @@ impl Manager {
             .filter(|pod| !self.context.dra.is_releasing(&pod.uid().unwrap_or_default()))
             .cloned()
             .collect();
-        if self.end_excess(&active).await {
+        if self.evict_over_storage_limit(&active).await {
             return None;
         }
         let threshold = verdict.starved.as_ref()?;
         let (config, resource) = (&self.context.config, threshold.signal.resource());
-        if is_news {
+        if is_new_signal {
             let text = format!("Attempting to reclaim {resource}");
             let recorder = &self.context.recorder;
             recorder.node(&config.node_name, EventType::Warning, "EvictionThresholdMet", text);
         }
-        if threshold.signal.is_of_disk() {
+        if threshold.signal.is_disk_signal() {
             reclaim::reclaim(&self.context, &pods).await;
             let seen = self.observe();
-            if !self.thresholds.iter().any(|threshold| is_passed(threshold, &seen, true)) {
+            if !self.thresholds.iter().any(|threshold| is_met(threshold, &seen, true)) {
                 return None;
             }
         }
@@ -161,37 +172,37 @@ impl Manager {
         let first = rank::first(candidates, threshold.signal)?;
         let seen = self.observe().get(&threshold.signal).copied();
         let grace_seconds = match threshold.grace {
-            None => AT_ONCE_SECONDS,
-            Some(_) => config.eviction_max_pod_grace_period.max(AT_ONCE_SECONDS),
+            None => IMMEDIATE_GRACE_SECONDS,
+            Some(_) => config.eviction_max_pod_grace_period.max(IMMEDIATE_GRACE_SECONDS),
         };
         let message = rank::message(threshold, seen, &first);
         let eviction = Eviction { reason: "Evicted", message, grace_seconds, is_disruption: true };
-        self.orders.send((first.uid.clone(), News::Evicted(eviction))).await.ok()?;
+        self.orders.send((first.uid.clone(), PodEvent::Evicted(eviction))).await.ok()?;
         crate::metrics::count_eviction(threshold.signal.to_string());
         Some(first.uid)
     }
 
     /// Evicts pods that exceed their ephemeral storage limits.
-    async fn end_excess(&self, active: &[Arc<Pod>]) -> bool {
+    async fn evict_over_storage_limit(&self, active: &[Arc<Pod>]) -> bool {
         let limited: Vec<Arc<Pod>> =
             active.iter().filter(|pod| disk::is_limited(pod)).cloned().collect();
         let mut ended = false;
-        for (pod, written) in self.written(limited).await.unwrap_or_default() {
+        for (pod, written) in self.storage_usage(limited).await.unwrap_or_default() {
             let Some(message) = disk::excess(&pod, &written) else { continue };
             let eviction = Eviction {
                 reason: "Evicted",
                 message,
-                grace_seconds: AT_ONCE_SECONDS,
+                grace_seconds: IMMEDIATE_GRACE_SECONDS,
                 is_disruption: false,
             };
-            let order = (pod.uid().unwrap_or_default(), News::Evicted(eviction));
+            let order = (pod.uid().unwrap_or_default(), PodEvent::Evicted(eviction));
             ended |= self.orders.send(order).await.is_ok();
         }
         ended
     }
 
     /// The ephemeral storage usage of pods; `None` if the runtime does not respond.
-    async fn written(&self, pods: Vec<Arc<Pod>>) -> Option<Vec<(Arc<Pod>, Written)>> {
+    async fn storage_usage(&self, pods: Vec<Arc<Pod>>) -> Option<Vec<(Arc<Pod>, StorageUsage)>> {
         if pods.is_empty() {
             return Some(Vec::new());
         }
@@ -206,7 +217,7 @@ impl Manager {
         let look = move || {
             let look = |pod: Arc<Pod>| {
                 let layers = layers.remove(&pod.uid().unwrap_or_default()).unwrap_or_default();
-                let written = Written::look(&config, &pod, &layers);
+                let written = StorageUsage::measure(&config, &pod, &layers);
                 (pod, written)
             };
             pods.into_iter().map(look).collect()
@@ -232,7 +243,11 @@ impl Manager {
                     let part = |one: &crate::usage::Container| {
                         let spec = specs(pod).find(|(spec, _)| spec.name == one.name);
                         let requested = bytes(spec.and_then(|(spec, _)| requests(spec).memory));
-                        Part { name: one.name.clone(), used: one.usage.working_set, requested }
+                        ContainerUsage {
+                            name: one.name.clone(),
+                            used: one.usage.working_set,
+                            requested,
+                        }
                     };
                     let parts = used.containers.iter().map(part).collect();
                     let requested = bytes(pod_requests(pod).memory);
@@ -249,21 +264,21 @@ impl Manager {
                 Some(active.iter().map(count).collect())
             }
             Signal::NodeFsInodes | Signal::ImageFsInodes => {
-                let written = self.written(active.to_vec()).await?;
-                let of = |(pod, written): &(Arc<Pod>, Written)| {
+                let written = self.storage_usage(active.to_vec()).await?;
+                let of = |(pod, written): &(Arc<Pod>, StorageUsage)| {
                     candidate(pod, written.total().inodes, 0, Vec::new())
                 };
                 Some(written.iter().map(of).collect())
             }
             Signal::NodeFs | Signal::ImageFs => {
-                let written = self.written(active.to_vec()).await?;
-                let of = |(pod, written): &(Arc<Pod>, Written)| {
-                    let parts = specs(pod).map(|(spec, _)| Part {
+                let written = self.storage_usage(active.to_vec()).await?;
+                let of = |(pod, written): &(Arc<Pod>, StorageUsage)| {
+                    let parts = specs(pod).map(|(spec, _)| ContainerUsage {
                         name: spec.name.clone(),
                         used: written.containers.get(&spec.name).map_or(0, |taken| taken.bytes),
                         requested: disk::request(spec),
                     });
-                    let parts: Vec<Part> = parts.collect();
+                    let parts: Vec<ContainerUsage> = parts.collect();
                     let requested = parts.iter().map(|part| part.requested).sum();
                     candidate(pod, written.total().bytes, requested, parts)
                 };
@@ -273,10 +288,10 @@ impl Manager {
     }
 
     /// Waits until no container of a pod runs; until then its resources are not freed.
-    async fn await_end(&self, uid: &str) {
+    async fn wait_until_stopped(&self, uid: &str) {
         let is_over = async {
             loop {
-                tokio::time::sleep(UNEASY).await;
+                tokio::time::sleep(PRESSURE_INTERVAL).await;
                 let Ok(all) = self.context.runtime.list_containers().await else { continue };
                 let mut own =
                     all.iter().filter(|c| c.labels.get(POD_UID).is_some_and(|u| u == uid));
@@ -285,7 +300,7 @@ impl Manager {
                 }
             }
         };
-        if tokio::time::timeout(END, is_over).await.is_err() {
+        if tokio::time::timeout(POD_STOP_TIMEOUT, is_over).await.is_err() {
             tracing::warn!(
                 uid,
                 "timed out waiting for an evicted pod to stop; another pod may be evicted"

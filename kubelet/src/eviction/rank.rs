@@ -1,9 +1,9 @@
 //! Selects the pod to evict and builds its status message. Pure.
 
-use super::judge::Seen;
+use super::evaluator::Observation;
 use super::signal::Signal;
 use super::thresholds::Threshold;
-use crate::pod::resources::CRITICAL;
+use crate::pod::resources::CRITICAL_PRIORITY;
 use rkube_api::quantity::{Format, Quantity};
 use std::cmp::Reverse;
 
@@ -14,12 +14,12 @@ pub struct Candidate {
     pub priority: i32,
     pub used: u64,
     pub requested: u64,
-    pub containers: Vec<Part>,
+    pub containers: Vec<ContainerUsage>,
 }
 
 /// One container's usage and request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Part {
+pub struct ContainerUsage {
     pub name: String,
     pub used: u64,
     pub requested: u64,
@@ -28,8 +28,8 @@ pub struct Part {
 /// The pod to evict. Pods that exceed their request come first, then lower priority, then the largest usage above the
 /// request.
 pub fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
-    let may_go = candidates.into_iter().filter(|pod| pod.priority < CRITICAL);
-    may_go.min_by_key(|pod| {
+    let evictable = candidates.into_iter().filter(|pod| pod.priority < CRITICAL_PRIORITY);
+    evictable.min_by_key(|pod| {
         // PIDs cannot be requested.
         let is_above = signal != Signal::Pids && pod.used > pod.requested;
         let above = i128::from(pod.used) - i128::from(pod.requested);
@@ -38,15 +38,20 @@ pub fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
 }
 
 /// The status message of an evicted pod.
-pub fn message(threshold: &Threshold, seen: Option<Seen>, pod: &Candidate) -> String {
+pub fn message(threshold: &Threshold, seen: Option<Observation>, pod: &Candidate) -> String {
     let resource = threshold.signal.resource();
     let mut text = format!("The node was low on resource: {resource}. ");
     if let Some(seen) = seen {
-        let (wanted, free) = (threshold.wanted(seen.capacity), seen.available);
-        text += &format!("Threshold quantity: {}, available: {}. ", told(wanted), told(free));
+        let (wanted, free) = (threshold.required(seen.capacity), seen.available);
+        text += &format!(
+            "Threshold quantity: {}, available: {}. ",
+            format_quantity(wanted),
+            format_quantity(free)
+        );
     }
     for part in pod.containers.iter().filter(|part| part.used > part.requested) {
-        let (name, used, requested) = (&part.name, told(part.used), told(part.requested));
+        let (name, used, requested) =
+            (&part.name, format_quantity(part.used), format_quantity(part.requested));
         text += &format!(
             "Container {name} was using {used}, request is {requested}, has larger consumption of \
              {resource}. "
@@ -56,7 +61,7 @@ pub fn message(threshold: &Threshold, seen: Option<Seen>, pod: &Candidate) -> St
 }
 
 /// Formats a number as a binary SI quantity.
-pub fn told(amount: u64) -> String {
+pub fn format_quantity(amount: u64) -> String {
     let quantity = Quantity::from_i64(i64::try_from(amount).unwrap_or(i64::MAX));
     quantity.with_format(Format::BinarySi).to_string()
 }
@@ -72,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn above_its_request_then_unimportant_then_greedy() {
+    fn pods_are_ranked_by_exceeding_request_then_priority_then_usage() {
         let order = |mut pods: Vec<Candidate>, signal| {
             let mut order = Vec::new();
             while let Some(next) = first(pods.clone(), signal) {
@@ -86,20 +91,21 @@ mod tests {
             pod("important", 10, 900, 100),
             pod("greedy", 0, 500, 100),
             pod("less-greedy", 0, 600, 300),
-            pod("critical", CRITICAL, 5000, 0),
+            pod("critical", CRITICAL_PRIORITY, 5000, 0),
         ];
         assert_eq!(order(pods.clone(), Signal::Memory), "greedy less-greedy important modest");
         assert_eq!(order(pods, Signal::Pids), "greedy less-greedy modest important");
     }
 
     #[test]
-    fn the_message_is_upstreams() {
+    fn eviction_message_matches_upstream() {
         let thresholds = thresholds(&KubeletConfig::default()).unwrap();
         let memory = thresholds.iter().find(|t| t.signal == Signal::Memory).unwrap();
-        let part = |name: &str, used, requested| Part { name: name.into(), used, requested };
+        let part =
+            |name: &str, used, requested| ContainerUsage { name: name.into(), used, requested };
         let containers = vec![part("app", 300 << 20, 0), part("modest", 1 << 20, 2 << 20)];
         let pod = Candidate { containers, ..Candidate::default() };
-        let seen = Seen { available: 225_800 << 10, capacity: 8 << 30 };
+        let seen = Observation { available: 225_800 << 10, capacity: 8 << 30 };
         let expected = "The node was low on resource: memory. Threshold quantity: 100Mi, available: \
             225800Ki. Container app was using 300Mi, request is 0, has larger consumption of memory. ";
         assert_eq!(message(memory, Some(seen), &pod), expected);

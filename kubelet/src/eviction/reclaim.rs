@@ -2,7 +2,7 @@
 //! pods. Their logs are kept.
 
 use crate::context::Context;
-use crate::gc::is_of;
+use crate::gc::uses_image;
 use crate::images::is_collectable;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
@@ -28,12 +28,12 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
             tracing::debug!(%error, id, "failed to remove dead container");
         }
     }
-    let folders: Vec<_> =
+    let dirs: Vec<_> =
         ended.iter().map(|uid| context.config.pod_dir(uid).join("volumes")).collect();
     let remove = move || {
-        for folder in folders {
-            if let Err(error) = volumes::remove(&folder) {
-                tracing::warn!(%error, path = %folder.display(), "failed to remove the volumes of a terminated pod");
+        for dir in dirs {
+            if let Err(error) = volumes::remove(&dir) {
+                tracing::warn!(%error, path = %dir.display(), "failed to remove the volumes of a terminated pod");
             }
         }
     };
@@ -45,7 +45,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     for image in unused(&images, &containers, &wanted) {
         match context.runtime.remove_image(&image.id).await {
             Ok(()) => {
-                context.images.note_change();
+                context.images.mark_changed();
                 tracing::info!(
                     image = image.id,
                     "removed an unused image to relieve disk pressure"
@@ -78,7 +78,7 @@ async fn wanted(context: &Context, pods: &[Arc<Pod>]) -> Option<BTreeSet<String>
     });
     let mut ids = image::in_use(&context.config.pods_dir());
     for name in names.collect::<BTreeSet<String>>() {
-        ids.extend(context.images.look(&name).await.ok()?.map(|image| image.id));
+        ids.extend(context.images.inspect(&name).await.ok()?.map(|image| image.id));
     }
     Some(ids)
 }
@@ -89,7 +89,7 @@ fn unused<'a>(
     wanted: &BTreeSet<String>,
 ) -> impl Iterator<Item = &'a Image> {
     images.iter().filter(move |image| {
-        let is_used = containers.iter().any(|container| is_of(container, image));
+        let is_used = containers.iter().any(|container| uses_image(container, image));
         is_collectable(image) && !is_used && !wanted.contains(&image.id)
     })
 }
@@ -100,7 +100,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_somebody_needs_stays() {
+    fn only_terminated_pods_and_unneeded_images_are_reclaimed() {
         let pod = |uid: &str, phase: &str| -> Arc<Pod> {
             let pod = json!({"metadata": {"uid": uid}, "status": {"phase": phase}});
             Arc::new(serde_json::from_value(pod).unwrap())

@@ -62,7 +62,7 @@ impl Signal {
     }
 
     /// Whether removing images and dead containers helps.
-    pub fn is_of_disk(self) -> bool {
+    pub fn is_disk_signal(self) -> bool {
         self.pressure() == Pressure::Disk
     }
 }

@@ -44,17 +44,17 @@ pub struct Threshold {
     /// The grace period of a soft threshold. `None` for a hard threshold, which also gives pods no time to terminate.
     pub grace: Option<Duration>,
     /// The minimum reclaim beyond the threshold.
-    pub more: Value,
+    pub min_reclaim: Value,
     /// An upper bound for a percentage: a large disk does not need a tenth free.
-    enough: Option<u64>,
+    max_required: Option<u64>,
 }
 
 impl Threshold {
     /// The amount that must be available, for this capacity.
-    pub fn wanted(&self, capacity: u64) -> u64 {
+    pub fn required(&self, capacity: u64) -> u64 {
         let wanted = self.value.of(capacity);
         match self.value {
-            Value::Percent(_) => self.enough.map_or(wanted, |enough| wanted.min(enough)),
+            Value::Percent(_) => self.max_required.map_or(wanted, |enough| wanted.min(enough)),
             Value::Amount(_) => wanted,
         }
     }
@@ -81,8 +81,8 @@ pub fn thresholds(config: &KubeletConfig) -> Result<Vec<Threshold>, String> {
                 signal,
                 value: Value::parse(value)?,
                 grace,
-                more: more.map_or(Ok(Value::Amount(0)), |more| Value::parse(&more))?,
-                enough: matches!(signal, Signal::NodeFs | Signal::ImageFs)
+                min_reclaim: more.map_or(Ok(Value::Amount(0)), |more| Value::parse(&more))?,
+                max_required: matches!(signal, Signal::NodeFs | Signal::ImageFs)
                     .then_some(config.eviction_disk_enough_mib << 20),
             })
         };
@@ -112,7 +112,7 @@ fn hard(config: &KubeletConfig) -> Vec<(String, String)> {
 pub fn disk_reserve(config: &KubeletConfig, size: u64) -> u64 {
     let all = thresholds(config).unwrap_or_default();
     let of_disk = all.iter().filter(|threshold| threshold.signal == Signal::NodeFs);
-    of_disk.map(|threshold| threshold.wanted(size)).max().unwrap_or(0)
+    of_disk.map(|threshold| threshold.required(size)).max().unwrap_or(0)
 }
 
 /// Parses a duration such as `1m30s`.
@@ -131,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_upstreams_but_for_large_disks() {
+    fn defaults_match_upstream_except_on_large_disks() {
         let config = KubeletConfig::default();
         let all = thresholds(&config).unwrap();
         let wanted = |signal: Signal, capacity| {
-            all.iter().find(|t| t.signal == signal).map(|t| t.wanted(capacity)).unwrap()
+            all.iter().find(|t| t.signal == signal).map(|t| t.required(capacity)).unwrap()
         };
         assert!(all.iter().all(|threshold| threshold.grace.is_none()));
         assert_eq!(wanted(Signal::Memory, 8 << 30), 100 << 20);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_and_memory_have_settings_of_their_own() {
+    fn dedicated_disk_and_memory_flags_override_hard_thresholds() {
         let config = KubeletConfig {
             eviction_disk_percent: Some(20),
             eviction_memory_mib: Some(300),
@@ -157,7 +157,7 @@ mod tests {
         let wanted = |signal: Signal| {
             let found: Vec<_> = all.iter().filter(|threshold| threshold.signal == signal).collect();
             assert_eq!(found.len(), 1);
-            found[0].wanted(1000 << 20)
+            found[0].required(1000 << 20)
         };
         assert_eq!([wanted(Signal::NodeFs), wanted(Signal::Memory)], [200 << 20, 300 << 20]);
     }
@@ -169,17 +169,20 @@ mod tests {
             eviction_minimum_reclaim: pairs(&[("memory.available", "256Mi")]),
             ..KubeletConfig::default()
         };
-        let told = thresholds(&config).unwrap_err();
-        assert_eq!(told, "evictionSoft: memory.available has no evictionSoftGracePeriod");
+        let error = thresholds(&config).unwrap_err();
+        assert_eq!(error, "evictionSoft: memory.available has no evictionSoftGracePeriod");
         config.eviction_soft_grace_period = pairs(&[("memory.available", "1m30s")]);
         let soft = thresholds(&config).unwrap().pop().unwrap();
         assert_eq!(soft.grace, Some(Duration::from_secs(90)));
-        assert_eq!((soft.value, soft.more), (Value::Amount(1 << 30), Value::Amount(256 << 20)));
+        assert_eq!(
+            (soft.value, soft.min_reclaim),
+            (Value::Amount(1 << 30), Value::Amount(256 << 20))
+        );
     }
 
     #[test]
-    fn what_can_t_be_read_is_named() {
-        for (name, value, told) in [
+    fn invalid_threshold_is_reported_with_its_setting() {
+        for (name, value, expected) in [
             (
                 "memory",
                 "1Gi",
@@ -193,7 +196,7 @@ mod tests {
                 ..KubeletConfig::default()
             };
             let why = thresholds(&config).unwrap_err();
-            assert!(why.starts_with(told), "{why}");
+            assert!(why.starts_with(expected), "{why}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds and removes the host resources of a node's containers. Only the node's own directories and cgroup are
 //! examined.
 
-use super::{Found, Trace};
+use super::{HostResource, Inventory};
 use crate::cgroup::{self, Cgroups};
 use crate::cni_results;
 use crate::config::KubeletConfig;
@@ -61,7 +61,7 @@ impl Machine {
             containerd: config.data_dir.join("containerd"),
             pods: config.pods_dir(),
             logs: config.log_root(),
-            drivers: csi::notes(config),
+            drivers: csi::state_dir(config),
             cgroups,
             cgroup_root: config.cgroup_root.clone(),
         }
@@ -73,10 +73,10 @@ impl Machine {
     }
 
     /// Takes an inventory of the node's resources.
-    pub fn look(&self) -> Found {
+    pub fn inventory(&self) -> Inventory {
         let mut pods: BTreeSet<String> = names(&self.pods).collect();
         pods.extend(csi::pods(&self.drivers));
-        pods.extend(names(&self.logs).filter_map(|folder| Some(pod_of(&folder)?.2.to_owned())));
+        pods.extend(names(&self.logs).filter_map(|dir_name| Some(pod_of(&dir_name)?.2.to_owned())));
         let all = processes::all();
         let of_cgroups = self.own_pods(&all);
         let mut containers: BTreeSet<String> = of_cgroups
@@ -88,23 +88,23 @@ impl Machine {
             .collect();
         containers.retain(|id| is_id(id));
         pods.extend(of_cgroups);
-        Found { containers, empty_networks: self.empty_networks(), pods }
+        Inventory { containers, empty_networks: self.empty_networks(), pods }
     }
 
     /// The namespace and name of a pod that has a log directory.
     pub fn name_of(&self, uid: &str) -> Option<(String, String)> {
-        names(&self.logs).find_map(|folder| match pod_of(&folder)? {
+        names(&self.logs).find_map(|dir_name| match pod_of(&dir_name)? {
             (namespace, name, of) if of == uid => Some((namespace.into(), name.into())),
             _ => None,
         })
     }
 
     /// Removes a resource. A pod's resources are removed by the pod cleanup instead.
-    pub fn remove(&self, trace: &Trace) -> io::Result<()> {
+    pub fn remove(&self, trace: &HostResource) -> io::Result<()> {
         match trace {
-            Trace::Container(id) => self.remove_container(id),
-            Trace::Network(file) => remove_network(file),
-            Trace::Pod(_) => Ok(()),
+            HostResource::Container(id) => self.remove_container(id),
+            HostResource::Network(file) => remove_network(file),
+            HostResource::Pod(_) => Ok(()),
         }
     }
 
@@ -127,15 +127,15 @@ impl Machine {
         pids.extend(pods.iter().flat_map(|uid| self.cgroups.processes(&self.cgroup_of(uid))));
         pids.sort_unstable();
         pids.dedup();
-        end(&containerds)?;
-        end(&pids)?;
+        kill_processes(&containerds)?;
+        kill_processes(&pids)?;
         let mounts = self.containerd.parent().map_or(Ok(0), mounts::unmount_below)?
             + csi::unmount_all(&self.drivers)?;
         if let Some(dir) = self.containerd.parent() {
             crate::local::detach_below(dir)?;
         }
         for (_, sandbox) in self.addresses() {
-            cni_results::forget(Path::new(cni_results::DIR), &sandbox)?;
+            cni_results::remove(Path::new(cni_results::DIR), &sandbox)?;
         }
         volumes::remove(&self.containerd.join("run"))?;
         for uid in &pods {
@@ -163,7 +163,7 @@ impl Machine {
             let cgroup = self.cgroup_of(uid);
             let containers = self.cgroups.containers(&cgroup);
             !containers.iter().any(|id| others.contains(id.as_str()))
-                && !self.cgroups.is_strangers(&cgroup)
+                && !self.cgroups.has_foreign_processes(&cgroup)
         });
         pods
     }
@@ -176,7 +176,7 @@ impl Machine {
         pids.extend(cgroups.iter().flat_map(|cgroup| self.cgroups.processes(cgroup)));
         if !pids.is_empty() {
             // If containerd knows these processes, it cleans up after them; the next scan finds what it leaves.
-            return end(&pids);
+            return kill_processes(&pids);
         }
         for cgroup in &cgroups {
             self.cgroups.remove(cgroup)?;
@@ -186,7 +186,7 @@ impl Machine {
             volumes::remove(&dir.join(format!(".{id}")))?;
         }
         self.release_addresses(id)?;
-        cni_results::forget(Path::new(cni_results::DIR), id)
+        cni_results::remove(Path::new(cni_results::DIR), id)
     }
 
     /// The cgroups of a container: one, below its pod's.
@@ -247,8 +247,8 @@ impl Machine {
     }
 }
 
-fn end(pids: &[i32]) -> io::Result<()> {
-    match processes::end(pids).as_slice() {
+fn kill_processes(pids: &[i32]) -> io::Result<()> {
+    match processes::kill_and_wait(pids).as_slice() {
         [] => Ok(()),
         left => Err(io::Error::other(format!("failed to kill processes {left:?}"))),
     }
@@ -269,8 +269,8 @@ fn unhidden(name: String) -> String {
 }
 
 /// Parses a pod log directory name into namespace, name and UID.
-fn pod_of(folder: &str) -> Option<(&str, &str, &str)> {
-    let mut parts = folder.split('_');
+fn pod_of(dir_name: &str) -> Option<(&str, &str, &str)> {
+    let mut parts = dir_name.split('_');
     Some((parts.next()?, parts.next()?, parts.next()?)).filter(|_| parts.next().is_none())
 }
 
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sandbox_is_found_by_its_address_and_gives_it_back() {
+    fn sandbox_is_found_by_its_ip_and_removal_releases_the_ip() {
         let dir = tempfile::tempdir().unwrap();
         let (ours, other) = ("a".repeat(64), "b".repeat(64));
         let ipam = dir.path().join("containerd/ipam/rkube-n");
@@ -310,14 +310,14 @@ mod tests {
         fs::write(ipam.join("10.42.0.3"), format!("{other}\r\neth0")).unwrap();
         fs::write(ipam.join("last_reserved_ip.0"), "10.42.0.3").unwrap();
         let machine = machine(dir.path());
-        assert_eq!(machine.look().containers, [ours.clone(), other.clone()].into());
-        machine.remove(&Trace::Container(ours)).unwrap();
-        assert_eq!(machine.look().containers, [other].into());
+        assert_eq!(machine.inventory().containers, [ours.clone(), other.clone()].into());
+        machine.remove(&HostResource::Container(ours)).unwrap();
+        assert_eq!(machine.inventory().containers, [other].into());
         assert!(ipam.join("last_reserved_ip.0").exists());
     }
 
     #[test]
-    fn bundles_folders_and_logs_tell_of_containers_and_pods() {
+    fn inventory_finds_containers_by_bundle_and_pods_by_directory() {
         let dir = tempfile::tempdir().unwrap();
         let id = "0123456789abcdef".repeat(4);
         let bundle = dir.path().join("containerd").join(BUNDLES[1]).join(&id);
@@ -327,12 +327,12 @@ mod tests {
         fs::create_dir_all(dir.path().join("pods/u1/volumes")).unwrap();
         fs::create_dir_all(dir.path().join("logs/team_web-0_u2/main")).unwrap();
         let machine = machine(dir.path());
-        let found = machine.look();
+        let found = machine.inventory();
         assert_eq!(found.containers, [id.clone()].into());
         assert_eq!(found.pods, ["u1".to_owned(), "u2".to_owned()].into());
         assert_eq!(machine.name_of("u2"), Some(("team".into(), "web-0".into())));
         assert_eq!(machine.name_of("u1"), None);
-        machine.remove(&Trace::Container(id)).unwrap();
+        machine.remove(&HostResource::Container(id)).unwrap();
         assert!(!bundle.exists() && !hidden.exists());
     }
 }

@@ -20,17 +20,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The scan interval while nothing is suspected of being orphaned.
-const REST: Duration = Duration::from_secs(20);
+const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(20);
 /// The scan interval while something is suspected.
-const AGAIN: Duration = Duration::from_secs(4);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a runtime may still be cleaning up or continuing after its caller has died.
-const AGE: Duration = Duration::from_secs(8);
+const MIN_ORPHAN_AGE: Duration = Duration::from_secs(8);
 /// While pods are starting, a resource may belong to one of them. No runtime call for a start takes longer than this.
-const AGE_WHILE_PODS_START: Duration = Duration::from_secs(150);
+const MIN_ORPHAN_AGE_WHILE_PODS_START: Duration = Duration::from_secs(150);
 
 /// A host resource that belongs to a container or a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trace {
+pub enum HostResource {
     /// The processes, files and IP of a container or sandbox, by its ID.
     Container(String),
     /// A network namespace, by its file. Removing it also removes the host end of the pod's veth pair.
@@ -41,7 +41,7 @@ pub enum Trace {
 
 /// The resources that exist on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct Inventory {
     /// IDs of containers and sandboxes that have any resource.
     pub containers: BTreeSet<String>,
     /// Pod network namespaces that contain no process.
@@ -60,26 +60,37 @@ pub struct Owners {
 }
 
 /// The resources that have no owner.
-fn strays(found: Found, owners: &Owners) -> BTreeSet<Trace> {
+fn find_orphans(found: Inventory, owners: &Owners) -> BTreeSet<HostResource> {
     let containers = found.containers.into_iter().filter(|id| !owners.containers.contains(id));
     let pods = found.pods.into_iter().filter(|uid| !owners.pods.contains(uid));
-    let networks = found.empty_networks.into_iter().map(Trace::Network);
-    containers.map(Trace::Container).chain(networks).chain(pods.map(Trace::Pod)).collect()
+    let networks = found.empty_networks.into_iter().map(HostResource::Network);
+    containers
+        .map(HostResource::Container)
+        .chain(networks)
+        .chain(pods.map(HostResource::Pod))
+        .collect()
 }
 
 /// Suspected orphans, each with the time when it was first seen and whether a scan since then found no pod starting. In
 /// that case the resource does not belong to a pending start.
 #[derive(Default)]
-struct Suspects(BTreeMap<Trace, (Instant, bool)>);
+struct Suspects(BTreeMap<HostResource, (Instant, bool)>);
 
 impl Suspects {
     /// Records the resources that are unowned at `now`. Returns those that have been unowned for long enough.
-    fn see(&mut self, strays: BTreeSet<Trace>, now: Instant, is_idle: bool) -> Vec<Trace> {
-        self.0.retain(|trace, _| strays.contains(trace));
-        for trace in strays {
+    fn update(
+        &mut self,
+        orphans: BTreeSet<HostResource>,
+        now: Instant,
+        is_idle: bool,
+    ) -> Vec<HostResource> {
+        self.0.retain(|trace, _| orphans.contains(trace));
+        for trace in orphans {
             self.0.entry(trace).or_insert((now, false)).1 |= is_idle;
         }
-        let age = |was_idle: bool| if was_idle { AGE } else { AGE_WHILE_PODS_START };
+        let age = |was_idle: bool| {
+            if was_idle { MIN_ORPHAN_AGE } else { MIN_ORPHAN_AGE_WHILE_PODS_START }
+        };
         let old = self
             .0
             .iter()
@@ -95,17 +106,18 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
     let volumes = context.volumes.clone();
     let sweep = move || {
         volumes.sweep().map_err(|error| error.to_string())?;
-        volumes.take_back_devices()
+        volumes.detach_unused_devices()
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(sweep).await {
         tracing::warn!(%error, "failed to remove leftover volume data, will retry at the next start");
     }
     loop {
-        let is_sure = look(&context, &known, &machine, &mut suspects).await;
-        let pause = if is_sure && suspects.0.is_empty() { REST } else { AGAIN };
+        let is_scanned = scan(&context, &known, &machine, &mut suspects).await;
+        let delay =
+            if is_scanned && suspects.0.is_empty() { IDLE_SCAN_INTERVAL } else { RESCAN_INTERVAL };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = runtime_gone(&context), if pause == REST => tokio::time::sleep(AGAIN).await,
+            () = tokio::time::sleep(delay) => {}
+            () = runtime_gone(&context), if delay == IDLE_SCAN_INTERVAL => tokio::time::sleep(RESCAN_INTERVAL).await,
         }
     }
 }
@@ -118,18 +130,18 @@ async fn runtime_gone(context: &Context) {
 }
 
 /// Scans once and removes orphans that are old enough. Returns whether the scan was possible.
-async fn look(
+async fn scan(
     context: &Arc<Context>,
     known: &Known,
     machine: &Arc<Machine>,
     suspects: &mut Suspects,
 ) -> bool {
     // Take the inventory first, so that the owner of every listed resource is known when owners are listed.
-    let Some(found) = blocking(machine, Machine::look).await else { return false };
+    let Some(found) = blocking(machine, Machine::inventory).await else { return false };
     let is_idle = !context.starts.any_pending();
     let Some(owners) = owners(context, known).await else { return false };
-    let strays = strays(found, &owners);
-    for trace in suspects.see(strays, Instant::now(), is_idle) {
+    let orphans = find_orphans(found, &owners);
+    for trace in suspects.update(orphans, Instant::now(), is_idle) {
         tracing::info!(?trace, "removing orphaned resource");
         if let Err(error) = remove(context, machine, trace.clone()).await {
             tracing::warn!(error, ?trace, "failed to remove orphaned resource, will retry");
@@ -162,9 +174,9 @@ async fn owners(context: &Context, known: &Known) -> Option<Owners> {
 async fn remove(
     context: &Arc<Context>,
     machine: &Arc<Machine>,
-    trace: Trace,
+    trace: HostResource,
 ) -> Result<(), String> {
-    if let Trace::Pod(uid) = &trace {
+    if let HostResource::Pod(uid) = &trace {
         let name = machine.name_of(uid);
         return crate::pod::clean(context.clone(), uid.clone(), name).await;
     }
@@ -190,30 +202,30 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_is_astray() {
-        let found = Found {
+    fn resources_without_an_owner_are_orphans() {
+        let found = Inventory {
             containers: set(&["known", "lost"]),
             empty_networks: [PathBuf::from("/n/cni-1")].into(),
             pods: set(&["p1", "p2", "p3"]),
         };
         let owners = Owners { containers: set(&["known", "new"]), pods: set(&["p1", "p3"]) };
         let expected = [
-            Trace::Container("lost".into()),
-            Trace::Network("/n/cni-1".into()),
-            Trace::Pod("p2".into()),
+            HostResource::Container("lost".into()),
+            HostResource::Network("/n/cni-1".into()),
+            HostResource::Pod("p2".into()),
         ];
-        assert_eq!(strays(found, &owners), expected.into());
-        assert!(strays(Found::default(), &owners).is_empty());
+        assert_eq!(find_orphans(found, &owners), expected.into());
+        assert!(find_orphans(Inventory::default(), &owners).is_empty());
     }
 
     #[test]
-    fn only_what_stays_astray_is_removed() {
-        let (a, b) = (Trace::Container("a".into()), Trace::Container("b".into()));
+    fn only_resources_that_stay_orphaned_are_removed() {
+        let (a, b) = (HostResource::Container("a".into()), HostResource::Container("b".into()));
         let mut suspects = Suspects::default();
         let start = Instant::now();
-        let mut see = |traces: &[&Trace], seconds| {
+        let mut see = |traces: &[&HostResource], seconds| {
             let strays = traces.iter().map(|trace| (*trace).clone()).collect();
-            suspects.see(strays, start + Duration::from_secs(seconds), seconds != 20)
+            suspects.update(strays, start + Duration::from_secs(seconds), seconds != 20)
         };
         assert!(see(&[&a, &b], 0).is_empty(), "they may still be being created");
         assert!(see(&[&a], 4).is_empty(), "b has an owner");
@@ -224,13 +236,13 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_while_pods_start_is_left_for_longer() {
-        let trace = Trace::Container("a".into());
+    fn orphans_seen_while_pods_start_are_kept_longer() {
+        let trace = HostResource::Container("a".into());
         let mut suspects = Suspects::default();
         let start = Instant::now();
-        let mut see = |age| suspects.see(BTreeSet::from([trace.clone()]), start + age, false);
+        let mut see = |age| suspects.update(BTreeSet::from([trace.clone()]), start + age, false);
         assert!(see(Duration::ZERO).is_empty());
-        assert!(see(AGE).is_empty(), "it may belong to a starting pod");
-        assert_eq!(see(AGE_WHILE_PODS_START), vec![trace.clone()]);
+        assert!(see(MIN_ORPHAN_AGE).is_empty(), "it may belong to a starting pod");
+        assert_eq!(see(MIN_ORPHAN_AGE_WHILE_PODS_START), vec![trace.clone()]);
     }
 }

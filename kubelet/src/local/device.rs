@@ -4,7 +4,7 @@
 //! attached without autoclear, and detached once no pod directory has it mounted.
 
 use super::tools::run;
-use super::{Keeper, Refusal, Volumes, users};
+use super::{Backend, CreateError, Volumes, users};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::ffi::OsStr;
@@ -18,10 +18,10 @@ const LOOPS: &str = "/sys/block";
 /// The backend for raw block volumes.
 pub struct Device;
 
-impl Keeper for Device {
-    fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal> {
+impl Backend for Device {
+    fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError> {
         let made = File::create_new(file(home)).and_then(|disk| extend(&disk, bytes));
-        made.map_err(|error| Refusal::Failed(format!("{}: {error}", file(home).display())))
+        made.map_err(|error| CreateError::Failed(format!("{}: {error}", file(home).display())))
     }
 
     fn open(&self, home: &Path) -> Result<(), String> {
@@ -57,32 +57,33 @@ impl Volumes {
     ///
     /// # Errors
     /// The volume is not on this node, or attaching or mounting fails.
-    pub fn lend_device(
+    pub fn attach_device(
         &self,
         name: &str,
-        show: impl FnOnce(&Path) -> Result<(), String>,
+        expose: impl FnOnce(&Path) -> Result<(), String>,
     ) -> Result<(), String> {
         self.open(name)?;
         // The lock prevents a device from being detached between attaching and mounting.
         let _changing = self.changing.lock();
         let device = attach(&self.dir.join(name));
-        show(&device.map_err(|why| format!("failed to attach volume {name}: {why}"))?)
+        expose(&device.map_err(|why| format!("failed to attach volume {name}: {why}"))?)
     }
 
     /// Detaches the devices that no pod uses any more.
     ///
     /// # Errors
     /// Names the volume that cannot be detached.
-    pub fn take_back_devices(&self) -> Result<(), String> {
+    pub fn detach_unused_devices(&self) -> Result<(), String> {
         // Every pod cleanup calls this and few pods have a device, so check before taking the lock.
         let names = super::names(&self.dir).filter(|name| !name.starts_with('.'));
-        let lent: Vec<_> = names.filter(|name| attached(&self.dir.join(name)).is_some()).collect();
-        if lent.is_empty() {
+        let attached_names: Vec<_> =
+            names.filter(|name| attached(&self.dir.join(name)).is_some()).collect();
+        if attached_names.is_empty() {
             return Ok(());
         }
         let _changing = self.changing.lock();
         let pods = self.config.pods_dir();
-        for name in lent {
+        for name in attached_names {
             let home = self.dir.join(&name);
             if !users::is_used(&home, &pods, &[]) {
                 detach(&home).map_err(|why| format!("failed to detach volume {name}: {why}"))?;

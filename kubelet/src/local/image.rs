@@ -3,7 +3,7 @@
 //! `mount` attaches a loop device that the kernel detaches with the last unmount, so no crash leaks one.
 
 use super::tools::{ToolError, run, unmount};
-use super::{Keeper, Refusal, make_data};
+use super::{Backend, CreateError, create_data_dir};
 use crate::mounts::is_mount;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -33,10 +33,11 @@ fn journal_size(bytes: u64) -> u64 {
 /// The backend for volumes with a filesystem in a file.
 pub struct Image;
 
-impl Keeper for Image {
-    fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal> {
+impl Backend for Image {
+    fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError> {
         let image = file(home);
-        let failed = |error: io::Error| Refusal::Failed(format!("{}: {error}", image.display()));
+        let failed =
+            |error: io::Error| CreateError::Failed(format!("{}: {error}", image.display()));
         let disk = File::create(&image).map_err(failed)?;
         disk.set_len(size_for(bytes)).map_err(failed)?;
         // Small blocks give a small image full block groups, so that it keeps its inode ratio when it grows.
@@ -47,11 +48,11 @@ impl Keeper for Image {
         let options = ["-q", "-F", "-m0", "-E", "lazy_itable_init=1,nodiscard"];
         let arguments = options.iter().chain(&layout).map(OsStr::new).chain([image.as_os_str()]);
         run("mkfs.ext4", arguments).map_err(|error| match error {
-            ToolError::Start { .. } => Refusal::NotHere(error.to_string()),
-            ToolError::Refused { .. } => Refusal::Failed(error.to_string()),
+            ToolError::Start { .. } => CreateError::Unsupported(error.to_string()),
+            ToolError::Failed { .. } => CreateError::Failed(error.to_string()),
         })?;
-        mount(home).map_err(Refusal::NotHere)?;
-        make_data(home).map_err(failed)?;
+        mount(home).map_err(CreateError::Unsupported)?;
+        create_data_dir(home).map_err(failed)?;
         unmount(&home.join("mount")).map_err(failed)?;
         disk.sync_all().map_err(failed)
     }
@@ -82,7 +83,7 @@ impl Keeper for Image {
         }) {
             Ok(_) => Ok(()),
             // Online resizing needs `CAP_SYS_RESOURCE`.
-            Err(refused) => grow_closed(home).map_err(|why| format!("{refused}; {why}")),
+            Err(online_error) => grow_offline(home).map_err(|why| format!("{online_error}; {why}")),
         }
     }
 
@@ -100,7 +101,7 @@ pub fn file(home: &Path) -> PathBuf {
 }
 
 /// Unmounts the volume, resizes it and mounts it again, provided that it is not in use.
-fn grow_closed(home: &Path) -> Result<(), String> {
+fn grow_offline(home: &Path) -> Result<(), String> {
     let image = file(home);
     unmount(&home.join("mount")).map_err(|error| {
         format!("the volume can be expanded only when it is not in use ({error})")
@@ -138,7 +139,7 @@ fn device(image: &Path) -> Result<String, ToolError> {
     let found = run("losetup", options.into_iter().chain([image.as_os_str()]))?;
     match found.lines().next() {
         Some(device) => Ok(device.trim().to_owned()),
-        None => Err(ToolError::Refused {
+        None => Err(ToolError::Failed {
             tool: "losetup",
             message: format!("no loop device is attached to {}", image.display()),
         }),

@@ -11,12 +11,12 @@
 //! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
 //! disk each time, so nothing is lost when the agent restarts.
 
+mod capacity;
 mod device;
-mod folder;
+mod directory;
 mod image;
 mod quota;
 mod record;
-mod room;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tools;
@@ -26,14 +26,14 @@ use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;
 use crate::files::names;
 use crate::node::machine::storage;
+use capacity::Capacity;
 use device::Device;
-use folder::Folder;
+use directory::PlainDirectory;
 use image::Image;
 use parking_lot::Mutex;
 use quota::Quota;
-use record::{Record, Way};
+use record::{BackendKind, Record};
 use rkube_process::file::sync_directory;
-use room::Room;
 use serde::Serialize;
 use std::fs;
 use std::io;
@@ -45,11 +45,11 @@ use tokio::sync::watch;
 pub use device::detach_below;
 
 /// Holds volumes that are being created, or whose creation was interrupted.
-const NEW: &str = ".new";
+const CREATING_DIR: &str = ".new";
 /// Holds volumes that are being removed.
-const GONE: &str = ".gone";
+const REMOVING_DIR: &str = ".gone";
 /// The smallest size that holds a filesystem.
-const SMALLEST: u64 = 4 << 20;
+const MIN_VOLUME_BYTES: u64 = 4 << 20;
 
 /// A volume as returned to the client that requested it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -70,7 +70,7 @@ pub enum VolumeError {
     Invalid(String),
     /// There is not enough space.
     #[error("{0}")]
-    NoRoom(String),
+    NoSpace(String),
     /// The volume is in use.
     #[error("{0}")]
     Busy(String),
@@ -80,9 +80,9 @@ pub enum VolumeError {
 }
 
 /// A way to store a volume and enforce its size. `home` is the volume's directory.
-trait Keeper: Send + Sync {
+trait Backend: Send + Sync {
     /// Creates the empty volume.
-    fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal>;
+    fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError>;
     /// Makes an existing volume accessible. Idempotent.
     fn open(&self, home: &Path) -> Result<(), String>;
     /// Expands an open volume.
@@ -94,9 +94,9 @@ trait Keeper: Send + Sync {
 }
 
 /// Why a backend could not create a volume.
-enum Refusal {
+enum CreateError {
     /// This host does not support the backend; another one may work.
-    NotHere(String),
+    Unsupported(String),
     /// The backend is supported but failed.
     Failed(String),
 }
@@ -107,7 +107,7 @@ pub struct Volumes {
     dir: PathBuf,
     quota: Quota,
     image: Image,
-    folder: Folder,
+    directory: PlainDirectory,
     device: Device,
     /// Held during every change.
     changing: Mutex<()>,
@@ -121,7 +121,7 @@ impl Volumes {
             config: config.clone(),
             quota: Quota,
             image: Image,
-            folder: Folder::default(),
+            directory: PlainDirectory::default(),
             device: Device,
             changing: Mutex::default(),
             changed: watch::Sender::new(()),
@@ -138,7 +138,7 @@ impl Volumes {
     /// # Errors
     /// There is not enough space, or an operation on the host fails.
     pub fn put(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
-        self.put_as(name, bytes, &[Way::Quota, Way::Image, Way::Folder])
+        self.put_as(name, bytes, &[BackendKind::Quota, BackendKind::Image, BackendKind::Folder])
     }
 
     /// Creates a block volume, or expands an existing smaller one.
@@ -146,21 +146,21 @@ impl Volumes {
     /// # Errors
     /// There is not enough space, or an operation on the host fails.
     pub fn put_device(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
-        self.put_as(name, bytes, &[Way::Device])
+        self.put_as(name, bytes, &[BackendKind::Device])
     }
 
     /// A new volume uses the first of `kinds` that this host supports.
-    fn put_as(&self, name: &str, bytes: u64, ways: &[Way]) -> Result<Volume, VolumeError> {
+    fn put_as(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Volume, VolumeError> {
         check_name(name)?;
         if bytes == 0 {
             return Err(VolumeError::Invalid("bytes: must be greater than 0".to_owned()));
         }
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        let bytes = bytes.max(SMALLEST);
+        let bytes = bytes.max(MIN_VOLUME_BYTES);
         let record = match Record::read(&home).map_err(VolumeError::Failed)? {
-            None => self.make(name, bytes, ways)?,
-            Some(record) if !ways.contains(&record.kept) => {
+            None => self.create(name, bytes, kinds)?,
+            Some(record) if !kinds.contains(&record.kept) => {
                 let text = format!("volume {name} already exists with a different volumeMode");
                 return Err(VolumeError::Invalid(text));
             }
@@ -168,7 +168,7 @@ impl Volumes {
             Some(record) => self.grow(name, &record, bytes)?,
         };
         let path = self.open_as(name, &record).map_err(VolumeError::Failed)?;
-        Ok(Volume { path, bytes: record.bytes, enforced: record.kept != Way::Folder })
+        Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Folder })
     }
 
     /// A volume's data directory for a pod, mounted if necessary.
@@ -223,9 +223,9 @@ impl Volumes {
         })?;
         // An unreadable record must not prevent the removal.
         if let Ok(Some(record)) = Record::read(&home) {
-            self.keeper(record.kept).forget(&home).map_err(VolumeError::Failed)?;
+            self.backend(record.kept).forget(&home).map_err(VolumeError::Failed)?;
         }
-        let gone = self.dir.join(GONE);
+        let gone = self.dir.join(REMOVING_DIR);
         fs::create_dir_all(&gone).map_err(failed)?;
         discard(&gone.join(name)).map_err(failed)?;
         fs::rename(&home, gone.join(name)).map_err(failed)?;
@@ -238,7 +238,7 @@ impl Volumes {
 
     /// The size of the largest claim that still fits, with the metadata of its file system.
     pub fn free_bytes(&self) -> u64 {
-        image::capacity_of(self.room().free())
+        image::capacity_of(self.capacity().free())
     }
 
     /// Whether a volume is mounted for the pod with this UID and these processes.
@@ -250,7 +250,7 @@ impl Volumes {
     /// Removes volumes whose creation or removal was interrupted by a crash.
     pub fn sweep(&self) -> io::Result<()> {
         let _changing = self.changing.lock();
-        for dir in [self.dir.join(NEW), self.dir.join(GONE)] {
+        for dir in [self.dir.join(CREATING_DIR), self.dir.join(REMOVING_DIR)] {
             for left in names(&dir) {
                 discard(&dir.join(left))?;
             }
@@ -258,75 +258,81 @@ impl Volumes {
         Ok(())
     }
 
-    fn keeper(&self, way: Way) -> &dyn Keeper {
-        match way {
-            Way::Quota => &self.quota,
-            Way::Image => &self.image,
-            Way::Folder => &self.folder,
-            Way::Device => &self.device,
+    fn backend(&self, kind: BackendKind) -> &dyn Backend {
+        match kind {
+            BackendKind::Quota => &self.quota,
+            BackendKind::Image => &self.image,
+            BackendKind::Folder => &self.directory,
+            BackendKind::Device => &self.device,
         }
     }
 
-    fn room(&self) -> Room {
+    fn capacity(&self) -> Capacity {
         let (size, free) = storage(&self.config.data_dir).unwrap_or_default();
         let homes = names(&self.dir).filter(|name| !name.starts_with('.'));
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
             let record = Record::read(&home).ok()??;
             let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
-            Some((record.bytes.max(image), self.keeper(record.kept).used(&home)))
+            Some((record.bytes.max(image), self.backend(record.kept).used(&home)))
         });
-        Room::of(free, disk_reserve(&self.config, size), volumes)
+        Capacity::of(free, disk_reserve(&self.config, size), volumes)
     }
 
-    fn make(&self, name: &str, bytes: u64, ways: &[Way]) -> Result<Record, VolumeError> {
-        let is_image = ways.contains(&Way::Image);
-        self.room().check(name, if is_image { image::size_for(bytes) } else { bytes })?;
-        let aside = self.dir.join(NEW).join(name);
-        let made = self.make_aside(&aside, bytes, ways).and_then(|record| {
-            let whole = record.write(&aside).and_then(|()| {
-                fs::rename(&aside, self.dir.join(name))?;
+    fn create(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Record, VolumeError> {
+        let is_image = kinds.contains(&BackendKind::Image);
+        self.capacity().check(name, if is_image { image::size_for(bytes) } else { bytes })?;
+        let temp_dir = self.dir.join(CREATING_DIR).join(name);
+        let made = self.create_in(&temp_dir, bytes, kinds).and_then(|record| {
+            let whole = record.write(&temp_dir).and_then(|()| {
+                fs::rename(&temp_dir, self.dir.join(name))?;
                 sync_directory(&self.dir)
             });
             whole.map_err(|error| error.to_string())?;
             Ok(record)
         });
         if made.is_err()
-            && let Err(error) = discard(&aside)
+            && let Err(error) = discard(&temp_dir)
         {
-            tracing::warn!(%error, path = %aside.display(), "failed to remove a partially created volume");
+            tracing::warn!(%error, path = %temp_dir.display(), "failed to remove a partially created volume");
         }
         self.changed.send_replace(());
         made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why}")))
     }
 
-    fn make_aside(&self, aside: &Path, bytes: u64, ways: &[Way]) -> Result<Record, String> {
+    fn create_in(
+        &self,
+        temp_dir: &Path,
+        bytes: u64,
+        kinds: &[BackendKind],
+    ) -> Result<Record, String> {
         let mut reasons = Vec::new();
-        for &kept in ways {
-            let begun = discard(aside).and_then(|()| fs::create_dir_all(aside));
-            begun.map_err(|error| format!("{}: {error}", aside.display()))?;
-            match self.keeper(kept).make(aside, bytes) {
+        for &kept in kinds {
+            let begun = discard(temp_dir).and_then(|()| fs::create_dir_all(temp_dir));
+            begun.map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+            match self.backend(kept).create(temp_dir, bytes) {
                 Ok(()) => {
-                    if kept == Way::Folder {
+                    if kept == BackendKind::Folder {
                         let why = reasons.join("; ");
-                        tracing::warn!(why, path = %aside.display(), "cannot enforce the size limit; creating the volume as a plain directory");
+                        tracing::warn!(why, path = %temp_dir.display(), "cannot enforce the size limit; creating the volume as a plain directory");
                     }
                     return Ok(Record::new(bytes, kept));
                 }
-                Err(Refusal::NotHere(why)) => reasons.push(why),
-                Err(Refusal::Failed(why)) => return Err(why),
+                Err(CreateError::Unsupported(why)) => reasons.push(why),
+                Err(CreateError::Failed(why)) => return Err(why),
             }
         }
         Err(reasons.join("; "))
     }
 
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
-        let size = |bytes| if record.kept == Way::Image { image::size_for(bytes) } else { bytes };
-        self.room().check(name, size(bytes) - size(record.bytes))?;
+        let size =
+            |bytes| if record.kept == BackendKind::Image { image::size_for(bytes) } else { bytes };
+        self.capacity().check(name, size(bytes) - size(record.bytes))?;
         let failed =
             |why: String| VolumeError::Failed(format!("failed to expand volume {name}: {why}"));
         if let Err(why) = self.enlarge(name, record, bytes) {
-            let later = record.wanting(bytes);
+            let later = record.with_pending_size(bytes);
             later.write(&self.dir.join(name)).map_err(|error| failed(error.to_string()))?;
             return Err(failed(why));
         }
@@ -337,15 +343,15 @@ impl Volumes {
     fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<(), String> {
         let home = self.dir.join(name);
         self.open_as(name, record)?;
-        self.keeper(record.kept).grow(&home, bytes)?;
+        self.backend(record.kept).grow(&home, bytes)?;
         Record::new(bytes, record.kept).write(&home).map_err(|error| error.to_string())
     }
 
     fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf, String> {
         let home = self.dir.join(name);
-        let opened = self.keeper(record.kept).open(&home);
+        let opened = self.backend(record.kept).open(&home);
         opened.map_err(|why| format!("failed to open volume {name}: {why}"))?;
-        if record.kept == Way::Device {
+        if record.kept == BackendKind::Device {
             return Ok(device::file(&home));
         }
         let data = data(&home);
@@ -372,7 +378,7 @@ fn data(home: &Path) -> PathBuf {
 }
 
 /// Creates the data directory, world-writable like an emptyDir.
-fn make_data(home: &Path) -> io::Result<()> {
+fn create_data_dir(home: &Path) -> io::Result<()> {
     let data = data(home);
     fs::create_dir_all(&data)?;
     fs::set_permissions(&data, fs::Permissions::from_mode(0o777))
@@ -381,7 +387,7 @@ fn make_data(home: &Path) -> io::Result<()> {
 /// Unmounts and removes a volume's directory.
 fn discard(home: &Path) -> io::Result<()> {
     tools::unmount(&home.join("mount"))?;
-    crate::files::remove_dir_if_there(home)
+    crate::files::remove_dir_if_exists(home)
 }
 
 /// Validates a name, which comes from a request and becomes a directory name.

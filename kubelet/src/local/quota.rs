@@ -2,7 +2,7 @@
 //! tree.
 
 use super::tools::run;
-use super::{Keeper, Refusal, data, make_data};
+use super::{Backend, CreateError, create_data_dir, data};
 use sha2::{Digest, Sha256};
 use std::ffi::OsString;
 use std::fs;
@@ -12,16 +12,17 @@ use std::path::Path;
 /// The backend for volumes with a project quota.
 pub struct Quota;
 
-impl Keeper for Quota {
-    fn make(&self, home: &Path, bytes: u64) -> Result<(), Refusal> {
+impl Backend for Quota {
+    fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError> {
         let disk = disk(home).ok_or_else(|| {
-            Refusal::NotHere("the filesystem is not mounted with project quotas".to_owned())
+            CreateError::Unsupported("the filesystem is not mounted with project quotas".to_owned())
         })?;
-        make_data(home).map_err(|error| Refusal::Failed(format!("{}: {error}", home.display())))?;
+        create_data_dir(home)
+            .map_err(|error| CreateError::Failed(format!("{}: {error}", home.display())))?;
         let project = project(home);
-        let set = run("chattr", own(project, home))
-            .and_then(|_| run("setquota", limit(project, bytes, &disk)));
-        set.map(drop).map_err(|error| Refusal::NotHere(error.to_string()))
+        let set = run("chattr", chattr_args(project, home))
+            .and_then(|_| run("setquota", setquota_args(project, bytes, &disk)));
+        set.map(drop).map_err(|error| CreateError::Unsupported(error.to_string()))
     }
 
     fn open(&self, _home: &Path) -> Result<(), String> {
@@ -53,7 +54,7 @@ fn set_limit(home: &Path, bytes: u64) -> Result<(), String> {
             home.display()
         )
     })?;
-    let set = run("setquota", limit(project(home), bytes, &disk));
+    let set = run("setquota", setquota_args(project(home), bytes, &disk));
     set.map(drop).map_err(|error| error.to_string())
 }
 
@@ -67,12 +68,12 @@ fn project(home: &Path) -> u32 {
 }
 
 /// `chattr` arguments that assign the data directory and its future contents to a project.
-fn own(project: u32, home: &Path) -> Vec<OsString> {
+fn chattr_args(project: u32, home: &Path) -> Vec<OsString> {
     vec!["+P".into(), "-p".into(), project.to_string().into(), data(home).into()]
 }
 
 /// `setquota` arguments for a hard block limit, without inode or soft limits; 0 means unlimited.
-fn limit(project: u32, bytes: u64, disk: &str) -> Vec<OsString> {
+fn setquota_args(project: u32, bytes: u64, disk: &str) -> Vec<OsString> {
     let (project, kib) = (project.to_string(), bytes.div_ceil(1024).to_string());
     ["-P", &project, "0", &kib, "0", "0", disk].map(OsString::from).into()
 }
@@ -112,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_a_project_of_its_own_with_a_hard_limit() {
+    fn each_volume_gets_a_separate_project_with_a_hard_limit() {
         let home = Path::new("/v/pvc-1");
         let project = project(home);
         assert!((1 << 30..1 << 31).contains(&project));
         assert_ne!(project, super::project(Path::new("/v/pvc-2")));
         assert_eq!(project, super::project(Path::new("/v/.new/pvc-1")), "it is renamed later");
-        let told = |arguments: Vec<OsString>| arguments.join(" ".as_ref()).into_string().unwrap();
-        assert_eq!(told(own(7, home)), "+P -p 7 /v/pvc-1/mount/data");
-        assert_eq!(told(limit(7, 4097, "/dev/sda2")), "-P 7 0 5 0 0 /dev/sda2");
+        let joined = |arguments: Vec<OsString>| arguments.join(" ".as_ref()).into_string().unwrap();
+        assert_eq!(joined(chattr_args(7, home)), "+P -p 7 /v/pvc-1/mount/data");
+        assert_eq!(joined(setquota_args(7, 4097, "/dev/sda2")), "-P 7 0 5 0 0 /dev/sda2");
     }
 }

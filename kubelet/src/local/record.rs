@@ -14,7 +14,7 @@ const VERSION_OF_DEVICES: u32 = 2;
 /// The backend that stores a volume and enforces its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Way {
+pub enum BackendKind {
     /// A project quota on the node's filesystem.
     Quota,
     /// A dedicated filesystem in a file.
@@ -30,20 +30,20 @@ pub enum Way {
 pub struct Record {
     version: u32,
     pub bytes: u64,
-    pub kept: Way,
+    pub kept: BackendKind,
     /// The size to expand to once the volume is not in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wanted: Option<u64>,
 }
 
 impl Record {
-    pub fn new(bytes: u64, kept: Way) -> Self {
-        let version = if kept == Way::Device { VERSION_OF_DEVICES } else { VERSION };
+    pub fn new(bytes: u64, kept: BackendKind) -> Self {
+        let version = if kept == BackendKind::Device { VERSION_OF_DEVICES } else { VERSION };
         Self { version, bytes, kept, wanted: None }
     }
 
     /// A copy of the record with a pending expansion.
-    pub fn wanting(&self, bytes: u64) -> Self {
+    pub fn with_pending_size(&self, bytes: u64) -> Self {
         Self { wanted: Some(bytes), ..self.clone() }
     }
 

@@ -32,16 +32,16 @@ fn with_own_mounts(test: impl FnOnce(&KubeletConfig) + Send) {
 }
 
 /// Writes until a write fails or `max_bytes` is reached.
-fn fill(file: &Path, most: u64) -> io::Result<()> {
+fn fill(file: &Path, max_bytes: u64) -> io::Result<()> {
     let mut file = File::create(file)?;
-    for _ in 0..most / MIB {
+    for _ in 0..max_bytes / MIB {
         file.write_all(&vec![1; MIB as usize])?;
     }
     file.sync_all()
 }
 
 #[test]
-fn data_outlives_agent_and_machine() {
+fn data_survives_agent_restart_and_reboot() {
     with_own_mounts(|config| {
         let volume = Volumes::new(config).put("pvc-1", 32 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (32 * MIB, true));
@@ -76,18 +76,18 @@ fn fill_as_user(file: &Path, mib: u64) -> String {
 
 #[test]
 #[ignore = "needs a filesystem with project quotas: make vm"]
-fn a_quota_holds_a_volume_to_its_size() {
+fn quota_enforces_the_volume_size() {
     with_own_mounts(|config| {
         fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o755)).unwrap();
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
         let other = volumes.put("pvc-2", 16 * MIB).unwrap();
         let home = config.data_dir.join("volumes/pvc-1");
-        assert_eq!(Record::read(&home).unwrap().unwrap().kept, Way::Quota);
+        assert_eq!(Record::read(&home).unwrap().unwrap().kept, BackendKind::Quota);
         let size = nix::sys::statvfs::statvfs(&volume.path).unwrap();
         assert_eq!(size.blocks() * size.fragment_size(), 16 * MIB, "a pod sees its size");
-        let told = fill_as_user(&volume.path.join("a"), 17);
-        assert!(told.contains("quota exceeded") || told.contains("No space left"), "{told}");
+        let error = fill_as_user(&volume.path.join("a"), 17);
+        assert!(error.contains("quota exceeded") || error.contains("No space left"), "{error}");
         assert_eq!(fill_as_user(&other.path.join("a"), 8), "");
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
         assert_eq!(fill_as_user(&volume.path.join("b"), 32), "");
@@ -100,7 +100,7 @@ fn a_quota_holds_a_volume_to_its_size() {
 }
 
 #[test]
-fn a_full_volume_refuses_more_until_it_grows() {
+fn full_volume_rejects_writes_until_it_is_expanded() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
@@ -123,7 +123,7 @@ fn an_image_holds_the_requested_bytes_and_one_file_per_4_kib() {
         let volumes = Volumes::new(config);
         // The second size of a name is an expansion.
         for (name, mib) in [("a", 4), ("b", 100), ("b", 300), ("c", 1024)] {
-            let volume = volumes.put_as(name, mib * MIB, &[Way::Image]).unwrap();
+            let volume = volumes.put_as(name, mib * MIB, &[BackendKind::Image]).unwrap();
             let stat = nix::sys::statvfs::statvfs(&volume.path).unwrap();
             let available = stat.blocks_available() * stat.fragment_size();
             let expected = mib * MIB..mib * MIB * 11 / 10 + 2 * MIB;
@@ -160,8 +160,8 @@ fn a_volume_grows_while_it_is_used() {
         match may_resize_mounted() {
             true => fill(&volume.path.join("b"), 32 * MIB).unwrap(),
             false => {
-                let told = grown.unwrap_err().to_string();
-                assert!(told.contains("can be expanded only when it is not in use"), "{told}");
+                let error = grown.unwrap_err().to_string();
+                assert!(error.contains("can be expanded only when it is not in use"), "{error}");
                 drop(open);
                 assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
             }
@@ -172,12 +172,12 @@ fn a_volume_grows_while_it_is_used() {
 
 #[test]
 #[ignore = "needs CAP_SYS_RESOURCE to resize a mounted filesystem: make vm"]
-fn a_file_system_grows_under_its_users() {
+fn mounted_filesystem_is_expanded_online() {
     with_own_mounts(|config| {
         assert!(may_resize_mounted());
         let volumes = Volumes::new(config);
         // Force an image: a filesystem with quotas would not use one.
-        let volume = volumes.put_as("pvc-1", 16 * MIB, &[Way::Image]).unwrap();
+        let volume = volumes.put_as("pvc-1", 16 * MIB, &[BackendKind::Image]).unwrap();
         let mut open = File::create(volume.path.join("open")).unwrap();
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
         open.write_all(b"1").unwrap();
@@ -187,7 +187,7 @@ fn a_file_system_grows_under_its_users() {
 }
 
 #[test]
-fn what_is_deleted_goes_back_to_the_disk() {
+fn deleted_data_frees_disk_space() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 64 * MIB).unwrap();
@@ -206,50 +206,50 @@ fn what_is_deleted_goes_back_to_the_disk() {
         let left =
             tools::run("losetup", ["--list", "--noheadings", "--output", "BACK-FILE"]).unwrap();
         assert!(!left.contains(image.to_str().unwrap()), "{left}");
-        let told = volumes.open("pvc-1").unwrap_err();
-        assert!(told.starts_with("volume pvc-1 is not on this node"), "{told}");
+        let error = volumes.open("pvc-1").unwrap_err();
+        assert!(error.starts_with("volume pvc-1 is not on this node"), "{error}");
     });
 }
 
 #[test]
-fn lost_data_is_an_error_and_no_empty_folder() {
+fn lost_data_is_an_error_instead_of_an_empty_directory() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let home = config.data_dir.join("volumes/pvc-1");
         volumes.put("pvc-1", 16 * MIB).unwrap();
         tools::unmount(&home.join("mount")).unwrap();
         fs::remove_file(home.join("image")).unwrap();
-        for told in [
+        for error in [
             volumes.open("pvc-1").unwrap_err(),
             volumes.put("pvc-1", 32 * MIB).unwrap_err().to_string(),
         ] {
-            assert!(told.contains("pvc-1/image no longer exists"), "{told}");
+            assert!(error.contains("pvc-1/image no longer exists"), "{error}");
         }
         fs::remove_file(home.join("volume.json")).unwrap();
-        let told = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
-        assert!(told.contains("volume.json: No such file or directory"), "{told}");
+        let record_error = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
+        assert!(record_error.contains("volume.json: No such file or directory"), "{record_error}");
         volumes.remove("pvc-1").unwrap();
         assert!(!home.exists());
     });
 }
 
 #[test]
-fn a_plain_folder_keeps_data_too() {
+fn plain_directory_volume_is_expanded_and_reports_lost_data() {
     with_own_mounts(|config| {
         let (volumes, home) = (Volumes::new(config), config.data_dir.join("volumes/pvc-1"));
         fs::create_dir_all(&home).unwrap();
-        assert!(volumes.folder.make(&home, MIB).is_ok());
-        Record::new(MIB, Way::Folder).write(&home).unwrap();
+        assert!(volumes.directory.create(&home, MIB).is_ok());
+        Record::new(MIB, BackendKind::Folder).write(&home).unwrap();
         let volume = volumes.put("pvc-1", 8 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (8 * MIB, false));
         fs::remove_dir_all(&volume.path).unwrap();
-        let told = volumes.open("pvc-1").unwrap_err();
-        assert!(told.starts_with("the data of volume pvc-1 is lost"), "{told}");
+        let error = volumes.open("pvc-1").unwrap_err();
+        assert!(error.starts_with("the data of volume pvc-1 is lost"), "{error}");
     });
 }
 
 #[test]
-fn where_no_loop_device_is_to_be_had_a_plain_folder_does() {
+fn plain_directory_is_the_fallback_without_loop_devices() {
     with_own_mounts(|config| {
         for name in names(Path::new("/dev")).filter(|name| name.starts_with("loop")) {
             let device = Path::new("/dev").join(name);
@@ -265,7 +265,7 @@ fn where_no_loop_device_is_to_be_had_a_plain_folder_does() {
 }
 
 #[test]
-fn a_volume_in_use_is_known_and_stays() {
+fn volume_in_use_is_detected_and_not_removed() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
@@ -282,21 +282,21 @@ fn a_volume_in_use_is_known_and_stays() {
 }
 
 #[test]
-fn what_a_dead_agent_was_at_is_swept_up() {
+fn sweep_removes_interrupted_creations_and_removals() {
     with_own_mounts(|config| {
         let (volumes, dir) = (Volumes::new(config), config.data_dir.join("volumes"));
-        let half = dir.join(NEW).join("pvc-1");
+        let half = dir.join(CREATING_DIR).join("pvc-1");
         fs::create_dir_all(&half).unwrap();
-        assert!(volumes.image.make(&half, 16 * MIB).is_ok());
+        assert!(volumes.image.create(&half, 16 * MIB).is_ok());
         volumes.image.open(&half).unwrap();
-        fs::create_dir_all(dir.join(GONE).join("pvc-2/mount/data")).unwrap();
+        fs::create_dir_all(dir.join(REMOVING_DIR).join("pvc-2/mount/data")).unwrap();
         volumes.sweep().unwrap();
-        assert_eq!(names(&dir.join(NEW)).chain(names(&dir.join(GONE))).count(), 0);
+        assert_eq!(names(&dir.join(CREATING_DIR)).chain(names(&dir.join(REMOVING_DIR))).count(), 0);
     });
 }
 
 #[test]
-fn only_names_of_objects_become_folders() {
+fn only_valid_object_names_are_accepted() {
     let good = ["pvc-1", "a.b-c", "0"];
     assert!(good.iter().all(|name| check_name(name).is_ok()));
     let long = "a".repeat(254);
@@ -306,17 +306,17 @@ fn only_names_of_objects_become_folders() {
 }
 
 #[test]
-fn more_than_the_disk_has_is_not_promised() {
+fn volume_larger_than_the_disk_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let config = KubeletConfig { data_dir: dir.path().to_owned(), ..KubeletConfig::default() };
     let volumes = Volumes::new(&config);
-    let refused = volumes.put("pvc-1", 1 << 60).unwrap_err();
-    assert!(matches!(refused, VolumeError::NoRoom(_)), "{refused}");
+    let error = volumes.put("pvc-1", 1 << 60).unwrap_err();
+    assert!(matches!(error, VolumeError::NoSpace(_)), "{error}");
     assert_eq!(names(&dir.path().join("volumes")).count(), 0);
 }
 
 #[test]
-fn a_volume_grows_at_the_latest_for_its_next_pod() {
+fn deferred_expansion_is_applied_at_the_next_open() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
@@ -340,14 +340,14 @@ fn unmount(place: &Path) {
 }
 
 /// Bind-mounts a volume's device at a path, as in a pod's directory.
-fn show_device(volumes: &Volumes, name: &str, place: &Path) {
+fn bind_device(volumes: &Volumes, name: &str, place: &Path) {
     fs::create_dir_all(place.parent().unwrap()).unwrap();
     fs::write(place, "").unwrap();
     let bind = |device: &Path| {
         let bound = mount(Some(device), place, None::<&str>, MsFlags::MS_BIND, None::<&str>);
         bound.map_err(|error| error.to_string())
     };
-    volumes.lend_device(name, bind).unwrap();
+    volumes.attach_device(name, bind).unwrap();
 }
 
 fn size_of_device(device: &Path) -> u64 {
@@ -366,7 +366,7 @@ fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
         assert_eq!(device::attached(&home), None);
 
         let places = ["u1", "u2"].map(|uid| config.pod_dir(uid).join("devices/data"));
-        places.iter().for_each(|place| show_device(&volumes, "pvc-1", place));
+        places.iter().for_each(|place| bind_device(&volumes, "pvc-1", place));
         fs::write(&places[0], "kept").unwrap();
         assert!(volumes.is_used_by("pvc-1", "u1", &[]) && !volumes.is_used_by("pvc-1", "u3", &[]));
         assert!(matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_))));
@@ -375,19 +375,19 @@ fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
 
         // One pod is removed, then the other, which only the next agent process notices.
         unmount(&places[0]);
-        volumes.take_back_devices().unwrap();
+        volumes.detach_unused_devices().unwrap();
         assert!(device::attached(&home).is_some());
         unmount(&places[1]);
         let volumes = Volumes::new(config);
-        volumes.take_back_devices().unwrap();
+        volumes.detach_unused_devices().unwrap();
         assert_eq!(device::attached(&home), None);
         assert!(fs::read(home.join("disk")).unwrap().starts_with(b"kept"));
 
-        show_device(&volumes, "pvc-1", &places[0]);
+        bind_device(&volumes, "pvc-1", &places[0]);
         assert_eq!(detach_below(&config.data_dir).unwrap(), 1);
         unmount(&places[0]);
-        let told = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
-        assert_eq!(told, "volume pvc-1 already exists with a different volumeMode");
+        let error = volumes.put("pvc-1", 16 * MIB).unwrap_err().to_string();
+        assert_eq!(error, "volume pvc-1 already exists with a different volumeMode");
         volumes.remove("pvc-1").unwrap();
         assert!(!home.exists());
     });

@@ -17,7 +17,7 @@ pub enum ToolError {
     Start { tool: &'static str, package: &'static str, source: io::Error },
     /// The tool exited with an error.
     #[error("{tool}: {message}")]
-    Refused { tool: &'static str, message: String },
+    Failed { tool: &'static str, message: String },
 }
 
 /// Runs a tool and returns its standard output.
@@ -40,7 +40,7 @@ pub fn run<S: AsRef<OsStr>>(
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
     let message = rkube_process::child::failure(&output).replace('\n', " ");
-    Err(ToolError::Refused { tool, message })
+    Err(ToolError::Failed { tool, message })
 }
 
 /// Unmounts a directory. It is not an error if nothing is mounted.

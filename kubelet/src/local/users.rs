@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Whether the volume in `home` is mounted below a pod's directory or is visible to one of its processes.
 pub fn is_used(home: &Path, pod_dir: &Path, processes: &[i32]) -> bool {
-    let sign = Sign::of(home);
+    let sign = MountSignature::of(home);
     let read = |process: &str| {
         fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default()
     };
@@ -25,16 +25,16 @@ fn is_copy(target: &str, original: &str) -> bool {
 }
 
 /// Identifies the mounts of a volume in `mountinfo`.
-enum Sign {
+enum MountSignature {
     /// The volume's dedicated device, as `major:minor`.
     Device(String),
     /// The directory's path on the node's filesystem, starting at `/volumes/`.
-    Folder(String),
+    Directory(String),
     /// The name of a block device node, which is bind-mounted for pods.
     Node(String),
 }
 
-impl Sign {
+impl MountSignature {
     fn of(home: &Path) -> Self {
         if let Some(device) = device::attached(home) {
             let name = device.file_name().unwrap_or_default();
@@ -49,8 +49,8 @@ impl Sign {
             }
             _ => {
                 let name = home.file_name().unwrap_or_default();
-                let folder = data(Path::new(name));
-                Self::Folder(format!("/volumes/{}", folder.display()))
+                let dir = data(Path::new(name));
+                Self::Directory(format!("/volumes/{}", dir.display()))
             }
         }
     }
@@ -67,7 +67,7 @@ impl Sign {
             let is_it = match self {
                 Self::Device(own) => device == own,
                 Self::Node(own) => root.ends_with(own.as_str()),
-                Self::Folder(own) => root.find(own.as_str()).is_some_and(|at| {
+                Self::Directory(own) => root.find(own.as_str()).is_some_and(|at| {
                     matches!(root.as_bytes().get(at + own.len()), None | Some(b'/'))
                 }),
             };
@@ -81,19 +81,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_is_known_by_its_device_or_folder() {
+    fn mount_is_identified_by_its_device_or_directory() {
         let mounts = "30 22 7:3 /data /pods/u1/volumes/d rw - ext4 /dev/loop3 rw\n\
             31 22 8:1 /lib/volumes/pvc-1/mount/data/sub /pods/u2/d rw - ext4 /dev/sda1 rw\n";
-        let device = |name: &str| Sign::Device(name.to_owned());
+        let device = |name: &str| MountSignature::Device(name.to_owned());
         assert!(device("7:3").is_in(mounts, |target| target.starts_with("/pods/u1")));
         assert!(!device("7:3").is_in(mounts, |target| target.starts_with("/pods/u2")));
         assert!(!device("7:30").is_in(mounts, |_| true));
         let node = "40 22 0:5 /loop3 /pods/u1/devices/d rw - devtmpfs udev rw\n";
         assert!(
-            Sign::Node("/loop3".to_owned()).is_in(node, |target| target.starts_with("/pods/u1"))
+            MountSignature::Node("/loop3".to_owned())
+                .is_in(node, |target| target.starts_with("/pods/u1"))
         );
-        assert!(!Sign::Node("/loop33".to_owned()).is_in(node, |_| true));
-        assert!(Sign::of(Path::new("/none/pvc-1")).is_in(mounts, |_| true));
-        assert!(!Sign::of(Path::new("/none/pvc-10")).is_in(mounts, |_| true));
+        assert!(!MountSignature::Node("/loop33".to_owned()).is_in(node, |_| true));
+        assert!(MountSignature::of(Path::new("/none/pvc-1")).is_in(mounts, |_| true));
+        assert!(!MountSignature::of(Path::new("/none/pvc-10")).is_in(mounts, |_| true));
     }
 }

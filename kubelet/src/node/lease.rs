@@ -15,7 +15,7 @@ pub const NAMESPACE: &str = "kube-node-lease";
 const DURATION_SECONDS: i32 = 40;
 /// A renewal that hangs is abandoned after this time and retried.
 const TIMEOUT: Duration = Duration::from_secs(4);
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Renews until dropped. `owner_uid` is the node's uid.
 pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
@@ -25,7 +25,7 @@ pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
         ticks.tick().await;
         while let Err(error) = renew_in_time(&client, &config.node_name, &owner_uid).await {
             tracing::warn!(error, "failed to renew node lease, will retry");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -39,12 +39,12 @@ pub struct Free {
     /// Available PIDs.
     pub pids: u64,
     /// The kernel's `pid_max`.
-    pub most_pids: u64,
+    pub max_pids: u64,
 }
 
 impl Machine {
     /// Inspects the host. The settings may override its CPU and memory capacity.
-    pub fn look(config: &KubeletConfig) -> Self {
+    pub fn detect(config: &KubeletConfig) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cpu = config.node_cpu.as_deref().and_then(milli);
         let memory = config.node_memory.as_deref().and_then(whole);
@@ -64,24 +64,24 @@ impl Machine {
 
 impl Free {
     /// Measures the host's free resources.
-    pub fn look(dir: &Path) -> Self {
+    pub fn measure(dir: &Path) -> Self {
         let (disk_size, disk) = storage(dir).unwrap_or((u64::MAX, u64::MAX));
         let number = |path: &str| first_line(path).parse::<u64>().unwrap_or(u64::from(u32::MAX));
-        let most_pids = number("/proc/sys/kernel/pid_max");
+        let max_pids = number("/proc/sys/kernel/pid_max");
         let tasks = first_line("/proc/loadavg");
         let tasks = tasks.split(' ').nth(3).and_then(|word| word.split('/').nth(1)?.parse().ok());
         Self {
             memory: meminfo("MemAvailable"),
             disk,
             disk_size,
-            pids: most_pids.saturating_sub(tasks.unwrap_or(0)),
-            most_pids,
+            pids: max_pids.saturating_sub(tasks.unwrap_or(0)),
+            max_pids: max_pids,
         }
     }
 }
 
 /// How many processes and threads the kernel allows.
-pub fn most_tasks() -> Option<i64> {
+pub fn max_tasks() -> Option<i64> {
     let limit = |name| first_line(&format!("/proc/sys/kernel/{name}")).parse().ok();
     ["pid_max", "threads-max"].into_iter().filter_map(limit).min()
 }
@@ -102,14 +102,14 @@ pub fn storage(dir: &Path) -> Option<(u64, u64)> {
 
 /// The disk usage of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct DiskUsage {
     pub bytes: u64,
     pub inodes: u64,
 }
 
 /// The disk usage of a directory tree. Walks all its files.
-pub fn taken(dir: &Path) -> Taken {
-    let (mut sum, mut open) = (Taken::default(), vec![dir.to_owned()]);
+pub fn disk_usage(dir: &Path) -> DiskUsage {
+    let (mut sum, mut open) = (DiskUsage::default(), vec![dir.to_owned()]);
     while let Some(dir) = open.pop() {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };

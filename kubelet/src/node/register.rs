@@ -9,11 +9,11 @@
 
 use super::machine::{Free, Machine};
 use super::status::{
-    POD_START_STALLED, View, allocatable_changes, node_status, not_ready, says_the_same,
+    POD_START_STALLED, View, allocatable_changes, is_equivalent, node_status, not_ready,
 };
 use super::{lease, prerequisites};
 use crate::config::KubeletConfig;
-use crate::context::{Context, Leaving};
+use crate::context::{Context, ShutdownState};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -27,18 +27,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The poll interval while the node is not Ready.
-const EAGER: Duration = Duration::from_millis(10);
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Fast polling ends this long after startup.
-const EAGER_FOR: Duration = Duration::from_secs(30);
+const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 /// The poll interval when the node is still not Ready after that, or the runtime did not respond.
-const WAITING: Duration = Duration::from_millis(500);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// While the host lacks a prerequisite.
 const PREREQUISITES_INTERVAL: Duration = Duration::from_secs(2);
 /// The poll interval while the node is Ready.
-const CALM: Duration = Duration::from_secs(10);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// An unchanged status is sent this often.
-const HEARTBEAT: Duration = Duration::from_secs(300);
-const RETRY: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The node object as this kubelet registers it.
 pub fn node_object(config: &KubeletConfig, machine: &Machine, status: NodeStatus) -> Node {
@@ -74,7 +74,7 @@ pub async fn register(client: &Client, config: &KubeletConfig, view: &View) -> N
                 tracing::warn!(%error, node = config.node_name, "failed to register node, will retry")
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -96,23 +96,23 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let (client, config) = (&context.client, &context.config);
     let (images, mut volumes) = (context.images.reported(), context.volumes.changes());
     let (mut pressures, mut in_use) = (context.pressures.subscribe(), context.csi.in_use());
-    let (mut devices, mut leaving) = (context.devices.changes(), context.leaving.subscribe());
-    let mut view = View { machine, free: Free::look(&config.data_dir), ..View::default() };
+    let (mut devices, mut shutdown) = (context.devices.changes(), context.shutdown.subscribe());
+    let mut view = View { machine, free: Free::measure(&config.data_dir), ..View::default() };
     let node = register(client, config, &view).await;
     let starting = "Starting kubelet.";
     context.recorder.node(&config.node_name, EventType::Normal, "Starting", starting);
     let uid = node.uid().unwrap_or_default();
     context.csi.on_node(&uid);
-    let (asked, settings) = (client.clone(), config.clone());
+    let (lease_client, settings) = (client.clone(), config.clone());
     let _renewing = context
         .tasks
-        .spawn("lease", move || lease::run(asked.clone(), settings.clone(), uid.clone()));
+        .spawn("lease", move || lease::run(lease_client.clone(), settings.clone(), uid.clone()));
     let mut changes = ListWatch::new(Api::all(client.clone()))
         .fields(&format!("metadata.name={}", config.node_name));
     view.pod_cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone());
     let mut reporter = Reporter {
         sent: None,
-        promised: None,
+        reported_free_bytes: None,
         sent_at: Instant::now(),
         revision: 0,
         known: node.status,
@@ -121,33 +121,33 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
         began: Instant::now(),
     };
     loop {
-        look(&context, &mut view).await;
+        refresh_view(&context, &mut view).await;
         view.images.clone_from(&images.borrow());
         view.pressures.clone_from(&pressures.borrow_and_update());
         view.volumes_in_use.clone_from(&in_use.borrow_and_update());
         view.devices = context.devices.counts();
-        view.is_leaving = *leaving.borrow_and_update() != Leaving::No;
+        view.is_shutting_down = *shutdown.borrow_and_update() != ShutdownState::Running;
         reporter.report(&context, &view).await;
-        let pause = reporter.pause(&view);
+        let delay = reporter.poll_interval(&view);
         tokio::select! {
             change = changes.next() => reporter.on_node(&context, change, &mut view),
-            Ok(()) = volumes.changed() => reporter.promised = None,
+            Ok(()) = volumes.changed() => reporter.reported_free_bytes = None,
             Ok(()) = pressures.changed() => {}
             Ok(()) = in_use.changed() => {}
             Ok(()) = devices.changed() => {}
-            Ok(()) = leaving.changed() => {}
-            () = tokio::time::sleep(pause) => {}
+            Ok(()) = shutdown.changed() => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
-async fn look(context: &Context, view: &mut View) {
+async fn refresh_view(context: &Context, view: &mut View) {
     let runtime = &context.runtime;
     if view.version.is_none() {
         view.version = runtime.version().await.ok();
     }
-    let answer = runtime.status().await.map_err(|error| error.to_string());
-    view.on_runtime(answer, Instant::now());
+    let response = runtime.status().await.map_err(|error| error.to_string());
+    view.on_runtime(response, Instant::now());
     // Not repeated after a success, so that upgrading a package does not make a working node NotReady.
     if view.prerequisites != Some(Ok(())) {
         let result = prerequisites::check(context).await;
@@ -166,22 +166,22 @@ async fn look(context: &Context, view: &mut View) {
         context.recorder.node(node, EventType::Warning, POD_START_STALLED, why);
     }
     view.start_stall = stall;
-    view.free = Free::look(&context.config.data_dir);
+    view.free = Free::measure(&context.config.data_dir);
     let volumes = context.volumes.clone();
     if let Ok(bytes) = tokio::task::spawn_blocking(move || volumes.free_bytes()).await {
-        view.promise = bytes;
+        view.volume_free_bytes = bytes;
     }
 }
 
 /// Whether the free volume capacity differs enough from the reported value to matter to the scheduler.
-fn matters(told: Option<u64>, bytes: u64, disk_size: u64) -> bool {
-    told.is_none_or(|told| told.abs_diff(bytes) > disk_size / 100)
+fn is_significant_change(reported: Option<u64>, bytes: u64, disk_size: u64) -> bool {
+    reported.is_none_or(|told| told.abs_diff(bytes) > disk_size / 100)
 }
 
 struct Reporter {
     sent: Option<NodeStatus>,
     /// The free volume capacity that was last reported.
-    promised: Option<u64>,
+    reported_free_bytes: Option<u64>,
     sent_at: Instant,
     /// The Node's revision after the last update.
     revision: u64,
@@ -203,16 +203,20 @@ impl Reporter {
         }
         let before = self.sent.as_ref().or(self.known.as_ref());
         let status = node_status(config, view, before, Timestamp::now());
-        let is_old_news = self.sent.as_ref().is_some_and(|sent| says_the_same(sent, &status));
-        let is_promise_old = !matters(self.promised, view.promise, view.free.disk_size);
+        let is_unchanged = self.sent.as_ref().is_some_and(|sent| is_equivalent(sent, &status));
+        let is_capacity_current = !is_significant_change(
+            self.reported_free_bytes,
+            view.volume_free_bytes,
+            view.free.disk_size,
+        );
         let changes = self.unreconciled.as_ref().map(|s| allocatable_changes(s, &view.devices));
         let changes = changes.unwrap_or_default();
-        let is_current = is_old_news && is_promise_old && changes.is_empty();
-        if is_current && self.sent_at.elapsed() < HEARTBEAT {
+        let is_current = is_unchanged && is_capacity_current && changes.is_empty();
+        if is_current && self.sent_at.elapsed() < HEARTBEAT_INTERVAL {
             return;
         }
         let api: Api<Node> = Api::all(client.clone());
-        let annotations = json!({(LOCAL_FREE): view.promise.to_string()});
+        let annotations = json!({(LOCAL_FREE): view.volume_free_bytes.to_string()});
         let mut patch = json!({"metadata": {"annotations": annotations}, "status": status});
         for (name, amount) in changes {
             patch["status"]["allocatable"][name] = json!(amount);
@@ -238,29 +242,29 @@ impl Reporter {
             Ok(node) => {
                 self.revision = revision(&node).unwrap_or(0);
                 (self.sent, self.unreconciled) = (Some(status), None);
-                context.csi.on_told(view.volumes_in_use.clone());
-                if view.is_leaving {
-                    context.leaving.send_replace(Leaving::Told);
+                context.csi.on_reported(view.volumes_in_use.clone());
+                if view.is_shutting_down {
+                    context.shutdown.send_replace(ShutdownState::Reported);
                 }
-                self.promised = Some(view.promise);
+                self.reported_free_bytes = Some(view.volume_free_bytes);
                 self.sent_at = Instant::now();
             }
             Err(kube::Error::Api(status)) if status.code == 404 => self.gone = true,
             Err(error) => {
                 tracing::warn!(%error, "failed to update node status, will retry");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    fn pause(&self, view: &View) -> Duration {
+    fn poll_interval(&self, view: &View) -> Duration {
         match not_ready(view) {
-            None if view.is_unanswered => WAITING,
-            None => CALM,
+            None if view.is_unresponsive => SLOW_POLL_INTERVAL,
+            None => READY_POLL_INTERVAL,
             // The check starts processes.
             Some(_) if view.prerequisites != Some(Ok(())) => PREREQUISITES_INTERVAL,
-            Some(_) if self.began.elapsed() < EAGER_FOR => EAGER,
-            Some(_) => WAITING,
+            Some(_) if self.began.elapsed() < FAST_POLL_DURATION => FAST_POLL_INTERVAL,
+            Some(_) => SLOW_POLL_INTERVAL,
         }
     }
 
@@ -314,9 +318,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scheduler_hears_of_more_than_a_hundredth_of_the_disk() {
-        assert!(matters(None, 500, 1000));
-        assert!(!matters(Some(500), 510, 1000) && !matters(Some(500), 490, 1000));
-        assert!(matters(Some(500), 511, 1000) && matters(Some(500), 489, 1000));
+    fn capacity_change_above_one_percent_of_the_disk_is_reported() {
+        assert!(is_significant_change(None, 500, 1000));
+        assert!(
+            !is_significant_change(Some(500), 510, 1000)
+                && !is_significant_change(Some(500), 490, 1000)
+        );
+        assert!(
+            is_significant_change(Some(500), 511, 1000)
+                && is_significant_change(Some(500), 489, 1000)
+        );
     }
 }

@@ -33,15 +33,15 @@ pub struct View {
     /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
     /// Bytes that can still be allocated to local volumes.
-    pub promise: u64,
+    pub volume_free_bytes: u64,
     /// The runtime's version, once it has responded.
     pub version: Option<Version>,
     /// The runtime's status, or why it cannot be queried.
     pub runtime: Option<Result<RuntimeStatus, String>>,
     /// When the runtime last responded.
-    pub answered: Option<Instant>,
+    pub last_response: Option<Instant>,
     /// The last status call to the runtime failed.
-    pub is_unanswered: bool,
+    pub is_unresponsive: bool,
     /// The result of checking the host's prerequisites; `None` before the first check.
     pub prerequisites: Option<Result<(), String>>,
     /// Why the pod network could not be set up.
@@ -49,7 +49,7 @@ pub struct View {
     /// Describes the stall while starts make no progress.
     pub start_stall: Option<String>,
     /// The node is shutting down.
-    pub is_leaving: bool,
+    pub is_shutting_down: bool,
     /// The node's pod CIDR.
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
@@ -62,14 +62,14 @@ pub struct View {
 
 impl View {
     /// Records the result of a status call to the runtime.
-    pub fn on_runtime(&mut self, answer: Result<RuntimeStatus, String>, now: Instant) {
-        self.is_unanswered = answer.is_err();
-        if answer.is_ok() {
-            self.answered = Some(now);
+    pub fn on_runtime(&mut self, response: Result<RuntimeStatus, String>, now: Instant) {
+        self.is_unresponsive = response.is_err();
+        if response.is_ok() {
+            self.last_response = Some(now);
         }
         let is_recent = |at| now.duration_since(at) < RUNTIME_GRACE;
-        if answer.is_ok() || !self.answered.is_some_and(is_recent) {
-            self.runtime = Some(answer);
+        if response.is_ok() || !self.last_response.is_some_and(is_recent) {
+            self.runtime = Some(response);
         }
     }
 }
@@ -120,7 +120,7 @@ pub fn allocatable_changes(
 }
 
 /// Whether two statuses are equal apart from their heartbeat times.
-pub fn says_the_same(one: &NodeStatus, other: &NodeStatus) -> bool {
+pub fn is_equivalent(one: &NodeStatus, other: &NodeStatus) -> bool {
     let timeless = |status: &NodeStatus| {
         let mut status = status.clone();
         for condition in status.conditions.iter_mut().flatten() {
@@ -229,7 +229,7 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
 
 /// Why pods can't run here; none if they can.
 pub fn not_ready(view: &View) -> Option<String> {
-    if view.is_leaving {
+    if view.is_shutting_down {
         return Some("node is shutting down".to_owned());
     }
     if let Some(Err(why)) = &view.prerequisites {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_needs_runtime_range_and_network() {
+    fn ready_requires_runtime_pod_cidr_and_network() {
         let full = ready_view();
         assert_eq!(not_ready(&full), None);
         let without = [
@@ -292,21 +292,21 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_may_be_away_for_a_while() {
+    fn node_stays_ready_during_a_short_runtime_outage() {
         let (mut view, start) = (ready_view(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         let refused = || Err("connection refused".to_owned());
-        let answer = view.runtime.take().unwrap();
+        let response = view.runtime.take().unwrap();
         view.on_runtime(refused(), at(0));
         assert!(not_ready(&view).is_some(), "the runtime has never responded");
-        view.on_runtime(answer.clone(), at(1));
+        view.on_runtime(response.clone(), at(1));
         view.on_runtime(refused(), at(30));
-        assert_eq!((not_ready(&view), view.is_unanswered), (None, true));
+        assert_eq!((not_ready(&view), view.is_unresponsive), (None, true));
         view.on_runtime(refused(), at(31));
         let why = "container runtime is down: connection refused";
         assert_eq!(not_ready(&view).as_deref(), Some(why));
-        view.on_runtime(answer, at(32));
-        assert_eq!((not_ready(&view), view.is_unanswered), (None, false));
+        view.on_runtime(response, at(32));
+        assert_eq!((not_ready(&view), view.is_unresponsive), (None, false));
         view.on_runtime(Ok(RuntimeStatus::default()), at(33));
         assert!(
             not_ready(&view).is_some(),
@@ -332,11 +332,11 @@ mod tests {
         let at = |second| Timestamp::from_second(second).unwrap();
         let first = node_status(&config, &view, None, at(1));
         let second = node_status(&config, &view, Some(&first), at(2));
-        assert!(says_the_same(&first, &second));
+        assert!(is_equivalent(&first, &second));
         let why = "nodefs.available: 100 MiB available, 1023 MiB required".to_owned();
         let full = View { pressures: [(Pressure::Disk, why)].into(), ..view };
         let third = node_status(&config, &full, Some(&second), at(3));
-        assert!(!says_the_same(&second, &third));
+        assert!(!is_equivalent(&second, &third));
         assert_eq!(condition(&third, "DiskPressure").last_transition_time, Some(Time(at(3))));
         assert_eq!(condition(&third, "Ready").last_transition_time, Some(Time(at(1))));
         let message = condition(&third, "DiskPressure").message.as_deref();

@@ -1,22 +1,22 @@
 //! Executes a plan's actions. Each is a separate future that yields an [`Outcome`]; none touches the worker's state.
 
-use super::env::{Place, environment};
-use super::inquiry::Pauses;
+use super::env::{Placement, environment};
+use super::inquiry::PollDelays;
 use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
 use super::sandbox::{host_ports, hosts_file, sandbox_config};
-use super::security::{Seccomp, see_processes_of, verify_non_root, with_image_user};
-use super::start::{self, Parts, container_config, log_path};
+use super::security::{Seccomp, join_pid_namespace, verify_non_root, with_image_user};
+use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
 use super::{demands, lifecycle, mounted, resize, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
-use crate::files::remove_dir_if_there;
+use crate::files::remove_dir_if_exists;
 use crate::metrics::time_cgroup;
 use crate::mounts::unmount_below;
-use crate::node::machine::most_tasks;
+use crate::node::machine::max_tasks;
 use crate::pod::containers::{Role, find_any};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
@@ -44,7 +44,7 @@ pub enum Outcome {
     SandboxRun(Result<Sandbox, String>),
     Started { container: String, result: Result<cri::Container, StartFailure> },
     Resized { done: Vec<(String, ResourceRequirements)>, result: Result<(), String> },
-    Looked { id: String, found: Option<cri::Container> },
+    Inspected { id: String, found: Option<cri::Container> },
     Removed(String),
     SandboxStopped { id: String, result: Result<(), String> },
     SandboxRemoved { id: String, result: Result<(), String> },
@@ -52,7 +52,7 @@ pub enum Outcome {
     Finalized(Result<(), String>),
     Released(Result<(), String>),
     Cleaned(Result<(), String>),
-    SandboxLooked { id: String, found: Option<Sandbox> },
+    SandboxInspected { id: String, found: Option<Sandbox> },
     Nothing,
 }
 
@@ -108,7 +108,7 @@ impl Job {
             Action::RemoveSandbox { id } => {
                 let result = self.context.runtime.remove_sandbox(&id).await;
                 let result = result.map_err(|e| e.to_string());
-                mend_if_failed(&id, &result).await;
+                repair_if_failed(&id, &result).await;
                 Outcome::SandboxRemoved { id, result }
             }
             Action::Report(status) => self.report(status).await,
@@ -123,7 +123,7 @@ impl Job {
         self.pod.uid().unwrap_or_default()
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> Placement {
         let mut place = self.context.place.clone();
         let host = self.pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
         place.pod_ips = match &self.sandbox {
@@ -154,7 +154,7 @@ impl Job {
             dir: &dir,
             place: &self.place(),
             objects: &self.context.objects,
-            kept: &self.context.volumes,
+            local: &self.context.volumes,
             csi: &self.context.csi,
         };
         let made = sources.prepare().await;
@@ -201,16 +201,16 @@ impl Job {
         let handler =
             context.objects.runtime_handler(&self.pod).await.map_err(|e| e.to_string())?;
         let demands = demands::of_pod(&self.pod);
-        let able = demands::verify(&demands, context.runtime.as_ref(), &handler).await?;
-        for message in demands::without_effect(&demands, &able) {
+        let capabilities = demands::verify(&demands, context.runtime.as_ref(), &handler).await?;
+        for message in demands::without_effect(&demands, &capabilities) {
             self.warn("FieldWithoutEffect", message);
         }
         let create = self.create_sandbox(attempt, &handler);
         let created = context.starts.sandboxes.run(&self.terminating, create).await;
         let Some(id) = created.transpose()? else { return Ok(None) };
         let sandbox = match context.own(&id, &uid) {
-            true => self.look_at_sandbox_end(&id).await,
-            false => self.look_at_sandbox(&id).await,
+            true => self.wait_for_sandbox_exit(&id).await,
+            false => self.inspect_sandbox(&id).await,
         };
         let sandbox = sandbox.ok_or_else(|| format!("sandbox {id} is gone"))?;
         self.write_hosts(&sandbox).map_err(|e| format!("failed to write hosts file: {e}"))?;
@@ -266,9 +266,10 @@ impl Job {
 
     /// Failing to set the default PID limit does not prevent the pod from running.
     async fn limit_pids(&self) -> std::io::Result<()> {
-        let limit = |most| self.change_cgroup(move |cgroups, pod| cgroups.limit_pids(pod, most));
-        match (self.context.config.pod_max_pids, most_tasks()) {
-            (Some(most @ 1..), _) => limit(most).await,
+        let limit =
+            |max_pids| self.change_cgroup(move |cgroups, pod| cgroups.limit_pids(pod, max_pids));
+        match (self.context.config.pod_max_pids, max_tasks()) {
+            (Some(configured @ 1..), _) => limit(configured).await,
             (None, Some(all)) => limit(all / 2).await.or(Ok(())),
             _ => Ok(()),
         }
@@ -311,7 +312,7 @@ impl Job {
             let message = format!("Failed to stop pod sandbox: {error}");
             self.warn("FailedKillPod", message);
         }
-        mend_if_failed(&id, &result).await;
+        repair_if_failed(&id, &result).await;
         Outcome::SandboxStopped { id, result }
     }
 
@@ -366,7 +367,7 @@ impl Job {
         let mut config = config.map_err(|message| fail("CreateContainerConfigError", message))?;
         let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
         if let Some((security, target)) = security.zip(target) {
-            see_processes_of(security, target);
+            join_pid_namespace(security, target);
         }
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let sandbox_config = sandbox_config(&self.pod, sandbox.attempt, &context.config, &resolv)
@@ -379,7 +380,7 @@ impl Job {
         }
         // The grace period of a terminating pod applies however long the hook would take.
         self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
-        let found = self.look(&id, spec).await;
+        let found = self.inspect(&id, spec).await;
         let mut container =
             found.ok_or_else(|| fail("RunContainerError", format!("container {id} is gone")))?;
         container.sandbox.clone_from(&sandbox.id);
@@ -404,16 +405,16 @@ impl Job {
         }
         let id = match context.runtime.create_container(sandbox, config, sandbox_config).await {
             Err(error) if error.is_unanswered() => {
-                self.find_made(&spec.name, attempt).await.ok_or(error)
+                self.find_created(&spec.name, attempt).await.ok_or(error)
             }
-            answered => answered,
+            result => result,
         };
         let id = id.map_err(|e| self.start_failed(spec, "CreateContainerError", e.message))?;
         context.own(&id, &self.uid());
         event("Created", format!("Container created: {}", spec.name));
-        if let Err(error) = self.start_made(&id, spec).await {
+        if let Err(error) = self.start_created(&id, spec).await {
             let mut failure = self.start_failed(spec, "RunContainerError", error.message);
-            failure.container = self.look(&id, spec).await.map(|mut container| {
+            failure.container = self.inspect(&id, spec).await.map(|mut container| {
                 container.sandbox = sandbox.to_owned();
                 if container.message.is_empty() {
                     container.message.clone_from(&failure.message);
@@ -428,16 +429,16 @@ impl Job {
     }
 
     /// Starts a created container. If the runtime does not respond, the container may be running anyway.
-    async fn start_made(&self, id: &str, spec: &Container) -> cri::Result<()> {
-        let mut pauses = Pauses::default();
+    async fn start_created(&self, id: &str, spec: &Container) -> cri::Result<()> {
+        let mut delays = PollDelays::default();
         loop {
             let started = self.context.runtime.start_container(id).await;
             let Err(error) = started else { return Ok(()) };
             if !error.is_unanswered() {
                 return Err(error);
             }
-            match self.look(id, spec).await.map(|container| container.state) {
-                Some(ContainerState::Created) => pauses.next().await,
+            match self.inspect(id, spec).await.map(|container| container.state) {
+                Some(ContainerState::Created) => delays.next().await,
                 Some(ContainerState::Running) => return Ok(()),
                 _ => return Err(error),
             }
@@ -455,10 +456,10 @@ impl Job {
         let context = &self.context;
         let list = self.list_of(&spec.name);
         let demands = demands::of_container(&self.pod, list, spec);
-        let able = demands::verify(&demands, context.runtime.as_ref(), handler).await?;
+        let capabilities = demands::verify(&demands, context.runtime.as_ref(), handler).await?;
         // Other containers were reported when the sandbox was created.
         if list == "ephemeralContainers" {
-            for message in demands::without_effect(&demands, &able) {
+            for message in demands::without_effect(&demands, &capabilities) {
                 self.warn("FieldWithoutEffect", message);
             }
         }
@@ -466,8 +467,8 @@ impl Job {
         let services = context.objects.services().await;
         let dir = context.config.pod_dir(&self.uid());
         let env = environment(&self.pod, spec, &place, &dir, &services, &context.objects).await?;
-        let recursive = able.runtime.recursive_read_only;
-        for volume in views::looked_into(&self.pod, spec) {
+        let recursive = capabilities.runtime.recursive_read_only;
+        for volume in views::volumes_with_sub_path(&self.pod, spec) {
             volumes::nfs::check(&volumes::source_path(&dir, volume)).await?;
         }
         let mut mounts = views::mounts(&self.pod, spec, attempt, &dir, &env)?;
@@ -475,7 +476,7 @@ impl Job {
             mount.recursive_read_only &= recursive;
         }
         let seccomp_root = context.config.data_dir.join("seccomp");
-        let mut config = container_config(Parts {
+        let mut config = container_config(ConfigInputs {
             pod: &self.pod,
             container: spec,
             attempt,
@@ -483,7 +484,7 @@ impl Job {
             env,
             mounts,
             devices: views::devices(&self.pod, spec, &dir)?,
-            mounted: mounted::told(spec, images, recursive),
+            mounted: mounted::mount_statuses(spec, images, recursive),
             node_memory: place.node_memory,
             seccomp: Seccomp { root: &seccomp_root, by_default: context.config.seccomp_default },
         });
@@ -491,7 +492,7 @@ impl Job {
         if let Some(security) = security
             && needs_image_user(&self.pod, spec)
         {
-            let found = context.images.look(image).await.map_err(|error| error.message)?;
+            let found = context.images.inspect(image).await.map_err(|error| error.message)?;
             let found = found.unwrap_or_default();
             verify_non_root(&self.pod, spec, &found)?;
             with_image_user(security, &found);
@@ -500,8 +501,8 @@ impl Job {
             config.annotations.insert(super::labels::ROUND.into(), self.round.to_string());
         }
         let runtime = context.runtime.as_ref();
-        context.devices.equip(&self.uid(), &spec.name, runtime, &mut config).await?;
-        context.dra.equip(&self.pod, spec, runtime, &mut config).await?;
+        context.devices.configure_container(&self.uid(), &spec.name, runtime, &mut config).await?;
+        context.dra.configure_container(&self.pod, spec, runtime, &mut config).await?;
         Ok(config)
     }
 
@@ -554,13 +555,15 @@ impl Job {
         let place = self.place();
         let ip = place.pod_ips.first().cloned().unwrap_or_default();
         let prober = &self.context.prober;
-        let ran = lifecycle::run(prober, hook, spec, id, &ip, lifecycle::LONGEST).await;
+        let ran =
+            lifecycle::run(prober, hook, spec, id, &ip, lifecycle::DEFAULT_HOOK_TIMEOUT).await;
         if let Err(error) = ran {
             let message = format!("PostStartHook failed: {error}");
             self.container_event(spec, EventType::Warning, "FailedPostStartHook", &message);
             let message = format!("FailedPostStartHook: Container {}", spec.name);
             self.container_event(spec, EventType::Normal, "Killing", &message);
-            self.end(id, spec, after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS)).await;
+            self.stop_until_exited(id, spec, after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS))
+                .await;
         }
     }
 
@@ -587,21 +590,26 @@ impl Job {
             }
             deadline = deadline.max(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS));
         }
-        let found = self.end(id, &spec, deadline).await;
-        Outcome::Looked { id: id.to_owned(), found }
+        let found = self.stop_until_exited(id, &spec, deadline).await;
+        Outcome::Inspected { id: id.to_owned(), found }
     }
 
     /// Stops a container, retrying until the runtime reports it exited. Returns `None` if it is gone.
-    async fn end(&self, id: &str, spec: &Container, deadline: Timestamp) -> Option<cri::Container> {
-        let mut pauses = Pauses::default();
+    async fn stop_until_exited(
+        &self,
+        id: &str,
+        spec: &Container,
+        deadline: Timestamp,
+    ) -> Option<cri::Container> {
+        let mut delays = PollDelays::default();
         let signal = lifecycle::stop_signal(spec).and_then(Result::ok);
         loop {
             let grace = i64::try_from(left(deadline).as_secs_f64().ceil() as u64).unwrap_or(0);
             if let Err(error) = self.context.runtime.stop_container(id, signal, grace).await {
                 tracing::warn!(%error, container = spec.name, "failed to stop container");
             }
-            match self.look(id, spec).await {
-                Some(found) if found.state != ContainerState::Exited => pauses.next().await,
+            match self.inspect(id, spec).await {
+                Some(found) if found.state != ContainerState::Exited => delays.next().await,
                 found => return found,
             }
         }
@@ -617,7 +625,7 @@ impl Job {
         let removed = self.context.runtime.remove_container(&id).await;
         if let Err(error) = &removed {
             tracing::warn!(%error, "failed to remove container");
-            pause_if_failed(&removed).await;
+            delay_if_failed(&removed).await;
             return Outcome::Nothing;
         }
         let log = self.log_of(container, attempt);
@@ -683,7 +691,7 @@ impl Job {
             self.warn("FailedUnprepareDynamicResources", message);
         }
         let result = result.and(unprepared);
-        pause_if_failed(&result).await;
+        delay_if_failed(&result).await;
         result
     }
 
@@ -716,15 +724,15 @@ pub async fn clean(
     context.probe_results.forget(&uid);
     release(&context, &uid).await?;
     context.dra.release(&uid).await?;
-    volumes::image::let_go(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
+    volumes::image::release(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
     let remove = move || -> Result<(), String> {
         let config = &context.config;
         volumes::remove(&config.pod_dir(&uid))
             .map_err(|e| format!("failed to remove volumes: {e}"))?;
-        context.volumes.take_back_devices()?;
+        context.volumes.detach_unused_devices()?;
         if let Some((namespace, name)) = name {
             let logs = config.log_dir(&namespace, &name, &uid);
-            remove_dir_if_there(&logs)
+            remove_dir_if_exists(&logs)
                 .map_err(|e| format!("failed to remove {}: {e}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);
@@ -735,7 +743,7 @@ pub async fn clean(
 }
 
 /// A failed action is planned again as soon as its outcome is known, so delay the outcome.
-async fn pause_if_failed<E>(result: &Result<(), E>) {
+async fn delay_if_failed<E>(result: &Result<(), E>) {
     if result.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -743,13 +751,13 @@ async fn pause_if_failed<E>(result: &Result<(), E>) {
 
 /// After a failure, removes corrupt CNI results, which would fail every further attempt to stop the sandbox, and delays
 /// the retry.
-async fn mend_if_failed(sandbox: &str, result: &Result<(), String>) {
+async fn repair_if_failed(sandbox: &str, result: &Result<(), String>) {
     if result.is_err()
-        && let Err(error) = cni_results::forget_torn(Path::new(cni_results::DIR), sandbox)
+        && let Err(error) = cni_results::remove_corrupt(Path::new(cni_results::DIR), sandbox)
     {
         tracing::warn!(%error, sandbox, "failed to remove a corrupt cached CNI result");
     }
-    pause_if_failed(result).await;
+    delay_if_failed(result).await;
 }
 
 fn left(deadline: Timestamp) -> Duration {

@@ -20,7 +20,7 @@ pub struct Rejection {
 
 /// The node's capacity for pods.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct NodeCapacity {
     /// CPU and memory.
     pub capacity: Amount,
     /// How many pods it may run.
@@ -54,19 +54,19 @@ pub fn check_support(pod: &Pod, unsafe_sysctls: &[sysctl::Pattern]) -> Result<()
 ///
 /// # Errors
 /// Names the insufficient resource, or reports a host port conflict.
-pub fn admit(pod: &Pod, others: &[Arc<Pod>], room: Room) -> Result<(), Rejection> {
+pub fn admit(pod: &Pod, others: &[Arc<Pod>], node: NodeCapacity) -> Result<(), Rejection> {
     let wanted = pod_requests(pod);
     let taken: Vec<Amount> = others.iter().map(|other| pod_requests(other)).collect();
     let used = |part: fn(&Amount) -> Option<i64>| taken.iter().filter_map(part).sum::<i64>();
     let (cpu, memory) = (|a: &Amount| a.cpu_milli, |a: &Amount| a.memory);
     for (name, requested, used, capacity) in [
-        ("pods", 1, others.len() as i64, room.pods as i64),
-        ("cpu", cpu(&wanted).unwrap_or(0), used(cpu), cpu(&room.capacity).unwrap_or(i64::MAX)),
+        ("pods", 1, others.len() as i64, node.pods as i64),
+        ("cpu", cpu(&wanted).unwrap_or(0), used(cpu), cpu(&node.capacity).unwrap_or(i64::MAX)),
         (
             "memory",
             memory(&wanted).unwrap_or(0),
             used(memory),
-            memory(&room.capacity).unwrap_or(i64::MAX),
+            memory(&node.capacity).unwrap_or(i64::MAX),
         ),
     ] {
         if requested > 0 && requested > capacity.saturating_sub(used) {
@@ -103,11 +103,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_needs_room_and_ports() {
+    fn admission_requires_capacity_and_free_host_ports() {
         let capacity = Amount { cpu_milli: Some(1000), memory: Some(1 << 30) };
-        let room = Room { capacity, pods: 2 };
+        let node = NodeCapacity { capacity, pods: 2 };
         let first = [pod("600m", port(8080, "127.0.0.1"))];
-        let verdict = |others: &[Arc<Pod>], new: Arc<Pod>| match admit(&new, others, room) {
+        let verdict = |others: &[Arc<Pod>], new: Arc<Pod>| match admit(&new, others, node) {
             Ok(()) => "ok".to_owned(),
             Err(rejection) => rejection.reason,
         };
@@ -119,7 +119,7 @@ mod tests {
             verdict(&[pod("0", json!([])), pod("0", json!([]))], pod("0", json!([]))),
             "OutOfpods"
         );
-        let why = admit(&pod("500m", json!([])), &first, room).unwrap_err().message;
+        let why = admit(&pod("500m", json!([])), &first, node).unwrap_err().message;
         assert_eq!(
             why,
             "Node didn't have enough resource: cpu, requested: 500, used: 600, capacity: 1000"

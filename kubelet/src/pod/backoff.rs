@@ -3,15 +3,15 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-const FIRST_SECONDS: i64 = 10;
-const MOST_SECONDS: i64 = 300;
-const HEALTHY_SECONDS: i64 = 600;
+const INITIAL_DELAY_SECONDS: i64 = 10;
+const MAX_DELAY_SECONDS: i64 = 300;
+const RESET_AFTER_SECONDS: i64 = 600;
 
 /// The restarts of one container so far, and when the next one is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackOff {
     /// Exits since the back-off was last reset.
-    pub ends: u32,
+    pub exits: u32,
     /// Seconds that the container waits after its last exit.
     pub delay_seconds: i64,
     /// The next start is not before this.
@@ -21,16 +21,16 @@ pub struct BackOff {
 impl BackOff {
     /// The back-off after another exit of a container that ran for `ran_seconds`.
     pub fn after(previous: Option<BackOff>, ended: Timestamp, ran_seconds: i64) -> BackOff {
-        let before = previous.filter(|_| ran_seconds < HEALTHY_SECONDS).map_or(0, |b| b.ends);
+        let before = previous.filter(|_| ran_seconds < RESET_AFTER_SECONDS).map_or(0, |b| b.exits);
         Self::nth(before.saturating_add(1), ended)
     }
 
     /// The back-off after the given number of exits.
-    pub fn nth(ends: u32, ended: Timestamp) -> BackOff {
-        let delay_seconds = delay(ends);
+    pub fn nth(exits: u32, ended: Timestamp) -> BackOff {
+        let delay_seconds = delay(exits);
         let due =
             ended.checked_add(SignedDuration::from_secs(delay_seconds)).unwrap_or(Timestamp::MAX);
-        BackOff { ends, delay_seconds, due }
+        BackOff { exits: exits, delay_seconds, due }
     }
 }
 
@@ -38,7 +38,7 @@ impl BackOff {
 pub fn delay(n: u32) -> i64 {
     match n {
         0 | 1 => 0,
-        n => FIRST_SECONDS.saturating_mul(1 << (n - 2).min(8)).min(MOST_SECONDS),
+        n => INITIAL_DELAY_SECONDS.saturating_mul(1 << (n - 2).min(8)).min(MAX_DELAY_SECONDS),
     }
 }
 
@@ -54,10 +54,10 @@ mod tests {
     }
 
     #[test]
-    fn ten_minutes_of_health_forgive() {
+    fn back_off_resets_after_ten_minutes_of_running() {
         let at = Timestamp::from_second(1_000).unwrap();
         let fifth = BackOff::nth(5, at);
-        assert_eq!(BackOff::after(Some(fifth), at, 599).ends, 6);
+        assert_eq!(BackOff::after(Some(fifth), at, 599).exits, 6);
         assert_eq!(BackOff::after(Some(fifth), at, 600), BackOff::nth(1, at));
         assert_eq!(BackOff::after(None, at, 1).due, at);
     }

@@ -41,7 +41,7 @@ pub struct Demand {
 
 /// The features that a node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Abilities {
+pub struct NodeFeatures {
     /// The runtime's features.
     pub runtime: Features,
     /// The kernel has SELinux switched on.
@@ -50,9 +50,9 @@ pub struct Abilities {
     pub apparmor: bool,
 }
 
-impl Abilities {
+impl NodeFeatures {
     /// Detects this node's features for one runtime handler.
-    async fn look(runtime: &dyn Runtime, handler: &str) -> Result<Self, String> {
+    async fn detect(runtime: &dyn Runtime, handler: &str) -> Result<Self, String> {
         let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
         Ok(Self {
             runtime: runtime.features(handler).await.map_err(|error| error.message)?,
@@ -92,20 +92,20 @@ pub async fn verify(
     demands: &[Demand],
     runtime: &dyn Runtime,
     handler: &str,
-) -> Result<Abilities, String> {
+) -> Result<NodeFeatures, String> {
     if demands.is_empty() {
-        return Ok(Abilities::default());
+        return Ok(NodeFeatures::default());
     }
-    let abilities = Abilities::look(runtime, handler).await?;
-    match unmet(demands, &abilities) {
-        Some(refusal) => Err(refusal),
-        None => Ok(abilities),
+    let features = NodeFeatures::detect(runtime, handler).await?;
+    match unmet(demands, &features) {
+        Some(message) => Err(message),
+        None => Ok(features),
     }
 }
 
 /// Names the fields that change nothing on this node.
-pub fn without_effect(demands: &[Demand], abilities: &Abilities) -> Vec<String> {
-    if abilities.selinux && abilities.runtime.selinux {
+pub fn without_effect(demands: &[Demand], features: &NodeFeatures) -> Vec<String> {
+    if features.selinux && features.runtime.selinux {
         return Vec::new();
     }
     let labels = demands.iter().filter(|demand| demand.need == Need::SeLinux);
@@ -115,19 +115,19 @@ pub fn without_effect(demands: &[Demand], abilities: &Abilities) -> Vec<String> 
     labels.map(message).collect()
 }
 
-fn unmet(demands: &[Demand], abilities: &Abilities) -> Option<String> {
+fn unmet(demands: &[Demand], features: &NodeFeatures) -> Option<String> {
     demands.iter().find_map(|Demand { field, need }| {
-        abilities.lacks(*need).map(|why| format!("{field} cannot be applied: {why}"))
+        features.lacks(*need).map(|why| format!("{field} cannot be applied: {why}"))
     })
 }
 
 /// Collects demands.
 #[derive(Default)]
-struct Found(Vec<Demand>);
+struct Collector(Vec<Demand>);
 
-impl Found {
-    fn note(&mut self, is_asked: bool, field: String, need: Need) {
-        if is_asked {
+impl Collector {
+    fn add_if(&mut self, is_set: bool, field: String, need: Need) {
+        if is_set {
             self.0.push(Demand { field, need });
         }
     }
@@ -136,7 +136,7 @@ impl Found {
 /// The demands of a pod, including those of its init and regular containers.
 pub fn of_pod(pod: &Pod) -> Vec<Demand> {
     let Some(spec) = &pod.spec else { return Vec::new() };
-    let mut found = Found::default();
+    let mut found = Collector::default();
     of_spec(spec, &mut found);
     let main = spec.containers.iter().map(|container| ("containers", container));
     let init = spec.init_containers.iter().flatten().map(|container| ("initContainers", container));
@@ -146,9 +146,9 @@ pub fn of_pod(pod: &Pod) -> Vec<Demand> {
     found.0
 }
 
-fn of_spec(spec: &PodSpec, found: &mut Found) {
-    let mut never = |is_asked, field: &str, why| {
-        found.note(is_asked, format!("spec.{field}"), Need::Never(why));
+fn of_spec(spec: &PodSpec, found: &mut Collector) {
+    let mut never = |is_set, field: &str, why| {
+        found.add_if(is_set, format!("spec.{field}"), Need::Never(why));
     };
     // Admission rejects such a pod; this covers one that an earlier release accepted.
     let os = spec.os.as_ref().is_some_and(|os| os.name != "linux");
@@ -160,37 +160,37 @@ fn of_spec(spec: &PodSpec, found: &mut Found) {
     let Some(security) = &spec.security_context else { return };
     let field = |name: &str| format!("spec.securityContext.{name}");
     let strict = security.supplemental_groups_policy.as_deref() == Some("Strict");
-    found.note(strict, field("supplementalGroupsPolicy"), Need::StrictGroups);
+    found.add_if(strict, field("supplementalGroupsPolicy"), Need::StrictGroups);
     let selinux = security.se_linux_options.is_some();
-    found.note(selinux, field("seLinuxOptions"), Need::SeLinux);
+    found.add_if(selinux, field("seLinuxOptions"), Need::SeLinux);
     let apparmor = security.app_armor_profile.as_ref().is_some_and(is_profile);
-    found.note(apparmor, field("appArmorProfile"), Need::AppArmor);
+    found.add_if(apparmor, field("appArmorProfile"), Need::AppArmor);
 }
 
 /// The demands of a container; `list` is the field of the pod's spec that lists it.
 pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand> {
-    let mut found = Found::default();
+    let mut found = Collector::default();
     let field = |name: &str| format!("spec.{list}{{{}}}.{name}", container.name);
     let signal = lifecycle::stop_signal(container).is_some_and(|name| name.is_err());
-    found.note(signal, field("lifecycle.stopSignal"), Need::Never("Linux has no such signal"));
+    found.add_if(signal, field("lifecycle.stopSignal"), Need::Never("Linux has no such signal"));
     for mount in container.volume_mounts.iter().flatten() {
         if let Some(need) = read_only(mount) {
-            found.note(true, field("volumeMounts.recursiveReadOnly"), need);
+            found.add_if(true, field("volumeMounts.recursiveReadOnly"), need);
         }
     }
     let annotation = format!("metadata.annotations[{APPARMOR_ANNOTATION}{}]", container.name);
     match annotated_apparmor(pod, container) {
-        Some(Ok(profile)) => found.note(is_profile(&profile), annotation, Need::AppArmor),
-        Some(Err(why)) => found.note(true, annotation, Need::Never(why)),
+        Some(Ok(profile)) => found.add_if(is_profile(&profile), annotation, Need::AppArmor),
+        Some(Err(why)) => found.add_if(true, annotation, Need::Never(why)),
         None => {}
     }
     let Some(security) = &container.security_context else { return found.0 };
     // Nothing confines a privileged container.
     let confined = security.privileged != Some(true);
     let selinux = security.se_linux_options.is_some();
-    found.note(selinux && confined, field("securityContext.seLinuxOptions"), Need::SeLinux);
+    found.add_if(selinux && confined, field("securityContext.seLinuxOptions"), Need::SeLinux);
     let apparmor = security.app_armor_profile.as_ref().is_some_and(is_profile);
-    found.note(apparmor && confined, field("securityContext.appArmorProfile"), Need::AppArmor);
+    found.add_if(apparmor && confined, field("securityContext.appArmorProfile"), Need::AppArmor);
     found.0
 }
 
@@ -211,9 +211,9 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn refusal(spec: Value, abilities: &Abilities) -> Option<String> {
+    fn rejection(spec: Value, features: &NodeFeatures) -> Option<String> {
         let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
-        unmet(&of_pod(&pod), abilities)
+        unmet(&of_pod(&pod), features)
     }
 
     fn with(field: &str, value: Value) -> Value {
@@ -232,11 +232,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_carried_out_is_refused_by_name() {
-        let weak = Abilities::default();
+    fn unsupported_fields_are_rejected_by_name() {
+        let weak = NodeFeatures::default();
         let runtime =
             Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
-        let strong = Abilities { runtime, selinux: true, apparmor: true };
+        let strong = NodeFeatures { runtime, selinux: true, apparmor: true };
         let profile = json!({"type": "RuntimeDefault"});
         // The field, its value, and whether a node with all features supports it.
         let cases = [
@@ -250,15 +250,18 @@ mod tests {
         ];
         for (field, value, possible) in cases {
             let spec = with(field, value);
-            let told = refusal(spec.clone(), &weak).unwrap_or_default();
+            let message = rejection(spec.clone(), &weak).unwrap_or_default();
             let name = field.rsplit('.').next().unwrap();
-            assert!(told.contains(name) && told.contains("cannot be applied"), "{field}: {told}");
-            assert_eq!(refusal(spec, &strong).is_none(), possible, "{field}");
+            assert!(
+                message.contains(name) && message.contains("cannot be applied"),
+                "{field}: {message}"
+            );
+            assert_eq!(rejection(spec, &strong).is_none(), possible, "{field}");
         }
     }
 
     #[test]
-    fn what_every_node_does_is_no_demand() {
+    fn universally_supported_values_create_no_demand() {
         let plain = [
             ("hostUsers", json!(true)),
             ("os", json!({"name": "linux"})),
@@ -277,19 +280,19 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_for_nodes_that_know_them() {
+    fn selinux_labels_are_required_only_on_selinux_nodes() {
         let level = json!({"level": "s0:c0,c1"});
         for field in
             ["securityContext.seLinuxOptions", "containers.0.securityContext.seLinuxOptions"]
         {
             let pod = serde_json::from_value(json!({"spec": with(field, level.clone())})).unwrap();
             let demands = of_pod(&pod);
-            let mut node = Abilities::default();
+            let mut node = NodeFeatures::default();
             assert_eq!(unmet(&demands, &node), None, "{field}");
-            let told = without_effect(&demands, &node);
+            let warnings = without_effect(&demands, &node);
             assert!(
-                told.len() == 1 && told[0].contains("seLinuxOptions has no effect"),
-                "{told:?}"
+                warnings.len() == 1 && warnings[0].contains("seLinuxOptions has no effect"),
+                "{warnings:?}"
             );
             node.selinux = true;
             assert!(unmet(&demands, &node).is_some_and(|why| why.contains("seLinuxOptions")));
@@ -305,7 +308,7 @@ mod tests {
             let metadata = json!({"annotations": {(format!("{APPARMOR_ANNOTATION}a")): value}});
             let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "a"}]}});
             let demands = of_pod(&serde_json::from_value(pod).unwrap());
-            unmet(&demands, &Abilities { apparmor, ..Abilities::default() }).is_none()
+            unmet(&demands, &NodeFeatures { apparmor, ..NodeFeatures::default() }).is_none()
         };
         let values = ["unconfined", "runtime/default", "localhost/mine", "mine"];
         assert_eq!(values.map(|value| runs(value, false)), [true, false, false, false]);
@@ -313,10 +316,10 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_may_do_without_recursion_if_it_says_so() {
+    fn recursive_read_only_is_optional_with_if_possible() {
         let mount = |value: &str| {
             let mounts = json!([{"name": "v", "mountPath": "/v", "recursiveReadOnly": value}]);
-            refusal(with("containers.0.volumeMounts", mounts), &Abilities::default())
+            rejection(with("containers.0.volumeMounts", mounts), &NodeFeatures::default())
         };
         assert!(mount("Enabled").unwrap().contains("recursiveReadOnly"));
         assert_eq!([mount("IfPossible"), mount("Disabled")], [None, None]);

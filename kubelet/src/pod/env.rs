@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::env_file;
-use super::resources::{limits, milli, of_whole, requests, whole};
+use super::resources::{limits, milli, pod_level, requests, whole};
 
 /// Variables in the order of the spec; a later one of a name replaces an earlier one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Env {
 
 /// The node and pod facts that the downward API exposes when a container starts.
 #[derive(Debug, Clone, Default)]
-pub struct Place {
+pub struct Placement {
     /// Name of the node.
     pub node: String,
     /// Addresses of the node.
@@ -58,7 +58,7 @@ pub struct Place {
 pub async fn environment(
     pod: &Pod,
     container: &Container,
-    place: &Place,
+    place: &Placement,
     pod_dir: &Path,
     services: &[Service],
     objects: &Objects,
@@ -133,7 +133,7 @@ async fn value_from(
     pod: &Pod,
     container: &Container,
     source: &EnvVarSource,
-    place: &Place,
+    place: &Placement,
     objects: &Objects,
 ) -> Result<Option<String>, String> {
     let namespace = pod.namespace().unwrap_or_default();
@@ -187,7 +187,7 @@ fn key_value(
 pub fn field_value(
     pod: &Pod,
     field: &ObjectFieldSelector,
-    place: &Place,
+    place: &Placement,
 ) -> Result<String, String> {
     let spec = pod.spec.as_ref();
     let first = |list: &[String]| list.first().cloned().unwrap_or_default();
@@ -230,7 +230,7 @@ pub fn resource_value(
     other: Option<&str>,
     resource: &str,
     divisor: Option<&str>,
-    place: &Place,
+    place: &Placement,
 ) -> Result<String, String> {
     let container = match other.filter(|name| !name.is_empty()) {
         None => container,
@@ -238,7 +238,7 @@ pub fn resource_value(
             .map(|(found, _)| found)
             .ok_or_else(|| format!("container {name} not found"))?,
     };
-    let (own, request, (_, of_pod)) = (limits(container), requests(container), of_whole(pod));
+    let (own, request, (_, of_pod)) = (limits(container), requests(container), pod_level(pod));
     let cpu_limit = own.cpu_milli.or(of_pod.cpu_milli).unwrap_or(place.node_cpu_milli);
     let memory_limit = own.memory.or(of_pod.memory).unwrap_or(place.node_memory);
     let divisor = divisor.filter(|d| *d != "0" && !d.is_empty()).unwrap_or("1");
@@ -357,7 +357,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn expansion() {
+    fn variable_references_are_expanded() {
         let env = Env(vec![("A".into(), "1".into()), ("B".into(), "$(A)".into())]);
         let cases = [
             ("$(A)", "1"),
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn services_of_the_namespace_and_the_api() {
+    fn service_links_cover_the_namespace_and_the_api_server() {
         let service = |namespace: &str, name: &str| -> Service {
             serde_json::from_value(json!({
                 "metadata": {"namespace": namespace, "name": name},
@@ -398,7 +398,8 @@ mod tests {
     fn a_container_without_limits_has_those_of_its_pod() {
         let spec = json!({"resources": {"limits": {"memory": "64Mi"}}, "containers": []});
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
-        let place = Place { node_cpu_milli: 2000, node_memory: 1 << 30, ..Place::default() };
+        let place =
+            Placement { node_cpu_milli: 2000, node_memory: 1 << 30, ..Placement::default() };
         let value = |name| resource_value(&pod, &Container::default(), None, name, None, &place);
         assert_eq!(
             [value("limits.memory"), value("limits.cpu")],
@@ -407,14 +408,14 @@ mod tests {
     }
 
     #[test]
-    fn fields_and_resources() {
+    fn downward_api_resolves_fields_and_resources() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "labels": {"a/b": "c"}},
             "spec": {"containers": [
                 {"name": "x", "resources": {"limits": {"cpu": "250m", "memory": "1Mi", "ephemeral-storage": "2Gi"}}}]}
         }))
         .unwrap();
-        let place = Place { pod_ips: vec!["10.0.0.1".into()], ..Place::default() };
+        let place = Placement { pod_ips: vec!["10.0.0.1".into()], ..Placement::default() };
         let field = |path: &str| {
             let field = ObjectFieldSelector { field_path: path.into(), api_version: None };
             field_value(&pod, &field, &place)

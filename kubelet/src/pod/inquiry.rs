@@ -10,37 +10,37 @@ use k8s_openapi::api::core::v1::Container;
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use std::time::Duration;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(8);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_DELAY: Duration = Duration::from_millis(8);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// Delays between polls, each a quarter longer than the last, so that detection latency is proportional to the time
 /// already waited.
-pub struct Pauses(Duration);
+pub struct PollDelays(Duration);
 
-impl Default for Pauses {
+impl Default for PollDelays {
     fn default() -> Self {
-        Self(FIRST_PAUSE)
+        Self(INITIAL_DELAY)
     }
 }
 
-impl Pauses {
+impl PollDelays {
     /// Sleeps for the current delay and increases it.
     pub async fn next(&mut self) {
         tokio::time::sleep(self.0).await;
-        self.0 = (self.0 * 5 / 4).min(LONGEST_PAUSE);
+        self.0 = (self.0 * 5 / 4).min(MAX_DELAY);
     }
 }
 
 /// Retries until the runtime responds. Returns `None` for NotFound.
-async fn ask_until_answered<T, F>(mut question: impl FnMut() -> F) -> Option<T>
+async fn retry_until_response<T, F>(mut query: impl FnMut() -> F) -> Option<T>
 where
     F: Future<Output = cri::Result<T>>,
 {
-    let mut pauses = Pauses::default();
+    let mut delays = PollDelays::default();
     let mut last = None;
     loop {
-        match question().await {
-            Ok(answer) => return Some(answer),
+        match query().await {
+            Ok(response) => return Some(response),
             Err(error) if error.is_not_found() => return None,
             Err(error) if last.as_ref() == Some(&error) => {}
             Err(error) => {
@@ -48,54 +48,59 @@ where
                 last = Some(error);
             }
         }
-        pauses.next().await;
+        delays.next().await;
     }
 }
 
 impl Job {
     /// A container's status, with its termination message if it has exited; `None` if it is gone.
-    pub async fn look(&self, id: &str, spec: &Container) -> Option<cri::Container> {
+    pub async fn inspect(&self, id: &str, spec: &Container) -> Option<cri::Container> {
         let mut container =
-            ask_until_answered(|| self.context.runtime.container_status(id)).await?;
+            retry_until_response(|| self.context.runtime.container_status(id)).await?;
         if container.state == ContainerState::Exited && container.message.is_empty() {
             let log = self.log_of(&spec.name, container.attempt);
             let dir = self.context.config.pod_dir(&self.uid());
-            container.message =
-                start::last_word(spec, &dir, container.attempt, container.exit_code, &log);
+            container.message = start::termination_message(
+                spec,
+                &dir,
+                container.attempt,
+                container.exit_code,
+                &log,
+            );
         }
         Some(container)
     }
 
     /// Waits until the runtime reports a container as no longer running, which lags behind the exit of its process.
-    pub async fn look_at_end(&self, id: &str, spec: &Container) -> Option<cri::Container> {
-        let mut pauses = Pauses::default();
+    pub async fn wait_for_exit(&self, id: &str, spec: &Container) -> Option<cri::Container> {
+        let mut delays = PollDelays::default();
         loop {
-            match self.look(id, spec).await {
-                Some(found) if found.state == ContainerState::Running => pauses.next().await,
+            match self.inspect(id, spec).await {
+                Some(found) if found.state == ContainerState::Running => delays.next().await,
                 found => return found,
             }
         }
     }
 
     /// A sandbox's status; `None` if it is gone.
-    pub async fn look_at_sandbox(&self, id: &str) -> Option<Sandbox> {
-        ask_until_answered(|| self.context.runtime.sandbox_status(id)).await
+    pub async fn inspect_sandbox(&self, id: &str) -> Option<Sandbox> {
+        retry_until_response(|| self.context.runtime.sandbox_status(id)).await
     }
 
     /// Waits until the runtime reports a sandbox as not ready; `None` if it is gone.
-    pub async fn look_at_sandbox_end(&self, id: &str) -> Option<Sandbox> {
-        let mut pauses = Pauses::default();
+    pub async fn wait_for_sandbox_exit(&self, id: &str) -> Option<Sandbox> {
+        let mut delays = PollDelays::default();
         loop {
-            match self.look_at_sandbox(id).await {
-                Some(sandbox) if sandbox.ready => pauses.next().await,
+            match self.inspect_sandbox(id).await {
+                Some(sandbox) if sandbox.ready => delays.next().await,
                 found => return found,
             }
         }
     }
 
     /// The ID of a container that a call without a response may have created.
-    pub async fn find_made(&self, name: &str, attempt: u32) -> Option<String> {
-        let all = ask_until_answered(|| self.context.runtime.list_containers()).await?;
+    pub async fn find_created(&self, name: &str, attempt: u32) -> Option<String> {
+        let all = retry_until_response(|| self.context.runtime.list_containers()).await?;
         let uid = self.uid();
         let is_it = |c: &cri::Container| {
             c.attempt == attempt

@@ -1,8 +1,8 @@
 //! Container lifecycle: the postStart and preStop hooks, and the stop signal.
 
-use super::inquiry::Pauses;
+use super::inquiry::PollDelays;
 use super::prober::Prober;
-use super::probes::{Check, Failure, ask, http_check};
+use super::probes::{Check, Failure, http_check, run_check};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const REAL_TIME: std::ops::RangeInclusive<u32> = 34..=64;
 
 /// The timeout of a hook that has no other time limit.
-pub const LONGEST: Duration = Duration::from_secs(3600);
+pub const DEFAULT_HOOK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Runs a hook to completion or until `limit`. Delivery is at least once: if it is unknown whether a command ran, it
 /// runs again when the runtime is back.
@@ -39,12 +39,12 @@ pub async fn run(
         }
         (None, None) => return Ok(()),
     };
-    let (began, mut pauses) = (Instant::now(), Pauses::default());
+    let (began, mut delays) = (Instant::now(), PollDelays::default());
     loop {
         let left = limit.saturating_sub(began.elapsed());
-        match ask(prober, &check, container_id, left).await {
+        match run_check(prober, &check, container_id, left).await {
             Ok(_) => return Ok(()),
-            Err(Failure::Unanswered(_)) if !left.is_zero() => pauses.next().await,
+            Err(Failure::Unanswered(_)) if !left.is_zero() => delays.next().await,
             Err(failure) => return Err(failure.text().to_owned()),
         }
     }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_by_name() {
+    fn stop_signal_names_are_parsed() {
         let number = |name: &str| {
             let lifecycle = serde_json::json!({"name": "a", "lifecycle": {"stopSignal": name}});
             stop_signal(&serde_json::from_value(lifecycle).unwrap()).unwrap().ok()

@@ -35,13 +35,13 @@ pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a 
 
 /// The `volumeMounts` of a container's status. `images` has the references of its image volumes; `can_recurse` is
 /// whether this node supports recursive read-only mounts.
-pub fn told(
+pub fn mount_statuses(
     container: &Container,
     images: &BTreeMap<String, String>,
     can_recurse: bool,
 ) -> Vec<VolumeMountStatus> {
     let mounts = container.volume_mounts.iter().flatten();
-    let told = |mount: &VolumeMount| {
+    let to_status = |mount: &VolumeMount| {
         let is_recursive = match mount.recursive_read_only.as_deref() {
             Some("Enabled") => true,
             Some("IfPossible") => can_recurse,
@@ -60,7 +60,7 @@ pub fn told(
             volume_status: image,
         }
     };
-    mounts.map(told).collect()
+    mounts.map(to_status).collect()
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_tells_what_the_node_has_made_of_the_spec() {
+    fn mount_statuses_report_image_refs_and_recursive_read_only() {
         let mount = |name: &str, more: serde_json::Value| {
             let mut mount = json!({"name": name, "mountPath": format!("/{name}")});
             mount.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -92,13 +92,13 @@ mod tests {
             mount("tools", json!({"readOnly": true})),
             mount("tree", json!({"readOnly": true, "recursiveReadOnly": "IfPossible"}))]}));
         let images = BTreeMap::from([("tools".to_owned(), "a/b@sha256:12".to_owned())]);
-        let told = told(&container.unwrap(), &images, true);
+        let statuses = mount_statuses(&container.unwrap(), &images, true);
         let image = json!({"image": {"imageRef": "a/b@sha256:12"}});
-        let recursive = |told: &str| json!({"readOnly": true, "recursiveReadOnly": told});
+        let recursive = |mode: &str| json!({"readOnly": true, "recursiveReadOnly": mode});
         let mut tools = mount("tools", recursive("Disabled"));
         tools["volumeStatus"] = image;
         let expected =
             json!([mount("data", json!({})), tools, mount("tree", recursive("Enabled"))]);
-        assert_eq!(serde_json::to_value(told).unwrap(), expected);
+        assert_eq!(serde_json::to_value(statuses).unwrap(), expected);
     }
 }

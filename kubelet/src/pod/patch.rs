@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::json;
 
 /// Status fields that must be nulled when they are no longer set.
-const MAY_BE_GONE: [&str; 6] =
+const REMOVABLE_FIELDS: [&str; 6] =
     ["reason", "message", "podIP", "podIPs", "initContainerStatuses", "ephemeralContainerStatuses"];
 
 /// The strategic merge patch from the stored status to `status`. Conditions merge by type, so other writers' conditions
@@ -34,7 +34,7 @@ pub fn status_patch(
             list.iter_mut().for_each(without_old_reason);
             list.extend(over.map(|gone| json!({"$patch": "delete", "type": gone})));
         }
-        for gone in MAY_BE_GONE {
+        for gone in REMOVABLE_FIELDS {
             if old.contains_key(gone) && !new.contains_key(gone) {
                 new.insert(gone.to_owned(), serde_json::Value::Null);
             }
@@ -58,7 +58,7 @@ mod tests {
     use k8s_openapi::api::core::v1::{PodCondition, PodIP};
 
     #[test]
-    fn what_is_gone_is_nulled_and_addresses_are_replaced() {
+    fn removed_fields_are_nulled_and_pod_ips_are_replaced() {
         let ip = |ip: &str| Some(vec![PodIP { ip: ip.into() }]);
         let before =
             PodStatus { reason: Some("X".into()), pod_ips: ip("1.1.1.1"), ..PodStatus::default() };

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 /// A pod that starts within this time is reported as Running in its first status update; a slower one is first shown as
 /// being created. It is half of the delay that a person notices.
-const QUIET_START_MS: i64 = 300;
+const FIRST_REPORT_DELAY_MS: i64 = 300;
 
 /// The minimum time between a status update and one that only reverts another writer's change, so that two conflicting
 /// writers do not loop at full speed.
-const CORRECTION_SECONDS: i64 = 1;
+const CORRECTION_DELAY_SECONDS: i64 = 1;
 
 /// An action to execute. At most one action per key is in flight.
 #[derive(Debug, Clone, PartialEq)]
@@ -143,7 +143,7 @@ struct Draft<'a> {
 pub fn plan(state: &State, node: &status::Node, now: Timestamp) -> Plan {
     let mut draft = Draft { state, now, actions: Vec::new(), next: None };
     match state.ending {
-        Some(_) => draft.end(),
+        Some(_) => draft.terminate(),
         None if status::is_terminal(state) => draft.settle(),
         None => draft.run(),
     }
@@ -395,15 +395,15 @@ impl Draft<'_> {
             let message = format!("Container {name} definition changed, will be restarted");
             return Some((container, self.grace(), message));
         }
-        if self.state.is_behind(container) && self.restarts_for_resize(spec, container) {
+        if self.state.needs_resize(container) && self.restarts_for_resize(spec, container) {
             let message = format!("Container {name} resize requires restart");
             return Some((container, self.grace(), message));
         }
         let probed = self.state.probes.get(name).filter(|p| p.id == container.id)?;
         let kind = probed.unhealthy?;
         let own_grace = kind.of(spec).and_then(|p| p.termination_grace_period_seconds);
-        let word = kind.word().to_lowercase();
-        let after = if kind == Kind::Startup { "startup" } else { word.as_str() };
+        let probe_type = kind.name().to_lowercase();
+        let after = if kind == Kind::Startup { "startup" } else { probe_type.as_str() };
         let message = format!("Container {name} failed {after} probe, will be restarted");
         Some((container, own_grace.unwrap_or_else(|| self.grace()), message))
     }
@@ -415,7 +415,7 @@ impl Draft<'_> {
 
     fn restarts_for_resize(&self, spec: &Container, instance: &cri::Container) -> bool {
         let to = spec.resources.clone().unwrap_or_default();
-        resize::needs_restart(spec, &self.state.given(instance), &to)
+        resize::needs_restart(spec, &self.state.actual_resources(instance), &to)
     }
 
     /// Resizes the containers that can be resized in place.
@@ -423,7 +423,7 @@ impl Draft<'_> {
         let state = self.state;
         let current = |spec: &Container| state.current_here(&spec.name).cloned();
         let running = specs(&state.pod).filter_map(|(spec, _)| Some((spec, current(spec)?)));
-        let behind: Vec<_> = running.filter(|(_, c)| state.is_behind(c)).collect();
+        let behind: Vec<_> = running.filter(|(_, c)| state.needs_resize(c)).collect();
         let in_place = behind.iter().filter(|(spec, c)| !self.restarts_for_resize(spec, c));
         let containers: Vec<_> =
             in_place.map(|(spec, c)| (spec.name.clone(), c.id.clone())).collect();
@@ -432,7 +432,7 @@ impl Draft<'_> {
             return;
         }
         let mut given = state.allocated.clone();
-        given.extend(behind.iter().map(|(spec, c)| (spec.name.clone(), state.given(c))));
+        given.extend(behind.iter().map(|(spec, c)| (spec.name.clone(), state.actual_resources(c))));
         let before = pod_limits(&resize::with(&state.pod, &given));
         self.push(Action::Resize { containers, before });
     }
@@ -458,7 +458,7 @@ impl Draft<'_> {
 
     // --- terminating ---
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         for key in self.state.in_flight.iter().filter(|key| key.starts_with("pull/")) {
             self.actions.push(Action::Cancel(key.clone()));
         }
@@ -507,8 +507,8 @@ impl Draft<'_> {
         }
         // The volumes of a pod without an API object are unknown.
         let is_unknown = state.ending == Some(Ending::Gone);
-        let has_any = volumes::has_others(&state.pod)
-            || devices::may_ask(&state.pod)
+        let has_any = volumes::has_external(&state.pod)
+            || devices::requests_extended_resources(&state.pod)
             || dra::has_claims(&state.pod);
         let is_released = state.released || !(is_unknown || has_any);
         if !is_released && !state.busy("prepare") {
@@ -561,15 +561,15 @@ impl Draft<'_> {
             // For example, after an agent restart.
             None if status::agree(Some(&wanted), state.known_status()) => return,
             None if status::is_being_created(&wanted) => {
-                let quiet = SignedDuration::from_millis(QUIET_START_MS);
+                let quiet = SignedDuration::from_millis(FIRST_REPORT_DELAY_MS);
                 due = due.max(state.since.checked_add(quiet).unwrap_or(Timestamp::MAX));
             }
             None => {}
             // Another writer has changed fields that the kubelet owns.
-            Some(report) if !status::agree(report.kept.as_ref(), state.known_status()) => {
-                due = due.max(after(report.at, CORRECTION_SECONDS));
+            Some(report) if !status::agree(report.stored.as_ref(), state.known_status()) => {
+                due = due.max(after(report.at, CORRECTION_DELAY_SECONDS));
             }
-            Some(report) if report.said == wanted => return,
+            Some(report) if report.sent == wanted => return,
             Some(_) => {}
         }
         if self.is_due(due) {

@@ -129,9 +129,9 @@ impl Prober {
     /// Calls `grpc.health.v1.Health/Check` for a service.
     pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<(), String> {
         let stream = dial(host, port).await?;
-        let answer = grpc_check(stream, &authority(host, port), service).await?;
+        let response = grpc_check(stream, &authority(host, port), service).await?;
         // HealthCheckResponse { status = 1 } with SERVING = 1.
-        match answer.get(5..) {
+        match response.get(5..) {
             Some([0x08, 0x01, ..]) => Ok(()),
             _ => Err("service unhealthy (responded with a status other than SERVING)".to_owned()),
         }
@@ -213,19 +213,19 @@ where
     let text = |error: hyper::Error| error.to_string();
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-    let ask = async {
-        let answer = sender.send_request(request).await.map_err(text)?;
-        let (head, body) = answer.into_parts();
+    let roundtrip = async {
+        let response = sender.send_request(request).await.map_err(text)?;
+        let (head, body) = response.into_parts();
         // Reading the body spares the server a reset. Only the status code decides the result.
         let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
         Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
     };
-    tokio::pin!(ask);
+    tokio::pin!(roundtrip);
     // The connection is driven only while the response is awaited.
     tokio::select! {
-        answer = &mut ask => answer,
+        outcome = &mut roundtrip => outcome,
         result = connection => match result {
-            Ok(()) => ask.await,
+            Ok(()) => roundtrip.await,
             Err(error) => Err(error.to_string()),
         },
     }
@@ -248,13 +248,13 @@ async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result
         .header("te", "trailers")
         .body(Full::new(health_request(service)))
         .map_err(|error| error.to_string())?;
-    let ask = async {
-        let answer = sender.send_request(request).await.map_err(text)?;
-        let body = Limited::new(answer.into_body(), MAX_BODY_BYTES).collect().await;
+    let roundtrip = async {
+        let response = sender.send_request(request).await.map_err(text)?;
+        let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
         body.map(|b| b.to_bytes()).map_err(|error| format!("no gRPC response: {error}"))
     };
     tokio::select! {
-        answer = ask => answer,
+        outcome = roundtrip => outcome,
         result = connection => Err(result.map_or_else(text, |()| "no gRPC response: connection closed".to_owned())),
     }
 }
@@ -276,7 +276,7 @@ mod tests {
     use rkube_cri::{CriError, FakeRuntime};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn answers(with: &'static str) -> u16 {
+    async fn http_server(with: &'static str) -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -290,10 +290,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn http_and_tcp() {
+    async fn http_and_tcp_probes_report_success_and_failure() {
         let prober = Prober::new(Arc::new(FakeRuntime::default()));
-        let good = answers("HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
-        let bad = answers("HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
+        let good = http_server("HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
+        let bad = http_server("HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
         assert_eq!(
             prober.http_get("127.0.0.1", good, false, "/", &[]).await,
             Ok(Success::default())
@@ -312,10 +312,12 @@ mod tests {
             let response = format!(
                 "HTTP/1.1 302 Found\r\nlocation: {location}\r\ncontent-length: 5\r\n\r\nFound"
             );
-            prober.http_get("127.0.0.1", answers(response.leak()).await, false, "/a/b", &[]).await
+            prober
+                .http_get("127.0.0.1", http_server(response.leak()).await, false, "/a/b", &[])
+                .await
         };
-        let good = answers("HTTP/1.1 204 No Content\r\n\r\n").await;
-        let bad = answers("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
+        let good = http_server("HTTP/1.1 204 No Content\r\n\r\n").await;
+        let bad = http_server("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
         assert_eq!(redirect(format!("http://127.0.0.1:{good}/")).await, Ok(Success::default()));
         let failed = redirect(format!("//127.0.0.1:{bad}/")).await.unwrap_err();
         assert_eq!(failed, "HTTP probe failed with statuscode: 404");
@@ -347,44 +349,44 @@ mod tests {
         let hang = async |operation: &'static str| {
             runtime.script(|script| _ = script.delays.insert(operation, Duration::from_secs(60)));
             let check = crate::pod::probes::Check::Exec(vec!["check".into()]);
-            crate::pod::probes::ask(&prober, &check, "c1", Duration::ZERO).await
+            crate::pod::probes::run_check(&prober, &check, "c1", Duration::ZERO).await
         };
         assert_eq!(hang("ExecSync").await, Err(Failure::Failed("timed out after 0 s".into())));
         assert!(matches!(hang("ContainerStatus").await, Err(Failure::Unanswered(_))));
     }
 
     #[tokio::test]
-    async fn a_command_that_could_not_be_run_has_not_failed() {
+    async fn command_that_cannot_be_run_is_an_error_not_a_failure() {
         let runtime = Arc::new(FakeRuntime::default());
         let prober = Prober::new(runtime.clone());
         let command = ["check".to_owned()];
-        let refusal = CriError::new("ExecSync", "c1", Code::Other, "no such file");
+        let exec_error = CriError::new("ExecSync", "c1", Code::Other, "no such file");
         runtime.script(|script| {
             script.exec_codes.insert("check".into(), 1);
-            script.failures.insert("ExecSync", vec![refusal]);
+            script.failures.insert("ExecSync", vec![exec_error]);
         });
         let second = Duration::from_secs(1);
-        let refused = prober.exec("c1", &command, second).await;
-        assert_eq!(refused, Err(Failure::Unable("no such file".into())));
+        let not_run = prober.exec("c1", &command, second).await;
+        assert_eq!(not_run, Err(Failure::Unable("no such file".into())));
         let failed = prober.exec("c1", &command, second).await;
         assert_eq!(failed, Err(Failure::Failed(String::new())));
-        runtime.leave();
+        runtime.go_down();
         let unanswered = prober.exec("c1", &command, second).await;
         assert!(matches!(unanswered, Err(Failure::Unanswered(_))), "{unanswered:?}");
     }
 
     /// A gRPC server that returns this message for every call.
-    async fn grpc_answers(message: &'static [u8]) -> u16 {
+    async fn grpc_server(message: &'static [u8]) -> u16 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let answer = move |request: http::Request<hyper::body::Incoming>| async move {
+        let respond = move |request: http::Request<hyper::body::Incoming>| async move {
             assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
             Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(message))))
         };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let executor = hyper_util::rt::TokioExecutor::new();
-                let service = hyper::service::service_fn(answer);
+                let service = hyper::service::service_fn(respond);
                 let server = hyper::server::conn::http2::Builder::new(executor);
                 tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
             }
@@ -393,17 +395,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn grpc() {
+    async fn grpc_probe_succeeds_only_when_serving() {
         let prober = Prober::new(Arc::new(FakeRuntime::default()));
-        let serving = grpc_answers(&[0, 0, 0, 0, 2, 8, 1]).await;
+        let serving = grpc_server(&[0, 0, 0, 0, 2, 8, 1]).await;
         assert!(prober.grpc_health("127.0.0.1", serving, "").await.is_ok());
         // NOT_SERVING, and a server without this service: a status and no message.
         for message in [&[0, 0, 0, 0, 2, 8, 2][..], &[]] {
-            let port = grpc_answers(message).await;
+            let port = grpc_server(message).await;
             let failed = prober.grpc_health("127.0.0.1", port, "x").await.unwrap_err();
             assert!(failed.contains("service unhealthy"), "{failed}");
         }
-        let plain = answers("HTTP/1.1 200 OK\r\n\r\n").await;
+        let plain = http_server("HTTP/1.1 200 OK\r\n\r\n").await;
         let failed = prober.grpc_health("127.0.0.1", plain, "").await.unwrap_err();
         assert!(failed.starts_with("no gRPC response: "), "{failed}");
     }

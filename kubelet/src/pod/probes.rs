@@ -27,7 +27,7 @@ pub enum Kind {
 
 impl Kind {
     /// The probe type's name in events and metrics.
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Kind::Startup => "Startup",
             Kind::Liveness => "Liveness",
@@ -159,13 +159,13 @@ fn named_port(name: &str, container: &Container) -> Result<i32, String> {
 }
 
 /// Runs a check once.
-pub async fn ask(
+pub async fn run_check(
     prober: &Prober,
     check: &Check,
     container_id: &str,
     timeout: Duration,
 ) -> Result<Success, Failure> {
-    let asked = async {
+    let attempt = async {
         let passed = match check {
             Check::Exec(command) => prober.exec(container_id, command, timeout).await,
             Check::Http { host: to, port, https, path, headers } => {
@@ -184,7 +184,7 @@ pub async fn ask(
     // The runtime enforces a command's timeout, except while a child keeps its output open.
     let is_command = matches!(check, Check::Exec(_));
     let limit = if is_command { timeout + RUNTIME_MARGIN } else { timeout };
-    match tokio::time::timeout(limit, asked).await {
+    match tokio::time::timeout(limit, attempt).await {
         Ok(result) => result,
         Err(_) if is_command && !prober.runtime_responds(container_id, RUNTIME_MARGIN).await => {
             Err(Failure::Unanswered("the container runtime does not respond".to_owned()))
@@ -251,7 +251,7 @@ mod tests {
     use k8s_openapi::api::core::v1::ContainerPort;
 
     #[test]
-    fn thresholds_count_runs() {
+    fn thresholds_count_consecutive_results() {
         let probe =
             Probe { success_threshold: Some(2), failure_threshold: Some(3), ..Probe::default() };
         let mut count = Count::default();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_by_number_and_name() {
+    fn ports_are_resolved_by_number_and_name() {
         let port =
             ContainerPort { name: Some("web".into()), container_port: 80, ..Default::default() };
         let container = Container { ports: Some(vec![port]), ..Container::default() };

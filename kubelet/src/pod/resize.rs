@@ -41,11 +41,11 @@ pub fn recall(pod: &Pod) -> Amounts {
     let Some(status) = &pod.status else { return amounts };
     let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
     for known in all {
-        let asked = known.allocated_resources.as_ref();
+        let allocated = known.allocated_resources.as_ref();
         if let (Some(known_amounts), Some(entry)) = (&known.resources, amounts.get_mut(&known.name))
         {
             *entry = known_amounts.clone();
-            entry.requests = asked.cloned().or(entry.requests.take());
+            entry.requests = allocated.cloned().or(entry.requests.take());
         }
     }
     amounts
@@ -73,25 +73,25 @@ pub fn with(pod: &Arc<Pod>, amounts: &Amounts) -> Arc<Pod> {
 /// # Errors
 /// Names the insufficient resource.
 pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pending> {
-    let asked = [
+    let resources = [
         ("memory", wanted.memory, capacity.memory, taken.memory),
         ("cpu", wanted.cpu_milli, capacity.cpu_milli, taken.cpu_milli),
     ];
-    for (name, asked, capacity, _) in asked {
-        let (asked, capacity) = (asked.unwrap_or(0), capacity.unwrap_or(0));
-        if asked > capacity {
+    for (name, request, capacity, _) in resources {
+        let (requested, capacity) = (request.unwrap_or(0), capacity.unwrap_or(0));
+        if requested > capacity {
             let message = format!(
-                "Node didn't have enough capacity: {name}, requested: {asked}, capacity: {capacity}"
+                "Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}"
             );
             return Err(Pending { reason: "Infeasible", message });
         }
     }
-    for (name, asked, capacity, used) in asked {
-        let (asked, capacity, used) =
-            (asked.unwrap_or(0), capacity.unwrap_or(0), used.unwrap_or(0));
-        if asked > 0 && asked + used > capacity {
+    for (name, requested, capacity, used) in resources {
+        let (request, capacity, used) =
+            (requested.unwrap_or(0), capacity.unwrap_or(0), used.unwrap_or(0));
+        if request > 0 && request + used > capacity {
             let message = format!(
-                "Node didn't have enough resource: {name}, requested: {asked}, used: {used}, capacity: {capacity}"
+                "Node didn't have enough resource: {name}, requested: {request}, used: {used}, capacity: {capacity}"
             );
             return Err(Pending { reason: "Deferred", message });
         }
@@ -103,11 +103,11 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
 ///
 /// # Errors
 /// `subject` uses more than the limit.
-pub fn fits_memory(who: &str, working_set: u64, limit: i64) -> Result<(), String> {
+pub fn fits_memory(subject: &str, working_set: u64, limit: i64) -> Result<(), String> {
     match i128::from(working_set) <= i128::from(limit) {
         true => Ok(()),
         false => Err(format!(
-            "cannot decrease memory limits: attempting to set {who} memory limit ({limit}) below current usage ({working_set})"
+            "cannot decrease memory limits: attempting to set {subject} memory limit ({limit}) below current usage ({working_set})"
         )),
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_never_is_infeasible_and_what_does_not_fit_now_is_deferred() {
+    fn resize_is_infeasible_above_capacity_and_deferred_above_free_resources() {
         let (pod, size) = (pod("2", json!({})), 1 << 30);
         assert_eq!(admit(pod_requests(&pod), amount(2000, size), amount(0, 0)), Ok(()));
         let pending = admit(pod_requests(&pod), amount(1000, size), amount(0, 0)).unwrap_err();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_for_the_resources_whose_policy_says_so() {
+    fn resize_restarts_only_for_resources_with_a_restart_policy() {
         let container: Container = serde_json::from_value(json!({
             "name": "a",
             "resizePolicy": [

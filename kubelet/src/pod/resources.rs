@@ -67,7 +67,7 @@ pub fn quota(cpu_milli: i64) -> i64 {
 /// The pod's QoS class, from its pod-level resources or, without those, from its containers.
 pub fn qos_class(pod: &Pod) -> &'static str {
     let none = (Amount::default(), Amount::default());
-    let amounts: Vec<(Amount, Amount)> = match of_whole(pod) {
+    let amounts: Vec<(Amount, Amount)> = match pod_level(pod) {
         whole if whole != none => vec![whole],
         _ => specs(pod).map(|(container, _)| (requests(container), limits(container))).collect(),
     };
@@ -81,12 +81,12 @@ pub fn qos_class(pod: &Pod) -> &'static str {
 }
 
 /// The lowest priority of a critical pod.
-pub const CRITICAL: i32 = 2_000_000_000;
+pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// A container's `oom_score_adj`, which orders OOM kills when the node runs out of memory.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) -> i64 {
     let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
-    if priority >= CRITICAL {
+    if priority >= CRITICAL_PRIORITY {
         return -997;
     }
     match qos_class(pod) {
@@ -110,7 +110,7 @@ fn protected_memory(pod: &Pod, container: &Container) -> i64 {
         own = own.max(with_role(Role::Main).map(request).min().unwrap_or(0));
     }
     let claimed = total(pod, |c| Some(requests(c).memory.unwrap_or(0))).unwrap_or(0);
-    let rest = of_whole(pod).0.memory.map_or(0, |whole| (whole - claimed).max(0));
+    let rest = pod_level(pod).0.memory.map_or(0, |whole| (whole - claimed).max(0));
     let containers = specs(pod).filter(|(_, role)| *role != Role::Ephemeral).count();
     own + rest / i64::try_from(containers).unwrap_or(1).max(1)
 }
@@ -122,7 +122,7 @@ pub fn linux_resources(
     container: &Container,
     node_memory: i64,
 ) -> LinuxContainerResources {
-    let (limits, (_, whole)) = (limits(container), of_whole(pod));
+    let (limits, (_, whole)) = (limits(container), pod_level(pod));
     let cpu_limit = limits.cpu_milli.or(whole.cpu_milli);
     LinuxContainerResources {
         cpu_period: PERIOD,
@@ -181,7 +181,7 @@ fn overhead(pod: &Pod) -> Amount {
 }
 
 /// The pod-level requests and limits, where specified.
-pub fn of_whole(pod: &Pod) -> (Amount, Amount) {
+pub fn pod_level(pod: &Pod) -> (Amount, Amount) {
     let own = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let limits = Amount::of(own.and_then(|own| own.limits.as_ref()));
     let requests = Amount::of(own.and_then(|own| own.requests.as_ref()));
@@ -193,7 +193,7 @@ pub fn of_whole(pod: &Pod) -> (Amount, Amount) {
 }
 
 fn requested(pod: &Pod) -> Amount {
-    let (whole, _) = of_whole(pod);
+    let (whole, _) = pod_level(pod);
     Amount {
         cpu_milli: whole
             .cpu_milli
@@ -203,7 +203,7 @@ fn requested(pod: &Pod) -> Amount {
 }
 
 fn limited(pod: &Pod) -> Amount {
-    let (_, whole) = of_whole(pod);
+    let (_, whole) = pod_level(pod);
     Amount {
         cpu_milli: whole.cpu_milli.or_else(|| total(pod, |c| limits(c).cpu_milli)),
         memory: whole.memory.or_else(|| total(pod, |c| limits(c).memory)),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities() {
+    fn quantities_are_parsed_and_rounded_up() {
         let cases = [
             ("100m", Some(100), Some(1)),
             ("1.5", Some(1500), Some(2)),
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn classes() {
+    fn qos_class_follows_requests_and_limits() {
         let none = pod(json!([{"name": "a"}]));
         let limits = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
         let full = pod(json!([{"name": "a", "resources": limits}]));

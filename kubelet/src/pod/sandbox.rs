@@ -38,7 +38,7 @@ pub fn sandbox_config(
         // With host networking the sandbox shares the node's UTS namespace too, and runc rejects a hostname.
         hostname: match spec.host_network {
             Some(true) => String::new(),
-            _ => own_hostname(&spec, &name, &namespace, config)?,
+            _ => kernel_hostname(&spec, &name, &namespace, config)?,
         },
         log_directory: config.log_dir(&namespace, &name, &uid).to_string_lossy().into_owned(),
         dns_config: Some(dns(&spec, &namespace, config, host_resolv_conf)),
@@ -89,7 +89,7 @@ fn domain(spec: &PodSpec, namespace: &str, config: &KubeletConfig) -> Option<Str
 }
 
 /// The pod's kernel hostname: its short name, or its FQDN with `setHostnameAsFQDN`.
-fn own_hostname(
+fn kernel_hostname(
     spec: &PodSpec,
     name: &str,
     namespace: &str,
@@ -145,8 +145,8 @@ fn extend<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
 /// A pod cannot reach a nameserver on the host's loopback interface (systemd-resolved, dnsmasq), so it gets cluster
 /// DNS, which forwards to that server.
 fn reachable(mut dns: DnsConfig, config: &KubeletConfig) -> DnsConfig {
-    let is_near = |ip: &String| ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    if dns.servers.iter().any(is_near) && !config.cluster_dns.is_empty() {
+    let is_loopback_ip = |ip: &String| ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if dns.servers.iter().any(is_loopback_ip) && !config.cluster_dns.is_empty() {
         dns.servers = config.cluster_dns.iter().map(ToString::to_string).collect();
     }
     dns
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resolver_on_the_nodes_loopback_is_asked_through_cluster_dns() {
+    fn loopback_resolver_is_replaced_by_cluster_dns() {
         let host = "nameserver 127.0.0.53\nsearch .\n";
         let servers = |spec| {
             let dns = dns(&pod(spec).spec.unwrap(), "team", &KubeletConfig::default(), host);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn host_ports_of_all_containers() {
+    fn host_ports_are_collected_from_containers() {
         let pod = pod(json!({"containers": [{"name": "a", "ports": [
             {"containerPort": 80, "hostPort": 8080},
             {"containerPort": 53, "hostPort": 53, "protocol": "UDP", "hostIP": "127.0.0.2"},
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cgroup_and_namespaces_are_the_pods() {
+    fn sandbox_config_has_the_pods_cgroup_and_namespaces() {
         let config =
             sandbox_config(&pod(json!({"containers": []})), 2, &KubeletConfig::default(), "")
                 .unwrap();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_may_be_told_the_whole_name() {
+    fn set_hostname_as_fqdn_sets_the_kernel_hostname() {
         let hostname = |spec| {
             let config = KubeletConfig::default();
             sandbox_config(&pod(spec), 0, &config, "").map(|config| config.hostname)
@@ -331,8 +331,8 @@ mod tests {
         assert_eq!(hostname(full.clone()), Ok("web-1.db.team.svc.cluster.local".into()));
         let mut long = full.clone();
         long["hostname"] = "a".repeat(60).into();
-        let told = hostname(long).unwrap_err();
-        assert!(told.contains("setHostnameAsFQDN") && told.contains("86 characters"), "{told}");
+        let error = hostname(long).unwrap_err();
+        assert!(error.contains("setHostnameAsFQDN") && error.contains("86 characters"), "{error}");
         let mut own = full;
         own["hostnameOverride"] = "b.example".into();
         assert_eq!(hostname(own), Ok("b.example".into()));

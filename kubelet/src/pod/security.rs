@@ -201,7 +201,7 @@ pub fn of_container(
 }
 
 /// Makes a container join the PID namespace of another one.
-pub fn see_processes_of(security: &mut LinuxContainerSecurityContext, target: String) {
+pub fn join_pid_namespace(security: &mut LinuxContainerSecurityContext, target: String) {
     let namespaces = security.namespace_options.get_or_insert_default();
     namespaces.pid = NamespaceMode::Target as i32;
     namespaces.target_id = target;

@@ -59,12 +59,12 @@ fn exited(name: &str, attempt: u32, exit_code: i32) -> Container {
 
 /// Simulates the API server accepting a status update and assigning the next revision.
 fn accept(state: &mut State, status: &PodStatus, now: Timestamp) {
-    let mut answer = (*state.pod).clone();
-    answer.status = Some(status.clone());
-    let version = answer.metadata.resource_version.map_or(0, |v| v.parse().unwrap());
-    answer.metadata.resource_version = Some((version + 1i64).to_string());
-    state.on_reported(status.clone(), Some(&answer), now);
-    state.on_pod(Arc::new(answer), now);
+    let mut response = (*state.pod).clone();
+    response.status = Some(status.clone());
+    let version = response.metadata.resource_version.map_or(0, |v| v.parse().unwrap());
+    response.metadata.resource_version = Some((version + 1i64).to_string());
+    state.on_reported(status.clone(), Some(&response), now);
+    state.on_pod(Arc::new(response), now);
 }
 
 /// The status update in a plan.
@@ -91,25 +91,25 @@ fn running() -> State {
 }
 
 #[test]
-fn a_new_pod_begins_with_everything_at_once() {
+fn new_pod_prepares_volumes_sandbox_and_image_concurrently() {
     assert_eq!(keys(&one_container(), 0), ["prepare", "sandbox/run", "pull/app"]);
 }
 
 #[test]
-fn what_changes_while_volumes_are_made_is_not_lost() {
+fn change_during_volume_preparation_triggers_another_attempt() {
     let mut state = running();
     state.on_volumes_changed(at(1));
     assert_eq!(keys(&state, 1), ["prepare"]);
     state.in_flight = ["prepare"].map(String::from).into();
     state.on_volumes_changed(at(2));
     state.in_flight.clear();
-    state.on_volumes_made(Ok(()), at(3));
+    state.on_volumes_prepared(Ok(()), at(3));
     assert_eq!(keys(&state, 3), ["prepare"]);
-    state.on_volumes_made(Err("no such thing".into()), at(4));
+    state.on_volumes_prepared(Err("no such thing".into()), at(4));
     assert!(keys(&state, 4).is_empty());
     state.on_volumes_changed(at(5));
     assert_eq!(keys(&state, 5), ["prepare"], "the missing object may exist now");
-    state.on_volumes_made(Ok(()), at(6));
+    state.on_volumes_prepared(Ok(()), at(6));
     assert!(keys(&state, 6).is_empty());
 }
 
@@ -130,14 +130,14 @@ fn an_ephemeral_container_waits_for_a_volume_that_was_unused() {
     state.on_volumes_changed(at(2));
     assert!(keys(&state, 2).is_empty());
     state.in_flight.clear();
-    state.on_volumes_made(Ok(()), at(3));
+    state.on_volumes_prepared(Ok(()), at(3));
     assert_eq!(keys(&state, 3), ["prepare"]);
-    state.on_volumes_made(Ok(()), at(4));
+    state.on_volumes_prepared(Ok(()), at(4));
     assert_eq!(keys(&state, 4), ["start/debug"]);
 }
 
 #[test]
-fn what_is_in_flight_is_not_planned_again() {
+fn actions_in_flight_are_not_planned_again() {
     let mut state = one_container();
     state.in_flight = ["prepare", "sandbox/run"].map(String::from).into();
     assert_eq!(keys(&state, 0), ["pull/app"]);
@@ -160,7 +160,7 @@ fn a_container_waits_for_sandbox_image_and_volumes() {
 }
 
 /// Simulates another writer updating the status, which creates the object's next version.
-fn meddle(state: &mut State, second: i64, change: impl FnOnce(&mut PodStatus)) {
+fn write_status(state: &mut State, second: i64, change: impl FnOnce(&mut PodStatus)) {
     let mut pod = (*state.pod).clone();
     change(pod.status.as_mut().unwrap());
     let version: u64 = pod.metadata.resource_version.as_ref().unwrap().parse().unwrap();
@@ -173,13 +173,13 @@ fn ready(status: &PodStatus) -> &PodCondition {
 }
 
 #[test]
-fn what_others_made_of_our_status_is_put_right() {
+fn status_changed_by_another_writer_is_restored() {
     let mut state = running();
     let first = report(&state, 0).unwrap();
     accept(&mut state, &first, at(0));
     assert_eq!(report(&state, 100), None);
     // As the node controller does after missed heartbeats.
-    meddle(&mut state, 100, |status| {
+    write_status(&mut state, 100, |status| {
         let mut conditions = status.conditions.iter_mut().flatten();
         conditions.find(|c| c.type_ == "Ready").unwrap().status = "False".into();
     });
@@ -189,25 +189,25 @@ fn what_others_made_of_our_status_is_put_right() {
     accept(&mut state, &again, at(100));
     assert_eq!(report(&state, 101), None);
     // Repeated conflicting writes are rate-limited.
-    meddle(&mut state, 100, |status| status.phase = Some("Pending".into()));
+    write_status(&mut state, 100, |status| status.phase = Some("Pending".into()));
     assert_eq!(report(&state, 100), None);
     assert_eq!(plan(&state, &Node::default(), at(100)).recheck_after.unwrap().as_secs(), 1);
     assert!(report(&state, 101).is_some());
 }
 
 #[test]
-fn what_is_not_ours_or_only_written_otherwise_is_left_alone() {
+fn foreign_fields_and_server_defaults_trigger_no_update() {
     let mut state = running();
-    let said = report(&state, 0).unwrap();
-    let mut answer = (*state.pod).clone();
-    answer.metadata.resource_version = Some("7".into());
+    let sent = report(&state, 0).unwrap();
+    let mut response = (*state.pod).clone();
+    response.metadata.resource_version = Some("7".into());
     // An API server that applies its own defaults.
-    answer.status = Some(PodStatus { resize: Some("Proposed".into()), ..said.clone() });
-    state.on_reported(said, Some(&answer), at(0));
+    response.status = Some(PodStatus { resize: Some("Proposed".into()), ..sent.clone() });
+    state.on_reported(sent, Some(&response), at(0));
     assert_eq!(report(&state, 9), None, "the watch has not delivered it yet");
-    state.on_pod(Arc::new(answer), at(9));
+    state.on_pod(Arc::new(response), at(9));
     assert_eq!(report(&state, 9), None);
-    meddle(&mut state, 10, |status| {
+    write_status(&mut state, 10, |status| {
         status.nominated_node_name = Some("n2".into());
         let other = PodCondition { type_: "DisruptionTarget".into(), ..PodCondition::default() };
         status.conditions.as_mut().unwrap().insert(0, other);
@@ -216,7 +216,7 @@ fn what_is_not_ours_or_only_written_otherwise_is_left_alone() {
 }
 
 #[test]
-fn an_api_in_an_earlier_state_is_told_again() {
+fn status_is_sent_again_after_an_api_server_rollback() {
     let mut state = running();
     let before = state.pod.clone();
     let first = report(&state, 0).unwrap();
@@ -233,7 +233,7 @@ fn a_container_in_an_unknown_state_is_stopped_before_another_starts() {
 }
 
 #[test]
-fn a_container_that_never_ran_gives_its_number_to_the_next() {
+fn attempt_number_of_a_never_started_container_is_reused() {
     let mut state = running();
     state.containers.clear();
     state.images.insert("app".into(), ImageState::Present("sha256:1".into()));
@@ -250,7 +250,7 @@ fn a_container_that_never_ran_gives_its_number_to_the_next() {
 }
 
 #[test]
-fn a_container_that_is_gone_keeps_its_number() {
+fn lost_container_keeps_its_restart_count() {
     let mut state = running();
     state.on_container(container("app", 3, ContainerState::Running), at(1));
     let lost = state.lost("app3", at(2)).unwrap();
@@ -260,7 +260,7 @@ fn a_container_that_is_gone_keeps_its_number() {
 }
 
 #[test]
-fn nothing_is_to_do_while_all_runs() {
+fn running_pod_needs_no_actions() {
     assert_eq!(keys(&running(), 0), Vec::<String>::new());
 }
 
@@ -297,7 +297,7 @@ fn an_ephemeral_container_waits_for_its_target_and_runs_once() {
 }
 
 /// A pod whose only container requests this much CPU.
-fn asks(cpu: &str) -> Arc<Pod> {
+fn requesting_cpu(cpu: &str) -> Arc<Pod> {
     let resources = json!({"requests": {"cpu": cpu}});
     let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
     let app = json!({
@@ -307,8 +307,8 @@ fn asks(cpu: &str) -> Arc<Pod> {
 }
 
 #[test]
-fn a_running_container_is_given_what_becomes_allocated() {
-    let mut state = State::adopt(asks("1"), Vec::new(), Vec::new(), at(0));
+fn running_container_is_resized_once_resources_are_allocated() {
+    let mut state = State::adopt(requesting_cpu("1"), Vec::new(), Vec::new(), at(0));
     state.volumes = Volumes::Ready;
     state.on_sandbox(sandbox(0));
     let made_with = json!({"requests": {"cpu": "1"}}).to_string();
@@ -321,7 +321,7 @@ fn a_running_container_is_given_what_becomes_allocated() {
         all.map(|c| (c.type_, c.reason)).collect::<Vec<_>>()
     };
 
-    state.on_pod(asks("2"), at(0));
+    state.on_pod(requesting_cpu("2"), at(0));
     assert_eq!(keys(&state, 0), Vec::<String>::new(), "nothing is allocated yet");
     let message = String::new();
     state.resize_pending = Some(super::resize::Pending { reason: "Deferred", message });
@@ -342,7 +342,7 @@ fn a_running_container_is_given_what_becomes_allocated() {
 }
 
 #[test]
-fn ends_are_followed_by_the_policy() {
+fn exits_are_handled_according_to_the_restart_policy() {
     let next = |policy: &str, code: i32| {
         let pod = pod(
             json!({"restartPolicy": policy, "containers": [{"name": "app", "image": "web:1"}]}),
@@ -358,7 +358,7 @@ fn ends_are_followed_by_the_policy() {
 }
 
 #[test]
-fn a_second_end_waits_ten_seconds() {
+fn second_restart_waits_ten_seconds() {
     let mut state = running();
     state.on_container(exited("app", 0, 1), at(1));
     state.on_container(exited("app", 1, 1), at(1));
@@ -380,7 +380,7 @@ fn a_dead_sandbox_is_stopped_and_followed_by_the_next_attempt() {
 }
 
 #[test]
-fn what_started_in_a_dying_sandbox_is_stopped_before_it() {
+fn containers_of_a_dead_sandbox_are_stopped_before_the_sandbox() {
     let mut state = running();
     let sandbox = sandbox(0);
     let started = container("app", 0, ContainerState::Running);
@@ -392,7 +392,7 @@ fn what_started_in_a_dying_sandbox_is_stopped_before_it() {
 }
 
 #[test]
-fn a_condemned_container_is_stopped_with_its_grace() {
+fn failed_liveness_probe_stops_the_container_with_its_grace_period() {
     let probe = json!({"exec": {"command": ["x"]}, "failureThreshold": 1});
     let pod = pod(json!({"terminationGracePeriodSeconds": 7, "containers": [
         {"name": "app", "image": "web:1", "livenessProbe": probe}]}));
@@ -409,7 +409,7 @@ fn a_condemned_container_is_stopped_with_its_grace() {
 }
 
 #[test]
-fn a_deleted_pod_ends_step_by_step() {
+fn deleted_pod_is_torn_down_in_order() {
     let mut state = running();
     let mut deleted = (*state.pod).clone();
     deleted.metadata.deletion_timestamp =
@@ -436,7 +436,7 @@ fn a_deleted_pod_ends_step_by_step() {
 }
 
 #[test]
-fn a_volume_is_free_for_others_before_its_pod_is_gone() {
+fn volumes_are_released_before_the_pod_is_deleted() {
     let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
     let app = json!({"name": "app", "image": "web:1"});
     let spec = pod(json!({"containers": [app], "volumes": [claim]}));
@@ -455,22 +455,22 @@ fn a_volume_is_free_for_others_before_its_pod_is_gone() {
 // --- whole lifecycles ---
 
 /// A pod with an init container, a sidecar and two main containers, under outcomes drawn from `dice`.
-struct Life {
+struct Simulation {
     state: State,
     /// Actions in flight, each with the sandbox that it was planned for.
-    flying: Vec<(Action, String)>,
+    pending: Vec<(Action, String)>,
     second: i64,
     failures_left: u32,
 }
 
-impl Life {
+impl Simulation {
     fn new(policy: &str, failures_left: u32) -> Self {
         let pod = pod(json!({"restartPolicy": policy,
             "initContainers": [{"name": "i", "image": "x:1"},
                 {"name": "side", "image": "x:1", "restartPolicy": "Always"}],
             "containers": [{"name": "a", "image": "x:1"}, {"name": "b", "image": "x:1"}]}));
         let state = State::adopt(pod, Vec::new(), Vec::new(), at(0));
-        Self { state, flying: Vec::new(), second: 0, failures_left }
+        Self { state, pending: Vec::new(), second: 0, failures_left }
     }
 
     fn now(&self) -> Timestamp {
@@ -483,13 +483,13 @@ impl Life {
         for action in plan.actions {
             self.check(&action);
             if let Action::Cancel(key) = &action {
-                self.flying.retain(|(flying, _)| flying.key() != *key);
+                self.pending.retain(|(flying, _)| flying.key() != *key);
                 self.state.in_flight.remove(key);
                 continue;
             }
             assert!(self.state.in_flight.insert(action.key()), "planned twice: {action:?}");
             let sandbox = self.state.sandbox.as_ref().map(|s| s.id.clone());
-            self.flying.push((action, sandbox.unwrap_or_default()));
+            self.pending.push((action, sandbox.unwrap_or_default()));
         }
     }
 
@@ -524,12 +524,12 @@ impl Life {
     }
 
     /// Completes one of the actions in flight.
-    fn land(&mut self, dice: usize) {
-        if self.flying.is_empty() {
+    fn complete_one(&mut self, dice: usize) {
+        if self.pending.is_empty() {
             self.second += 1;
             return;
         }
-        let (action, sandbox) = self.flying.remove(dice % self.flying.len());
+        let (action, sandbox) = self.pending.remove(dice % self.pending.len());
         self.state.in_flight.remove(&action.key());
         let fails = dice.is_multiple_of(3) && self.failures_left > 0;
         self.failures_left -= u32::from(fails);
@@ -613,7 +613,7 @@ impl Life {
     }
 
     /// Injects a fault: a container crash, or the death of the whole sandbox.
-    fn disturb(&mut self, dice: usize) {
+    fn inject_fault(&mut self, dice: usize) {
         let ids: Vec<String> = self.state.running().map(|c| c.id.clone()).collect();
         if dice.is_multiple_of(5) {
             for id in ids {
@@ -631,12 +631,12 @@ impl Life {
     fn settle(&mut self, what: &str, done: impl Fn(&State) -> bool) {
         for step in 0..5_000 {
             self.plan();
-            if self.flying.is_empty() && done(&self.state) {
+            if self.pending.is_empty() && done(&self.state) {
                 return;
             }
-            self.land(step * 7 + 1);
+            self.complete_one(step * 7 + 1);
         }
-        panic!("never {what}: {:#?}\nin flight {:?}", self.state, self.flying);
+        panic!("never {what}: {:#?}\nin flight {:?}", self.state, self.pending);
     }
 }
 
@@ -646,18 +646,18 @@ proptest! {
     /// Whatever fails and in whatever order outcomes arrive, a pod ends up running or in a terminal phase, and a
     /// deleted pod is removed.
     #[test]
-    fn every_life_reaches_its_aim(
+    fn every_pod_converges_under_random_failures(
         policy in prop::sample::select(vec!["Always", "OnFailure", "Never"]),
         dice in prop::collection::vec(any::<u16>(), 0..120),
         failures in 0u32..8,
     ) {
-        let mut life = Life::new(policy, failures);
+        let mut life = Simulation::new(policy, failures);
         for roll in dice {
             life.plan();
             match roll % 8 {
-                0 => life.disturb(usize::from(roll / 8)),
+                0 => life.inject_fault(usize::from(roll / 8)),
                 1 => life.second += 3,
-                _ => life.land(usize::from(roll / 8)),
+                _ => life.complete_one(usize::from(roll / 8)),
             }
         }
         life.failures_left = 0;

@@ -25,7 +25,7 @@ const MAX_LOG_MESSAGE_LINES: usize = 80;
 
 /// The inputs of a container's CRI config.
 #[derive(Debug, Clone)]
-pub struct Parts<'a> {
+pub struct ConfigInputs<'a> {
     pub pod: &'a Pod,
     /// The container's spec.
     pub container: &'a Container,
@@ -46,8 +46,8 @@ pub struct Parts<'a> {
 }
 
 /// The container's configuration.
-pub fn container_config(parts: Parts<'_>) -> ContainerConfig {
-    let Parts { pod, container, attempt, image, env, .. } = parts;
+pub fn container_config(parts: ConfigInputs<'_>) -> ContainerConfig {
+    let ConfigInputs { pod, container, attempt, image, env, .. } = parts;
     let words = |list: &Option<Vec<String>>| {
         list.iter().flatten().map(|word| expand(word, &env)).collect::<Vec<_>>()
     };
@@ -125,7 +125,7 @@ pub fn message_file(pod_dir: &Path, container: &str, attempt: u32) -> PathBuf {
 }
 
 /// A container's termination message: its file, or the end of its log under `FallbackToLogsOnError`.
-pub fn last_word(
+pub fn termination_message(
     container: &Container,
     pod_dir: &Path,
     attempt: u32,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_follows_the_image_alone() {
+    fn hash_depends_on_the_image_but_not_on_args() {
         let pod = pod();
         let container = pod.spec.unwrap().containers[0].clone();
         let mut other = container.clone();
@@ -171,16 +171,19 @@ mod tests {
     }
 
     #[test]
-    fn the_log_stands_in_for_a_last_word() {
+    fn termination_message_falls_back_to_the_log_on_error() {
         let dir = tempfile::tempdir().unwrap();
         let mut container = pod().spec.unwrap().containers[0].clone();
         container.termination_message_policy = Some("FallbackToLogsOnError".into());
         let log = dir.path().join("0.log");
         fs::write(&log, "t stderr F it broke\nt stdout F badly\n").unwrap();
-        assert_eq!(last_word(&container, dir.path(), 0, 1, &log), "it broke\nbadly");
+        assert_eq!(termination_message(&container, dir.path(), 0, 1, &log), "it broke\nbadly");
         log_files::rotate(&log, jiff::Timestamp::UNIX_EPOCH, 5).unwrap();
         fs::write(&log, "t stdout P in pie\nt stdout F ces\n").unwrap();
-        assert_eq!(last_word(&container, dir.path(), 0, 1, &log), "it broke\nbadly\nin pieces");
-        assert_eq!(last_word(&container, dir.path(), 0, 0, &log), "");
+        assert_eq!(
+            termination_message(&container, dir.path(), 0, 1, &log),
+            "it broke\nbadly\nin pieces"
+        );
+        assert_eq!(termination_message(&container, dir.path(), 0, 0, &log), "");
     }
 }

@@ -112,9 +112,9 @@ pub struct Probed {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report {
     /// The status as sent.
-    pub said: PodStatus,
+    pub sent: PodStatus,
     /// The status as stored, with the API server's defaults and rounding.
-    pub kept: Option<PodStatus>,
+    pub stored: Option<PodStatus>,
     /// The object's revision after the update.
     pub revision: u64,
     /// The time of the update.
@@ -131,7 +131,7 @@ pub struct State {
     /// The resources that the node has allocated.
     pub allocated: Amounts,
     /// The resources applied to containers by a resize, by ID.
-    pub given: BTreeMap<String, ResourceRequirements>,
+    pub applied: BTreeMap<String, ResourceRequirements>,
     /// Why the desired resources are not allocated.
     pub resize_pending: Option<Pending>,
     /// Why the allocated resources could not be applied.
@@ -300,20 +300,20 @@ impl State {
     }
 
     /// The API server has accepted a status update. `response` is the updated object, or `None` if the object is gone.
-    pub fn on_reported(&mut self, said: PodStatus, answer: Option<&Pod>, now: Timestamp) {
-        let kept = match answer {
+    pub fn on_reported(&mut self, sent: PodStatus, response: Option<&Pod>, now: Timestamp) {
+        let stored = match response {
             Some(pod) => pod.status.clone(),
             None => self.known_status().cloned(),
         };
-        let revision = answer.map_or(0, revision);
-        self.reported = Some(Report { said, kept, revision, at: now });
+        let revision = response.map_or(0, revision);
+        self.reported = Some(Report { sent: sent, stored: stored, revision, at: now });
         self.report_due = None;
     }
 
     /// The stored status: the newer of the watched object's and that of the response to the last update.
     pub fn known_status(&self) -> Option<&PodStatus> {
         match &self.reported {
-            Some(report) if revision(&self.pod) < report.revision => report.kept.as_ref(),
+            Some(report) if revision(&self.pod) < report.revision => report.stored.as_ref(),
             _ => self.pod.status.as_ref(),
         }
     }
@@ -327,18 +327,18 @@ impl State {
     }
 
     /// The resources that are applied to a container.
-    pub fn given(&self, instance: &cri::Container) -> ResourceRequirements {
-        let noted = || serde_json::from_str(instance.annotations.get(RESOURCES)?).ok();
+    pub fn actual_resources(&self, instance: &cri::Container) -> ResourceRequirements {
+        let annotated = || serde_json::from_str(instance.annotations.get(RESOURCES)?).ok();
         let allocated = || self.allocated.get(&instance.name).cloned();
-        let given = self.given.get(&instance.id).cloned().or_else(noted);
+        let given = self.applied.get(&instance.id).cloned().or_else(annotated);
         given.or_else(allocated).unwrap_or_default()
     }
 
     /// Whether a running container's actual resources differ from its allocated ones.
-    pub fn is_behind(&self, instance: &cri::Container) -> bool {
+    pub fn needs_resize(&self, instance: &cri::Container) -> bool {
         let allocated = self.allocated.get(&instance.name);
         instance.state == ContainerState::Running
-            && allocated.is_some_and(|allocated| self.given(instance) != *allocated)
+            && allocated.is_some_and(|allocated| self.actual_resources(instance) != *allocated)
     }
 
     /// Records the result of a resize.
@@ -348,7 +348,7 @@ impl State {
         error: Option<&str>,
         now: Timestamp,
     ) {
-        self.given.extend(done);
+        self.applied.extend(done);
         let before = self.resize_error.take();
         self.resize_error = error.map(|why| next_error(before.as_ref(), "Error", why, now));
     }
@@ -367,7 +367,7 @@ impl State {
     }
 
     /// Records the result of preparing the volumes.
-    pub fn on_volumes_made(&mut self, result: Result<(), String>, now: Timestamp) {
+    pub fn on_volumes_prepared(&mut self, result: Result<(), String>, now: Timestamp) {
         let next = self.volumes_after_attempt.take();
         self.volumes = match result {
             Ok(()) => next.unwrap_or(Volumes::Ready),
@@ -448,7 +448,7 @@ impl State {
             }
         };
         if ended {
-            self.count_end(&name, now);
+            self.count_exit(&name, now);
         }
     }
 
@@ -473,7 +473,7 @@ impl State {
         }
     }
 
-    fn count_end(&mut self, name: &str, now: Timestamp) {
+    fn count_exit(&mut self, name: &str, now: Timestamp) {
         let Some(current) = self.current(name).filter(|c| c.state == ContainerState::Exited) else {
             return;
         };

@@ -1,7 +1,7 @@
 //! Computes the pod status to report, as a pure function of the pod's [`State`].
 
 use super::admission::Rejection;
-use super::mounted::told;
+use super::mounted::mount_statuses;
 use super::resize;
 use super::resources::qos_class;
 use super::restarts;
@@ -291,7 +291,7 @@ fn resizing(state: &State, now: Timestamp) -> Vec<PodCondition> {
         message: Some(pending.message.clone()),
         ..condition(state, resize::PENDING, Ok(()), now)
     });
-    let behind = state.running().any(|container| state.is_behind(container));
+    let behind = state.running().any(|container| state.needs_resize(container));
     let error = state.resize_error.as_ref();
     let in_progress = behind.then(|| PodCondition {
         reason: error.map(|error| error.reason.clone()),
@@ -428,7 +428,7 @@ fn container_status(
             .then(|| running.is_some_and(|c| state.is_started(spec, c))),
         allocated_resources: allocated.requests.clone(),
         resources: (role != Role::Ephemeral)
-            .then(|| running.map_or_else(|| allocated.clone(), |c| state.given(c))),
+            .then(|| running.map_or_else(|| allocated.clone(), |c| state.actual_resources(c))),
         restart_count: current.map_or(0, |c| i32::try_from(c.attempt).unwrap_or(i32::MAX)),
         image: current.map_or_else(|| spec.image.clone().unwrap_or_default(), |c| named(c, spec)),
         image_id: current.map(|c| c.image_ref.clone()).unwrap_or_default(),
@@ -440,8 +440,8 @@ fn container_status(
 
 /// A container's mount statuses: from the annotation set at its creation, or from its spec before that.
 fn mounted(spec: &Container, current: Option<&cri::Container>) -> Vec<VolumeMountStatus> {
-    let noted = current.and_then(|c| serde_json::from_str(c.annotations.get(MOUNTS)?).ok());
-    noted.unwrap_or_else(|| told(spec, &BTreeMap::new(), false))
+    let annotated = current.and_then(|c| serde_json::from_str(c.annotations.get(MOUNTS)?).ok());
+    annotated.unwrap_or_else(|| mount_statuses(spec, &BTreeMap::new(), false))
 }
 
 /// The image's name; the spec's if the runtime reports only an ID.

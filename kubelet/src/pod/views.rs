@@ -30,14 +30,14 @@ pub fn mounts(
     let message = container.termination_message_path.as_deref().unwrap_or(TERMINATION_LOG);
     if !message.is_empty() && !is_taken(&mounts, message) {
         let file = message_file(pod_dir, &container.name, attempt);
-        make_message_file(&file)
+        create_message_file(&file)
             .map_err(|e| format!("failed to create {}: {e}", file.display()))?;
         mounts.push(file_mount(&file, message));
     }
     Ok(mounts)
 }
 
-fn make_message_file(file: &Path) -> std::io::Result<()> {
+fn create_message_file(file: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     fs::create_dir_all(file.parent().unwrap_or(file))?;
     fs::write(file, "")?;
@@ -65,7 +65,7 @@ fn volume_mount(
     let volume = find(pod, &wanted.name)
         .ok_or_else(|| format!("cannot find volume \"{}\" to mount", wanted.name))?;
     if is_device(pod_dir, &wanted.name) {
-        return Err(of_other_mode(&wanted.name, "Block", "volumeMounts"));
+        return Err(volume_mode_mismatch(&wanted.name, "Block", "volumeMounts"));
     }
     let source = source_path(pod_dir, volume);
     let sub_path = match (&wanted.sub_path, &wanted.sub_path_expr) {
@@ -111,7 +111,10 @@ fn volume_mount(
 }
 
 /// The volumes that a container mounts with a subPath, which the agent must access to resolve it.
-pub fn looked_into<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = &'a Volume> {
+pub fn volumes_with_sub_path<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> impl Iterator<Item = &'a Volume> {
     let is_some = |path: &Option<String>| path.as_ref().is_some_and(|path| !path.is_empty());
     let mounts = container.volume_mounts.iter().flatten();
     let parts = mounts.filter(move |m| is_some(&m.sub_path) || is_some(&m.sub_path_expr));
@@ -130,7 +133,7 @@ pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<D
             format!("cannot find volume {name:?} to pass into container {:?}", container.name)
         })?;
         if !is_device(pod_dir, name) {
-            return Err(of_other_mode(name, "Filesystem", "volumeDevices"));
+            return Err(volume_mode_mismatch(name, "Filesystem", "volumeDevices"));
         }
         Ok(Device {
             container_path: wanted.device_path.clone(),
@@ -150,7 +153,7 @@ fn is_device(pod_dir: &Path, volume: &str) -> bool {
     device_path(pod_dir, volume).exists()
 }
 
-fn of_other_mode(volume: &str, mode: &str, field: &str) -> String {
+fn volume_mode_mismatch(volume: &str, mode: &str, field: &str) -> String {
     format!("volume {volume} has volumeMode {mode}, but is specified in {field}")
 }
 
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_handed_on_with_what_the_claim_allows() {
+    fn block_device_permissions_follow_the_claims_read_only_flag() {
         let dir = tempfile::tempdir().unwrap();
         let claim = |read_only| json!({"claimName": "c", "readOnly": read_only});
         let pod: Pod = serde_json::from_value(json!({"spec": {
@@ -218,12 +221,13 @@ mod tests {
             vec![device("disk", "/dev/xvda", "mrw"), device("archive", "/dev/xvdb", "r")];
         assert_eq!(devices(&pod, &container, dir.path()), Ok(expected));
         container.volume_devices.as_mut().unwrap()[0].name = "files".into();
-        let told = "volume files has volumeMode Filesystem, but is specified in volumeDevices";
-        assert_eq!(devices(&pod, &container, dir.path()), Err(told.into()));
+        let device_error =
+            "volume files has volumeMode Filesystem, but is specified in volumeDevices";
+        assert_eq!(devices(&pod, &container, dir.path()), Err(device_error.into()));
         let mount = json!([{"name": "disk", "mountPath": "/d"}]);
         container.volume_mounts = serde_json::from_value(mount).unwrap();
-        let told = "volume disk has volumeMode Block, but is specified in volumeMounts";
+        let mount_error = "volume disk has volumeMode Block, but is specified in volumeMounts";
         let mounted = mounts(&pod, &container, 0, dir.path(), &Env::default());
-        assert_eq!(mounted, Err(told.into()));
+        assert_eq!(mounted, Err(mount_error.into()));
     }
 }

@@ -33,13 +33,13 @@ use tracing::Instrument;
 
 /// The capacity of a worker's mailbox. A worker consumes events faster than they arrive, so it only has to buffer
 /// during one planning step.
-const MAILBOX: usize = 64;
+const MAILBOX_CAPACITY: usize = 64;
 /// The delay before a failed API call is retried.
 const RETRY_SECONDS: i64 = 1;
 
 /// An event for a pod's worker.
 #[derive(Debug)]
-pub enum News {
+pub enum PodEvent {
     /// A new version of the object.
     Pod(Arc<Pod>),
     /// The object is gone.
@@ -47,7 +47,7 @@ pub enum News {
     /// A process of the pod has exited: the ID of its container or sandbox.
     Exited(String),
     /// All of this pod's sandboxes and containers, from a relist.
-    Seen(Vec<Sandbox>, Vec<cri::Container>),
+    Relisted(Vec<Sandbox>, Vec<cri::Container>),
     /// An object that backs a volume has changed.
     VolumesChanged,
     /// The pod is evicted.
@@ -74,23 +74,23 @@ pub enum News {
 }
 
 /// An event for the worker of the pod with this UID.
-pub type Order = (String, News);
+pub type WorkerMessage = (String, PodEvent);
 
 /// A handle to a worker. Dropping it aborts the worker.
 pub struct Handle {
-    news: mpsc::Sender<News>,
+    events: mpsc::Sender<PodEvent>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Handle {
     /// Sends an event to the worker; it is dropped if the worker has exited.
-    pub async fn tell(&self, news: News) {
-        let _ = self.news.send(news).await;
+    pub async fn send(&self, event: PodEvent) {
+        let _ = self.events.send(event).await;
     }
 }
 
 /// The initial state of a new worker.
-pub struct Begin {
+pub struct WorkerInit {
     /// The object.
     pub pod: Arc<Pod>,
     /// The object is already gone; only cleanup remains.
@@ -104,43 +104,43 @@ pub struct Begin {
 }
 
 /// How a pod's worker exited, with the pod's UID.
-pub enum End {
+pub enum WorkerExit {
     /// Nothing is left to do.
     Done(String),
     /// The worker panicked.
-    Fell(String),
+    Panicked(String),
 }
 
 /// Starts a worker; `ended` is notified when it exits.
-pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> Handle {
-    let (sender, mailbox) = mpsc::channel(MAILBOX);
+pub fn spawn(context: Arc<Context>, init: WorkerInit, ended: mpsc::Sender<WorkerExit>) -> Handle {
+    let (sender, mailbox) = mpsc::channel(MAILBOX_CAPACITY);
     let node = Node { ips: context.place.host_ips.clone() };
     let now = Timestamp::now();
-    let mut state = State::adopt(begin.pod, begin.sandboxes, begin.containers, now);
-    if begin.is_orphan {
+    let mut state = State::adopt(init.pod, init.sandboxes, init.containers, now);
+    if init.is_orphan {
         state.on_gone(now);
     }
-    if let Some(Rejection { reason, message }) = &begin.rejection {
+    if let Some(Rejection { reason, message }) = &init.rejection {
         context.recorder.pod(&state.pod, None, EventType::Warning, reason, message);
         state.ending = Some(Ending::Rejected);
-        state.rejection = begin.rejection;
+        state.rejection = init.rejection;
     }
     let containers = state.containers.values().flatten().map(|container| &container.id);
     let ids = containers.chain(state.sandbox.as_ref().map(|sandbox| &sandbox.id));
     let past: Vec<_> = ids.filter(|id| context.own(id, &state.uid())).cloned().collect();
     let mut worker = Worker {
-        room: context.allocations.watch(),
+        allocation_changes: context.allocations.watch(),
         pending_since: state.sandbox.is_none().then(std::time::Instant::now),
         context,
         node,
         state,
         mailbox,
-        own_news: sender.clone(),
+        own_events: sender.clone(),
         running: JoinSet::new(),
         keys: HashMap::new(),
         terminating: CancellationToken::new(),
         probes: BTreeMap::new(),
-        early: BTreeSet::new(),
+        early_exits: BTreeSet::new(),
         ended: None,
         reported: None,
     };
@@ -151,21 +151,21 @@ pub fn spawn(context: Arc<Context>, begin: Begin, ended: mpsc::Sender<End>) -> H
     let span = tracing::debug_span!("pod", uid);
     let work = async move {
         let end = match AssertUnwindSafe(worker.run()).catch_unwind().await {
-            Ok(uid) => End::Done(uid),
+            Ok(uid) => WorkerExit::Done(uid),
             Err(panic) => {
-                let last_words = rkube_process::tasks::message(&*panic);
+                let panic_message = rkube_process::tasks::message(&*panic);
                 tracing::error!(
                     uid,
-                    last_words,
+                    panic_message,
                     "pod worker panicked; it will be restarted at the next relist"
                 );
-                End::Fell(uid)
+                WorkerExit::Panicked(uid)
             }
         };
         let _ = ended.send(end).await;
     };
     let task = tokio::spawn(work.instrument(span));
-    Handle { news: sender, _task: AbortOnDropHandle::new(task) }
+    Handle { events: sender, _task: AbortOnDropHandle::new(task) }
 }
 
 struct Probing {
@@ -183,8 +183,8 @@ struct Worker {
     context: Arc<Context>,
     node: Node,
     state: State,
-    mailbox: mpsc::Receiver<News>,
-    own_news: mpsc::Sender<News>,
+    mailbox: mpsc::Receiver<PodEvent>,
+    own_events: mpsc::Sender<PodEvent>,
     running: JoinSet<Outcome>,
     keys: HashMap<Id, (String, AbortHandle)>,
     /// See [`Job::terminating`].
@@ -193,9 +193,9 @@ struct Worker {
     /// When a new pod was first seen, until it is reported as Running.
     pending_since: Option<std::time::Instant>,
     /// IDs of processes that exited before their start action returned.
-    early: BTreeSet<String>,
+    early_exits: BTreeSet<String>,
     /// Signals when another pod releases resources.
-    room: watch::Receiver<()>,
+    allocation_changes: watch::Receiver<()>,
     /// The senders of [`PodEvent::Shutdown`].
     ended: Option<oneshot::Sender<()>>,
     reported: Option<oneshot::Sender<()>>,
@@ -211,8 +211,8 @@ impl Worker {
                 return self.state.uid();
             }
             self.wait(recheck).await;
-            while let Ok(news) = self.mailbox.try_recv() {
-                self.fold(news);
+            while let Ok(event) = self.mailbox.try_recv() {
+                self.handle_event(event);
             }
         }
     }
@@ -221,16 +221,16 @@ impl Worker {
         let recheck = recheck.unwrap_or(Duration::from_secs(3600));
         let pending = self.state.resize_pending.is_some();
         tokio::select! {
-            Some(news) = self.mailbox.recv() => self.fold(news),
+            Some(event) = self.mailbox.recv() => self.handle_event(event),
             Some(done) = self.running.join_next_with_id() => match done {
                 Ok((id, outcome)) => {
                     self.release(id);
-                    self.fold_outcome(outcome);
+                    self.handle_outcome(outcome);
                 }
                 // Aborted or panicked: the next plan schedules it again if needed.
                 Err(error) => self.release(error.id()),
             },
-            Ok(()) = self.room.changed(), if pending => {}
+            Ok(()) = self.allocation_changes.changed(), if pending => {}
             () = tokio::time::sleep(recheck) => {}
         }
     }
@@ -269,7 +269,7 @@ impl Worker {
             }
         }
         if !self.state.busy("start/") && !self.state.busy("sandbox/run") {
-            self.early.clear();
+            self.early_exits.clear();
         }
         self.sync_probes();
         if self.state.is_at_rest() {
@@ -344,25 +344,25 @@ impl Worker {
 
     // --- events ---
 
-    fn fold(&mut self, news: News) {
+    fn handle_event(&mut self, event: PodEvent) {
         let now = Timestamp::now();
-        match news {
-            News::Pod(pod) => self.on_pod(pod, now),
-            News::Gone(pod) => {
+        match event {
+            PodEvent::Pod(pod) => self.on_pod(pod, now),
+            PodEvent::Gone(pod) => {
                 if let Some(pod) = pod {
                     self.state.pod = pod;
                 }
                 self.state.on_gone(now);
             }
-            News::Exited(id) => self.inspect(id),
-            News::Seen(sandboxes, containers) => self.on_seen(sandboxes, containers),
-            News::VolumesChanged => self.state.on_volumes_changed(now),
-            News::Evicted(eviction) => self.on_evicted(eviction, now),
-            News::Shutdown { grace_seconds, ended, reported } => {
+            PodEvent::Exited(id) => self.inspect(id),
+            PodEvent::Relisted(sandboxes, containers) => self.on_relisted(sandboxes, containers),
+            PodEvent::VolumesChanged => self.state.on_volumes_changed(now),
+            PodEvent::Evicted(eviction) => self.on_evicted(eviction, now),
+            PodEvent::Shutdown { grace_seconds, ended, reported } => {
                 self.state.on_shutdown(grace_seconds, now);
                 (self.ended, self.reported) = (Some(ended), Some(reported));
             }
-            News::Probe { container, id, kind, result } => {
+            PodEvent::Probe { container, id, kind, result } => {
                 self.on_probe(&container, &id, kind, result)
             }
         }
@@ -403,13 +403,13 @@ impl Worker {
         let (job, key) = (self.job(), format!("inspect/{id}"));
         if self.state.sandbox.as_ref().is_some_and(|s| s.id == id) {
             return self.launch(key, async move {
-                let found = job.look_at_sandbox_end(&id).await;
-                Outcome::SandboxLooked { id, found }
+                let found = job.wait_for_sandbox_exit(&id).await;
+                Outcome::SandboxInspected { id, found }
             });
         }
         let mut containers = self.state.containers.values().flatten();
         let Some(known) = containers.find(|c| c.id == id) else {
-            self.early.insert(id);
+            self.early_exits.insert(id);
             return;
         };
         if known.state == ContainerState::Exited {
@@ -417,15 +417,15 @@ impl Worker {
         }
         let spec = job.spec_of(&known.name);
         self.launch(key, async move {
-            let found = job.look_at_end(&id, &spec).await;
-            Outcome::Looked { id, found }
+            let found = job.wait_for_exit(&id, &spec).await;
+            Outcome::Inspected { id, found }
         });
     }
 
     /// Reconciles with a relist, in case an event was lost or a create call was interrupted.
-    fn on_seen(&mut self, sandboxes: Vec<Sandbox>, containers: Vec<cri::Container>) {
+    fn on_relisted(&mut self, sandboxes: Vec<Sandbox>, containers: Vec<cri::Container>) {
         let known = || self.state.containers.values().flatten();
-        let is_news = |seen: &cri::Container| match known().find(|c| c.id == seen.id) {
+        let is_changed = |seen: &cri::Container| match known().find(|c| c.id == seen.id) {
             Some(known) => known.state != ContainerState::Exited && known.state != seen.state,
             None => {
                 let is_starting = self.state.busy(&format!("start/{}", seen.name));
@@ -436,14 +436,14 @@ impl Worker {
             c.state != ContainerState::Exited && !containers.iter().any(|seen| seen.id == c.id)
         };
         let gone: Vec<_> = known().filter(is_gone).cloned().collect();
-        let news: Vec<_> = containers.iter().filter(|seen| is_news(seen)).cloned().collect();
-        for listed in gone.into_iter().chain(news) {
-            self.look(listed);
+        let changed: Vec<_> = containers.iter().filter(|seen| is_changed(seen)).cloned().collect();
+        for listed in gone.into_iter().chain(changed) {
+            self.refresh_container(listed);
         }
-        self.on_seen_sandboxes(&sandboxes);
+        self.on_relisted_sandboxes(&sandboxes);
     }
 
-    fn on_seen_sandboxes(&mut self, seen: &[Sandbox]) {
+    fn on_relisted_sandboxes(&mut self, seen: &[Sandbox]) {
         let state = &mut self.state;
         if !state.busy("sandbox/run") {
             let current = state.sandbox.as_ref().map(|sandbox| &sandbox.id);
@@ -455,24 +455,24 @@ impl Worker {
         if !seen.iter().any(|seen| seen.id == id && seen.ready) {
             let job = self.job();
             self.launch(format!("look/{id}"), async move {
-                let found = job.look_at_sandbox(&id).await;
-                Outcome::SandboxLooked { id, found }
+                let found = job.inspect_sandbox(&id).await;
+                Outcome::SandboxInspected { id, found }
             });
         }
     }
 
     /// Queries the status of a container whose listed state differs from the known one.
-    fn look(&mut self, listed: cri::Container) {
+    fn refresh_container(&mut self, listed: cri::Container) {
         let job = self.job();
         let has_ended = self.context.own(&listed.id, &self.state.uid());
         self.launch(format!("look/{}", listed.id), async move {
             let spec = job.spec_of(&listed.name);
             let found = match has_ended {
-                true => job.look_at_end(&listed.id, &spec).await,
-                false => job.look(&listed.id, &spec).await,
+                true => job.wait_for_exit(&listed.id, &spec).await,
+                false => job.inspect(&listed.id, &spec).await,
             };
             let found = found.map(|full| cri::Container { sandbox: listed.sandbox, ..full });
-            Outcome::Looked { id: listed.id, found }
+            Outcome::Inspected { id: listed.id, found }
         });
     }
 
@@ -492,13 +492,13 @@ impl Worker {
             Err(Failure::Failed(text)) => ("Unhealthy", "failed", text.as_str()),
             Err(other) => ("Unhealthy", "errored and resulted in unknown state", other.text()),
         };
-        let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.word()));
+        let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.name()));
         self.context.recorder.pod(pod, Some(container), EventType::Warning, reason, message);
     }
 
     // --- outcomes ---
 
-    fn fold_outcome(&mut self, outcome: Outcome) {
+    fn handle_outcome(&mut self, outcome: Outcome) {
         let now = Timestamp::now();
         match outcome {
             Outcome::Prepared(result) => {
@@ -509,7 +509,7 @@ impl Worker {
                     let next = of_tokens.into_iter().chain(of_drivers).min();
                     self.state.refresh_due = next.map(|seconds| after(now, seconds));
                 }
-                self.state.on_volumes_made(result, now);
+                self.state.on_volumes_prepared(result, now);
             }
             Outcome::Pulled { container, result } => self.on_pulled(&container, result, now),
             Outcome::SandboxRun(result) => self.on_sandbox_run(result, now),
@@ -517,13 +517,13 @@ impl Worker {
             Outcome::Resized { done, result } => {
                 self.state.on_resized(done, result.err().as_deref(), now);
             }
-            Outcome::Looked { id, found } => {
+            Outcome::Inspected { id, found } => {
                 if let Some(container) = found.or_else(|| self.state.lost(&id, now)) {
                     self.on_found(container, now);
                 }
             }
             Outcome::Removed(id) => {
-                self.state.given.remove(&id);
+                self.state.applied.remove(&id);
                 for instances in self.state.containers.values_mut() {
                     instances.retain(|container| container.id != id);
                 }
@@ -558,8 +558,10 @@ impl Worker {
                 }
                 self.state.cleaned = true;
             }
-            Outcome::SandboxLooked { found: Some(sandbox), .. } => self.state.on_sandbox(sandbox),
-            Outcome::SandboxLooked { id, found: None } => self.state.on_sandbox_gone(&id),
+            Outcome::SandboxInspected { found: Some(sandbox), .. } => {
+                self.state.on_sandbox(sandbox)
+            }
+            Outcome::SandboxInspected { id, found: None } => self.state.on_sandbox_gone(&id),
             Outcome::Nothing => {}
         }
     }
@@ -599,7 +601,7 @@ impl Worker {
                 self.state.sandbox_error = None;
                 let id = sandbox.id.clone();
                 self.state.on_sandbox(sandbox);
-                if self.early.remove(&id) {
+                if self.early_exits.remove(&id) {
                     self.inspect(id);
                 }
             }
@@ -619,14 +621,14 @@ impl Worker {
                 self.state.images.remove(name);
                 let id = container.id.clone();
                 self.state.on_container(container, now);
-                if self.early.remove(&id) {
+                if self.early_exits.remove(&id) {
                     self.inspect(id);
                 }
             }
             Err(failure) => match failure.container {
                 Some(container) if container.state == ContainerState::Exited => {
                     self.state.on_container(container, now);
-                    self.say_back_off(name);
+                    self.record_back_off_event(name);
                 }
                 _ => self.state.on_start_error(name, failure.reason, &failure.message, now),
             },
@@ -641,11 +643,11 @@ impl Worker {
             self.cancel(&format!("inspect/{id}"));
         }
         if ended && self.state.ending.is_none() {
-            self.say_back_off(&name);
+            self.record_back_off_event(&name);
         }
     }
 
-    fn say_back_off(&self, name: &str) {
+    fn record_back_off_event(&self, name: &str) {
         let waits = self.state.backoff.get(name).is_some_and(|b| b.delay_seconds > 0);
         let restarts = find(&self.state.pod, name)
             .zip(self.state.current(name))
@@ -720,8 +722,8 @@ impl Worker {
             }
         }
         // A probe task that has finished has panicked.
-        let goes_on = |probing: &Probing| !probing.task.is_finished();
-        self.probes.retain(|key, p| wanted.get(key) == Some(&p.id) && goes_on(p));
+        let is_running = |probing: &Probing| !probing.task.is_finished();
+        self.probes.retain(|key, p| wanted.get(key) == Some(&p.id) && is_running(p));
         for ((name, kind), id) in wanted {
             if !self.probes.contains_key(&(name.clone(), kind)) {
                 let task = self.probe(&pod, &name, &id, kind);
@@ -735,7 +737,7 @@ impl Worker {
         let host = pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
         let sandbox_ip = self.state.sandbox.as_ref().and_then(|s| s.ips.first());
         let ip = if host { self.node.ips.first() } else { sandbox_ip }.cloned().unwrap_or_default();
-        let (context, news) = (self.context.clone(), self.own_news.clone());
+        let (context, events) = (self.context.clone(), self.own_events.clone());
         let (uid, container, id) = (self.state.uid(), name.to_owned(), id.to_owned());
         tokio::spawn(async move {
             let Some(probe) = kind.of(&spec) else { return };
@@ -746,12 +748,14 @@ impl Worker {
             loop {
                 ticks.tick().await;
                 let result = match probes::check(probe, &spec, &ip) {
-                    Ok(check) => probes::ask(&context.prober, &check, &id, timing.timeout).await,
+                    Ok(check) => {
+                        probes::run_check(&context.prober, &check, &id, timing.timeout).await
+                    }
                     Err(error) => Err(Failure::Unable(error)),
                 };
                 context.probe_results.count(&uid, &container, kind, &result);
                 let (container, id) = (container.clone(), id.clone());
-                if news.send(News::Probe { container, id, kind, result }).await.is_err() {
+                if events.send(PodEvent::Probe { container, id, kind, result }).await.is_err() {
                     return;
                 }
             }

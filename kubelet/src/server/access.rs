@@ -35,7 +35,7 @@ pub async fn authorize(
 ) -> Result<(), Response<Body>> {
     let failed = |error: kube::Error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
     let caller = match bearer(headers) {
-        _ if caller.is_known() => Some(caller.clone()),
+        _ if caller.is_authenticated() => Some(caller.clone()),
         Some(token) => review(context, token).await.map_err(failed)?,
         None => None,
     };
@@ -88,6 +88,6 @@ async fn is_allowed(context: &Context, caller: Caller, subresource: &str) -> kub
     };
     let review = SubjectAccessReview { spec, ..SubjectAccessReview::default() };
     let reviews: Api<SubjectAccessReview> = Api::all(context.client.clone());
-    let answer = reviews.create(&PostParams::default(), &review).await?;
-    Ok(answer.status.is_some_and(|status| status.allowed))
+    let response = reviews.create(&PostParams::default(), &review).await?;
+    Ok(response.status.is_some_and(|status| status.allowed))
 }

@@ -34,7 +34,7 @@ pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body>
     let _ = tokio::io::copy(&mut archive, &mut tokio::io::sink()).await;
     match imported {
         Ok(names) => {
-            shared.context.images.note_change();
+            shared.context.images.mark_changed();
             text(StatusCode::OK, names.join("\n"))
         }
         Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
@@ -51,13 +51,13 @@ pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriEr
         return Ok(text(StatusCode::OK, ""));
     };
     if image.pinned
-        || runtime.list_containers().await?.iter().any(|container| gc::is_of(container, image))
+        || runtime.list_containers().await?.iter().any(|container| gc::uses_image(container, image))
         || volumes::image::in_use(&context.config.pods_dir()).contains(&image.id)
     {
         return Ok(text(StatusCode::CONFLICT, format!("the image {name} is in use")));
     }
     runtime.remove_image(&image.id).await?;
-    context.images.note_change();
+    context.images.mark_changed();
     let names = if image.tags.is_empty() { image.id.clone() } else { image.tags.join("\n") };
     Ok(text(StatusCode::OK, names))
 }

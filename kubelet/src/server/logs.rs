@@ -4,8 +4,8 @@
 //! rotated file to its end and then the newer ones, and waits for changes in the directory with inotify.
 
 use super::{Body, Query, Shared, streamed, text, with_type};
+use crate::inotify::DirWatcher;
 use crate::log_files::{self, Line, Segment};
-use crate::notices::Notices;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -23,11 +23,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The number of chunks buffered for a slow client.
-const PIECES: usize = 16;
+const MAX_BUFFERED_CHUNKS: usize = 16;
 /// A chunk is sent when it reaches this size or no more data is available.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 /// How often a follower checks whether the container still runs. This delays only the end of the stream.
-const STILL_RUNNING: Duration = Duration::from_millis(500);
+const RUNNING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The options of a log request.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -98,7 +98,7 @@ pub async fn serve(
         };
         return text(StatusCode::BAD_REQUEST, message);
     };
-    let (sender, receiver) = mpsc::channel(PIECES);
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let shared = shared.clone();
     let container = container.to_owned();
     tokio::spawn(async move {
@@ -190,8 +190,8 @@ where
     R: Future<Output = bool>,
 {
     // Watch before the first read, so that no change between reading and waiting is missed.
-    let notices =
-        if options.follow { Some(Notices::of(log.parent().unwrap_or(log))?) } else { None };
+    let watcher =
+        if options.follow { Some(DirWatcher::new(log.parent().unwrap_or(log))?) } else { None };
     let mut segments = open(log, options.tail).await?;
     let mut filter = Filter::new(options);
     let mut ended = false;
@@ -206,7 +206,9 @@ where
             if !copy(&mut reader, &mut partial, &mut filter, &to).await? {
                 return Ok(());
             }
-            let Some(notices) = notices.as_ref().filter(|_| segments.is_empty()) else { break };
+            let Some(active_watcher) = watcher.as_ref().filter(|_| segments.is_empty()) else {
+                break;
+            };
             if fs::symlink_metadata(log).is_ok_and(|newest| newest.ino() != inode) {
                 // A slow reader may be several rotations behind, and its own file removed.
                 segments = open(log, None).await?;
@@ -219,9 +221,9 @@ where
                 return Ok(());
             }
             tokio::select! {
-                () = notices.wait() => {}
+                () = active_watcher.wait() => {}
                 () = to.closed() => return Ok(()),
-                () = tokio::time::sleep(STILL_RUNNING) => ended = !still_runs().await,
+                () = tokio::time::sleep(RUNNING_CHECK_INTERVAL) => ended = !still_runs().await,
             }
         }
     }
@@ -248,7 +250,7 @@ async fn copy(
         }
         filter.add(partial);
         partial.clear();
-        if filter.is_full() || (filter.out.len() >= PIECE_BYTES && !flush(filter, to).await) {
+        if filter.is_full() || (filter.out.len() >= CHUNK_BYTES && !flush(filter, to).await) {
             flush(filter, to).await;
             return Ok(false);
         }
@@ -266,7 +268,7 @@ mod tests {
                        2026-01-01T00:00:03Z stdout F three\n";
 
     async fn read(log: &Path, options: Options) -> String {
-        let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(PIECES);
+        let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(MAX_BUFFERED_CHUNKS);
         let collect = async {
             let mut all = Vec::new();
             while let Some(piece) = receiver.recv().await {
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_lines_of_many_over_two_files() {
+    async fn tail_spans_blocks_and_rotated_files() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         let line = |n: usize| format!("t stdout P {n}\nt stdout F {}\n", "x".repeat(n % 700));
@@ -348,7 +350,7 @@ mod tests {
     }
 
     /// Adds a line, and another after each of two rotations.
-    fn go_on(log: &Path, keep: usize) {
+    fn append_and_rotate(log: &Path, keep: usize) {
         let mut file = fs::OpenOptions::new().append(true).open(log).unwrap();
         io::Write::write_all(&mut file, b"t stdout F 0\n").unwrap();
         for second in 1..=2 {
@@ -358,12 +360,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_after_the_request_is_left_out() {
+    async fn lines_written_after_the_request_are_omitted() {
         for tail in [None, Some(SlowReader::LINES)] {
             let dir = tempfile::tempdir().unwrap();
             let log = dir.path().join("0.log");
             let reader = SlowReader::begin(&log, Options { tail, ..Options::default() }).await;
-            go_on(&log, 2);
+            append_and_rotate(&log, 2);
             assert_eq!(reader.rest().await, "", "{tail:?}");
         }
     }
@@ -375,17 +377,17 @@ mod tests {
             let log = dir.path().join("0.log");
             let reader =
                 SlowReader::begin(&log, Options { follow: true, ..Options::default() }).await;
-            go_on(&log, keep);
+            append_and_rotate(&log, keep);
             assert_eq!(reader.rest().await, "0\n1\n2\n", "{keep} files");
         }
     }
 
     #[tokio::test]
-    async fn a_follower_goes_on_after_a_rotation() {
+    async fn follower_continues_after_a_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         fs::write(&log, "t stdout F a\n").unwrap();
-        let (sender, mut receiver) = mpsc::channel(PIECES);
+        let (sender, mut receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let options = Options { follow: true, ..Options::default() };
         let (path, follow) = (log.clone(), options);
         tokio::spawn(async move { send(&path, &follow, sender, || async { true }).await });
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_log_and_the_one_before() {
+    fn current_and_previous_logs_are_chosen_by_attempt() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["0.log", "9.log", "10.log", "10.log.20260101-000000.000"] {
             fs::write(dir.path().join(name), "").unwrap();

@@ -100,7 +100,7 @@ pub fn probes(shared: &Shared) -> Response<Body> {
 pub fn slis(shared: &Shared) -> Response<Body> {
     let (mut registry, checks) =
         (Registry::default(), Family::<[(&str, &str); 2], Gauge>::default());
-    let is_healthy = shared.context.tasks.fault().is_none();
+    let is_healthy = shared.context.tasks.failure().is_none();
     checks.get_or_create(&[("name", "tasks"), ("type", "healthz")]).set(is_healthy.into());
     registry.register("kubernetes_healthcheck", "Whether a health check passes", checks);
     encoded(&registry)

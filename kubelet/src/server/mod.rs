@@ -26,7 +26,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use percent_encoding::percent_decode_str;
 use rkube_process::Revocable;
-use rkube_process::door::{Door, Room, Visit};
+use rkube_process::listener::{ConnectionLimits, ConnectionPermit, LimitedListener};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -40,10 +40,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// A connection that does not complete the TLS handshake in this time is closed.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of connections; one node has no use for more.
-const CONNECTIONS: usize = 4096;
+const MAX_CONNECTIONS: usize = 4096;
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -67,17 +67,25 @@ pub(crate) async fn start(
     known: Arc<Known>,
     shutdown: CancellationToken,
 ) -> Result<Option<Served>, KubeletError> {
-    let Some(files) = tls::FromFiles::new(&context.config)? else { return Ok(None) };
+    let Some(files) = tls::ReloadingTls::new(&context.config)? else { return Ok(None) };
     let address = SocketAddr::new(context.config.kubelet_address, context.config.kubelet_port);
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
     let shared = Shared { context, known, rates: Arc::default() };
-    let door = Arc::new(Door::new(listener, Room::part(8, CONNECTIONS)));
+    let limited_listener = Arc::new(LimitedListener::new(
+        listener,
+        ConnectionLimits::share_of_descriptors(8, MAX_CONNECTIONS),
+    ));
     let tasks = shared.context.tasks.clone();
     let task = tasks.spawn("kubelet-server", move || {
         let files = Arc::clone(&files);
-        let serve = accept(Arc::clone(&door), Arc::clone(&files), shared.clone(), shutdown.clone());
+        let serve = accept(
+            Arc::clone(&limited_listener),
+            Arc::clone(&files),
+            shared.clone(),
+            shutdown.clone(),
+        );
         async move {
             tokio::join!(serve, files.follow());
         }
@@ -86,19 +94,19 @@ pub(crate) async fn start(
 }
 
 async fn accept(
-    door: Arc<Door>,
-    files: Arc<tls::FromFiles>,
+    listener: Arc<LimitedListener>,
+    files: Arc<tls::ReloadingTls>,
     shared: Shared,
     shutdown: CancellationToken,
 ) {
     let mut connections = tokio::task::JoinSet::new();
-    while let Some((stream, _, visit)) = shutdown.run_until_cancelled(door.next()).await {
+    while let Some((stream, _, permit)) = shutdown.run_until_cancelled(listener.next()).await {
         while connections.try_join_next().is_some() {}
         let (files, shared) = (Arc::clone(&files), shared.clone());
         connections.spawn(async move {
             tokio::select! {
-                () = serve(stream, files.current(), shared, &visit) => {}
-                () = visit.is_over() => {}
+                () = serve(stream, files.current(), shared, &permit) => {}
+                () = permit.should_close() => {}
             }
         });
     }
@@ -107,20 +115,20 @@ async fn accept(
     std::future::pending().await
 }
 
-async fn serve(stream: TcpStream, trust: Trust, shared: Shared, visit: &Visit) {
+async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &ConnectionPermit) {
     let stream = Revocable::new(stream, &trust.distrusted);
-    let greeted = tokio::time::timeout(HANDSHAKE, trust.acceptor.accept(stream)).await;
-    let Ok(Ok(stream)) = greeted else { return };
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, trust.acceptor.accept(stream)).await;
+    let Ok(Ok(stream)) = handshake else { return };
     let caller = Arc::new(Caller::of(stream.get_ref().1));
     if caller.is_master() {
-        visit.is_known();
+        permit.mark_authenticated();
     }
     let service = service_fn(move |request| {
         let (shared, caller) = (shared.clone(), Arc::clone(&caller));
         async move {
             Ok::<_, Infallible>(match admit(&request, &shared, &caller).await {
                 Ok(()) => handle(request, shared).await,
-                Err(refusal) => refusal,
+                Err(rejection) => rejection,
             })
         }
     });
@@ -151,7 +159,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let is_get = request.method() == Method::GET;
     match parts.as_slice() {
-        ["healthz" | "livez" | "readyz"] => match shared.context.tasks.fault() {
+        ["healthz" | "livez" | "readyz"] => match shared.context.tasks.failure() {
             None => text(StatusCode::OK, "ok"),
             Some(fault) => text(StatusCode::INTERNAL_SERVER_ERROR, fault),
         },

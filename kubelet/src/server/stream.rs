@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-type Refusal = Response<Body>;
+type ErrorResponse = Response<Body>;
 
 /// The upgrade protocol of a connection that carries raw bytes.
 const RAW: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
-const DIAL: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn exec(
     shared: &Shared,
@@ -45,8 +45,8 @@ pub async fn exec(
         shared.context.runtime.exec_url(&options).await.map_err(runtime_error)
     };
     match options.await {
-        Ok(url) => pass_on(&url, request).await,
-        Err(refusal) => refusal,
+        Ok(url) => proxy_upgrade(&url, request).await,
+        Err(rejection) => rejection,
     }
 }
 
@@ -65,8 +65,8 @@ pub async fn attach(
         shared.context.runtime.attach_url(&options).await.map_err(runtime_error)
     };
     match options.await {
-        Ok(url) => pass_on(&url, request).await,
-        Err(refusal) => refusal,
+        Ok(url) => proxy_upgrade(&url, request).await,
+        Err(rejection) => rejection,
     }
 }
 
@@ -90,8 +90,8 @@ pub async fn port_forward(
         shared.context.runtime.port_forward_url(&ready.id, &ports).await.map_err(runtime_error)
     };
     match url.await {
-        Ok(url) => pass_on(&url, request).await,
-        Err(refusal) => refusal,
+        Ok(url) => proxy_upgrade(&url, request).await,
+        Err(rejection) => rejection,
     }
 }
 
@@ -110,7 +110,7 @@ pub async fn dial(
     let client = hyper::upgrade::on(&mut request);
     let stream = match connect_to_pod(shared, namespace, pod, port).await {
         Ok(stream) => stream,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     tokio::spawn(async move {
         let Ok(client) = client.await else { return };
@@ -129,7 +129,7 @@ async fn connect_to_pod(
     namespace: &str,
     pod: &str,
     port: &str,
-) -> Result<TcpStream, Refusal> {
+) -> Result<TcpStream, ErrorResponse> {
     let found = find(shared, namespace, pod)?;
     let ip = found.status.as_ref().and_then(|s| s.pod_ip.as_ref()?.parse::<IpAddr>().ok());
     let ip =
@@ -138,7 +138,7 @@ async fn connect_to_pod(
     let address = SocketAddr::new(ip, port);
     let failed =
         |why: String| text(StatusCode::BAD_GATEWAY, format!("dial tcp {address}: {why}\n"));
-    let stream = tokio::time::timeout(DIAL, TcpStream::connect(address))
+    let stream = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address))
         .await
         .map_err(|_| failed("i/o timeout".into()))?
         .map_err(|error| failed(error.to_string()))?;
@@ -154,7 +154,7 @@ fn streams(query: &Query) -> (bool, bool, bool, bool) {
     (tty, either("input", "stdin"), either("output", "stdout"), either("error", "stderr") && !tty)
 }
 
-fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, Refusal> {
+fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, ErrorResponse> {
     let found = shared.known.find(namespace, pod);
     found.ok_or_else(|| {
         text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} does not exist\n"))
@@ -166,7 +166,7 @@ async fn running(
     namespace: &str,
     pod: &str,
     container: &str,
-) -> Result<Container, Refusal> {
+) -> Result<Container, ErrorResponse> {
     let uid = find(shared, namespace, pod)?.uid().unwrap_or_default();
     let containers = shared.context.runtime.list_containers().await.map_err(runtime_error)?;
     let named = |c: &Container| {
@@ -180,17 +180,17 @@ async fn running(
     })
 }
 
-fn runtime_error(error: rkube_cri::CriError) -> Refusal {
+fn runtime_error(error: rkube_cri::CriError) -> ErrorResponse {
     text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))
 }
 
-async fn pass_on(url: &str, mut request: Request<Incoming>) -> Response<Body> {
+async fn proxy_upgrade(url: &str, mut request: Request<Incoming>) -> Response<Body> {
     if !request.headers().contains_key(UPGRADE) {
         return text(StatusCode::BAD_REQUEST, "Upgrade request required\n");
     }
     let client = hyper::upgrade::on(&mut request);
-    match ask(url, &request).await {
-        Ok(answer) => switch(answer, client),
+    match forward_request(url, &request).await {
+        Ok(response) => switch(response, client),
         Err(error) => text(
             StatusCode::BAD_GATEWAY,
             format!("failed to reach the container runtime's streaming server: {error}\n"),
@@ -198,7 +198,10 @@ async fn pass_on(url: &str, mut request: Request<Incoming>) -> Response<Body> {
     }
 }
 
-async fn ask(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming>, String> {
+async fn forward_request(
+    url: &str,
+    request: &Request<Incoming>,
+) -> Result<Response<Incoming>, String> {
     let uri: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
     let authority = uri.authority().ok_or_else(|| format!("{url} has no address"))?;
     let stream = TcpStream::connect(authority.as_str()).await.map_err(|error| error.to_string())?;
@@ -225,15 +228,15 @@ async fn ask(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming
 }
 
 /// Forwards the runtime's response and, if it has switched protocols, the bytes that follow.
-fn switch(mut answer: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -> Response<Body> {
-    let status = answer.status();
-    let headers: HeaderMap = answer.headers().clone();
+fn switch(mut upstream: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -> Response<Body> {
+    let status = upstream.status();
+    let headers: HeaderMap = upstream.headers().clone();
     if status != StatusCode::SWITCHING_PROTOCOLS {
-        let (mut parts, body) = answer.into_parts();
+        let (mut parts, body) = upstream.into_parts();
         parts.headers.remove(CONNECTION);
         return Response::from_parts(parts, body.map_err(std::io::Error::other).boxed_unsync());
     }
-    let runtime = hyper::upgrade::on(&mut answer);
+    let runtime = hyper::upgrade::on(&mut upstream);
     tokio::spawn(async move {
         let (Ok(client), Ok(runtime)) = tokio::join!(client, runtime) else { return };
         rkube_streaming::join(TokioIo::new(client), TokioIo::new(runtime)).await;

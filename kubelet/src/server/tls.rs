@@ -2,7 +2,7 @@
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
-use crate::notices::Notices;
+use crate::inotify::DirWatcher;
 use parking_lot::Mutex;
 use rkube_transport::tls::{self, Verifier};
 use rustls::ServerConnection;
@@ -16,7 +16,7 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 const MASTERS: &str = "system:masters";
 
 /// Rereads the certificate files at each handshake, so that neither a renewal nor a new CA needs a restart.
-pub struct FromFiles {
+pub struct ReloadingTls {
     /// The certificate, the key and the client CA bundle.
     paths: [PathBuf; 3],
     /// The files' last contents, and the configuration built from them.
@@ -35,7 +35,7 @@ pub struct Trust {
 
 type Contents = [Option<Vec<u8>>; 3];
 
-impl FromFiles {
+impl ReloadingTls {
     /// None if no certificate is configured.
     pub fn new(config: &KubeletConfig) -> Result<Option<Arc<Self>>, KubeletError> {
         let (Some(cert), Some(key), Some(ca)) =
@@ -45,7 +45,7 @@ impl FromFiles {
         };
         let paths = [cert, key, ca].map(PathBuf::clone);
         let last = Mutex::new((contents(&paths), trust(&paths)?));
-        Ok(Some(Arc::new(FromFiles { paths, last })))
+        Ok(Some(Arc::new(ReloadingTls { paths, last })))
     }
 
     /// The configuration for the next client; the last valid one if the files are invalid.
@@ -54,7 +54,7 @@ impl FromFiles {
         let mut last = self.last.lock();
         if last.0 != now {
             match trust(&self.paths) {
-                Ok(next) => *last = (now, last.1.pass_on(next)),
+                Ok(next) => *last = (now, last.1.replace_with(next)),
                 Err(error) => tracing::warn!("failed to reload TLS certificates: {error}"),
             }
         }
@@ -64,10 +64,10 @@ impl FromFiles {
     /// Watches the CA file, so that a removed CA is noticed even when no client connects.
     pub async fn follow(&self) {
         let [.., ca] = &self.paths;
-        match Notices::of(ca.parent().unwrap_or(ca)) {
-            Ok(notices) => loop {
+        match DirWatcher::new(ca.parent().unwrap_or(ca)) {
+            Ok(watcher) => loop {
                 self.current();
-                notices.wait().await;
+                watcher.wait().await;
             },
             Err(error) => tracing::warn!(%error, "cannot watch {}", ca.display()),
         }
@@ -77,7 +77,7 @@ impl FromFiles {
 impl Trust {
     /// Replaces this configuration with `next`. Existing connections are kept only if `next` trusts all of the current
     /// CAs.
-    fn pass_on(&self, next: Trust) -> Trust {
+    fn replace_with(&self, next: Trust) -> Trust {
         if self.cas.iter().all(|ca| next.cas.contains(ca)) {
             return Trust { distrusted: self.distrusted.clone(), ..next };
         }
@@ -128,7 +128,7 @@ impl Caller {
     }
 
     /// Whether the caller is authenticated.
-    pub fn is_known(&self) -> bool {
+    pub fn is_authenticated(&self) -> bool {
         !self.user.is_empty()
     }
 

@@ -9,12 +9,12 @@ use kube::ResourceExt;
 use serde::Deserialize;
 
 /// The request body is a small JSON object.
-const LONGEST: usize = 4096;
+const MAX_BODY_BYTES: usize = 4096;
 
 /// The body of a `PUT` request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct VolumeRequest {
     bytes: u64,
     /// Whether it is to be a block device.
     #[serde(default)]
@@ -36,7 +36,7 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
                     true => volumes.put_device(&name, wanted.bytes),
                     false => volumes.put(&name, wanted.bytes),
                 };
-                volume.map_or_else(|error| refusal(&error), |volume| json(&volume))
+                volume.map_or_else(|error| error_response(&error), |volume| json(&volume))
             };
             tokio::task::spawn_blocking(put).await
         }
@@ -48,9 +48,9 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-async fn read(request: Request<Incoming>) -> Result<Wanted, String> {
+async fn read(request: Request<Incoming>) -> Result<VolumeRequest, String> {
     let expected = r#"the body must be {"bytes": N}, with "block": true for a block device"#;
-    let body = Limited::new(request.into_body(), LONGEST).collect().await;
+    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect().await;
     let body = body.map_err(|error| format!("{expected}: {error}\n"))?.to_bytes();
     serde_json::from_slice(&body).map_err(|error| format!("{expected}: {error}\n"))
 }
@@ -72,14 +72,14 @@ fn remove(shared: &Shared, name: &str) -> Response<Body> {
     }
     match context.volumes.remove(name) {
         Ok(()) => text(StatusCode::OK, ""),
-        Err(error) => refusal(&error),
+        Err(error) => error_response(&error),
     }
 }
 
-fn refusal(error: &VolumeError) -> Response<Body> {
+fn error_response(error: &VolumeError) -> Response<Body> {
     let status = match error {
         VolumeError::Invalid(_) => StatusCode::BAD_REQUEST,
-        VolumeError::NoRoom(_) => StatusCode::INSUFFICIENT_STORAGE,
+        VolumeError::NoSpace(_) => StatusCode::INSUFFICIENT_STORAGE,
         VolumeError::Busy(_) => StatusCode::CONFLICT,
         VolumeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };

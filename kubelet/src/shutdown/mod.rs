@@ -8,8 +8,8 @@
 mod stages;
 
 use crate::config::KubeletConfig;
-use crate::context::{Context, Leaving};
-use crate::pod::worker::{News, Order};
+use crate::context::{Context, ShutdownState};
+use crate::pod::worker::{PodEvent, WorkerMessage};
 use crate::pods::Known;
 use futures::future::{join, join_all};
 use rkube_runtime::EventType;
@@ -22,48 +22,50 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-const ASK_SYSTEMD: &str = r#"test "$(systemctl is-system-running)" = stopping"#;
+const SYSTEMD_CHECK: &str = r#"test "$(systemctl is-system-running)" = stopping"#;
 /// The timeout of the shutdown check.
-const CHECK: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a report to the API server, which may be shutting down too.
-const TELL: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Added to a stage's grace period, for SIGKILL and for releasing volumes.
-const CLEAR: Duration = Duration::from_secs(4);
+const CLEANUP_MARGIN: Duration = Duration::from_secs(4);
 
 /// The maximum time that the kubelet needs for its pods if it is stopped now; zero unless the host is shutting down.
 pub async fn time_needed(config: &KubeletConfig) -> Duration {
-    if !is_under_way(config).await {
+    if !is_host_shutting_down(config).await {
         return Duration::ZERO;
     }
     let stages = config.shutdown_grace.iter().map(|(_, seconds)| stage_limit(*seconds));
-    CHECK + TELL + stages.sum::<Duration>() + TELL
+    CHECK_TIMEOUT + REPORT_TIMEOUT + stages.sum::<Duration>() + REPORT_TIMEOUT
 }
 
 /// Cancels `done` after `stop`: at once, or after the pods have terminated if the host is shutting down.
-pub(crate) async fn between(
+pub(crate) async fn handle_stop(
     (stop, done): (CancellationToken, CancellationToken),
     context: Arc<Context>,
     known: Arc<Known>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<WorkerMessage>,
 ) {
     let _done = done.drop_guard();
     stop.cancelled().await;
-    if is_under_way(&context.config).await {
+    if is_host_shutting_down(&context.config).await {
         announce(&context).await;
-        end_pods(&context, &known, &orders).await;
+        terminate_pods(&context, &known, &orders).await;
     }
 }
 
 /// Whether the host is shutting down. False if in doubt, because terminated pods do not come back.
-async fn is_under_way(config: &KubeletConfig) -> bool {
+async fn is_host_shutting_down(config: &KubeletConfig) -> bool {
     let is_service =
         std::os::unix::process::parent_id() == 1 && Path::new("/run/systemd/system").exists();
-    let Some(check) = config.shutdown_check.as_deref().or(is_service.then_some(ASK_SYSTEMD)) else {
+    let Some(check) = config.shutdown_check.as_deref().or(is_service.then_some(SYSTEMD_CHECK))
+    else {
         return false;
     };
     let mut shell = Command::new("sh");
     shell.args(["-c", check]).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = timeout(CHECK, shell.status()).await.unwrap_or_else(|late| Err(late.into()));
+    let ended =
+        timeout(CHECK_TIMEOUT, shell.status()).await.unwrap_or_else(|late| Err(late.into()));
     let ended = ended.inspect_err(
         |error| tracing::warn!(%error, check, "failed to check whether the host is shutting down"),
     );
@@ -76,14 +78,17 @@ async fn announce(context: &Context) {
     tracing::info!("the node is shutting down; terminating its pods");
     let message = "The node is shutting down; terminating its pods.";
     context.recorder.node(&context.config.node_name, EventType::Normal, "Shutdown", message);
-    context.leaving.send_replace(Leaving::Untold);
-    let mut leaving = context.leaving.subscribe();
-    if timeout(TELL, leaving.wait_for(|state| *state == Leaving::Told)).await.is_err() {
+    context.shutdown.send_replace(ShutdownState::Unreported);
+    let mut shutdown_state = context.shutdown.subscribe();
+    if timeout(REPORT_TIMEOUT, shutdown_state.wait_for(|state| *state == ShutdownState::Reported))
+        .await
+        .is_err()
+    {
         tracing::warn!("timed out reporting the node shutdown to the API server");
     }
 }
 
-async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>) {
+async fn terminate_pods(context: &Context, known: &Known, orders: &mpsc::Sender<WorkerMessage>) {
     let mut reports = Vec::new();
     for (priority, stage) in stages::of(&context.config.shutdown_grace, &known.all()) {
         let all_ended = async {
@@ -91,7 +96,8 @@ async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>
             for (uid, grace_seconds) in stage.pods {
                 let ((ended, end), (reported, report)) = (oneshot::channel(), oneshot::channel());
                 // A pod without a worker has nothing running. The message is dropped, which signals completion.
-                let _ = orders.send((uid, News::Shutdown { grace_seconds, ended, reported })).await;
+                let _ =
+                    orders.send((uid, PodEvent::Shutdown { grace_seconds, ended, reported })).await;
                 ends.push(end);
                 reports.push(report);
             }
@@ -104,7 +110,8 @@ async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>
         }
     }
     // A volume that is reported as in use here cannot be attached to another node.
-    if timeout(TELL, join(join_all(reports), context.csi.until_told())).await.is_err() {
+    if timeout(REPORT_TIMEOUT, join(join_all(reports), context.csi.until_reported())).await.is_err()
+    {
         tracing::warn!(
             "timed out reporting terminated pods and released volumes to the API server"
         );
@@ -112,5 +119,5 @@ async fn end_pods(context: &Context, known: &Known, orders: &mpsc::Sender<Order>
 }
 
 fn stage_limit(grace_seconds: u32) -> Duration {
-    Duration::from_secs(grace_seconds.into()) + CLEAR
+    Duration::from_secs(grace_seconds.into()) + CLEANUP_MARGIN
 }

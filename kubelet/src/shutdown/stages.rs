@@ -36,7 +36,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_ends_with_those_of_its_priority_in_the_shorter_grace() {
+    fn pods_are_staged_by_priority_with_the_shorter_grace_period() {
         let pod = |(uid, priority, grace): (&str, i32, i64)| {
             let spec = json!({"priority": priority, "terminationGracePeriodSeconds": grace});
             Arc::new(

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_with_labels_and_times() {
+    fn families_are_written_with_labels_and_timestamps() {
         let mut out = Exposition::default();
         let names = labels(&[("pod", "p"), ("image", "a\"b\\")]);
         let at = Timestamp::from_millisecond(1700).unwrap();

@@ -75,11 +75,11 @@ pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured, 
     let stats = stats.map_err(|error| error.to_string())?;
     let running = running.map_err(|error| error.to_string())?;
     let (context, pods) = (Arc::clone(context), known.all());
-    let look = move || look(&context, &pods, &stats, running);
+    let look = move || collect_usage(&context, &pods, &stats, running);
     tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())
 }
 
-fn look(
+fn collect_usage(
     context: &Context,
     pods: &[Arc<ApiPod>],
     stats: &[Stats],
@@ -94,12 +94,12 @@ fn look(
     }
     let pods = pods.iter().filter_map(|pod| {
         let stats = of_pods.get(pod.uid()?.as_str())?;
-        Some(look_at_pod(context, pod, stats, &running))
+        Some(measure_pod(context, pod, stats, &running))
     });
     Measured { at: Timestamp::now(), node: node_usage(), pods: pods.collect() }
 }
 
-fn look_at_pod(
+fn measure_pod(
     context: &Context,
     pod: &ApiPod,
     stats: &[&Stats],
@@ -134,14 +134,14 @@ fn container(
     let image = find_any(pod, &name).and_then(|(spec, _)| spec.image.clone());
     let running = running.get(&stats.container);
     let time = |nanoseconds: i64| Timestamp::from_nanosecond(nanoseconds.into());
-    let is_told = stats.timestamp > 0;
+    let has_timestamp = stats.timestamp > 0;
     Container {
         name,
         id: stats.container.clone(),
         cgroup: names::of_container(pod_cgroup, &stats.container),
         image: image.unwrap_or_default(),
         started_at: running.and_then(|one| time(one.created_at).ok()).unwrap_or_default(),
-        at: time(stats.timestamp).ok().filter(|_| is_told).unwrap_or_else(Timestamp::now),
+        at: time(stats.timestamp).ok().filter(|_| has_timestamp).unwrap_or_else(Timestamp::now),
         usage: Usage {
             cpu_nanoseconds: stats.cpu_nanoseconds,
             memory: stats.usage_bytes,
@@ -208,12 +208,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_and_stolen_time_is_not_used() {
+    fn idle_iowait_and_steal_are_not_counted_as_cpu_usage() {
         assert_eq!(cpu_nanoseconds("cpu  1 2 3 100 100 4 5 100 1 0\ncpu0 9\n"), 150_000_000);
     }
 
     #[test]
-    fn devices_but_the_loopback() {
+    fn interfaces_are_parsed_without_loopback() {
         let text = "Inter-|   Receive          |  Transmit\n face |bytes packets errs drop fifo\n\
             \u{20}   lo: 7 7 0 0 0 0 0 0 7 7 0 0 0 0 0 0\n\
             \u{20} eth0: 1296 16 1 2 0 0 0 0 516 6 3 4 0 0 0 0\n";

@@ -42,17 +42,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn over_the_time_since_an_earlier_question() {
+    fn rate_covers_the_time_since_an_earlier_request() {
         let rates = Rates::default();
-        let ask = |second: i64, milliseconds: u64| {
+        let rate_at = |second: i64, milliseconds: u64| {
             let times = Times::from([("/a".to_owned(), milliseconds * 1_000_000)]);
             let at = Timestamp::from_second(second).unwrap();
             rates.since_earlier(at, times).get("/a").copied()
         };
-        assert_eq!(ask(100, 5000), None);
-        assert_eq!(ask(104, 7000), Some(500_000_000), "two seconds of CPU in four");
-        assert_eq!(ask(110, 7500), Some(250_000_000));
-        assert_eq!(ask(112, 8500), Some(291_666_666), "still since the first");
-        assert_eq!(ask(113, 0), None, "the cgroup was recreated");
+        assert_eq!(rate_at(100, 5000), None);
+        assert_eq!(rate_at(104, 7000), Some(500_000_000), "two seconds of CPU in four");
+        assert_eq!(rate_at(110, 7500), Some(250_000_000));
+        assert_eq!(rate_at(112, 8500), Some(291_666_666), "still since the first");
+        assert_eq!(rate_at(113, 0), None, "the cgroup was recreated");
     }
 }

@@ -18,7 +18,8 @@ pub fn summary(
     cgroups: &Cgroups,
     config: &KubeletConfig,
 ) -> Value {
-    let rates = Figures { rates: rates.since_earlier(measured.at, cpu_times(measured)), cgroups };
+    let rates =
+        StatsRenderer { rates: rates.since_earlier(measured.at, cpu_times(measured)), cgroups };
     let mut node = rates.usage("/", measured.at, &measured.node);
     node["nodeName"] = config.node_name.clone().into();
     let available = meminfo("MemTotal").saturating_sub(measured.node.working_set);
@@ -53,12 +54,12 @@ fn time(at: Timestamp) -> String {
 }
 
 /// Renders usage statistics with their CPU rates and PSI.
-struct Figures<'a> {
+struct StatsRenderer<'a> {
     cgroups: &'a Cgroups,
     rates: BTreeMap<String, u64>,
 }
 
-impl Figures<'_> {
+impl StatsRenderer<'_> {
     fn usage(&self, cgroup: &str, at: Timestamp, usage: &Usage) -> Value {
         let mut cpu = json!({"time": time(at), "usageCoreNanoSeconds": usage.cpu_nanoseconds});
         if let Some(rate) = self.rates.get(cgroup) {

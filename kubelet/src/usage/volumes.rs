@@ -36,12 +36,12 @@ pub struct VolumeUsage {
     pub bytes: Option<Amount>,
     pub inodes: Option<Amount>,
     /// The volume's abnormal condition, if any; the outer `None` if health is not reported.
-    pub trouble: Option<Option<String>>,
+    pub abnormal: Option<Option<String>>,
 }
 
 impl VolumeUsage {
     /// Measures a local filesystem.
-    fn look(path: &Path) -> Option<Self> {
+    fn measure(path: &Path) -> Option<Self> {
         let kind = kind_of(path).ok()??;
         let stat = LOCAL.contains(&&*kind).then(|| statvfs(path).ok())??;
         let unit = stat.fragment_size();
@@ -53,7 +53,7 @@ impl VolumeUsage {
         Some(Self {
             bytes: Some(amount(stat.blocks(), stat.blocks_free(), stat.blocks_available(), unit)),
             inodes: Some(amount(stat.files(), stat.files_free(), stat.files_available(), 1)),
-            trouble: None,
+            abnormal: None,
         })
     }
 }
@@ -73,23 +73,23 @@ pub struct Volume {
 pub async fn volumes(context: &Context, known: &Known) -> Vec<Volume> {
     let look = async |pod: Arc<Pod>| {
         let uid = pod.uid().unwrap_or_default();
-        let told = context.csi.usage(&uid).await.into_iter().collect();
-        of_pod(&pod, &context.config.pod_dir(&uid), told)
+        let from_drivers = context.csi.usage(&uid).await.into_iter().collect();
+        of_pod(&pod, &context.config.pod_dir(&uid), from_drivers)
     };
     // Concurrently, so that an unresponsive driver costs one timeout instead of one per pod.
     join_all(known.all().into_iter().map(look)).await.into_iter().flatten().collect()
 }
 
-fn of_pod(pod: &Pod, dir: &Path, mut told: BTreeMap<String, VolumeUsage>) -> Vec<Volume> {
+fn of_pod(pod: &Pod, dir: &Path, mut from_drivers: BTreeMap<String, VolumeUsage>) -> Vec<Volume> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let found = volumes.filter_map(|volume| {
         let claim = claim_name(&pod.metadata, volume);
-        let look = || claim.as_ref().and_then(|_| VolumeUsage::look(&source_path(dir, volume)));
+        let look = || claim.as_ref().and_then(|_| VolumeUsage::measure(&source_path(dir, volume)));
         Some(Volume {
             pod: pod.uid().unwrap_or_default(),
             namespace: pod.namespace().unwrap_or_default(),
             name: volume.name.clone(),
-            usage: told.remove(&volume.name).or_else(look)?,
+            usage: from_drivers.remove(&volume.name).or_else(look)?,
             claim,
         })
     });
@@ -111,7 +111,7 @@ pub fn summarized(volume: &Volume, at: Timestamp) -> Value {
     all["inodes"] = total.into();
     all["inodesFree"] = free.into();
     all["inodesUsed"] = used.into();
-    if let Some(trouble) = &volume.usage.trouble {
+    if let Some(trouble) = &volume.usage.abnormal {
         all["volumeHealthStats"] = json!({"abnormal": trouble.is_some()});
     }
     all
@@ -138,7 +138,7 @@ pub fn register(volumes: &[Volume], registry: &mut Registry) {
     family("inodes_free", "Number of free inodes in the volume", |u| Some(u.inodes?.free));
     family("inodes_used", "Number of used inodes in the volume", |u| Some(u.inodes?.used));
     family("health_status_abnormal", "Abnormal volume health status: 1 means abnormal", |u| {
-        Some(u.trouble.as_ref()?.is_some().into())
+        Some(u.abnormal.as_ref()?.is_some().into())
     });
 }
 
@@ -152,11 +152,11 @@ mod tests {
     use prometheus_client::encoding::text::encode;
 
     #[test]
-    fn claims_are_told_as_upstream_names_them() {
+    fn claim_stats_use_upstream_names() {
         let usage = VolumeUsage {
             bytes: Some(Amount { total: 10, free: 6, used: 4 }),
             inodes: None,
-            trouble: Some(None),
+            abnormal: Some(None),
         };
         let volume = |claim: Option<&str>| Volume {
             pod: "u1".into(),
@@ -178,11 +178,11 @@ mod tests {
             format!("kubelet_volume_stats_health_status_abnormal{names} 0"),
         ];
         assert_eq!(values, expected);
-        let told = summarized(&volume(Some("data")), Timestamp::UNIX_EPOCH);
+        let summary = summarized(&volume(Some("data")), Timestamp::UNIX_EPOCH);
         let expected = json!({"name": "v", "time": "1970-01-01T00:00:00Z",
             "pvcRef": {"name": "data", "namespace": "n"}, "capacityBytes": 10, "availableBytes": 6,
             "usedBytes": 4, "inodes": 0, "inodesFree": 0, "inodesUsed": 0,
             "volumeHealthStats": {"abnormal": false}});
-        assert_eq!(told, expected);
+        assert_eq!(summary, expected);
     }
 }

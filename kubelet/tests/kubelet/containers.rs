@@ -2,7 +2,7 @@
 //! is also the sandbox image.
 
 use crate::phase;
-use crate::support::{Api, PATIENCE};
+use crate::support::{Api, TEST_TIMEOUT};
 use rkube_cri::{Containerd, Runtime};
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
@@ -40,7 +40,7 @@ async fn eventually(what: &str, is_so: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect(what);
+    tokio::time::timeout(TEST_TIMEOUT, wait).await.expect(what);
 }
 
 impl Machine {
@@ -93,7 +93,7 @@ impl Machine {
         self.task = Some(tokio::spawn(async { kubelet.await.unwrap() }));
     }
 
-    async fn end_kubelet(&mut self) {
+    async fn stop_kubelet(&mut self) {
         self.stop.cancel();
         self.task.take().unwrap().await.unwrap();
     }
@@ -116,7 +116,7 @@ impl Machine {
     }
 
     /// Waits for the pod's container to exit and returns its terminated state.
-    async fn end(&self, pod: &str) -> Value {
+    async fn terminated(&self, pod: &str) -> Value {
         let is_over = |pod: Option<&Value>| ["Succeeded", "Failed"].contains(&phase(pod));
         let pod = self.api.until(pod, "over", is_over).await;
         pod["status"]["containerStatuses"][0]["state"]["terminated"].clone()
@@ -137,14 +137,14 @@ impl Drop for Machine {
 
 #[tokio::test]
 #[ignore = "needs cgroup v2 and a dedicated machine: make vm"]
-async fn the_kernel_holds_pods_to_what_the_api_says() {
+async fn kernel_enforces_limits_devices_and_eviction() {
     let mut machine = Machine::start().await;
     limits(&machine).await;
     devices(&machine).await;
     memory(&machine).await;
     server(&machine).await;
     eviction(&mut machine).await;
-    machine.end_kubelet().await;
+    machine.stop_kubelet().await;
 }
 
 async fn limits(machine: &Machine) {
@@ -193,10 +193,11 @@ async fn devices(machine: &Machine) {
     let claim = |name: &str, read_only: bool| json!({"name": name, "persistentVolumeClaim": {"claimName": name, "readOnly": read_only}});
     let volumes = json!([claim("disk", false), claim("archive", true)]);
     let path = machine.pod("devices", &script, devices, volumes);
-    let told = machine.end(&path).await["message"].as_str().unwrap_or_default().to_owned();
-    let lines: Vec<&str> = told.lines().collect();
-    assert!(lines.len() == 3 && lines[0] == "archived", "{told}");
-    assert!(lines[1..].iter().all(|line| line.ends_with("Operation not permitted")), "{told}");
+    let message =
+        machine.terminated(&path).await["message"].as_str().unwrap_or_default().to_owned();
+    let lines: Vec<&str> = message.lines().collect();
+    assert!(lines.len() == 3 && lines[0] == "archived", "{message}");
+    assert!(lines[1..].iter().all(|line| line.ends_with("Operation not permitted")), "{message}");
     sh("sync");
     assert!(fs::read(disk).unwrap().starts_with(b"written\n"));
     machine.remove(&path).await;
@@ -205,24 +206,24 @@ async fn devices(machine: &Machine) {
 async fn memory(machine: &Machine) {
     let amounts = json!({"resources": {"limits": {"memory": "32Mi"}}});
     let path = machine.pod("greedy", "tail /dev/zero", amounts, json!([]));
-    let end = machine.end(&path).await;
+    let end = machine.terminated(&path).await;
     assert_eq!((&end["reason"], &end["exitCode"]), (&json!("OOMKilled"), &json!(137)), "{end}");
     machine.remove(&path).await;
 }
 
 /// A pod that writes to an NFS server can be removed after the server becomes unreachable.
 async fn server(machine: &Machine) {
-    let folder = machine.dir.path().join("export");
-    fs::create_dir(&folder).unwrap();
+    let export_dir = machine.dir.path().join("export");
+    fs::create_dir(&export_dir).unwrap();
     let serve = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vm/nfs.sh");
-    sh(&format!("{serve} {}", folder.display()));
+    sh(&format!("{serve} {}", export_dir.display()));
     let script = "while true; do date >/data/now; date >/part/now; done";
     let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"},
         {"name": "data", "mountPath": "/part", "subPath": "part"}]});
     let volumes = json!([{"name": "data", "nfs": {"server": "127.0.0.1", "path": "/"}}]);
     let path = machine.pod("writer", script, mounts, volumes);
     let pod = machine.running(&path).await;
-    eventually("the server has the file", || folder.join("part/now").exists()).await;
+    eventually("the server has the file", || export_dir.join("part/now").exists()).await;
     sh("nft 'add table ip gone; add chain ip gone asked { type filter hook input priority 0; }; \
         add rule ip gone asked tcp dport 2049 drop'");
     machine.remove(&path).await;
@@ -243,7 +244,7 @@ async fn eviction(machine: &mut Machine) {
     let cgroup = format!("/sys/fs/cgroup{CGROUPS}/pod{}", pod["metadata"]["uid"].as_str().unwrap());
     let used = || fs::read_to_string(format!("{cgroup}/memory.current")).unwrap();
     eventually("it has its memory", || used().trim().parse::<u64>().unwrap() > 64 << 20).await;
-    machine.end_kubelet().await;
+    machine.stop_kubelet().await;
     let pairs = |value: &str| vec![("memory.available".to_owned(), value.to_owned())];
     machine.run(KubeletConfig {
         eviction_soft: pairs("1Ei"),

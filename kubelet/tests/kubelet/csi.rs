@@ -3,7 +3,7 @@
 use crate::support::{Api, with_own_mounts};
 use crate::{Node, condition, phase};
 use rkube_api::csi::{attachment_name, unique_name};
-use rkube_csi_driver::{Driver, Options, Order, Pool, Registration, Serving, serve_node};
+use rkube_csi_driver::{Driver, Injection, Options, Pool, Registration, Serving, serve_node};
 use rkube_proto::csi::controller_server::Controller;
 use rkube_proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use rkube_proto::csi::{
@@ -25,13 +25,13 @@ const NODE: &str = "/api/v1/nodes/n1";
 const CSI_NODE: &str = "/apis/storage.k8s.io/v1/csinodes/n1";
 
 /// A node with a driver, and the cluster objects that belong to it.
-struct Scene {
+struct Fixture {
     node: Node,
     driver: Driver,
     serving: Option<Serving>,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(options: Options) -> Self {
         let node = Node::start().await;
         node.runtime.add_image("web:1");
@@ -51,13 +51,13 @@ impl Scene {
         scene
     }
 
-    fn folder(&self) -> PathBuf {
+    fn kubelet_root(&self) -> PathBuf {
         self.node.dir.join("kubelet")
     }
 
     fn start_driver(&mut self) {
-        let endpoint = self.folder().join("plugins/folders/csi.sock");
-        let socket = self.folder().join("plugins_registry/folders-reg.sock");
+        let endpoint = self.kubelet_root().join("plugins/folders/csi.sock");
+        let socket = self.kubelet_root().join("plugins_registry/folders-reg.sock");
         let registration = Registration { socket, endpoint: endpoint.clone() };
         self.serving = Some(serve_node(&self.driver, &endpoint, Some(&registration)).unwrap());
     }
@@ -107,8 +107,8 @@ impl Scene {
             }),
             ..ControllerPublishVolumeRequest::default()
         };
-        let answer = self.driver.controller_publish_volume(Request::new(request)).await.unwrap();
-        let context = answer.into_inner().publish_context;
+        let response = self.driver.controller_publish_volume(Request::new(request)).await.unwrap();
+        let context = response.into_inner().publish_context;
         let name = attachment_name(NAME, VOLUME, "n1");
         let spec = json!({"attacher": NAME, "nodeName": "n1",
             "source": {"persistentVolumeName": "pv-1"}});
@@ -143,7 +143,7 @@ impl Scene {
     }
 
     /// The host path that the pod's container mounts for its volume.
-    fn seen(&self, pod: &Value) -> PathBuf {
+    fn mounted_path(&self, pod: &Value) -> PathBuf {
         let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
         let config = self.node.runtime.config_of(id.trim_start_matches("containerd://")).unwrap();
         let mount = config.mounts.iter().find(|mount| mount.container_path == "/data").unwrap();
@@ -162,25 +162,25 @@ impl Scene {
     }
 
     /// Waits for an event whose message contains this text.
-    async fn until_told(&self, words: &str) {
+    async fn until_event(&self, words: &str) {
         let has = |event: &Value| event["message"].as_str().is_some_and(|m| m.contains(words));
         self.until(&format!("reported {words:?}"), || self.api().writes("/events").iter().any(has))
             .await;
     }
 
     /// Waits until nothing is mounted, staged or checkpointed any more.
-    async fn until_let_go(&self) {
-        let notes = self.node.dir.join("csi/volumes");
-        let is_gone = || fs::read_dir(&notes).is_ok_and(|mut files| files.next().is_none());
+    async fn until_released(&self) {
+        let records = self.node.dir.join("csi/volumes");
+        let is_gone = || fs::read_dir(&records).is_ok_and(|mut files| files.next().is_none());
         self.until("released", is_gone).await;
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
-        let folder = self.folder().display().to_string();
+        let root = self.kubelet_root().display().to_string();
         let below = |line: &&str| {
-            line.split(' ').nth(4).is_some_and(|at| at.starts_with(&format!("{folder}/")))
+            line.split(' ').nth(4).is_some_and(|at| at.starts_with(&format!("{root}/")))
         };
         assert_eq!(mounts.lines().filter(below).collect::<Vec<_>>(), Vec::<&str>::new());
-        assert!(fs::read_dir(self.folder().join("pods")).unwrap().next().is_none());
-        assert!(!self.folder().join("plugins/kubernetes.io").exists());
+        assert!(fs::read_dir(self.kubelet_root().join("pods")).unwrap().next().is_none());
+        assert!(!self.kubelet_root().join("plugins/kubernetes.io").exists());
         let is_free = |node: Option<&Value>| node.unwrap()["status"].get("volumesInUse").is_none();
         self.api().until(NODE, "reporting no volume in use", is_free).await;
     }
@@ -204,8 +204,8 @@ const WHOLE_LIFE: [&str; 6] = [
 ];
 
 #[tokio::test]
-async fn a_machine_that_shuts_down_leaves_its_volumes_to_others() {
-    let mut scene = Scene::start(Options { attach: true, ..Options::default() }).await;
+async fn node_shutdown_unstages_volumes_and_reports_them_unused() {
+    let mut scene = Fixture::start(Options { attach: true, ..Options::default() }).await;
     scene.node.settings =
         |config| crate::KubeletConfig { shutdown_check: Some("true".into()), ..config };
     scene.node.restart().await;
@@ -219,9 +219,9 @@ async fn a_machine_that_shuts_down_leaves_its_volumes_to_others() {
 }
 
 #[tokio::test]
-async fn a_driver_is_known_while_it_is_there() {
+async fn driver_is_published_while_its_socket_exists() {
     let options = Options { zone: Some("a".into()), max_volumes: 3, ..Options::default() };
-    let mut scene = Scene::start(options).await;
+    let mut scene = Fixture::start(options).await;
     scene.serving.as_mut().unwrap().registered().await.unwrap();
     let key = "topology.folders.test.rkube.io/zone";
     let found = scene.api().get(CSI_NODE).unwrap();
@@ -243,7 +243,7 @@ async fn a_driver_is_known_while_it_is_there() {
     assert_eq!(found["spec"]["drivers"][0]["allocatable"]["count"], 5);
 
     drop(scene.serving.take());
-    fs::remove_file(scene.folder().join("plugins_registry/folders-reg.sock")).unwrap();
+    fs::remove_file(scene.kubelet_root().join("plugins_registry/folders-reg.sock")).unwrap();
     let is_empty = |node: Option<&Value>| node.unwrap()["spec"]["drivers"] == json!([]);
     scene.api().until(CSI_NODE, "without drivers", is_empty).await;
     let is_gone =
@@ -252,15 +252,16 @@ async fn a_driver_is_known_while_it_is_there() {
 }
 
 #[tokio::test]
-async fn a_claims_volume_comes_to_a_pod_and_leaves_no_trace() {
+async fn claim_volume_is_published_and_fully_cleaned_up() {
     // Each refresh requests stats, and a refresh follows if the claim's watch starts while the volume is being set up.
-    let scene = Scene::start(Options { attach: true, no_stats: true, ..Options::default() }).await;
+    let scene =
+        Fixture::start(Options { attach: true, no_stats: true, ..Options::default() }).await;
     scene.provision("Filesystem").await;
     let pod = scene.pod(claimed());
     scene.attach().await;
     let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
     fs::write(scene.driver.pool.files(VOLUME).join("kept"), "1").unwrap();
-    assert!(scene.seen(&running).join("kept").exists());
+    assert!(scene.mounted_path(&running).join("kept").exists());
     let mut staged = scene.driver.pool.journal().entries().unwrap().into_iter();
     let staged = staged.rfind(|entry| entry.call == "NodeStageVolume").unwrap();
     assert_eq!(
@@ -272,22 +273,22 @@ async fn a_claims_volume_comes_to_a_pod_and_leaves_no_trace() {
     scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
     let before = scene.done();
     assert!(before.contains(&"NodeUnpublishVolume".into()), "the pod went first: {before:?}");
-    scene.until_let_go().await;
+    scene.until_released().await;
     assert_eq!(scene.done(), WHOLE_LIFE);
     assert!(scene.driver.pool.files(VOLUME).join("kept").exists());
 }
 
 #[tokio::test]
-async fn an_agent_or_a_driver_that_dies_in_a_call_does_it_again() {
-    let mut scene = Scene::without_attaching("Filesystem").await;
-    let orders = scene.driver.pool.orders();
+async fn interrupted_calls_are_repeated_after_an_agent_or_driver_restart() {
+    let mut scene = Fixture::without_attaching("Filesystem").await;
+    let orders = scene.driver.pool.injector();
 
-    orders.give("NodeStageVolume", &Order::HoldBefore).unwrap();
+    orders.inject("NodeStageVolume", &Injection::HoldBefore).unwrap();
     let pod = scene.pod(claimed());
     scene.until("staging", || orders.is_held("NodeStageVolume")).await;
     drop(scene.serving.take());
     orders.release("NodeStageVolume").unwrap();
-    orders.give("NodePublishVolume", &Order::HoldAfter).unwrap();
+    orders.inject("NodePublishVolume", &Injection::HoldAfter).unwrap();
     scene.start_driver();
     scene.until("publishing", || orders.is_held("NodePublishVolume")).await;
     scene.node.restart().await;
@@ -297,42 +298,42 @@ async fn an_agent_or_a_driver_that_dies_in_a_call_does_it_again() {
     // The pod is deleted while no agent runs, and the driver fails the next agent's first call.
     scene.node.stop().await;
     scene.api().delete(&pod, 0);
-    orders.give("NodeUnpublishVolume", &Order::Fail(13)).unwrap();
-    orders.give("NodeUnstageVolume", &Order::HoldAfter).unwrap();
+    orders.inject("NodeUnpublishVolume", &Injection::Fail(13)).unwrap();
+    orders.inject("NodeUnstageVolume", &Injection::HoldAfter).unwrap();
     scene.node.run();
     scene.until("unstaging", || orders.is_held("NodeUnstageVolume")).await;
     scene.node.restart().await;
     orders.release("NodeUnstageVolume").unwrap();
-    scene.until_let_go().await;
+    scene.until_released().await;
 }
 
 #[tokio::test]
-async fn a_pod_stays_until_its_driver_lets_go_of_its_volume() {
-    let mut scene = Scene::without_attaching("Filesystem").await;
+async fn pod_is_not_removed_until_its_volume_is_unpublished() {
+    let mut scene = Fixture::without_attaching("Filesystem").await;
     let pod = scene.pod(claimed());
     let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
     drop(scene.serving.take());
     scene.api().delete(&pod, 30);
-    let is_told = || scene.api().reasons().contains(&"FailedUnmount".to_owned());
-    scene.until("reported as FailedUnmount", is_told).await;
+    let has_event = || scene.api().reasons().contains(&"FailedUnmount".to_owned());
+    scene.until("reported as FailedUnmount", has_event).await;
     let uid = running["metadata"]["uid"].as_str().unwrap();
     assert!(scene.api().get(&pod).is_some() && scene.node.dir.join("pods").join(uid).exists());
     scene.start_driver();
     scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_let_go().await;
+    scene.until_released().await;
 }
 
 #[tokio::test]
 async fn a_failed_stage_is_undone_only_if_it_may_have_had_an_effect() {
     for (code, is_unstaged) in [(Code::InvalidArgument, false), (Code::DeadlineExceeded, true)] {
-        let scene = Scene::without_attaching("Filesystem").await;
-        let orders = scene.driver.pool.orders();
-        orders.give("NodeStageVolume", &Order::FailAlways(code.into())).unwrap();
+        let scene = Fixture::without_attaching("Filesystem").await;
+        let orders = scene.driver.pool.injector();
+        orders.inject("NodeStageVolume", &Injection::FailAlways(code.into())).unwrap();
         let pod = scene.pod(claimed());
-        scene.until_told("NodeStageVolume: rpc error").await;
+        scene.until_event("NodeStageVolume: rpc error").await;
         scene.api().delete(&pod, 30);
         scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-        scene.until_let_go().await;
+        scene.until_released().await;
         let calls = scene.driver.pool.journal().entries().unwrap();
         assert_eq!(calls.iter().any(|c| c.call == "NodeUnstageVolume"), is_unstaged, "{code}");
     }
@@ -340,7 +341,7 @@ async fn a_failed_stage_is_undone_only_if_it_may_have_had_an_effect() {
 
 #[tokio::test]
 async fn a_read_write_once_pod_volume_has_one_pod_at_a_time() {
-    let mut scene = Scene::without_attaching("Filesystem").await;
+    let mut scene = Fixture::without_attaching("Filesystem").await;
     let mut volume = scene.api().get(PV).unwrap();
     volume["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
     scene.api().put(PV, volume);
@@ -348,27 +349,27 @@ async fn a_read_write_once_pod_volume_has_one_pod_at_a_time() {
     scene.node.running(&first).await;
     scene.node.restart().await;
     let second = scene.named_pod("second", claimed());
-    scene.until_told("ReadWriteOncePod access mode and is already in use by another pod").await;
+    scene.until_event("ReadWriteOncePod access mode and is already in use by another pod").await;
     assert_eq!(phase(scene.api().get(&second).as_ref()), "Pending");
     scene.api().delete(&first, 30);
     scene.node.running(&second).await;
 }
 
 #[tokio::test]
-async fn no_pod_begins_with_a_claim_that_is_being_deleted() {
-    let scene = Scene::without_attaching("Filesystem").await;
+async fn pod_does_not_start_with_a_terminating_claim() {
+    let scene = Fixture::without_attaching("Filesystem").await;
     let mut claim = scene.api().get(CLAIM).unwrap();
     claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     scene.api().put(CLAIM, claim);
     let pod = scene.pod(claimed());
-    scene.until_told("PVC \"data\" is being deleted").await;
+    scene.until_event("PVC \"data\" is being deleted").await;
     assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
     assert_eq!(scene.done(), ["CreateVolume"]);
 }
 
 #[tokio::test]
-async fn an_empty_folder_never_takes_a_volumes_place() {
-    let mut scene = Scene::without_attaching("Filesystem").await;
+async fn pod_does_not_start_if_the_drivers_mount_is_not_propagated() {
+    let mut scene = Fixture::without_attaching("Filesystem").await;
     // A driver whose mounts are not propagated, as without `mountPropagation: Bidirectional`.
     drop(scene.serving.take());
     std::thread::scope(|threads| {
@@ -379,13 +380,13 @@ async fn an_empty_folder_never_takes_a_volumes_place() {
         threads.spawn(alone).join().unwrap();
     });
     let pod = scene.pod(claimed());
-    scene.until_told("mountPropagation Bidirectional").await;
+    scene.until_event("mountPropagation Bidirectional").await;
     assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
 }
 
 #[tokio::test]
 async fn a_container_gets_a_drivers_block_device() {
-    let scene = Scene::without_attaching("Block").await;
+    let scene = Fixture::without_attaching("Block").await;
     let devices = json!([{"name": "v", "devicePath": "/dev/data"}]);
     let container = json!({"name": "app", "image": "web:1", "volumeDevices": devices});
     let mut volume = claimed();
@@ -398,19 +399,19 @@ async fn a_container_gets_a_drivers_block_device() {
     assert!(device.file_type().is_block_device());
     scene.api().delete(&pod, 30);
     scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_let_go().await;
+    scene.until_released().await;
 }
 
 #[tokio::test]
 async fn an_inline_volume_lives_with_its_pod() {
-    let scene = Scene::start(Options::default()).await;
+    let scene = Fixture::start(Options::default()).await;
     let rules = json!({"attachRequired": false, "podInfoOnMount": true,
         "volumeLifecycleModes": ["Ephemeral"], "requiresRepublish": true});
     scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), json!({"spec": rules}));
     let source = json!({"driver": NAME, "volumeAttributes": {"size": "1"}});
     let pod = scene.pod(json!({"csi": source}));
     let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
-    fs::write(scene.seen(&running).join("file"), "1").unwrap();
+    fs::write(scene.mounted_path(&running).join("file"), "1").unwrap();
     let published = || {
         let entries = scene.driver.pool.journal().entries().unwrap().into_iter();
         entries.filter(|entry| entry.call == "NodePublishVolume").collect::<Vec<_>>()
@@ -421,15 +422,15 @@ async fn an_inline_volume_lives_with_its_pod() {
     // The driver is called again when the pod's volumes are refreshed.
     scene.touch(&pod);
     scene.until("published again", || published().len() > 1).await;
-    assert!(scene.seen(&running).join("file").exists());
+    assert!(scene.mounted_path(&running).join("file").exists());
     scene.api().delete(&pod, 30);
     scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_let_go().await;
+    scene.until_released().await;
 }
 
 #[tokio::test]
-async fn a_volume_grows_under_its_pod() {
-    let scene = Scene::without_attaching("Filesystem").await;
+async fn volume_is_expanded_while_its_pod_runs() {
+    let scene = Fixture::without_attaching("Filesystem").await;
     let pod = scene.pod(claimed());
     scene.api().until(&pod, "ready", |pod| condition(pod, "Ready") == "True").await;
 
@@ -459,6 +460,6 @@ async fn a_volume_grows_under_its_pod() {
     };
     scene.driver.pool.change(VOLUME, wear).unwrap();
     scene.touch(&pod);
-    let is_told = || scene.api().reasons().contains(&"VolumeConditionAbnormal".to_owned());
-    scene.until("reported as abnormal", is_told).await;
+    let has_event = || scene.api().reasons().contains(&"VolumeConditionAbnormal".to_owned());
+    scene.until("reported as abnormal", has_event).await;
 }

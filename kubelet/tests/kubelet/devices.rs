@@ -9,17 +9,17 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 
-fn asking(name: &str, count: u32) -> Value {
+fn requesting(name: &str, count: u32) -> Value {
     json!({"name": name, "image": "web:1", "resources": {"limits": {(RESOURCE): count.to_string()}}})
 }
 
 fn with_one(node: &Node, name: &str) -> String {
-    node.pod(name, json!({"restartPolicy": "OnFailure", "containers": [asking("app", 1)]}))
+    node.pod(name, json!({"restartPolicy": "OnFailure", "containers": [requesting("app", 1)]}))
 }
 
-async fn plug(node: &Node, widgets: &Widgets, folder: &str, ids: &[&str]) -> Serving {
+async fn plug(node: &Node, widgets: &Widgets, socket_dir: &str, ids: &[&str]) -> Serving {
     widgets.offer(ids, &[]);
-    let serving = widgets.serve(&node.dir.join("kubelet").join(folder));
+    let serving = widgets.serve(&node.dir.join("kubelet").join(socket_dir));
     has(node, ids.len(), ids.len()).await;
     serving
 }
@@ -32,18 +32,18 @@ async fn has(node: &Node, capacity: usize, allocatable: usize) {
     node.api.until("/api/v1/nodes/n1", &format!("with {wanted}"), is_so).await;
 }
 
-pub async fn is_told(node: &Node, why: &str) {
-    let says = |event: &Value| event["message"].as_str().is_some_and(|text| text.contains(why));
-    eventually(why, || node.api.writes("/events").iter().any(says)).await;
+pub async fn wait_for_event(node: &Node, why: &str) {
+    let mentions = |event: &Value| event["message"].as_str().is_some_and(|text| text.contains(why));
+    eventually(why, || node.api.writes("/events").iter().any(mentions)).await;
 }
 
 pub async fn waits(node: &Node, pod: &str, why: &str) {
-    is_told(node, why).await;
+    wait_for_event(node, why).await;
     assert_eq!(phase(node.api.get(pod).as_ref()), "Pending");
 }
 
 async fn devices_of(node: &Node, pod: &str) -> Vec<String> {
-    node.made(pod).await.devices.into_iter().map(|device| device.host_path).collect()
+    node.container_config(pod).await.devices.into_iter().map(|device| device.host_path).collect()
 }
 
 #[tokio::test]
@@ -53,10 +53,11 @@ async fn containers_get_healthy_devices_that_the_plugin_prefers_and_those_of_ini
     widgets.offer(&["a", "b", "c"], &["d"]);
     has(&node, 4, 3).await;
     node.runtime.script(|script| script.exits = [("init".into(), 0)].into());
-    let spec = json!({"initContainers": [asking("init", 1)], "containers": [asking("app", 2)]});
+    let spec =
+        json!({"initContainers": [requesting("init", 1)], "containers": [requesting("app", 2)]});
     let pod = node.pod("p", spec);
     assert_eq!(devices_of(&node, &pod).await, ["/w/c", "/w/b"]);
-    assert_eq!(node.made(&pod).await.annotations[RESOURCE], "c,b");
+    assert_eq!(node.container_config(&pod).await.annotations[RESOURCE], "c,b");
     assert_eq!(widgets.calls(), ["Allocate c", "Allocate c,b", "PreStart c", "PreStart c,b"]);
 }
 
@@ -77,7 +78,7 @@ async fn a_resource_in_the_nodes_capacity_is_allocatable_until_it_is_removed() {
 }
 
 #[tokio::test]
-async fn no_restart_gives_a_device_twice() {
+async fn device_is_never_allocated_twice_across_restarts() {
     let (mut node, widgets) = (Node::start().await, Widgets::of("/w"));
     let serving = plug(&node, &widgets, "device-plugins", &["a", "b"]).await;
     let first = with_one(&node, "first");
@@ -105,17 +106,17 @@ async fn no_restart_gives_a_device_twice() {
 }
 
 #[tokio::test]
-async fn a_plugin_may_wait_to_be_found_and_give_its_devices_by_cdi() {
+async fn plugin_may_use_the_plugin_registry_and_cdi_devices() {
     let node = Node::start().await;
     let _serving = plug(&node, &Widgets::default(), "plugins_registry", &["a"]).await;
     let pod = with_one(&node, "p");
     waits(&node, &pod, "requires CDI").await;
     node.runtime.script(|script| script.features.cdi = true);
-    assert_eq!(node.made(&pod).await.cdi_devices[0].name, format!("{RESOURCE}=a"));
+    assert_eq!(node.container_config(&pod).await.cdi_devices[0].name, format!("{RESOURCE}=a"));
 }
 
 #[tokio::test]
-async fn a_plugin_is_told_what_is_wrong_with_it() {
+async fn invalid_registration_is_rejected_with_the_cause() {
     let node = Node::start().await;
     let socket = node.dir.join("kubelet/device-plugins/kubelet.sock");
     eventually("the agent listens", || socket.exists()).await;
@@ -126,8 +127,8 @@ async fn a_plugin_is_told_what_is_wrong_with_it() {
         (["v1beta1", "w.sock", "memory"], "is not a valid extended resource name"),
     ] {
         let [version, endpoint, resource_name] = fields.map(String::from);
-        let told = kubelet.register(RegisterRequest { version, endpoint, resource_name }).await;
-        assert!(told.as_ref().is_err_and(|status| status.message().contains(why)), "{told:?}");
+        let result = kubelet.register(RegisterRequest { version, endpoint, resource_name }).await;
+        assert!(result.as_ref().is_err_and(|status| status.message().contains(why)), "{result:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of ResourceClaims, including restarts of the driver and the agent. The test plays the scheduler.
 
-use crate::devices::{is_told, waits};
+use crate::devices::{wait_for_event, waits};
 use crate::eviction::pairs;
 use crate::support::eventually;
 use crate::{Node, container, phase};
@@ -38,7 +38,7 @@ fn claiming(node: &Node, name: &str) -> String {
 }
 
 async fn has_device(node: &Node, pod: &str) {
-    let names = node.made(pod).await.cdi_devices.into_iter().map(|device| device.name);
+    let names = node.container_config(pod).await.cdi_devices.into_iter().map(|device| device.name);
     assert_eq!(Vec::from_iter(names), [format!("{DRIVER}/gadget=c1")]);
 }
 
@@ -84,7 +84,7 @@ async fn a_recreated_claim_is_prepared_after_the_old_one_is_unprepared() {
 }
 
 #[tokio::test]
-async fn a_pod_neither_starts_nor_ends_before_its_driver_agrees() {
+async fn pod_start_and_completion_wait_for_the_driver() {
     let (node, gadgets) = start().await;
     gadgets.set(Mode::Fails);
     let _serving = plug(&node, &gadgets.clone().beta());
@@ -96,7 +96,7 @@ async fn a_pod_neither_starts_nor_ends_before_its_driver_agrees() {
 
     gadgets.set(Mode::Fails);
     node.runtime.exit(&node.running(&pod).await, 0, "Completed");
-    is_told(&node, "Unprepare is jammed").await;
+    wait_for_event(&node, "Unprepare is jammed").await;
     let has_exited = |pod: Option<&Value>| container(pod, 0)["state"]["terminated"].is_object();
     assert_eq!(phase(Some(&node.api.until(&pod, "exited", has_exited).await)), "Running");
     gadgets.set(Mode::Works);
@@ -104,7 +104,7 @@ async fn a_pod_neither_starts_nor_ends_before_its_driver_agrees() {
 }
 
 #[tokio::test]
-async fn the_next_agent_undoes_a_call_that_was_never_answered() {
+async fn restarted_agent_unprepares_a_claim_whose_prepare_call_hung() {
     let (mut node, gadgets) = start().await;
     gadgets.set(Mode::Hangs);
     let _serving = plug(&node, &gadgets);
@@ -119,7 +119,7 @@ async fn the_next_agent_undoes_a_call_that_was_never_answered() {
 }
 
 #[tokio::test]
-async fn a_pod_whose_driver_never_came_can_be_deleted() {
+async fn pod_whose_driver_never_registered_can_be_deleted() {
     let (node, _) = start().await;
     let pod = claiming(&node, "first");
     waits(&node, &pod, &format!("DRA driver {DRIVER} is not registered")).await;
@@ -127,7 +127,7 @@ async fn a_pod_whose_driver_never_came_can_be_deleted() {
 }
 
 #[tokio::test]
-async fn no_container_is_left_to_a_runtime_that_would_drop_its_device() {
+async fn container_does_not_start_if_the_runtime_would_ignore_its_cdi_device() {
     let (node, gadgets) = start().await;
     node.runtime.script(|script| script.features.cdi = false);
     let _serving = plug(&node, &gadgets);

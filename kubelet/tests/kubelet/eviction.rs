@@ -22,7 +22,7 @@ async fn running(api: &Api, pod: &str) {
 }
 
 #[tokio::test]
-async fn the_least_important_pod_goes_when_memory_is_short() {
+async fn lowest_priority_pod_is_evicted_under_memory_pressure() {
     let soft = |config: KubeletConfig| KubeletConfig {
         eviction_soft: pairs("memory.available", "1Ei"),
         eviction_soft_grace_period: pairs("memory.available", "2s"),
@@ -53,7 +53,7 @@ async fn the_least_important_pod_goes_when_memory_is_short() {
 }
 
 #[tokio::test]
-async fn a_pod_that_writes_more_than_it_may_goes() {
+async fn pod_exceeding_its_empty_dir_limit_is_evicted() {
     // Checks are frequent under pressure; the soft threshold's grace period never expires.
     let soft = |config: KubeletConfig| KubeletConfig {
         eviction_soft: pairs("memory.available", "1Ei"),
@@ -84,7 +84,7 @@ async fn a_pod_that_writes_more_than_it_may_goes() {
 }
 
 #[tokio::test]
-async fn a_full_disk_gets_back_what_an_evicted_pod_had() {
+async fn disk_pressure_reclaims_images_and_the_volumes_of_evicted_pods() {
     let mut node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.add_image("unused:1");
@@ -111,7 +111,7 @@ async fn a_full_disk_gets_back_what_an_evicted_pod_had() {
     let is_removal = |call: &Call| matches!(call, Call::RemoveImage(_));
     assert!(node.runtime.calls().iter().any(is_removal), "images are removed first");
     let late = node.pod("late", spec(0));
-    let refused = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
+    let rejected = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
     let expected = "Pod was rejected: The node had condition: [DiskPressure]. ";
-    assert_eq!(refused["status"]["message"], expected);
+    assert_eq!(rejected["status"]["message"], expected);
 }

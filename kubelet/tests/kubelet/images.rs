@@ -1,6 +1,6 @@
 //! Tests of image volumes.
 
-use crate::support::PATIENCE;
+use crate::support::TEST_TIMEOUT;
 use crate::{Node, container, phase};
 use rkube_cri::{Call, View};
 use serde_json::json;
@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 #[tokio::test]
-async fn an_images_files_are_let_go_though_nobody_saw_its_pod_go() {
+async fn image_volume_is_released_if_its_pod_was_deleted_while_the_agent_was_down() {
     let (mut node, layer) = (Node::start().await, tempfile::tempdir().unwrap());
     fs::write(layer.path().join("name"), "tools").unwrap();
     let view = View {
@@ -43,7 +43,7 @@ async fn an_images_files_are_let_go_though_nobody_saw_its_pod_go() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, is_clean).await.expect("the pod's directory is removed");
+    tokio::time::timeout(TEST_TIMEOUT, is_clean).await.expect("the pod's directory is removed");
     let key = format!("rkube-volume/{uid}/tools");
     let is_view = |call: &Call| matches!(call, Call::View(..) | Call::RemoveView(_));
     let calls: Vec<Call> = node.runtime.calls().into_iter().filter(is_view).collect();

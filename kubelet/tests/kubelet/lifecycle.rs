@@ -24,9 +24,9 @@ async fn a_terminating_pod_is_ready_while_its_probe_passes() {
     let path = node.pod("p", json!({"containers": [app]}));
     node.api.until(&path, "ready", |pod| condition(pod, "Ready") == "True").await;
     node.api.delete(&path, 3600);
-    eventually("it is being stopped", || node.runtime.asked("StopContainer") > 0).await;
-    let probes = node.runtime.asked("ExecSync");
-    eventually("it is still probed", || node.runtime.asked("ExecSync") > probes + 1).await;
+    eventually("it is being stopped", || node.runtime.call_count("StopContainer") > 0).await;
+    let probes = node.runtime.call_count("ExecSync");
+    eventually("it is still probed", || node.runtime.call_count("ExecSync") > probes + 1).await;
     assert_eq!(condition(node.api.get(&path).as_ref(), "Ready"), "True");
     node.runtime.script(|script| _ = script.exec_codes.insert("check".into(), 1));
     node.api.until(&path, "unready", |pod| condition(pod, "Ready") == "False").await;
@@ -67,7 +67,7 @@ async fn unsafe_sysctls_and_other_systems_are_rejected_for_new_pods() {
         assert_eq!(pod["status"]["reason"], reason);
         assert_eq!(container(Some(&pod), 0), &Value::Null);
     }
-    assert_eq!((node.running(&allowed).await, node.runtime.asked("StopContainer")), (id, 0));
+    assert_eq!((node.running(&allowed).await, node.runtime.call_count("StopContainer")), (id, 0));
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn a_rule_restarts_all_containers_in_order() {
         .until(&path, "restarting", |pod| condition(pod, "AllContainersRestarting") == "True")
         .await;
     node.restart().await;
-    assert_eq!(node.runtime.asked("StartContainer"), 4, "nothing starts while `other` runs");
+    assert_eq!(node.runtime.call_count("StartContainer"), 4, "nothing starts while `other` runs");
     node.runtime.script(|script| script.slow_to_stop.clear());
     node.runtime.exit(&running_id(&node, "other").await, 137, "Error");
     let pod = node.api.until(&path, "ready again", is_ready(1)).await;
@@ -126,7 +126,10 @@ async fn a_rule_restarts_all_containers_in_order() {
     for name in ["trigger", "other"] {
         node.runtime.exit(&running_id(&node, name).await, 0, "Completed");
     }
-    eventually("the sandbox stops", || node.runtime.asked("StopPodSandbox") > 0).await;
+    eventually("the sandbox stops", || node.runtime.call_count("StopPodSandbox") > 0).await;
     node.api.until(&path, "succeeded", |pod| phase(pod) == "Succeeded").await;
-    assert_eq!((node.runtime.asked("StartContainer"), node.runtime.asked("RunPodSandbox")), (8, 1));
+    assert_eq!(
+        (node.runtime.call_count("StartContainer"), node.runtime.call_count("RunPodSandbox")),
+        (8, 1)
+    );
 }

@@ -7,11 +7,11 @@ use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn the_default_profile_is_for_who_names_none() {
+async fn seccomp_default_applies_to_containers_without_a_profile() {
     let mut node = Node::start().await;
     let profile = async |node: &Node, name: &str, security: Value| {
         let app = json!({"name": "app", "image": "web:1", "securityContext": security});
-        let made = node.made(&node.pod(name, json!({"containers": [app]}))).await;
+        let made = node.container_config(&node.pod(name, json!({"containers": [app]}))).await;
         made.linux.unwrap().security_context.unwrap().seccomp.unwrap().profile_type()
     };
     assert_eq!(profile(&node, "before", json!({})).await, Unconfined);
@@ -30,15 +30,15 @@ async fn a_memory_limit_is_not_lowered_below_what_is_in_use() {
     let app = |limit: &str| json!([{"name": "app", "image": "web:1", "resources": {"limits": {"memory": limit}}}]);
     let path = node.pod("p", json!({"containers": app("8Mi")}));
     node.running(&path).await;
-    for (limit, told) in [
+    for (limit, expected) in [
         ("2Mi", r#"container \"app\" memory limit (2097152) below current usage (3145728)"#),
         ("4Mi", r#""limits":{"memory":"4Mi"}"#),
     ] {
         let mut pod = node.api.get(&path).unwrap();
         pod["spec"]["containers"] = app(limit);
         node.api.put(&path, pod);
-        let says = |pod: &Value| pod["status"].to_string().contains(told);
-        node.api.until(&path, told, |pod| pod.is_some_and(says)).await;
+        let has_expected = |pod: &Value| pod["status"].to_string().contains(expected);
+        node.api.until(&path, expected, |pod| pod.is_some_and(has_expected)).await;
     }
     let updates = node.runtime.calls().into_iter().filter(|call| matches!(call, Call::Update(..)));
     assert_eq!(Vec::from_iter(updates), [Call::Update("app".into(), 4 << 20)]);

@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// The config with which a pod's first container was created, once it runs.
-    async fn made(&self, pod: &str) -> ContainerConfig {
+    async fn container_config(&self, pod: &str) -> ContainerConfig {
         self.runtime.config_of(&self.running(pod).await).unwrap()
     }
 }
@@ -128,7 +128,7 @@ fn container(object: Option<&Value>, at: usize) -> &Value {
 }
 
 #[tokio::test]
-async fn a_node_registers_and_is_ready_once_it_has_addresses() {
+async fn node_registers_and_is_ready_once_it_has_a_pod_cidr() {
     let node = Node::start().await;
     let path = "/api/v1/nodes/n1";
     let seen = node.api.until(path, "registered", |n| condition(n, "Ready") == "False").await;
@@ -143,7 +143,7 @@ async fn a_node_registers_and_is_ready_once_it_has_addresses() {
 }
 
 #[tokio::test]
-async fn a_pod_runs_with_one_write_and_goes_when_deleted() {
+async fn pod_runs_with_one_status_write_and_is_removed_when_deleted() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     let path = node.pod("web", json!({"containers": [{"name": "app", "image": "web:1"}]}));
@@ -183,7 +183,7 @@ async fn a_pod_runs_with_one_write_and_goes_when_deleted() {
 }
 
 #[tokio::test]
-async fn a_missing_image_is_told_in_the_registrys_words() {
+async fn missing_image_is_reported_with_the_registrys_message() {
     let node = Node::start().await;
     node.runtime.script(|script| {
         script.missing_images.insert("none:1".into());
@@ -249,7 +249,7 @@ async fn a_restarted_kubelet_adopts_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn what_runs_without_a_pod_is_ended() {
+async fn orphaned_containers_are_terminated() {
     let mut node = Node::start().await;
     node.runtime.add_image("web:1");
     let path = node.pod("web", json!({"containers": [{"name": "app", "image": "web:1"}]}));
@@ -327,7 +327,7 @@ async fn a_failing_liveness_probe_restarts() {
 }
 
 #[tokio::test]
-async fn a_pod_that_ends_by_itself_has_succeeded() {
+async fn pod_whose_container_exits_with_zero_succeeds() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.script(|script| {
@@ -389,7 +389,7 @@ async fn a_volume_that_no_container_uses_does_not_block_the_pod() {
 }
 
 #[tokio::test]
-async fn a_class_chooses_the_runtime_and_a_pod_its_signal() {
+async fn runtime_class_and_stop_signal_reach_the_runtime() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.script(|script| {
@@ -407,7 +407,7 @@ async fn a_class_chooses_the_runtime_and_a_pod_its_signal() {
 }
 
 #[tokio::test]
-async fn a_pod_never_runs_with_less_than_it_asks_for() {
+async fn pod_with_unsupported_requirements_does_not_start() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.api.put("/apis/node.k8s.io/v1/runtimeclasses/safe", json!({"handler": "gvisor"}));
@@ -423,14 +423,14 @@ async fn a_pod_never_runs_with_less_than_it_asks_for() {
     for (name, mut spec, words) in cases {
         spec["containers"] = json!([{"name": "app", "image": "web:1"}]);
         node.pod(name, spec);
-        let told = || {
+        let has_event = || {
             let events = node.api.writes("/events");
             let message = |event: &Value| event["message"].as_str().unwrap_or_default().to_owned();
             let mut of_sandbox = events.iter().filter(|e| e["reason"] == "FailedCreatePodSandBox");
             of_sandbox.any(|event| message(event).contains(words))
         };
         let wait = async {
-            while !told() {
+            while !has_event() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -440,11 +440,11 @@ async fn a_pod_never_runs_with_less_than_it_asks_for() {
 }
 
 #[tokio::test]
-async fn every_credential_that_fits_is_tried() {
+async fn every_matching_credential_is_tried() {
     let node = Node::start().await;
     node.runtime.script(|script| {
-        let refused = CriError::new("PullImage", "reg.x/a:1", Code::Other, "401 Unauthorized");
-        script.failures.insert("PullImage", vec![refused]);
+        let denied = CriError::new("PullImage", "reg.x/a:1", Code::Other, "401 Unauthorized");
+        script.failures.insert("PullImage", vec![denied]);
     });
     let users = json!({"reg.x/a": {"username": "old"}, "*.x": {"username": "new"}}).to_string();
     let data = json!({".dockercfg": ByteString(users.into_bytes())});

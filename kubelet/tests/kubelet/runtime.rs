@@ -36,7 +36,7 @@ fn changes(node: &Node) -> Vec<&'static str> {
 }
 
 #[tokio::test]
-async fn a_pod_that_somebody_marked_unready_is_ready_again() {
+async fn pod_marked_unready_by_another_writer_is_ready_again() {
     let (node, _) = running(json!({})).await;
     let mut marked = node.api.get(APP).unwrap();
     let conditions = marked["status"]["conditions"].as_array_mut().unwrap();
@@ -47,7 +47,7 @@ async fn a_pod_that_somebody_marked_unready_is_ready_again() {
 }
 
 #[tokio::test]
-async fn a_container_that_is_being_stopped_is_not_dead_because_nobody_answers() {
+async fn stopping_container_is_not_assumed_dead_while_the_runtime_is_down() {
     let probe = json!({"exec": {"command": ["check"]}, "periodSeconds": 1, "failureThreshold": 1});
     let (node, _) = running(json!({"livenessProbe": probe})).await;
     node.runtime.script(|script| {
@@ -55,15 +55,17 @@ async fn a_container_that_is_being_stopped_is_not_dead_because_nobody_answers() 
         script.delays.insert("StopContainer", Duration::from_secs(60));
     });
     eventually("it is stopped", || changes(&node).contains(&"stop")).await;
-    let looks = node.runtime.asked("ContainerStatus");
-    node.runtime.leave();
-    eventually("the kubelet queries the status", || node.runtime.asked("ContainerStatus") > looks)
-        .await;
+    let looks = node.runtime.call_count("ContainerStatus");
+    node.runtime.go_down();
+    eventually("the kubelet queries the status", || {
+        node.runtime.call_count("ContainerStatus") > looks
+    })
+    .await;
     node.runtime.script(|script| {
         script.exec_codes.clear();
         script.delays.clear();
     });
-    node.runtime.come_back();
+    node.runtime.come_up();
     let pod = node.api.until(APP, "restarted", |pod| restarts(pod) == 1).await;
     let last = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
     assert_eq!(last["exitCode"], 143, "{last}");
@@ -72,31 +74,31 @@ async fn a_container_that_is_being_stopped_is_not_dead_because_nobody_answers() 
 }
 
 #[tokio::test]
-async fn a_container_that_ends_while_the_kubelet_starts_is_not_missed() {
+async fn container_exit_during_kubelet_startup_is_not_missed() {
     let (mut node, id) = running(json!({})).await;
-    node.api.answer_lists(false);
-    let before = ["Subscribe", "ContainerStatus"].map(|name| (name, node.runtime.asked(name)));
+    node.api.serve_lists(false);
+    let before = ["Subscribe", "ContainerStatus"].map(|name| (name, node.runtime.call_count(name)));
     node.restart().await;
     eventually("the kubelet has listed the containers", || {
-        before.iter().all(|(name, count)| node.runtime.asked(name) > *count)
+        before.iter().all(|(name, count)| node.runtime.call_count(name) > *count)
     })
     .await;
     node.runtime.exit(&id, 1, "Error");
-    node.api.answer_lists(true);
+    node.api.serve_lists(true);
     node.api.until(APP, "restarted", |pod| restarts(pod) == 1).await;
 }
 
 #[tokio::test]
-async fn the_end_of_a_container_is_awaited_for_as_long_as_the_runtime_takes() {
+async fn exit_status_is_polled_until_the_runtime_reports_it() {
     let (node, id) = running(json!({})).await;
-    node.runtime.tell_exit(&id);
-    let told = Instant::now();
-    let looks = || node.runtime.asked("ContainerStatus");
-    eventually("the kubelet polls", || told.elapsed() > Duration::from_millis(1200)).await;
+    node.runtime.send_exit_event(&id);
+    let event_sent_at = Instant::now();
+    let looks = || node.runtime.call_count("ContainerStatus");
+    eventually("the kubelet polls", || event_sent_at.elapsed() > Duration::from_millis(1200)).await;
     let so_far = looks();
     eventually("the kubelet keeps polling", || looks() > so_far).await;
     assert!(so_far < 40, "{so_far} status calls in a second");
-    assert!(node.runtime.exit_unheard(&id, 7, "Error"));
+    assert!(node.runtime.exit_without_event(&id, 7, "Error"));
     let pod = node.api.until(APP, "restarted", |pod| restarts(pod) == 1).await;
     let last = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
     assert_eq!(last["exitCode"], 7);
@@ -107,9 +109,9 @@ async fn a_probe_that_could_not_be_run_restarts_nothing() {
     let probe = json!({"exec": {"command": ["check"]}, "periodSeconds": 1, "failureThreshold": 1});
     let (node, _) = running(json!({"livenessProbe": probe.clone(), "readinessProbe": probe})).await;
     node.api.until(APP, "ready", |pod| condition(pod, "Ready") == "True").await;
-    let refusal = CriError::new("ExecSync", "app", Code::Other, "no such file");
+    let exec_error = CriError::new("ExecSync", "app", Code::Other, "no such file");
     node.runtime.script(|script| {
-        script.failures.insert("ExecSync", vec![refusal; 4]);
+        script.failures.insert("ExecSync", vec![exec_error; 4]);
     });
     let is_left = |script: &mut rkube_cri::Script| !script.failures["ExecSync"].is_empty();
     eventually("all scripted errors are returned", || {
@@ -119,15 +121,15 @@ async fn a_probe_that_could_not_be_run_restarts_nothing() {
     })
     .await;
     // The next probes run a second later, by when all errors have been processed.
-    let execs = node.runtime.asked("ExecSync");
-    eventually("the probes run again", || node.runtime.asked("ExecSync") > execs).await;
+    let execs = node.runtime.call_count("ExecSync");
+    eventually("the probes run again", || node.runtime.call_count("ExecSync") > execs).await;
     assert_eq!(condition(node.api.get(APP).as_ref(), "Ready"), "True");
     assert_eq!(changes(&node), ["create", "start"]);
     assert!(node.api.reasons().iter().any(|reason| reason == "Unhealthy"));
 }
 
 #[tokio::test]
-async fn a_container_made_by_a_call_without_an_answer_is_used() {
+async fn container_is_reused_after_a_start_call_without_a_response() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.script(|script| {
@@ -135,12 +137,14 @@ async fn a_container_made_by_a_call_without_an_answer_is_used() {
     });
     node.pod("web", json!({"containers": [{"name": "app", "image": "web:1"}]}));
     eventually("it is started", || changes(&node) == ["create", "start"]).await;
-    node.runtime.leave();
+    node.runtime.go_down();
     node.runtime.script(|script| script.delays.clear());
-    let looks = node.runtime.asked("ContainerStatus");
-    eventually("the kubelet queries the status", || node.runtime.asked("ContainerStatus") > looks)
-        .await;
-    node.runtime.come_back();
+    let looks = node.runtime.call_count("ContainerStatus");
+    eventually("the kubelet queries the status", || {
+        node.runtime.call_count("ContainerStatus") > looks
+    })
+    .await;
+    node.runtime.come_up();
     let pod = node.api.until(APP, "running", |pod| phase(pod) == "Running").await;
     assert_eq!(restarts(Some(&pod)), 0);
     assert_eq!(changes(&node), ["create", "start", "start"]);
@@ -148,16 +152,16 @@ async fn a_container_made_by_a_call_without_an_answer_is_used() {
 
 /// A containerd that crashes while it creates a sandbox may come back with one whose pod is gone.
 #[tokio::test]
-async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
+async fn sandbox_that_reappears_after_its_pod_was_deleted_is_removed() {
     let (node, _) = running(json!({})).await;
     let uid = node.api.get(APP).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();
     node.api.lose_deletions();
-    node.api.answer_lists(false);
+    node.api.serve_lists(false);
     node.api.delete(APP, 1);
     node.api.until(APP, "gone", |pod| pod.is_none()).await;
-    let folder = node.dir.join("pods").join(&uid);
-    eventually("its worker has cleaned up", || !folder.exists()).await;
-    node.api.answer_lists(true);
+    let pod_dir = node.dir.join("pods").join(&uid);
+    eventually("its worker has cleaned up", || !pod_dir.exists()).await;
+    node.api.serve_lists(true);
     let labels = [("io.kubernetes.pod.uid", uid.as_str()), ("rkube.io/cluster-id", "c1")];
     let late = PodSandboxConfig {
         metadata: Some(PodSandboxMetadata { uid: uid.clone(), ..PodSandboxMetadata::default() }),
@@ -168,8 +172,8 @@ async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
     tokio::time::timeout(Duration::from_secs(20), async {
         while !node.runtime.list_sandboxes().await.unwrap_or_default().is_empty() {
             // The kubelet relists whenever the runtime reconnects.
-            node.runtime.leave();
-            node.runtime.come_back();
+            node.runtime.go_down();
+            node.runtime.come_up();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     })
@@ -178,7 +182,7 @@ async fn a_sandbox_that_comes_back_after_its_pod_is_ended() {
 }
 
 #[tokio::test]
-async fn a_rotation_that_was_cut_short_is_finished() {
+async fn interrupted_log_rotation_is_completed() {
     let (mut node, id) = running(json!({})).await;
     node.stop().await;
     let uid = node.api.get(APP).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();
@@ -186,9 +190,9 @@ async fn a_rotation_that_was_cut_short_is_finished() {
     let renamed = node.dir.join(format!("logs/default_web_{uid}/{log}.20260101-000000.000"));
     std::fs::create_dir_all(renamed.parent().unwrap()).unwrap();
     std::fs::write(renamed, "t stdout F hello\n").unwrap();
-    assert_eq!(node.runtime.asked("ReopenContainerLog"), 0);
+    assert_eq!(node.runtime.call_count("ReopenContainerLog"), 0);
     node.run();
-    eventually("the log is reopened", || node.runtime.asked("ReopenContainerLog") > 0).await;
+    eventually("the log is reopened", || node.runtime.call_count("ReopenContainerLog") > 0).await;
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ fn stops(node: &Node) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn pods_outlive_the_agent_and_end_with_the_machine_by_priority() {
+async fn pods_survive_an_agent_restart_and_terminate_by_priority_on_shutdown() {
     let mut node = Node::start_with(settings).await;
     let (low, high) = (pod(&node, "low", 0), pod(&node, "high", 1000));
     let slow = node.running(&low).await;
@@ -46,32 +46,32 @@ async fn pods_outlive_the_agent_and_end_with_the_machine_by_priority() {
 
     std::fs::write(node.dir.join("down"), "").unwrap();
     node.stop.cancel();
-    let says_why = |node: &serde_json::Value| node.to_string().contains("node is shutting down");
-    node.api.until("/api/v1/nodes/n1", "shutting down", |node| node.is_some_and(says_why)).await;
+    let has_message = |node: &serde_json::Value| node.to_string().contains("node is shutting down");
+    node.api.until("/api/v1/nodes/n1", "shutting down", |node| node.is_some_and(has_message)).await;
     let ending = node.api.until(&low, "not ready", |pod| condition(pod, "Ready") == "False").await;
     assert_eq!(phase(Some(&ending)), "Running", "the phase is not terminal while a container runs");
     let late = pod(&node, "late", 1000);
-    let refused = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
-    assert_eq!(refused["status"]["reason"], "NodeShutdown");
+    let rejected = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
+    assert_eq!(rejected["status"]["reason"], "NodeShutdown");
     assert_eq!(stops(&node), ["deleted 900", "low 300"]);
 
     node.runtime.exit(&slow, 0, "Completed");
-    let is_told = |stop: &str| stops(&node).contains(&stop.to_owned());
-    eventually("the second stage", || is_told("high 100") && is_told("deleted 100")).await;
+    let was_stopped = |stop: &str| stops(&node).contains(&stop.to_owned());
+    eventually("the second stage", || was_stopped("high 100") && was_stopped("deleted 100")).await;
     node.runtime.exit(&lingering, 137, "Error");
     node.stop().await;
     assert_eq!(node.api.get(&deleted), None);
     for pod in [low, high].map(|path| node.api.get(&path).unwrap()) {
         let message = "Pod was terminated in response to imminent node shutdown.";
-        let said = ["phase", "reason", "message"].map(|field| pod["status"][field].clone());
-        assert_eq!(said, ["Failed", "Terminated", message]);
+        let reported = ["phase", "reason", "message"].map(|field| pod["status"][field].clone());
+        assert_eq!(reported, ["Failed", "Terminated", message]);
         assert_eq!(condition(Some(&pod), "DisruptionTarget"), "True");
     }
 }
 
 /// systemd's default stop timeout is 90 seconds.
 #[tokio::test]
-async fn only_a_shutdown_takes_time() {
+async fn stop_time_is_needed_only_during_a_host_shutdown() {
     for (check, seconds) in [("true", 79), ("false", 0), ("", 0)] {
         let config = KubeletConfig { shutdown_check: Some(check.into()), ..Default::default() };
         assert_eq!(rkube_kubelet::shutdown::time_needed(&config).await.as_secs(), seconds);

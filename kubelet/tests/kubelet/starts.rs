@@ -48,9 +48,9 @@ async fn containers_that_exit_together_all_restart() {
     delay(&node, "StartContainer", Duration::from_millis(300));
     let all = node.runtime.list_containers().await.unwrap();
     for name in ["a", "b"] {
-        let starts = node.runtime.asked("StartContainer");
+        let starts = node.runtime.call_count("StartContainer");
         all.iter().filter(|c| c.name == name).for_each(|c| node.runtime.exit(&c.id, 1, "Error"));
-        eventually("a restart begins", || node.runtime.asked("StartContainer") > starts).await;
+        eventually("a restart begins", || node.runtime.call_count("StartContainer") > starts).await;
     }
     until_both_run(&node, &pods, 1).await;
     node.running(&node.pod("new", one_container())).await;
@@ -62,14 +62,15 @@ async fn queued_starts_of_deleted_pods_are_cancelled() {
         let node = node().await;
         delay(&node, operation, HOUR);
         let pods = create_pods(&node, &one_container());
-        eventually("all permits are taken", || node.runtime.asked(operation) == PODS / 2).await;
+        eventually("all permits are taken", || node.runtime.call_count(operation) == PODS / 2)
+            .await;
         for pod in &pods {
             node.api.until(pod, "reported", |pod| container(pod, 0).is_object()).await;
             node.api.delete(pod, 1);
         }
         let left = || pods.iter().filter(|pod| node.api.get(pod).is_some()).count();
         eventually("the queued pods are gone", || left() == PODS / 2).await;
-        assert_eq!(node.runtime.asked(operation), PODS / 2);
+        assert_eq!(node.runtime.call_count(operation), PODS / 2);
     }
 }
 
@@ -79,11 +80,11 @@ async fn post_start_hook_blocks_neither_other_pods_nor_deletion() {
     let mut spec = one_container();
     spec["containers"][0]["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 3600}}});
     let pods = create_pods(&node, &spec);
-    eventually("all hooks run", || node.runtime.asked("StartContainer") == PODS).await;
+    eventually("all hooks run", || node.runtime.call_count("StartContainer") == PODS).await;
     node.running(&node.pod("new", one_container())).await;
     node.api.delete(&pods[0], 1);
     node.api.until(&pods[0], "gone", |pod| pod.is_none()).await;
-    assert_eq!(node.runtime.asked("StopContainer"), 1);
+    assert_eq!(node.runtime.call_count("StopContainer"), 1);
 }
 
 #[tokio::test]
@@ -107,9 +108,9 @@ async fn node_reports_a_stall_until_a_start_completes() {
     );
     eventually("the event", || node.api.reasons().iter().any(|r| r == "PodStartStalled")).await;
 
-    node.runtime.leave();
+    node.runtime.go_down();
     node.runtime.script(|script| script.delays.clear());
-    node.runtime.come_back();
+    node.runtime.come_up();
     node.running(&pod).await;
     node.api.until(NODE, "progressing", is("False")).await;
 }

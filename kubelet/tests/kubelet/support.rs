@@ -22,7 +22,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
 /// Longer than any operation takes, even on an emulated machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Polls for a condition that no event signals.
 pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
@@ -31,7 +31,7 @@ pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what}"));
+    tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
 /// Gives this thread, and the threads that it starts, a private mount namespace.
@@ -61,7 +61,7 @@ impl Drop for NodeDir {
 
 /// A watch event: the collection's path, its type, the object.
 type Event = (String, &'static str, Value);
-type Answer = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
+type ApiResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
 
 #[derive(Default)]
 struct State {
@@ -94,8 +94,8 @@ impl Api {
     }
 
     /// Blocks or resumes responses to pod lists.
-    pub fn answer_lists(&self, answer: bool) {
-        self.lists.send_replace(answer);
+    pub fn serve_lists(&self, enabled: bool) {
+        self.lists.send_replace(enabled);
     }
 
     /// From now on, each deletion ends all watches, so that only a list reveals it.
@@ -107,7 +107,7 @@ impl Api {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.answer(request).await) }
+            async move { Ok::<_, Infallible>(api.handle(request).await) }
         });
         Client::new(service, "default")
     }
@@ -185,13 +185,13 @@ impl Api {
                 let _ = events.recv().await;
             }
         };
-        match tokio::time::timeout(PATIENCE, wait).await {
+        match tokio::time::timeout(TEST_TIMEOUT, wait).await {
             Ok(object) => object,
             Err(_) => panic!("{path} is not {what}: {:#}", self.get(path).unwrap_or_default()),
         }
     }
 
-    async fn answer(&self, request: Request<Body>) -> Answer {
+    async fn handle(&self, request: Request<Body>) -> ApiResponse {
         let (parts, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -204,16 +204,18 @@ impl Api {
         match parts.method {
             Method::GET if query.contains("watch=true") => self.watch(&path, &query),
             Method::GET => match self.get(&path) {
-                Some(object) => answer(StatusCode::OK, &object),
+                Some(object) => json_response(StatusCode::OK, &object),
                 None if is_collection(&path) => {
                     if path.ends_with("/pods") {
-                        let _ = self.lists.subscribe().wait_for(|answer| *answer).await;
+                        let _ = self.lists.subscribe().wait_for(|enabled| *enabled).await;
                     }
                     self.list(&path, &query)
                 }
                 None => failure(StatusCode::NOT_FOUND, &path),
             },
-            Method::POST if path.ends_with("reviews") => answer(StatusCode::CREATED, &review(body)),
+            Method::POST if path.ends_with("reviews") => {
+                json_response(StatusCode::CREATED, &review(body))
+            }
             Method::POST => {
                 let name = body["metadata"]["name"].as_str().unwrap_or_default();
                 let path = format!("{path}/{name}");
@@ -221,7 +223,7 @@ impl Api {
                     return failure(StatusCode::CONFLICT, &path);
                 }
                 self.put(&path, body);
-                answer(StatusCode::CREATED, &self.get(&path).unwrap())
+                json_response(StatusCode::CREATED, &self.get(&path).unwrap())
             }
             Method::PATCH => {
                 let path = path.trim_end_matches("/status");
@@ -230,20 +232,20 @@ impl Api {
                 };
                 merge(&mut object, &body);
                 self.put(path, object);
-                answer(StatusCode::OK, &self.get(path).unwrap())
+                json_response(StatusCode::OK, &self.get(path).unwrap())
             }
             Method::DELETE => {
                 let Some(object) = self.get(&path) else {
                     return failure(StatusCode::NOT_FOUND, &path);
                 };
                 self.delete(&path, body["gracePeriodSeconds"].as_i64().unwrap_or(30));
-                answer(StatusCode::OK, &object)
+                json_response(StatusCode::OK, &object)
             }
             _ => failure(StatusCode::METHOD_NOT_ALLOWED, &path),
         }
     }
 
-    fn list(&self, path: &str, query: &str) -> Answer {
+    fn list(&self, path: &str, query: &str) -> ApiResponse {
         let state = self.state.lock().unwrap();
         let items: Vec<&Value> = state
             .objects
@@ -252,14 +254,14 @@ impl Api {
             .map(|(_, object)| object)
             .collect();
         let revision = state.revision.to_string();
-        answer(
+        json_response(
             StatusCode::OK,
             &json!({"kind": "List", "apiVersion": "v1",
             "metadata": {"resourceVersion": revision}, "items": items}),
         )
     }
 
-    fn watch(&self, path: &str, query: &str) -> Answer {
+    fn watch(&self, path: &str, query: &str) -> ApiResponse {
         let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion="));
         let from: u64 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let (path, query) = (path.to_owned(), query.to_owned());
@@ -351,7 +353,7 @@ fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-fn answer(status: StatusCode, value: &Value) -> Answer {
+fn json_response(status: StatusCode, value: &Value) -> ApiResponse {
     let body = http_body_util::Full::new(Bytes::from(value.to_string())).boxed_unsync();
     Response::builder()
         .status(status)
@@ -360,8 +362,8 @@ fn answer(status: StatusCode, value: &Value) -> Answer {
         .unwrap()
 }
 
-fn failure(status: StatusCode, path: &str) -> Answer {
-    answer(
+fn failure(status: StatusCode, path: &str) -> ApiResponse {
+    json_response(
         status,
         &json!({"kind": "Status", "apiVersion": "v1", "status": "Failure",
         "code": status.as_u16(), "reason": status.canonical_reason(), "message": path}),
@@ -376,11 +378,14 @@ fn review(mut review: Value) -> Value {
             json!({"authenticated": token != "nobody", "user": {"username": token}})
         }
         None => {
-            let asked = &spec["resourceAttributes"];
+            let attributes = &spec["resourceAttributes"];
             let place = json!(["get", "nodes", "metrics", "n1"]);
-            let is_place =
-                json!([asked["verb"], asked["resource"], asked["subresource"], asked["name"]])
-                    == place;
+            let is_place = json!([
+                attributes["verb"],
+                attributes["resource"],
+                attributes["subresource"],
+                attributes["name"]
+            ]) == place;
             json!({"allowed": is_place && spec["user"] == "monitor"})
         }
     };

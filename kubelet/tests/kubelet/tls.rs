@@ -55,11 +55,11 @@ async fn get_with(
     token: &str,
 ) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nauthorization: Bearer {token}\r\n");
-    ask(port, pki, client, &request, "").await
+    send_request(port, pki, client, &request, "").await
 }
 
 /// Sends a request that starts with `head`.
-pub async fn ask(
+pub async fn send_request(
     port: u16,
     pki: &Pki,
     client: Option<(String, String)>,
@@ -88,11 +88,11 @@ pub async fn ask(
     let length = body.len();
     let request =
         format!("{head}host: n1\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
-    let mut answer = String::new();
+    let mut response = String::new();
     match stream.write_all(request.as_bytes()).await {
-        Ok(()) => match stream.read_to_string(&mut answer).await {
-            Ok(_) => answer,
-            Err(_) if !answer.is_empty() => answer,
+        Ok(()) => match stream.read_to_string(&mut response).await {
+            Ok(_) => response,
+            Err(_) if !response.is_empty() => response,
             Err(_) => "refused".into(),
         },
         Err(_) => "refused".into(),
@@ -126,7 +126,7 @@ pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
 }
 
 #[tokio::test]
-async fn only_masters_of_the_own_ca_may_ask() {
+async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
     let (pki, other) = (Pki::new(), Pki::new());
     let dir = node_dir();
     let config = served(&dir, &pki).await;
@@ -196,10 +196,10 @@ async fn only_masters_of_the_own_ca_may_ask() {
         ("other-user", "/metrics", " 403 "),
         ("nobody", "/metrics", " 401 "),
     ] {
-        let answer = get_with(port, &pki, None, path, token).await;
+        let response = get_with(port, &pki, None, path, token).await;
         assert!(
-            answer.lines().next().is_some_and(|l| l.contains(code)),
-            "{token} {path}: {answer}"
+            response.lines().next().is_some_and(|l| l.contains(code)),
+            "{token} {path}: {response}"
         );
     }
 

@@ -1,7 +1,7 @@
 //! Tests of the local volume endpoint, called as the provisioner does.
 
 use crate::support::{Api, node_dir};
-use crate::tls::{Pki, ask, served};
+use crate::tls::{Pki, send_request, served};
 use nix::mount::{MsFlags, mount, umount};
 use rkube_api::claims::LOCAL_FREE;
 use rkube_cri::FakeRuntime;
@@ -12,12 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-fn promised(node: Option<&Value>) -> Option<u64> {
+fn free_bytes(node: Option<&Value>) -> Option<u64> {
     node?["metadata"]["annotations"][LOCAL_FREE].as_str()?.parse().ok()
 }
 
 #[tokio::test]
-async fn a_provisioner_has_volumes_made_and_removed() {
+async fn provisioner_creates_and_removes_volumes() {
     let (pki, dir, api) = (Pki::new(), node_dir(), Api::new());
     let config = KubeletConfig { eviction_disk_enough_mib: 0, ..served(&dir, &pki).await };
     let (port, pod_dir) = (config.kubelet_port, config.pod_dir("u1"));
@@ -31,21 +31,22 @@ async fn a_provisioner_has_volumes_made_and_removed() {
     api.put(pod, json!({"metadata": {"uid": "u1"}, "status": {"phase": "Pending"}, "spec": spec}));
     api.until(pod, "running", |pod| pod.is_some_and(|p| p["status"]["phase"] == "Running")).await;
     let node = "/api/v1/nodes/n1";
-    let before = promised(Some(&api.until(node, "free", |n| promised(n).is_some()).await)).unwrap();
+    let before =
+        free_bytes(Some(&api.until(node, "free", |n| free_bytes(n).is_some()).await)).unwrap();
 
-    let asked = async |who: &str, line: &str, body: &str| {
+    let request_as = async |who: &str, line: &str, body: &str| {
         let head = format!("{line} HTTP/1.1\r\n");
-        ask(port, &pki, Some(pki.issue(who)), &head, body).await
+        send_request(port, &pki, Some(pki.issue(who)), &head, body).await
     };
     let masters = "system:masters";
-    let made = asked(masters, "PUT /volumes/pvc-1", r#"{"bytes": 67108864}"#).await;
+    let made = request_as(masters, "PUT /volumes/pvc-1", r#"{"bytes": 67108864}"#).await;
     assert!(made.contains(" 200 "), "{made}");
     let volume: Value = serde_json::from_str(made.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     assert_eq!((&volume["bytes"], &volume["enforced"]), (&json!(67_108_864), &json!(true)));
     let path = Path::new(volume["path"].as_str().unwrap());
     assert!(path.starts_with(&dir) && path.is_dir());
     api.until(node, "reporting the new free capacity", |node| {
-        promised(node).is_some_and(|now| now != before)
+        free_bytes(node).is_some_and(|now| now != before)
     })
     .await;
 
@@ -63,18 +64,18 @@ async fn a_provisioner_has_volumes_made_and_removed() {
         ),
         (masters, "GET /volumes/pvc-1", "", " 405 ", "PUT or DELETE"),
     ] {
-        let told = asked(who, line, body).await;
-        assert!(told.contains(code) && told.contains(why), "{line} {body}: {told}");
+        let response = request_as(who, line, body).await;
+        assert!(response.contains(code) && response.contains(why), "{line} {body}: {response}");
     }
 
     let target = pod_dir.join("volumes/data");
     std::fs::create_dir_all(&target).unwrap();
     mount(Some(path), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
-    let refused = asked(masters, "DELETE /volumes/pvc-1", "").await;
-    assert!(refused.contains(" 409 ") && refused.contains("by pod default/web"), "{refused}");
+    let rejected = request_as(masters, "DELETE /volumes/pvc-1", "").await;
+    assert!(rejected.contains(" 409 ") && rejected.contains("by pod default/web"), "{rejected}");
     umount(&target).unwrap();
     for _ in 0..2 {
-        let removed = asked(masters, "DELETE /volumes/pvc-1", "").await;
+        let removed = request_as(masters, "DELETE /volumes/pvc-1", "").await;
         assert!(removed.contains(" 200 ") && !path.exists(), "{removed}");
     }
     stop.cancel();

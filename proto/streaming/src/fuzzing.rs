@@ -1,6 +1,6 @@
 //! The fuzz target for SPDY frames received from a container runtime or a node.
 
-use crate::spdy::{self, Wanted};
+use crate::spdy::{self, StreamOptions};
 use std::io::Cursor;
 use tokio::io::{copy, join, sink};
 
@@ -8,7 +8,7 @@ use tokio::io::{copy, join, sink};
 pub fn spdy(bytes: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
-        let wanted = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
+        let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
         let mut process = spdy::open(join(Cursor::new(bytes.to_vec()), sink()), wanted);
         let [stdout, stderr] = [process.stdout.take(), process.stderr.take()].map(|stream| async {
             copy(&mut stream.expect("a wanted stream"), &mut sink()).await.expect("its end")

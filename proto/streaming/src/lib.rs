@@ -81,14 +81,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_words_arrive_though_the_client_still_talks() {
+    async fn final_output_arrives_while_the_client_is_still_sending() {
         let words = "the process ended with 5".repeat(100);
         let server = tokio::io::join(io::Cursor::new(words.clone()), Closed);
         let (mut from, mut to) = tokio::io::split(joined(server));
         let talk = tokio::spawn(async move { while to.write_all(b"still here").await.is_ok() {} });
-        let mut heard = String::new();
-        from.read_to_string(&mut heard).await.unwrap();
-        assert_eq!(heard, words);
+        let mut received = String::new();
+        from.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, words);
         talk.abort();
     }
 
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_ends_the_input() {
+    async fn a_client_disconnect_closes_the_input() {
         let (server, mut process) = duplex(64);
         drop(joined(server));
         assert_eq!(process.read(&mut [0; 8]).await.unwrap(), 0);

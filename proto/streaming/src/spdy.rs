@@ -32,7 +32,7 @@ const FIN: u8 = 1;
 
 /// The streams to open. They must match those requested from the runtime.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
+pub struct StreamOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
@@ -66,7 +66,10 @@ impl Drop for Process {
 }
 
 /// Opens the streams of a process on an upgraded connection.
-pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wanted) -> Process {
+pub fn open(
+    connection: impl AsyncRead + AsyncWrite + Send + 'static,
+    options: StreamOptions,
+) -> Process {
     let (reader, writer) = tokio::io::split(connection);
     let (frames, queue) = mpsc::channel(QUEUE);
     let mut opening = Vec::new();
@@ -80,7 +83,7 @@ pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wa
     };
     streams.error = next("error", &mut opening);
     let mut tasks = Vec::new();
-    let stdin = wanted.stdin.then(|| {
+    let stdin = options.stdin.then(|| {
         let (ours, theirs) = tokio::io::duplex(BUFFER);
         let id = next("stdin", &mut opening);
         tasks.push(tokio::spawn(pump(theirs, id, frames.clone())));
@@ -91,19 +94,19 @@ pub fn open(connection: impl AsyncRead + AsyncWrite + Send + 'static, wanted: Wa
         streams.outputs.insert(next(kind, opening), theirs);
         ours
     };
-    let stdout = wanted.stdout.then(|| output("stdout", &mut opening));
+    let stdout = options.stdout.then(|| output("stdout", &mut opening));
     // A terminal has a single output stream.
-    let stderr = (wanted.stderr && !wanted.tty).then(|| output("stderr", &mut opening));
-    let sizes = wanted.tty.then(|| {
+    let stderr = (options.stderr && !options.tty).then(|| output("stderr", &mut opening));
+    let sizes = options.tty.then(|| {
         // Only the latest size matters, so the queue is minimal.
         let (sender, receiver) = mpsc::channel(1);
         let id = next("resize", &mut opening);
         tasks.push(tokio::spawn(send_sizes(receiver, id, frames.clone())));
         sender
     });
-    let (tell, status) = oneshot::channel();
+    let (status_sender, status) = oneshot::channel();
     tasks.push(tokio::spawn(write_frames(writer, opening, queue)));
-    tasks.push(tokio::spawn(read_frames(reader, streams, frames, tell)));
+    tasks.push(tokio::spawn(read_frames(reader, streams, frames, status_sender)));
     Process { stdin, stdout, stderr, sizes, status, tasks }
 }
 
@@ -198,14 +201,14 @@ async fn write_frames(
 struct Streams {
     error: u32,
     outputs: HashMap<u32, DuplexStream>,
-    said: Vec<u8>,
+    error_output: Vec<u8>,
     error_ended: bool,
 }
 
 impl Streams {
     async fn take(&mut self, id: u32, bytes: &[u8]) {
         if id == self.error {
-            self.said.extend_from_slice(bytes);
+            self.error_output.extend_from_slice(bytes);
         } else if let Some(output) = self.outputs.get_mut(&id)
             && output.write_all(bytes).await.is_err()
         {
@@ -219,7 +222,7 @@ impl Streams {
         self.outputs.remove(&id);
     }
 
-    fn over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.error_ended && self.outputs.is_empty()
     }
 }
@@ -228,25 +231,25 @@ async fn read_frames(
     mut from: impl AsyncRead + Unpin,
     mut streams: Streams,
     frames: mpsc::Sender<Vec<u8>>,
-    tell: oneshot::Sender<Value>,
+    status_sender: oneshot::Sender<Value>,
 ) {
     // A broken connection is treated like a clean close: the data received so far is used.
-    while !streams.over() {
+    while !streams.is_finished() {
         match read_frame(&mut from, &mut streams, &frames).await {
             Ok(true) => {}
             Ok(false) | Err(_) => break,
         }
     }
     streams.outputs.clear();
-    let status = match serde_json::from_slice(&streams.said) {
+    let status = match serde_json::from_slice(&streams.error_output) {
         Ok(status) => status,
-        Err(_) if streams.error_ended && streams.said.is_empty() => {
+        Err(_) if streams.error_ended && streams.error_output.is_empty() => {
             serde_json::json!({"status": "Success"})
         }
         Err(_) => Value::Null,
     };
     // The receiver may have been dropped.
-    let _ = tell.send(status);
+    let _ = status_sender.send(status);
 }
 
 /// Reads one frame. Returns false when the peer ends the session.
@@ -294,10 +297,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_process_that_echoes_and_fails() {
+    async fn stdin_output_pings_and_a_failure_status_are_relayed() {
         let (ours, mut theirs) = tokio::io::duplex(1 << 16);
         let mut process =
-            open(ours, Wanted { stdin: true, stdout: true, stderr: true, tty: false });
+            open(ours, StreamOptions { stdin: true, stdout: true, stderr: true, tty: false });
         let mut stdin = process.stdin.take().unwrap();
         let mut stdout = process.stdout.take().unwrap();
         stdin.write_all(b"hello").await.unwrap();

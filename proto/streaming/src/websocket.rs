@@ -36,7 +36,7 @@ const CLOSE: u8 = 255;
 const CHUNK: usize = 16 << 10;
 /// Larger messages are rejected. Clients send at most a few tens of KiB.
 const MAX_MESSAGE: usize = 16 << 20;
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait for the client to close after all output was sent.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -67,7 +67,7 @@ where
             copy_out(STDOUT, stdout, messages.clone()),
             copy_out(STDERR, stderr, messages.clone())
         );
-        let status = told(process.status().await);
+        let status = status_or_error(process.status().await);
         let _ = messages.send(framed(ERROR, status.to_string().as_bytes())).await;
         let _ = messages.send(normal_end()).await;
     };
@@ -85,7 +85,7 @@ fn normal_end() -> Message {
 }
 
 /// Replaces a missing exit status with an internal error.
-fn told(status: Value) -> Value {
+fn status_or_error(status: Value) -> Value {
     if !status.is_null() {
         return status;
     }
@@ -129,7 +129,7 @@ where
 /// Queues periodic pings, so that the writer detects a disconnected client.
 async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
     loop {
-        tokio::time::sleep(PING_EVERY).await;
+        tokio::time::sleep(PING_INTERVAL).await;
         let _ = to.send(Message::Ping(Default::default())).await;
     }
 }
@@ -226,7 +226,7 @@ where
             && !message.is_close()
         {}
     };
-    let told = async {
+    let send_pieces = async {
         while let Some(piece) = pieces.next().await {
             let message = match piece {
                 Piece::Text(text) => Message::text(text),
@@ -241,7 +241,7 @@ where
     tokio::select! {
         () = hung_up => {}
         () = send_all(sink, queue) => {}
-        never = async { tokio::join!(told, ping(&messages)).1 } => match never {},
+        never = async { tokio::join!(send_pieces, ping(&messages)).1 } => match never {},
     }
 }
 
@@ -255,13 +255,13 @@ pub enum Piece {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spdy::{Wanted, open};
+    use crate::spdy::{StreamOptions, open};
 
     #[tokio::test]
-    async fn a_process_is_typed_to_and_ends() {
+    async fn stdin_output_and_the_exit_status_are_translated() {
         let (client, ours) = tokio::io::duplex(1 << 16);
         let (runtime, theirs) = tokio::io::duplex(1 << 16);
-        let wanted = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
+        let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
         let served = tokio::spawn(serve_process(ours, open(theirs, wanted)));
         let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
         for bytes in [&b"\0typed"[..], &[CLOSE, STDIN]] {
@@ -288,31 +288,31 @@ mod tests {
             let head = [0, 0, 0, id, fin, 0, 0, text.len() as u8];
             [&head[..], text.as_bytes()].concat()
         };
-        let said = [
+        let frames = [
             frame(5, 1, "printed"),
             frame(7, 1, "complained"),
             frame(1, 1, "{\"status\":\"Success\"}"),
         ];
-        to.write_all(&said.concat()).await.unwrap();
-        let mut heard = Vec::new();
+        to.write_all(&frames.concat()).await.unwrap();
+        let mut received = Vec::new();
         let code = loop {
             match client.next().await.unwrap().unwrap() {
                 Message::Close(frame) => break frame.unwrap().code,
-                message => heard.push(String::from_utf8(message.into_data().to_vec()).unwrap()),
+                message => received.push(String::from_utf8(message.into_data().to_vec()).unwrap()),
             }
         };
         assert_eq!(code, CloseCode::Normal);
-        heard.sort();
-        assert_eq!(heard, ["\u{1}printed", "\u{2}complained", "\u{3}{\"status\":\"Success\"}"]);
+        received.sort();
+        assert_eq!(received, ["\u{1}printed", "\u{2}complained", "\u{3}{\"status\":\"Success\"}"]);
         drop(client);
         served.await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_ends_the_process() {
+    async fn a_client_disconnect_closes_the_runtime_connection() {
         let (client, ours) = tokio::io::duplex(1 << 16);
         let (runtime, theirs) = tokio::io::duplex(1 << 16);
-        let served = tokio::spawn(serve_process(ours, open(theirs, Wanted::default())));
+        let served = tokio::spawn(serve_process(ours, open(theirs, StreamOptions::default())));
         drop(client);
         served.await.unwrap();
         let (mut from, _to) = tokio::io::split(runtime);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_come_one_by_one_and_end() {
+    async fn each_piece_is_one_message_followed_by_a_close() {
         let (client, ours) = tokio::io::duplex(1 << 16);
         let pieces = [Piece::Text("one".into()), Piece::Binary(b"two".to_vec())];
         let served = tokio::spawn(serve_pieces(ours, futures::stream::iter(pieces)));

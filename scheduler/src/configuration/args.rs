@@ -42,7 +42,7 @@ pub(super) fn read(
             known(&["resources"])?;
             let balanced = resources(&args, 1..=1)?;
             let balanced = balanced.into_iter().map(|(resource, _)| resource).collect();
-            profile.balanced_resources = Some(balanced).filter(|all| *all != usual_resources());
+            profile.balanced_resources = Some(balanced).filter(|all| *all != default_resources());
             Ok(())
         }
         "InterPodAffinity" => {
@@ -82,7 +82,7 @@ pub(super) fn read(
     }
 }
 
-fn usual_resources() -> Vec<Resource> {
+fn default_resources() -> Vec<Resource> {
     vec![Resource::Cpu, Resource::Memory]
 }
 
@@ -113,7 +113,7 @@ fn fit(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
         }
     };
     let resources = resources(&strategy, 1..=100)?;
-    let usual: Vec<_> = usual_resources().into_iter().map(|resource| (resource, 1)).collect();
+    let usual: Vec<_> = default_resources().into_iter().map(|resource| (resource, 1)).collect();
     let strategy = ScoringStrategy { shape, resources };
     let is_default = strategy.shape == Shape::LeastAllocated && strategy.resources == usual;
     profile.scoring_strategy = (!is_default).then_some(strategy);
@@ -141,7 +141,7 @@ fn resources(
         all.push((resource, weight.unwrap_or(1)));
     }
     match all.is_empty() {
-        true => Ok(usual_resources().into_iter().map(|resource| (resource, 1)).collect()),
+        true => Ok(default_resources().into_iter().map(|resource| (resource, 1)).collect()),
         false => Ok(all),
     }
 }
@@ -214,12 +214,15 @@ fn spread(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
 fn typed<T: DeserializeOwned>(field: &Field<'_>, name: &str) -> Read<T> {
     let schema = schema::builtin();
     let strict = schema::FieldValidation::Strict;
-    let fits =
-        schema.id(name).map(|id| schema::fit(schema, id, field.value.clone(), strict, vec![]));
+    let fits = schema
+        .id(name)
+        .map(|id| schema::check_value(schema, id, field.value.clone(), strict, vec![]));
     let value = match fits {
         Some(Ok(decoded)) => decoded.value,
-        Some(Err(schema::Misfit::Strict(faults))) => return Err(field.forbidden(faults.join(", "))),
-        Some(Err(schema::Misfit::Content(fault))) => return Err(field.forbidden(fault)),
+        Some(Err(schema::CheckError::Strict(errors))) => {
+            return Err(field.forbidden(errors.join(", ")));
+        }
+        Some(Err(schema::CheckError::Content(cause))) => return Err(field.forbidden(cause)),
         None => field.value.clone(),
     };
     serde_json::from_value(value).map_err(|error| field.forbidden(error.to_string()))
@@ -228,11 +231,11 @@ fn typed<T: DeserializeOwned>(field: &Field<'_>, name: &str) -> Read<T> {
 /// Validates a value as if it were at the path `there` in a pod, and reports errors at `here`.
 fn as_in_a_pod(pod: &Value, there: &str, here: &str) -> Read<()> {
     let Some(kind) = registry::builtin().kind("", "v1", "Pod") else { return Ok(()) };
-    let faults = kind.strategy.validate(pod).into_iter();
-    let moved = faults.filter_map(|mut fault| {
-        let path = format!("{here}{}", fault.path().strip_prefix(there)?);
-        *fault.path_mut() = path;
-        Some(fault)
+    let errors = kind.strategy.validate(pod).into_iter();
+    let moved = errors.filter_map(|mut error| {
+        let path = format!("{here}{}", error.path().strip_prefix(there)?);
+        *error.path_mut() = path;
+        Some(error)
     });
     moved.take(1).next().map_or(Ok(()), Err)
 }

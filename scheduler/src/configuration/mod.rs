@@ -11,8 +11,8 @@ use crate::plan::Tuning;
 use crate::plugin::{self, WEIGHTS};
 use crate::profile::{DEFAULT_SCHEDULER, Profile};
 use crate::queue::Backoff;
+use crate::runner::SchedulerConfig;
 use crate::scoring::ScoringStrategy;
-use crate::shell::SchedulerConfig;
 use field::Field;
 use rkube_api::error::FieldError;
 use rkube_api::yaml::{self, Document, YamlError};
@@ -47,22 +47,22 @@ pub struct Configuration {
 
 /// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ConfigError {
     line: usize,
     why: String,
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for ConfigError {}
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for ConfigError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "line {}: {}", self.line, self.why)
     }
 }
 
-impl From<YamlError> for Refused {
+impl From<YamlError> for ConfigError {
     fn from(error: YamlError) -> Self {
-        Refused { line: error.line, why: error.message }
+        ConfigError { line: error.line, why: error.message }
     }
 }
 
@@ -70,26 +70,32 @@ impl From<YamlError> for Refused {
 ///
 /// # Errors
 /// If the file is invalid or uses an unsupported feature.
-pub fn read(text: &str) -> Result<Configuration, Refused> {
+pub fn read(text: &str) -> Result<Configuration, ConfigError> {
     let documents = yaml::parse_documents(text)?;
     let document = match documents.as_slice() {
         [one] => one,
         [] => {
-            return Err(Refused { line: 1, why: format!("the file is empty; expected a {KIND}") });
+            return Err(ConfigError {
+                line: 1,
+                why: format!("the file is empty; expected a {KIND}"),
+            });
         }
         [_, second, ..] => {
-            return Err(Refused { line: second.line, why: "only one document is expected".into() });
+            return Err(ConfigError {
+                line: second.line,
+                why: "only one document is expected".into(),
+            });
         }
     };
-    if let Some(twice) = document.twice.first() {
+    if let Some(twice) = document.duplicate_keys.first() {
         return Err(twice.clone().into());
     }
-    whole(&Field::root(&document.value)).map_err(|fault| refused(document, &fault))
+    whole(&Field::root(&document.value)).map_err(|error| with_line(document, &error))
 }
 
-fn refused(document: &Document, fault: &FieldError) -> Refused {
-    let line = document.position(fault.path()).map_or(document.line, |position| position.line);
-    Refused { line, why: fault.to_string() }
+fn with_line(document: &Document, error: &FieldError) -> ConfigError {
+    let line = document.position(error.path()).map_or(document.line, |position| position.line);
+    ConfigError { line, why: error.to_string() }
 }
 
 fn whole(root: &Field<'_>) -> Result<Configuration, FieldError> {

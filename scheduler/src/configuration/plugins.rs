@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Upstream plugins that are always active here, or whose work is part of another plugin.
 const FIXED: [&str; 4] = ["DefaultBinder", "NodeName", "PrioritySort", "SchedulingGates"];
 /// Cloud volume limit plugins, obsolete since CSI drivers report their own limits.
-const IDLE: [&str; 3] = ["AzureDiskLimits", "EBSLimits", "GCEPDLimits"];
+const OBSOLETE: [&str; 3] = ["AzureDiskLimits", "EBSLimits", "GCEPDLimits"];
 const PREEMPTION: &str = "DefaultPreemption";
 /// Extension points that follow from a plugin's filter or score and cannot be configured here.
 const OTHER_POINTS: [&str; 11] = [
@@ -62,7 +62,7 @@ impl Set {
     }
 
     /// A plugin's weight at this point, 0 if it is disabled, or `None` if it is not mentioned.
-    fn says(&self, name: &str) -> Option<i64> {
+    fn weight_of(&self, name: &str) -> Option<i64> {
         let enabled = self.weights.get(name).copied();
         enabled.or_else(|| self.disables(name).then_some(0))
     }
@@ -100,7 +100,7 @@ fn check(name: &Field<'_>, point: &str) -> Result<(), FieldError> {
 
 /// Whether upstream has a plugin of that name whose work is done, or not needed, here.
 pub(super) fn is_known(name: &str) -> bool {
-    name == PREEMPTION || FIXED.contains(&name) || IDLE.contains(&name)
+    name == PREEMPTION || FIXED.contains(&name) || OBSOLETE.contains(&name)
 }
 
 /// Reads `plugins` into the profile, and records the fields that have no effect.
@@ -120,18 +120,20 @@ pub(super) fn read(
     let ours = plugin::listed();
     let weigh = |plugin: &Listed| match plugin.weight {
         0 => 0,
-        own => score.says(plugin.name).or_else(|| every.says(plugin.name)).unwrap_or(own),
+        own => score.weight_of(plugin.name).or_else(|| every.weight_of(plugin.name)).unwrap_or(own),
     };
     profile.weights = Some(ours.iter().map(weigh).collect());
-    let is_off =
-        |plugin: &Listed| filter.says(plugin.name).or_else(|| every.says(plugin.name)) == Some(0);
+    let is_off = |plugin: &Listed| {
+        filter.weight_of(plugin.name).or_else(|| every.weight_of(plugin.name)) == Some(0)
+    };
     let off = ours.iter().enumerate().filter(|(_, plugin)| plugin.filters && is_off(plugin));
     profile.filters_off = off.map(|(place, _)| 1u32 << place).sum();
-    profile.preempts = post_filter.says(PREEMPTION).or_else(|| every.says(PREEMPTION)) != Some(0);
+    profile.preempts =
+        post_filter.weight_of(PREEMPTION).or_else(|| every.weight_of(PREEMPTION)) != Some(0);
     let there = |name: &str| name == "*" || is_known(name) || ours.iter().any(|p| p.name == name);
     for (point, set) in points.iter().zip([&every, &filter, &score, &post_filter]) {
         let named = set.disabled.iter().filter(|name| {
-            !there(name) || FIXED.contains(&name.as_str()) || IDLE.contains(&name.as_str())
+            !there(name) || FIXED.contains(&name.as_str()) || OBSOLETE.contains(&name.as_str())
         });
         let path = format!("{}.{point}.disabled", plugins.path);
         without_effect.extend(named.map(|name| format!("{path} ({name})")));

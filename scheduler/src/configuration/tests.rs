@@ -6,10 +6,10 @@ use crate::scoring::{Resource, ScoringStrategy, Shape};
 const HEAD: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
 
 fn parsed(rest: &str) -> Configuration {
-    read(&format!("{HEAD}{rest}")).unwrap_or_else(|refused| panic!("{refused}\n{rest}"))
+    read(&format!("{HEAD}{rest}")).unwrap_or_else(|error| panic!("{error}\n{rest}"))
 }
 
-fn refusal(rest: &str) -> String {
+fn error_of(rest: &str) -> String {
     read(&format!("{HEAD}{rest}")).expect_err(rest).to_string()
 }
 
@@ -32,7 +32,7 @@ fn filters_off(profile: &Profile) -> Vec<&'static str> {
 }
 
 #[test]
-fn a_file_that_says_nothing_changes_nothing() {
+fn empty_configuration_keeps_defaults() {
     let read = parsed("");
     assert_eq!(read.config.profiles, [Profile::shared_default()]);
     assert_eq!(read.config.tuning, Tuning::default());
@@ -46,7 +46,7 @@ fn a_file_that_says_nothing_changes_nothing() {
 }
 
 #[test]
-fn a_profile_that_packs() {
+fn most_allocated_profile_is_parsed() {
     let profile = one("schedulerName: packed
 pluginConfig:
 - name: NodeResourcesFit
@@ -119,7 +119,7 @@ fn a_point_comes_before_multi_point_and_enabled_before_disabled() {
 }
 
 #[test]
-fn several_profiles_and_what_holds_for_all() {
+fn multiple_profiles_and_global_settings_are_parsed() {
     let read = parsed(
         "percentageOfNodesToScore: 30
 podMaxBackoffSeconds: 60
@@ -144,7 +144,7 @@ profiles:
 }
 
 #[test]
-fn arguments_of_plugins() {
+fn plugin_arguments_are_parsed() {
     let profile = one("pluginConfig:
 - name: InterPodAffinity
   args: {hardPodAffinityWeight: 50}
@@ -178,7 +178,7 @@ fn arguments_of_plugins() {
 }
 
 #[test]
-fn refusals_name_the_line_the_field_and_what_is_possible() {
+fn errors_name_the_line_the_field_and_the_valid_values() {
     for (text, line, parts) in [
         ("extenders: [{urlPrefix: x}]", 3, ["extenders", "not supported"]),
         ("profile: []", 3, ["profile", "supported fields: apiVersion"]),
@@ -226,7 +226,7 @@ fn refusals_name_the_line_the_field_and_what_is_possible() {
         ),
         ("parallelism: 1\nparallelism: 2", 4, ["parallelism", "already set"]),
     ] {
-        let why = refusal(text);
+        let why = error_of(text);
         assert!(why.starts_with(&format!("line {line}: ")), "{why}");
         assert!(parts.iter().all(|part| why.contains(part)), "{why}");
     }

@@ -11,7 +11,7 @@ pub(crate) mod feed;
 pub(crate) mod needs;
 mod pools;
 pub(crate) mod progress;
-pub mod refusal;
+pub mod reason;
 mod request;
 mod search;
 pub(crate) mod writer;

@@ -2,7 +2,7 @@
 
 use super::claim::{ClaimRef, Reservation, admits};
 use super::pools::{Counters, Device, Reach};
-use super::refusal::NoDevices;
+use super::reason::NoDevices;
 use super::request::{Alternative, Unallocated};
 use super::search::{MAX_PER_CLAIM, Offer, search};
 use super::{Devices, allocation};
@@ -20,9 +20,9 @@ const STEPS_PER_NODE: usize = 100_000;
 /// … until a pod has used this many steps on all nodes together, since other pods are waiting; …
 const STEPS_PER_POD: usize = 1_000_000;
 /// … and the budget per node after that, so that hard nodes don't hide an easy one.
-const FEWEST_STEPS: usize = 1_000;
+const MIN_STEPS_PER_NODE: usize = 1_000;
 
-type Answer = Result<Vec<Reservation>, NoDevices>;
+type NodeResult = Result<Vec<Reservation>, NoDevices>;
 
 /// The claims of the pod that is being scheduled.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Needs {
     /// The first error of a selector, other than an exhausted budget. It keeps the pod off every node.
     selector_error: OnceCell<NoDevices>,
     /// Results by node, so that a repeated check gives the same result whatever budget is left.
-    answers: RefCell<HashMap<Arc<str>, Answer>>,
+    results: RefCell<HashMap<Arc<str>, NodeResult>>,
     /// Selector results, so that a device shared by thousands of nodes is evaluated once. The pointers stay valid while
     /// `self` lives.
     selected: RefCell<HashMap<(*const Alternative, *const Device), bool>>,
@@ -46,7 +46,7 @@ pub(crate) struct Needs {
 struct Supply<'a> {
     devices: Vec<&'a Device>,
     /// Why a pool was left out.
-    fault: Option<&'a str>,
+    pool_error: Option<&'a str>,
     left: Counters<'a>,
 }
 
@@ -60,7 +60,7 @@ impl Needs {
             steps: STEPS_PER_POD.into(),
             cost: RUNTIME_BUDGET.into(),
             selector_error: OnceCell::new(),
-            answers: RefCell::default(),
+            results: RefCell::default(),
             selected: RefCell::default(),
         };
         let mut seen = HashSet::new();
@@ -102,21 +102,21 @@ impl Needs {
     }
 
     /// What each claim has or gets if the pod goes to the node.
-    pub fn on(&self, node: &NodeState) -> Answer {
+    pub fn on(&self, node: &NodeState) -> NodeResult {
         if let Some((far, _)) = self.allocated.iter().find(|(_, reach)| !reach.includes(node)) {
             return Err(NoDevices::Elsewhere(far.claim.name.as_str().into()));
         }
         let allocate = || self.allocate(node).map_err(|why| NoDevices::Unallocatable(why.into()));
-        let mut answers = self.answers.borrow_mut();
-        let mut all = answers.entry(node.name.clone()).or_insert_with(allocate).clone()?;
+        let mut results = self.results.borrow_mut();
+        let mut all = results.entry(node.name.clone()).or_insert_with(allocate).clone()?;
         all.extend(self.allocated.iter().map(|(reservation, _)| reservation.clone()));
         Ok(all)
     }
 
     fn allocate(&self, node: &NodeState) -> Result<Vec<Reservation>, String> {
-        let (devices, fault) = self.devices.pools.on(node);
+        let (devices, pool_error) = self.devices.pools.on(node);
         let left = self.devices.pools.left(&devices, |device| self.devices.is_taken(device));
-        let supply = Supply { devices, fault, left };
+        let supply = Supply { devices, pool_error: pool_error, left };
         let mut requests = Vec::new();
         for claim in &self.unallocated {
             for request in &claim.requests {
@@ -124,7 +124,7 @@ impl Needs {
                 requests.push(offers.map_err(|why| format!("claim {}: {why}", claim.name()))?);
             }
         }
-        let allowed = self.steps.get().clamp(FEWEST_STEPS, STEPS_PER_NODE);
+        let allowed = self.steps.get().clamp(MIN_STEPS_PER_NODE, STEPS_PER_NODE);
         let mut steps = allowed;
         let picks = search(&requests, supply.left, &mut steps);
         self.steps.set(self.steps.get().saturating_sub(allowed - steps));
@@ -179,9 +179,9 @@ impl Needs {
         let allowed = self.cost.get().min(PER_CALL_LIMIT);
         let mut budget = Budget::new(allowed);
         let mut each = alternative.selectors.iter().map(|s| s.matches(device.input(), &mut budget));
-        let answer = each.find(|answer| *answer != Ok(true)).unwrap_or(Ok(true));
+        let result = each.find(|answer| *answer != Ok(true)).unwrap_or(Ok(true));
         self.cost.set(self.cost.get() - (allowed - budget.remaining()));
-        let selected = answer?;
+        let selected = result?;
         self.selected.borrow_mut().insert(pair, selected);
         Ok(selected)
     }
@@ -194,8 +194,8 @@ impl Needs {
         selected: Vec<&'a Device>,
         supply: &Supply<'_>,
     ) -> Result<Vec<&'a Device>, String> {
-        if let (None, Some(fault)) = (alternative.count, supply.fault) {
-            return Err(format!("needs all devices, but {fault}"));
+        if let (None, Some(pool_error)) = (alternative.count, supply.pool_error) {
+            return Err(format!("needs all devices, but {pool_error}"));
         }
         if count > MAX_PER_CLAIM {
             return Err(format!(
@@ -214,7 +214,7 @@ impl Needs {
         }
         let mut facts = vec![format!("{} of {} match", selected.len(), supply.devices.len())];
         facts.extend(hindered.iter().map(|(why, devices)| format!("{devices} {why}")));
-        facts.extend(supply.fault.map(String::from));
+        facts.extend(supply.pool_error.map(String::from));
         Err(format!("needs {count} device(s), {} available ({})", free.len(), facts.join(", ")))
     }
 

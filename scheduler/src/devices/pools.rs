@@ -75,7 +75,7 @@ struct Pool {
     slices: BTreeMap<String, Arc<Slice>>,
     generation: i64,
     /// Why nothing is allocated from it.
-    fault: Option<String>,
+    error: Option<String>,
 }
 
 /// All slices.
@@ -227,10 +227,10 @@ impl Pool {
 
     fn review(&mut self, id: &PoolId) {
         self.generation = self.slices.values().map(|slice| slice.generation).max().unwrap_or(0);
-        self.fault = self.find_fault().map(|fault| format!("pool {} {fault}", id.name));
+        self.error = self.find_error().map(|fault| format!("pool {} {fault}", id.name));
     }
 
-    fn find_fault(&self) -> Option<String> {
+    fn find_error(&self) -> Option<String> {
         let seen = self.newest().count();
         if let Some(slice) = self.newest().find(|slice| usize::try_from(slice.count) != Ok(seen)) {
             return Some(format!("has {seen} of {} slices", slice.count));
@@ -277,18 +277,18 @@ impl Pools {
 
     /// The devices that a node can use, node-local ones first, and the error of a pool that was left out.
     pub fn on(&self, node: &NodeState) -> (Vec<&Device>, Option<&str>) {
-        let (mut devices, mut fault) = (Vec::new(), None);
+        let (mut devices, mut error) = (Vec::new(), None);
         let slices = [&*node.name, ""].into_iter().filter_map(|name| self.by_node.get(name));
         for slice in slices.flat_map(BTreeMap::values) {
             let Some(pool) = self.pools.get(&slice.pool) else { continue };
             let mut near = slice.devices.iter().filter(|device| device.reach.includes(node));
-            match &pool.fault {
+            match &pool.error {
                 None if slice.generation == pool.generation => devices.extend(near),
-                Some(why) if near.next().is_some() => fault = Some(why.as_str()),
+                Some(why) if near.next().is_some() => error = Some(why.as_str()),
                 _ => {}
             }
         }
-        (devices, fault)
+        (devices, error)
     }
 
     /// The remaining counters of these devices' pools, after subtracting the devices taken on any node.

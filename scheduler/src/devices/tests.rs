@@ -92,7 +92,7 @@ impl Cluster {
     /// The node and the devices, or the unschedulable message.
     fn decide(&mut self, pod: Value) -> String {
         match Planner::default().cycle(&mut self.0, &[info(pod)]).remove(0) {
-            Decision::Refuse { refusal, .. } => refusal.message(),
+            Decision::Unschedulable { fit_error, .. } => fit_error.message(),
             Decision::Bind { pod, node } => {
                 let promised = self.0.devices().promised(&pod.uid).iter();
                 let results = promised.flat_map(|one| resource_claim::results(&one.allocation));
@@ -102,15 +102,15 @@ impl Cluster {
     }
 
     /// Like `decide`, for a pod and a claim that both have this name.
-    fn ask(&mut self, name: &str, devices: Value) -> String {
+    fn request(&mut self, name: &str, devices: Value) -> String {
         self.show(claim(name, devices));
         self.decide(using(name, &[name]))
     }
 
     #[track_caller]
-    fn refuses(&mut self, devices: Value, why: &str) {
-        let told = self.ask("x", devices);
-        assert!(told.ends_with(why), "{told}");
+    fn rejects(&mut self, devices: Value, why: &str) {
+        let message = self.request("x", devices);
+        assert!(message.ends_with(why), "{message}");
     }
 
     fn allocation(&self, pod: &str) -> Value {
@@ -123,18 +123,18 @@ fn pods_go_where_the_devices_are_until_none_is_left() {
     let mut c = Cluster::of(&[("m", gpus(&[0])), ("n", gpus(&[0, 1, 1, 1]))]);
     c.publish("other", slice("m", gpus(&[1, 1])), json!({"driver": "b.io"}));
     let two = one(with(selecting("device.attributes['a.io'].numa == 1"), json!({"count": 2})));
-    assert_eq!(c.ask("a", two.clone()), "n r=d1 r=d2");
+    assert_eq!(c.request("a", two.clone()), "n r=d1 r=d2");
     assert_eq!(
-        c.ask("b", two.clone()),
+        c.request("b", two.clone()),
         "0/2 nodes are available: 2 cannot allocate all claims. \
          m: claim b: request r needs 2 device(s), 0 available (0 of 3 match), \
          n: claim b: request r needs 2 device(s), 1 available (3 of 4 match, 2 in use)"
     );
     assert_eq!(c.decide(using("sharer", &["a", "a"])), "n r=d1 r=d2");
     c.0.devices_mut().end_promise("a");
-    c.refuses(two.clone(), "2 in use)");
+    c.rejects(two.clone(), "2 in use)");
     c.0.devices_mut().end_promise("sharer");
-    assert_eq!(c.ask("b", two), "n r=d1 r=d2");
+    assert_eq!(c.request("b", two), "n r=d1 r=d2");
 }
 
 #[test]
@@ -143,13 +143,13 @@ fn only_the_whole_newest_generation_of_a_pool_counts() {
     let next = json!({"pool": {"generation": 2, "resourceSliceCount": 2}});
     let all = one(json!({"allocationMode": "All"}));
     c.publish("1", slice("n", json!([{"name": "e"}])), next.clone());
-    c.refuses(one(json!({})), "(0 of 0 match, pool n has 1 of 2 slices)");
+    c.rejects(one(json!({})), "(0 of 0 match, pool n has 1 of 2 slices)");
     c.publish("2", slice("n", json!([{"name": "e"}])), next.clone());
-    c.refuses(all.clone(), "needs all devices, but pool n has device e twice");
+    c.rejects(all.clone(), "needs all devices, but pool n has device e twice");
     c.publish("2", slice("n", json!([{"name": "f"}])), next);
-    assert_eq!(c.ask("a", all.clone()), "n r=e r=f");
+    assert_eq!(c.request("a", all.clone()), "n r=e r=f");
     ["1", "2", "n"].iter().for_each(|name| c.0.devices_mut().set_slice(name, None));
-    c.refuses(all, "needs 1 device(s), 0 available (0 of 0 match)");
+    c.rejects(all, "needs 1 device(s), 0 available (0 of 0 match)");
 }
 
 #[test]
@@ -166,35 +166,35 @@ fn an_allocation_reaches_as_far_as_its_devices() {
     ] {
         let mut c = Cluster::of(&[("m", gpus(&[])), ("n", gpus(&[]))]);
         c.publish("s", slice("net", gpus(&[0])), with(json!({"nodeName": null}), spec));
-        assert_eq!(c.ask("a", one(json!({}))), format!("{node} r=d0"));
+        assert_eq!(c.request("a", one(json!({}))), format!("{node} r=d0"));
         assert_eq!(c.allocation("a")["nodeSelector"], *reach);
-        c.refuses(one(json!({})), "1 in use)");
+        c.rejects(one(json!({})), "1 in use)");
     }
 }
 
 #[test]
 fn admin_access_neither_minds_nor_hinders_others() {
     let mut c = Cluster::of(&[("n", gpus(&[0, 0]))]);
-    assert_eq!(c.ask("a", one(json!({}))), "n r=d0");
-    c.refuses(one(json!({"allocationMode": "All"})), "1 available (2 of 2 match, 1 in use)");
+    assert_eq!(c.request("a", one(json!({}))), "n r=d0");
+    c.rejects(one(json!({"allocationMode": "All"})), "1 available (2 of 2 match, 1 in use)");
     assert_eq!(
-        c.ask("b", one(json!({"allocationMode": "All", "adminAccess": true}))),
+        c.request("b", one(json!({"allocationMode": "All", "adminAccess": true}))),
         "n r=d0 r=d1"
     );
-    assert_eq!(c.ask("c", one(json!({}))), "n r=d1");
+    assert_eq!(c.request("c", one(json!({}))), "n r=d1");
 }
 
 #[test]
-fn the_search_takes_a_choice_back_for_constraints_and_other_claims() {
+fn search_backtracks_for_constraints_and_other_claims() {
     let mut c = Cluster::of(&[("n", gpus(&[0, 1, 1, 2, 2, 3]))]);
     let under = |kind: &str, name: &str, count: i64| {
         with(one(json!({"count": count})), json!({"constraints": [{kind: name}]}))
     };
-    c.refuses(under("matchAttribute", "a.io/numa", 3), "fits (constraint on a.io/numa)");
-    c.refuses(under("matchAttribute", "b.io/numa", 1), "fits (constraint on b.io/numa)");
-    assert_eq!(c.ask("a", under("distinctAttribute", "a.io/numa", 3)), "n r=d0 r=d1 r=d3");
+    c.rejects(under("matchAttribute", "a.io/numa", 3), "fits (constraint on a.io/numa)");
+    c.rejects(under("matchAttribute", "b.io/numa", 1), "fits (constraint on b.io/numa)");
+    assert_eq!(c.request("a", under("distinctAttribute", "a.io/numa", 3)), "n r=d0 r=d1 r=d3");
     c.0.devices_mut().end_promise("a");
-    assert_eq!(c.ask("b", under("matchAttribute", "a.io/numa", 2)), "n r=d1 r=d2");
+    assert_eq!(c.request("b", under("matchAttribute", "a.io/numa", 2)), "n r=d1 r=d2");
     c.show(claim("any", one(json!({}))));
     c.show(claim("picky", one(selecting("device.attributes['a.io'].numa == 0"))));
     assert_eq!(c.decide(using("p", &["any", "picky"])), "n r=d3 r=d0");
@@ -211,8 +211,8 @@ fn the_first_available_alternative_brings_its_configuration() {
         "requests": [{"name": "r", "firstAvailable": [sub("two", 2), sub("one", 1)]}],
         "config": [{"requests": ["r/one"], "opaque": opaque(1)}, {"requests": ["r"], "opaque": opaque(2)}],
     });
-    assert_eq!(c.ask("a", devices.clone()), "n r/two=d0 r/two=d1");
-    assert_eq!(c.ask("b", devices), "n r/one=d2");
+    assert_eq!(c.request("a", devices.clone()), "n r/two=d0 r/two=d1");
+    assert_eq!(c.request("b", devices), "n r/one=d2");
     let config = json!([{"source": "FromClass", "requests": ["r/two"], "opaque": opaque(0)},
         {"source": "FromClaim", "requests": ["r"], "opaque": opaque(2)}]);
     assert_eq!(c.allocation("a")["devices"]["config"], config);
@@ -224,11 +224,11 @@ fn taints_of_drivers_and_of_rules_must_be_tolerated() {
     let mut c = Cluster::of(&[("n", json!([tainted("d0", "NoSchedule"), tainted("d1", "None")]))]);
     let rule = json!({"spec": {"deviceSelector": {"device": "d1"}, "taint": {"key": "old", "effect": "NoExecute"}}});
     c.0.devices_mut().set_taint_rule("r", from_value(rule).unwrap());
-    c.refuses(one(json!({})), "1 with untolerated taint hot, 1 with untolerated taint old)");
+    c.rejects(one(json!({})), "1 with untolerated taint hot, 1 with untolerated taint old)");
     let tolerant = one(json!({"tolerations": [{"key": "hot", "operator": "Exists"}]}));
-    assert_eq!(c.ask("a", tolerant), "n r=d0");
+    assert_eq!(c.request("a", tolerant), "n r=d0");
     c.0.devices_mut().set_taint_rule("r", None);
-    assert_eq!(c.ask("b", one(json!({}))), "n r=d1");
+    assert_eq!(c.request("b", one(json!({}))), "n r=d1");
 }
 
 #[test]
@@ -237,30 +237,30 @@ fn partitions_share_the_counters_of_their_pool() {
     let part = |name: &str, size| json!({"name": name, "consumesCounters": [{"counterSet": "card", "counters": memory(size)}]});
     let parts = json!([part("whole", "8Gi"), part("left", "4Gi"), part("right", "4Gi")]);
     let mut c = Cluster::of(&[("n", parts.clone())]);
-    c.refuses(one(json!({})), "pool n lacks counter card/memory)");
+    c.rejects(one(json!({})), "pool n lacks counter card/memory)");
     let two = json!({"pool": {"resourceSliceCount": 2}});
     let counters = json!({"sharedCounters": [{"name": "card", "counters": memory("8Gi")}]});
     c.publish("n", slice("n", parts), two.clone());
     c.publish("counters", slice("n", json!([])), with(two, counters));
-    c.refuses(one(json!({"count": 3})), "fits (shared counters)");
-    assert_eq!(c.ask("a", one(json!({"count": 2}))), "n r=left r=right");
-    c.refuses(one(json!({})), "2 in use, 1 short of shared counters)");
+    c.rejects(one(json!({"count": 3})), "fits (shared counters)");
+    assert_eq!(c.request("a", one(json!({"count": 2}))), "n r=left r=right");
+    c.rejects(one(json!({})), "2 in use, 1 short of shared counters)");
 }
 
 #[test]
 fn a_hopeless_search_ends() {
     let mut c = Cluster::of(&[("n", gpus(&[[0; 12], [1; 12]].concat()))]);
     let many = |n| json!({"requests": (0..n).map(|i| request(&format!("r{i}"), json!({}))).collect::<Value>()});
-    c.refuses(many(25), "all requests together need 25 devices, 24 available");
+    c.rejects(many(25), "all requests together need 25 devices, 24 available");
     let aligned = with(many(13), json!({"constraints": [{"matchAttribute": "a.io/numa"}]}));
-    c.refuses(
+    c.rejects(
         aligned,
         "found in 100000 steps (constraint on a.io/numa, requests compete for the same devices)",
     );
 }
 
 #[test]
-fn what_is_wrong_or_not_carried_out_is_named() {
+fn invalid_or_unsupported_request_is_reported() {
     let mut c = Cluster::of(&[("n", json!([{"name": "d", "bindingConditions": ["Attached"]}]))]);
     for (request, why) in [
         (json!({}), "1 with unsupported bindingConditions)"),
@@ -272,14 +272,14 @@ fn what_is_wrong_or_not_carried_out_is_named() {
             "of r fails on a.io/n/d: CEL runtime error: no such key: big.",
         ),
     ] {
-        c.refuses(one(request), why);
+        c.rejects(one(request), why);
     }
 }
 
 #[test]
 fn a_selector_that_fails_on_one_node_keeps_the_pod_off_all() {
     let mut c = Cluster::of(&[("good", gpus(&[0])), ("bad", json!([{"name": "d"}]))]);
-    c.refuses(
+    c.rejects(
         one(selecting("device.attributes['a.io'].numa == 0")),
         "fails on a.io/bad/d: CEL runtime error: no such key: numa.",
     );
@@ -298,14 +298,14 @@ fn a_claim_from_a_template_must_be_there_and_the_pods_own() {
     assert_eq!(c.decide(pod.clone()), "0/1 nodes are available: resourceclaim \"c\" not found.");
     let owners = json!([{"uid": "p", "controller": true}]);
     let own = with(claim("c", one(json!({}))), json!({"metadata": {"ownerReferences": owners}}));
-    for (change, told) in [
+    for (change, expected) in [
         (json!({"metadata": {"ownerReferences": null}}), "was not created for this pod."),
         (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), "is being deleted."),
         (json!({"status": {"reservedFor": vec![json!({"uid": "o"}); 256]}}), "which is the limit."),
         (json!({}), "n r=d0"),
     ] {
         c.show(with(own.clone(), change));
-        assert!(c.decide(pod.clone()).ends_with(told), "{told}");
+        assert!(c.decide(pod.clone()).ends_with(expected), "{expected}");
     }
 }
 
@@ -313,7 +313,7 @@ fn a_claim_from_a_template_must_be_there_and_the_pods_own() {
 struct Model {
     cluster: Cluster,
     live: BTreeMap<String, Value>,
-    on_their_way: Vec<Arc<PodInfo>>,
+    binding: Vec<Arc<PodInfo>>,
     bound: Vec<Arc<PodInfo>>,
     /// Every write ever sent, with its claim: a copy of each may arrive at any time.
     sent: Vec<(String, Value)>,
@@ -324,14 +324,14 @@ impl Model {
         if let Decision::Bind { pod, .. } =
             Planner::default().cycle(&mut self.cluster.0, &[info(pod)]).remove(0)
         {
-            self.on_their_way.push(pod);
+            self.binding.push(pod);
         }
     }
 
     /// Performs a pod's next write; `fate` selects whether it is rejected, delayed, applied without a response, or
     /// applied.
     fn proceed(&mut self, index: usize, fate: usize) {
-        let (pod, devices) = (self.on_their_way[index].clone(), self.cluster.0.devices());
+        let (pod, devices) = (self.binding[index].clone(), self.cluster.0.devices());
         let step = |r: &Reservation| {
             (r.uid.clone(), progress::reserve(&pod, r, &devices.claims[&r.claim]))
         };
@@ -351,7 +351,7 @@ impl Model {
             }
             Some(_) => {}
         }
-        self.on_their_way.remove(index);
+        self.binding.remove(index);
         self.cluster.0.remove_pod(&pod.uid);
         self.cluster.0.devices_mut().end_promise(&pod.uid);
     }
@@ -402,19 +402,19 @@ proptest! {
         let sized = |(i, name): (usize, &str)| (name.into(), claim(name, one(json!({"count": 1 + i / 4}))));
         let live: BTreeMap<String, Value> = names.into_iter().enumerate().map(sized).collect();
         live.values().for_each(|claim| cluster.show(claim.clone()));
-        let mut m = Model { cluster, live, on_their_way: vec![], bound: vec![], sent: vec![] };
+        let mut m = Model { cluster, live, binding: vec![], bound: vec![], sent: vec![] };
         for (turn, (what, i, k)) in moves.into_iter().enumerate() {
             match what {
                 0 | 1 => m.decide(using(&format!("p{turn}"), &[names[i % 6], names[k]])),
                 2 if !m.sent.is_empty() => m.arrive(i % m.sent.len()),
                 3 if !m.bound.is_empty() => m.end(i % m.bound.len()),
-                5.. if !m.on_their_way.is_empty() => m.proceed(i % m.on_their_way.len(), k),
+                5.. if !m.binding.is_empty() => m.proceed(i % m.binding.len(), k),
                 _ => m.cluster.show(m.live[names[k]].clone()),
             }
             m.check();
         }
         let devices = m.cluster.0.devices_mut();
-        m.on_their_way.iter().for_each(|pod| devices.end_promise(&pod.uid));
+        m.binding.iter().for_each(|pod| devices.end_promise(&pod.uid));
         names.iter().for_each(|name| devices.set_claim(&ObjectKey::new("default", *name), None));
         prop_assert!(devices.taken.is_empty() && devices.assumed.is_empty(), "a device is lost");
     }

@@ -70,9 +70,9 @@ impl Writer {
                 Err(error) => error,
             };
             match verdict(&error) {
-                Verdict::Refused if in_doubt != *version => return Err(error.to_string()),
+                Verdict::Rejected if in_doubt != *version => return Err(error.to_string()),
                 Verdict::Contested => {}
-                Verdict::Refused | Verdict::Unknown => {
+                Verdict::Rejected | Verdict::Unknown => {
                     in_doubt.clone_from(version);
                     delayed(&error);
                 }

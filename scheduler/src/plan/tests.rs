@@ -29,7 +29,7 @@ fn run(snapshot: &mut Snapshot, pods: Vec<Value>) -> Vec<String> {
     let batch: Vec<_> = pods.into_iter().map(info).collect();
     let shown = |decision| match decision {
         Decision::Bind { node, .. } => node.to_string(),
-        Decision::Refuse { refusal, .. } => refusal.message(),
+        Decision::Unschedulable { fit_error, .. } => fit_error.message(),
     };
     Planner::default().cycle(snapshot, &batch).into_iter().map(shown).collect()
 }
@@ -65,7 +65,7 @@ fn even(app: &str, key: &str, when: &str) -> Value {
 }
 
 #[test]
-fn a_batch_fills_nodes_and_says_what_is_missing() {
+fn batch_fills_nodes_and_reports_shortages() {
     let mut s = cluster(&[("a", "1"), ("b", "1")]);
     let placed = run(&mut s, (0..3).map(|i| pod(&format!("p{i}"), "800m")).collect());
     assert_eq!(
@@ -154,7 +154,7 @@ fn default_constraints_and_affinity_of_a_profile_hold() {
 }
 
 #[test]
-fn a_profile_says_what_required_affinity_is_worth_to_others() {
+fn hard_pod_affinity_weight_affects_scores() {
     let profile =
         |hard_pod_affinity_weight| Profile { hard_pod_affinity_weight, ..Profile::default() };
     for (hard, expected) in [(1, "b"), (50, "a")] {
@@ -173,7 +173,7 @@ fn a_profile_says_what_required_affinity_is_worth_to_others() {
 }
 
 #[test]
-fn a_filter_that_is_off_refuses_nobody() {
+fn disabled_filter_rejects_no_node() {
     let text =
         "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration, profiles: [
         {plugins: {filter: {disabled: [{name: NodeUnschedulable}]}}}]}";
@@ -191,16 +191,16 @@ fn a_filter_that_is_off_refuses_nobody() {
 }
 
 #[test]
-fn preferences_choose() {
+fn soft_taints_and_preferred_affinity_affect_scores() {
     let mut s = cluster(&[("a", "4"), ("b", "4")]);
     let mut soft = node("a", "4");
     soft["spec"] = json!({"taints": [{"key": "k", "effect": "PreferNoSchedule"}]});
     set(&mut s, soft);
     assert_eq!(run(&mut s, vec![pod("p", "100m"), pod("q", "100m")]), ["b", "b"]);
-    let wish = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
+    let preference = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 1, "preference": {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}}]}}});
     let mut s = cluster(&[("a", "4"), ("b", "4")]);
-    assert_eq!(run(&mut s, vec![labelled("r", "r", wish)]), ["b"]);
+    assert_eq!(run(&mut s, vec![labelled("r", "r", preference)]), ["b"]);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn host_ports_are_taken_once() {
 }
 
 #[test]
-fn pods_keep_near_and_away() {
+fn required_pod_affinity_and_anti_affinity_are_enforced() {
     let mut s = zoned(&[("a1", "a"), ("a2", "a"), ("b1", "b")]);
     let first = run(&mut s, vec![labelled("p", "web", near("web", "zone"))]);
     assert_eq!(first, ["a1"], "the first of its kind goes anywhere");
@@ -241,10 +241,10 @@ fn pods_keep_near_and_away() {
     );
     assert_eq!(far[0], "b1");
     assert!(far[1].starts_with('a'), "{far:?}");
-    let refused = run(&mut s, vec![labelled("u", "web", json!({"nodeSelector": {"zone": "b"}}))]);
+    let messages = run(&mut s, vec![labelled("u", "web", json!({"nodeSelector": {"zone": "b"}}))]);
     assert!(
-        refused[0].contains("1 node(s) didn't satisfy existing pods anti-affinity rules"),
-        "{refused:?}"
+        messages[0].contains("1 node(s) didn't satisfy existing pods anti-affinity rules"),
+        "{messages:?}"
     );
 }
 
@@ -279,10 +279,10 @@ fn domains_are_kept_even() {
         .collect();
     let placed = run(&mut s, pods);
     assert_eq!(placed.iter().filter(|n| *n == "b1").count(), 2, "{placed:?}");
-    let mut wish = even("web", "zone", "DoNotSchedule");
-    wish["nodeSelector"] = json!({"zone": "a"});
-    wish["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = "Ignore".into();
-    let placed = run(&mut s, vec![labelled("q", "web", wish.clone()), labelled("r", "web", wish)]);
+    let mut spec = even("web", "zone", "DoNotSchedule");
+    spec["nodeSelector"] = json!({"zone": "a"});
+    spec["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = "Ignore".into();
+    let placed = run(&mut s, vec![labelled("q", "web", spec.clone()), labelled("r", "web", spec)]);
     assert!(placed[0].starts_with('a'), "{placed:?}");
     assert!(placed[1].contains("a1: skew by zone would be 2, maxSkew is 1"), "{placed:?}");
     let lacking = run(&mut s, vec![labelled("t", "web", even("web", "rack", "DoNotSchedule"))]);
@@ -292,12 +292,12 @@ fn domains_are_kept_even() {
 }
 
 #[test]
-fn what_can_not_be_placed_says_so() {
+fn pod_with_pending_resource_claim_is_unschedulable() {
     let mut s = cluster(&[("a", "4")]);
     let device = json!({"resourceClaims": [{"name": "gpu"}]});
-    let refused = run(&mut s, vec![labelled("p", "x", device)]);
+    let messages = run(&mut s, vec![labelled("p", "x", device)]);
     assert_eq!(
-        refused,
+        messages,
         [
             "0/1 nodes are available: resourceclaim \"gpu\" has not been created from its template yet."
         ]
@@ -330,14 +330,14 @@ fn arbitrary_node() -> impl Strategy<Value = Value> {
 }
 
 fn arbitrary_pod() -> impl Strategy<Value = Value> {
-    let wish = prop_oneof![
+    let constraint = prop_oneof![
         Just(json!({})),
         Just(json!({"tolerations": [{"operator": "Exists"}]})),
         Just(json!({"nodeSelector": {"zone": "z1"}})),
         Just(away("web", "zone")),
         Just(even("web", "zone", "DoNotSchedule")),
     ];
-    (0_u32..1500, wish, 0..3).prop_map(|(milli, wish, port)| {
+    (0_u32..1500, constraint, 0..3).prop_map(|(milli, wish, port)| {
         let mut p = labelled("", "web", wish);
         p["spec"]["containers"][0]["resources"]["requests"]["cpu"] = format!("{milli}m").into();
         if port > 0 {
@@ -369,16 +369,16 @@ proptest! {
                 .collect();
             match &Planner::default().cycle(&mut s, std::slice::from_ref(&pod))[0] {
                 Decision::Bind { node, .. } => prop_assert!(feasible.contains(node)),
-                Decision::Refuse { refusal, .. } => {
+                Decision::Unschedulable { fit_error, .. } => {
                     prop_assert!(feasible.is_empty());
-                    prop_assert_eq!(refusal.nodes.len(), s.known());
+                    prop_assert_eq!(fit_error.nodes.len(), s.known());
                 }
             }
         }
         for node in s.nodes() {
-            let asked: i64 = node.pods.values().map(|p| p.requests.cpu_milli).sum();
-            prop_assert_eq!(asked, node.requested.cpu_milli);
-            prop_assert!(asked <= node.allocatable.cpu_milli);
+            let requested: i64 = node.pods.values().map(|p| p.requests.cpu_milli).sum();
+            prop_assert_eq!(requested, node.requested.cpu_milli);
+            prop_assert!(requested <= node.allocatable.cpu_milli);
             prop_assert!(node.pods.len() as i64 <= node.max_pods);
             let ports: Vec<i32> = node.ports.iter().map(|p| p.port).collect();
             let mut once = ports.clone();

@@ -20,16 +20,16 @@ impl Plugin for BalancedAllocation {
         if let Some(resources) = &pod.profile.balanced_resources {
             return evenness(resources, pod, node);
         }
-        let (asked, used, has) = (&pod.requests, &node.requested, &node.allocatable);
-        if asked.cpu_milli == 0 && asked.memory == 0 {
+        let (requested, used, has) = (&pod.requests, &node.requested, &node.allocatable);
+        if requested.cpu_milli == 0 && requested.memory == 0 {
             return 0;
         }
-        let percent = |asked: i64, used: i64, has: i64| match has {
+        let percent = |requested: i64, used: i64, has: i64| match has {
             ..=0 => 100,
-            has => (asked.saturating_add(used).saturating_mul(100) / has).min(100),
+            has => (requested.saturating_add(used).saturating_mul(100) / has).min(100),
         };
-        let cpu = percent(asked.cpu_milli, used.cpu_milli, has.cpu_milli);
-        let memory = percent(asked.memory, used.memory, has.memory);
+        let cpu = percent(requested.cpu_milli, used.cpu_milli, has.cpu_milli);
+        let memory = percent(requested.memory, used.memory, has.memory);
         // The standard deviation of two values is half their difference.
         100 - (cpu - memory).abs() / 2
     }
@@ -37,7 +37,7 @@ impl Plugin for BalancedAllocation {
 
 /// 100 minus the standard deviation of the utilizations, in percent.
 fn evenness(resources: &[Resource], pod: &PodInfo, node: &NodeState) -> i64 {
-    if resources.iter().all(|resource| resource.asked(pod) == 0) {
+    if resources.iter().all(|resource| resource.pod_request(pod) == 0) {
         return 0;
     }
     let counted = resources.iter().filter_map(|resource| resource.requested(pod, node));
@@ -57,7 +57,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_evens_a_node_out_scores_higher() {
+    fn balanced_utilization_scores_higher() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("n", "4"));
         let score = |cpu: &str, memory: &str| {

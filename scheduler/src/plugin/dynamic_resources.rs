@@ -4,7 +4,7 @@
 use super::interface::Plugin;
 use crate::devices::claim::Reservation;
 use crate::devices::needs::Needs;
-use crate::devices::refusal::NoDevices;
+use crate::devices::reason::NoDevices;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;

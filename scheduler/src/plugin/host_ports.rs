@@ -35,7 +35,7 @@ impl Explain for PortsTaken {
     }
 
     fn helped_by(&self) -> ClusterEvents {
-        ClusterEvents::ROOM_FREED
+        ClusterEvents::CAPACITY_FREED
     }
 }
 

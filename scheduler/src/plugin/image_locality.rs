@@ -8,9 +8,9 @@ use crate::snapshot::Snapshot;
 use std::convert::Infallible;
 
 /// Below this size, pulling is so fast that the score is 0.
-const LEAST: i64 = 23 << 20;
+const MIN_BYTES: i64 = 23 << 20;
 /// The size per image at which the score saturates.
-const MOST: i64 = 1000 << 20;
+const MAX_BYTES: i64 = 1000 << 20;
 
 /// Prefers nodes that have the pod's large images. Empty if no node could score.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,7 @@ impl Plugin for ImageLocality {
     fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {
         let worth = |name: &Name| snapshot.images().worth(*name, snapshot.known());
         let all: i64 = pod.images.iter().map(worth).sum();
-        match all > LEAST {
+        match all > MIN_BYTES {
             true => {
                 let images = pod.images.iter().map(|name| (*name, worth(name))).collect();
                 ImageLocality { images }
@@ -46,9 +46,9 @@ impl Plugin for ImageLocality {
 impl ImageLocality {
     fn found(&self, node: &NodeState) -> i64 {
         let there = self.images.iter().filter(|(name, _)| node.images.binary_search(name).is_ok());
-        let most = MOST * self.images.len() as i64;
-        let bytes = there.map(|(_, worth)| worth).sum::<i64>().clamp(LEAST, most);
-        100 * (bytes - LEAST) / (most - LEAST)
+        let most = MAX_BYTES * self.images.len() as i64;
+        let bytes = there.map(|(_, worth)| worth).sum::<i64>().clamp(MIN_BYTES, most);
+        100 * (bytes - MIN_BYTES) / (most - MIN_BYTES)
     }
 }
 

@@ -5,9 +5,9 @@
 //! preferred terms add to the score, as does their required affinity, with the profile's `hardPodAffinityWeight`.
 
 use super::interface::{Change, Plugin};
-use crate::carried::Effect;
-use crate::census::Question;
+use crate::count_cache::Query;
 use crate::domains::Domains;
+use crate::existing_terms::Effect;
 use crate::node::NodeState;
 use crate::pod::{AffinityTerm, AffinityTerms, PodInfo};
 use crate::reason::{ClusterEvents, Explain, Summary};
@@ -147,7 +147,7 @@ impl InterPodAffinity {
     fn count_own(&mut self, pod: &PodInfo, terms: &AffinityTerms, snapshot: &Snapshot) {
         let count = |terms: &[AffinityTerm], topology_key: &TopologyKey| {
             let topology_key = topology_key.clone();
-            snapshot.ask(Question::Selected { terms: terms.to_vec(), topology_key }).domains
+            snapshot.domain_counts(Query::Selected { terms: terms.to_vec(), topology_key }).domains
         };
         let alone = |term: &AffinityTerm| count(std::slice::from_ref(term), &term.topology_key);
         for term in &terms.affinity {
@@ -171,7 +171,9 @@ impl InterPodAffinity {
         let profile = &pod.profile;
         let attracted =
             pod.affinity_terms.is_some() || !profile.ignore_preferred_terms_of_existing_pods;
-        for (effect, term, domains) in snapshot.carried().selecting(pod, snapshot.namespaces()) {
+        for (effect, term, domains) in
+            snapshot.existing_terms().selecting(pod, snapshot.namespaces())
+        {
             let (sums, weight) = match effect {
                 Effect::Forbids => (&mut self.existing_anti_affinity, 1),
                 Effect::Requires => (&mut self.preferred, profile.hard_pod_affinity_weight),
@@ -185,8 +187,8 @@ impl InterPodAffinity {
     }
 
     fn find_first_of_group(&mut self) {
-        let nobody = self.affinity.iter().all(|sum| sum.total() == 0);
-        self.first_of_group = !self.affinity.is_empty() && nobody && self.selects_itself;
+        let matches_none = self.affinity.iter().all(|sum| sum.total() == 0);
+        self.first_of_group = !self.affinity.is_empty() && matches_none && self.selects_itself;
     }
 
     fn check(&self, node: &NodeState) -> Result<(), Unmet> {

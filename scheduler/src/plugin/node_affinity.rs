@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn required() {
+    fn selectors_and_node_affinity_filter_and_score() {
         let mut s = Snapshot::default();
         let mut n = fixture::node("n", "1");
         n["metadata"]["labels"] = json!({"disk": "ssd", "cores": "16"});

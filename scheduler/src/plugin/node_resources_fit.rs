@@ -17,7 +17,7 @@ pub struct NodeResourcesFit;
 
 /// What the node lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NoRoom {
+pub enum Shortage {
     /// Every resource of which too little is left, with how much is missing.
     Insufficient(Vec<(Arc<str>, Quantity)>),
     /// Like `Insufficient`, but the pod would not fit even on the empty node.
@@ -27,82 +27,84 @@ pub enum NoRoom {
 }
 
 impl Plugin for NodeResourcesFit {
-    type Reason = NoRoom;
+    type Reason = Shortage;
     const WEIGHT: i64 = 1;
     const NORMALIZE: bool = false;
     const BEST: i64 = scoring::BEST;
 
-    fn filter(&self, pod: &PodInfo, node: &NodeState) -> Result<(), NoRoom> {
+    fn filter(&self, pod: &PodInfo, node: &NodeState) -> Result<(), Shortage> {
         if node.pods.len() as i64 >= node.max_pods {
-            return Err(NoRoom::TooManyPods { max: node.max_pods });
+            return Err(Shortage::TooManyPods { max: node.max_pods });
         }
         if covers(pod, &node.requested, &node.allocatable) {
             return Ok(());
         }
         let ever = covers(pod, &Resources::default(), &node.allocatable);
-        Err((if ever { NoRoom::Insufficient } else { NoRoom::TooSmall })(shortages(pod, node)))
+        Err((if ever { Shortage::Insufficient } else { Shortage::TooSmall })(shortages(pod, node)))
     }
 
     fn score(&self, pod: &PodInfo, node: &NodeState) -> i64 {
         if let Some(strategy) = &pod.profile.scoring_strategy {
             return strategy.score(pod, node);
         }
-        let left = |used: i64, asked: i64, has: i64| match has - used - asked {
+        let left = |used: i64, requested: i64, has: i64| match has - used - requested {
             left if has > 0 && left > 0 => left.saturating_mul(100) / has,
             _ => 0,
         };
-        let (used, asked) = (node.non_zero_requested, pod.non_zero_requests);
-        let cpu = left(used.0, asked.0, node.allocatable.cpu_milli);
-        let memory = left(used.1, asked.1, node.allocatable.memory);
+        let (used, requested) = (node.non_zero_requested, pod.non_zero_requests);
+        let cpu = left(used.0, requested.0, node.allocatable.cpu_milli);
+        let memory = left(used.1, requested.1, node.allocatable.memory);
         // In whole percent: nodes that hardly differ take turns.
         (cpu + memory) / 2 * (Self::BEST / 100)
     }
 }
 
-impl Explain for NoRoom {
+impl Explain for Shortage {
     fn summarize(&self, summary: &mut Summary) {
         match self {
-            NoRoom::Insufficient(list) | NoRoom::TooSmall(list) => {
+            Shortage::Insufficient(list) | Shortage::TooSmall(list) => {
                 list.iter().for_each(|(name, _)| summary.count(&format!("Insufficient {name}")));
             }
-            NoRoom::TooManyPods { .. } => summary.count("Too many pods"),
+            Shortage::TooManyPods { .. } => summary.count("Too many pods"),
         }
     }
 
     fn helped_by(&self) -> ClusterEvents {
         match self {
-            NoRoom::TooSmall(_) => ClusterEvents::NODE_CHANGED,
-            NoRoom::Insufficient(_) | NoRoom::TooManyPods { .. } => ClusterEvents::ROOM_FREED,
+            Shortage::TooSmall(_) => ClusterEvents::NODE_CHANGED,
+            Shortage::Insufficient(_) | Shortage::TooManyPods { .. } => {
+                ClusterEvents::CAPACITY_FREED
+            }
         }
     }
 }
 
-impl fmt::Display for NoRoom {
+impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NoRoom::Insufficient(list) | NoRoom::TooSmall(list) => {
+            Shortage::Insufficient(list) | Shortage::TooSmall(list) => {
                 for (i, (name, by)) in list.iter().enumerate() {
                     let comma = if i > 0 { ", " } else { "" };
                     write!(f, "{comma}{name} short by {by}")?;
                 }
                 Ok(())
             }
-            NoRoom::TooManyPods { max } => write!(f, "at its limit of {max} pods"),
+            Shortage::TooManyPods { max } => write!(f, "at its limit of {max} pods"),
         }
     }
 }
 
-fn short(asked: i64, used: i64, has: i64) -> i64 {
-    if asked > 0 { asked.saturating_add(used).saturating_sub(has) } else { 0 }
+fn short(requested: i64, used: i64, has: i64) -> i64 {
+    if requested > 0 { requested.saturating_add(used).saturating_sub(has) } else { 0 }
 }
 
 /// Whether the pod's requests fit beside what is used.
 fn covers(pod: &PodInfo, used: &Resources, has: &Resources) -> bool {
-    let asked = &pod.requests;
-    short(asked.cpu_milli, used.cpu_milli, has.cpu_milli) <= 0
-        && short(asked.memory, used.memory, has.memory) <= 0
-        && short(asked.ephemeral_storage, used.ephemeral_storage, has.ephemeral_storage) <= 0
-        && asked
+    let requested = &pod.requests;
+    short(requested.cpu_milli, used.cpu_milli, has.cpu_milli) <= 0
+        && short(requested.memory, used.memory, has.memory) <= 0
+        && short(requested.ephemeral_storage, used.ephemeral_storage, has.ephemeral_storage) <= 0
+        && requested
             .extended
             .iter()
             .filter(|(name, _)| !pod.profile.ignores_resource(name))
@@ -110,7 +112,7 @@ fn covers(pod: &PodInfo, used: &Resources, has: &Resources) -> bool {
 }
 
 fn shortages(pod: &PodInfo, node: &NodeState) -> Vec<(Arc<str>, Quantity)> {
-    let (asked, used, has) = (&pod.requests, &node.requested, &node.allocatable);
+    let (requested, used, has) = (&pod.requests, &node.requested, &node.allocatable);
     let bytes = |n: i64| {
         Quantity::parse(&format!("{}Ki", (n + 1023) / 1024)).unwrap_or(Quantity::from_i64(n))
     };
@@ -120,11 +122,14 @@ fn shortages(pod: &PodInfo, node: &NodeState) -> Vec<(Arc<str>, Quantity)> {
             out.push((name.into(), show(by)));
         }
     };
-    note("cpu", short(asked.cpu_milli, used.cpu_milli, has.cpu_milli), &Quantity::from_milli);
-    note("memory", short(asked.memory, used.memory, has.memory), &bytes);
-    let ephemeral = short(asked.ephemeral_storage, used.ephemeral_storage, has.ephemeral_storage);
+    note("cpu", short(requested.cpu_milli, used.cpu_milli, has.cpu_milli), &Quantity::from_milli);
+    note("memory", short(requested.memory, used.memory, has.memory), &bytes);
+    let ephemeral =
+        short(requested.ephemeral_storage, used.ephemeral_storage, has.ephemeral_storage);
     note("ephemeral-storage", ephemeral, &bytes);
-    for (name, n) in asked.extended.iter().filter(|(name, _)| !pod.profile.ignores_resource(name)) {
+    for (name, n) in
+        requested.extended.iter().filter(|(name, _)| !pod.profile.ignores_resource(name))
+    {
         note(name, short(*n, used.extended(name), has.extended(name)), &Quantity::from_i64);
     }
     out
@@ -138,7 +143,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn room_and_what_is_missing() {
+    fn filter_reports_each_shortage() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("n", "1"));
         s.place(info(fixture::pod("a", "750m")), "n");
@@ -162,7 +167,7 @@ mod tests {
         fixture::set(&mut s, fixture::node("n", "1"));
         s.place(info(fixture::pod("a", "750m")), "n");
         for (cpu, help) in
-            [("1", ClusterEvents::ROOM_FREED), ("1001m", ClusterEvents::NODE_CHANGED)]
+            [("1", ClusterEvents::CAPACITY_FREED), ("1001m", ClusterEvents::NODE_CHANGED)]
         {
             let pod = info(fixture::pod("b", cpu));
             let reason = NodeResourcesFit.filter(&pod, s.node("n").unwrap()).unwrap_err();
@@ -171,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_asks_for_nothing_fits_a_full_node() {
+    fn pod_without_requests_fits_a_full_node() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("n", "1"));
         s.place(info(fixture::pod("a", "2")), "n");
@@ -183,7 +188,7 @@ mod tests {
             s.place(info(fixture::pod(&format!("p{i}"), "0")), "n");
         }
         let full = NodeResourcesFit.filter(&info(fixture::pod("b", "0")), s.node("n").unwrap());
-        assert_eq!(full, Err(NoRoom::TooManyPods { max: 10 }));
+        assert_eq!(full, Err(Shortage::TooManyPods { max: 10 }));
     }
 
     #[test]

@@ -132,8 +132,8 @@ mod tests {
         assert!(fits(&s, &["c0", "c1", "new"]).is_err());
         s.place(info(using("a", &["c0", "c1"])), "n");
         assert_eq!(fits(&s, &["c0", "c1"]), Ok(()), "they are attached already");
-        let refused = fits(&s, &["new"]).unwrap_err();
-        assert_eq!(refused.to_string(), "would have 3 volumes of csi.example.com, limit is 2");
+        let reason = fits(&s, &["new"]).unwrap_err();
+        assert_eq!(reason.to_string(), "would have 3 volumes of csi.example.com, limit is 2");
         s.remove_pod("a");
         assert_eq!(fits(&s, &["new"]), Ok(()));
     }

@@ -1,7 +1,7 @@
 //! Topology spread constraints.
 
 use super::interface::{Change, Plugin};
-use crate::census::{Census, Question, Spread};
+use crate::count_cache::{DomainCounts, Query, Spread};
 use crate::node::NodeState;
 use crate::pod::{PodInfo, SpreadConstraint};
 use crate::reason::{ClusterEvents, Explain, Summary};
@@ -34,7 +34,7 @@ struct SpreadCounts {
     topology_key: TopologyKey,
     required: bool,
     max_skew: i64,
-    census: Census,
+    counts: DomainCounts,
     /// The correction from `adjust` for the current node's domain.
     here: i64,
     /// The count of the emptiest domain, 0 if there are too few.
@@ -108,8 +108,8 @@ impl fmt::Display for Uneven {
 
 impl SpreadCounts {
     fn of(constraint: &SpreadConstraint, pod: &PodInfo, snapshot: &Snapshot) -> Self {
-        let question = Question::Spread(Box::new(Spread::new(constraint, pod)));
-        let census = snapshot.ask(question);
+        let query = Query::Spread(Box::new(Spread::new(constraint, pod)));
+        let census = snapshot.domain_counts(query);
         let mut counts = SpreadCounts {
             topology_key: constraint.topology_key.clone(),
             required: constraint.required,
@@ -117,7 +117,7 @@ impl SpreadCounts {
             emptiest: census.domains.emptiest().unwrap_or(0),
             few: (census.domains.len() as i64) < constraint.min_domains,
             itself: i64::from(constraint.selector.matches(&*pod.labels)),
-            census,
+            counts: census,
             here: 0,
         };
         if counts.few {
@@ -127,9 +127,9 @@ impl SpreadCounts {
     }
 
     fn adjust(&mut self, change: Change<'_>, snapshot: &Snapshot) {
-        let Census { question, domains } = &self.census;
-        if question.selects(change.other, snapshot.namespaces())
-            && let Some(domain) = question.domain(change.node)
+        let DomainCounts { query, domains } = &self.counts;
+        if query.selects(change.other, snapshot.namespaces())
+            && let Some(domain) = query.domain(change.node)
         {
             self.here += change.by;
             if !self.few {
@@ -143,7 +143,7 @@ impl SpreadCounts {
         let Some(domain) = node.topology.domain(&self.topology_key) else {
             return Err(Uneven::MissingTopologyKey { topology_key: topology_key() });
         };
-        let skew = self.census.domains.at(domain) + self.here + self.itself - self.emptiest;
+        let skew = self.counts.domains.at(domain) + self.here + self.itself - self.emptiest;
         if skew > self.max_skew {
             return Err(Uneven::Skew { topology_key: topology_key(), skew, max: self.max_skew });
         }
@@ -152,7 +152,7 @@ impl SpreadCounts {
 
     /// The pods in the node's domain; a node outside all domains is the worst.
     fn score(&self, node: &NodeState) -> i64 {
-        let domains = &self.census.domains;
+        let domains = &self.counts.domains;
         let domain = node.topology.domain(&self.topology_key);
         domain.map_or_else(|| domains.fullest().map_or(1, |n| n + 1), |domain| domains.at(domain))
     }

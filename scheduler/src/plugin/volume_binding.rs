@@ -7,7 +7,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::volumes::Choice;
 use crate::volumes::needs::Needs;
-use crate::volumes::refusal::NoVolume;
+use crate::volumes::reason::NoVolume;
 use std::sync::Arc;
 
 /// Rejects a node that cannot satisfy the pod's claims. `None` for a pod without claims.

@@ -109,7 +109,7 @@ mod tests {
     use crate::volumes::tests::{claim, set_claim, using};
 
     #[test]
-    fn one_pod_at_a_time_where_the_claim_says_so() {
+    fn read_write_once_pod_claim_allows_one_pod() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("n", "4"));
         for (name, mode) in [("alone", "ReadWriteOncePod"), ("shared", "ReadWriteOnce")] {
@@ -117,16 +117,16 @@ mod tests {
             claim["spec"]["accessModes"] = serde_json::json!([mode]);
             set_claim(&mut s, claim);
         }
-        let asked = |s: &Snapshot, name: &str, claim: &str| {
+        let check = |s: &Snapshot, name: &str, claim: &str| {
             let pod = info(using(name, &[claim]));
             VolumeRestrictions::prepare(&pod, s).filter(&pod, s.node("n").unwrap())
         };
         s.place(info(using("a", &["alone", "shared"])), "n");
-        assert_eq!(asked(&s, "b", "shared"), Ok(()));
-        assert_eq!(asked(&s, "a", "alone"), Ok(()), "it is the one");
-        let refused = asked(&s, "b", "alone").unwrap_err();
-        assert_eq!(refused.to_string(), "pod a uses claim alone");
+        assert_eq!(check(&s, "b", "shared"), Ok(()));
+        assert_eq!(check(&s, "a", "alone"), Ok(()), "it is the one");
+        let reason = check(&s, "b", "alone").unwrap_err();
+        assert_eq!(reason.to_string(), "pod a uses claim alone");
         s.remove_pod("a");
-        assert_eq!(asked(&s, "b", "alone"), Ok(()));
+        assert_eq!(check(&s, "b", "alone"), Ok(()));
     }
 }

@@ -35,7 +35,7 @@ fn decide(snapshot: &mut Snapshot, pod: Value) -> (String, Vec<String>) {
     let decision = Planner::default().cycle(snapshot, &[info(pod)]).remove(0);
     match decision {
         Decision::Bind { node, .. } => (format!("bound to {node}"), Vec::new()),
-        Decision::Refuse { refusal, evict, .. } => {
+        Decision::Unschedulable { fit_error: refusal, evict, .. } => {
             let node = refusal.nominated.as_deref().unwrap_or("nowhere");
             (node.to_string(), evict.iter().map(|victim| victim.key.name.clone()).collect())
         }
@@ -57,7 +57,7 @@ fn budget(app: &str, allowed: i32) -> Budget {
 }
 
 #[test]
-fn only_as_many_go_as_have_to_and_the_least_important_first() {
+fn fewest_and_lowest_priority_victims_are_chosen() {
     let mut s = cluster(&["n"]);
     place(&mut s, "n", &[ranked("a", "300m", 1), ranked("b", "300m", 3), ranked("c", "300m", 2)]);
     assert_eq!(decide(&mut s, ranked("same", "500m", 1)), waits_for("nowhere", &[]));
@@ -65,7 +65,7 @@ fn only_as_many_go_as_have_to_and_the_least_important_first() {
 }
 
 #[test]
-fn the_room_is_kept_until_the_victims_are_gone() {
+fn nominated_node_is_reserved_until_victims_are_gone() {
     let mut s = cluster(&["n"]);
     place(&mut s, "n", &[ranked("low", "1", 0)]);
     assert_eq!(decide(&mut s, ranked("high", "1", 9)), waits_for("n", &["low"]));
@@ -80,7 +80,7 @@ fn the_room_is_kept_until_the_victims_are_gone() {
 }
 
 #[test]
-fn the_node_where_it_matters_least_is_chosen() {
+fn node_with_least_disruption_is_chosen() {
     let mut s = cluster(&["a", "b", "c"]);
     place(&mut s, "a", &[ranked("a1", "1", 5)]);
     place(&mut s, "b", &[ranked("b1", "500m", 2), ranked("b2", "500m", 2)]);
@@ -92,7 +92,7 @@ fn the_node_where_it_matters_least_is_chosen() {
 }
 
 #[test]
-fn budgets_are_kept_where_that_is_possible() {
+fn disruption_budgets_are_respected_if_possible() {
     let mut s = cluster(&["a", "b"]);
     place(&mut s, "a", &[ranked("held", "1", 0)]);
     place(&mut s, "b", &[ranked("free", "1", 5)]);
@@ -102,12 +102,12 @@ fn budgets_are_kept_where_that_is_possible() {
 }
 
 #[test]
-fn some_pods_preempt_nobody() {
+fn no_preemption_if_policy_is_never_or_it_would_not_help() {
     let mut s = cluster(&["n"]);
     place(&mut s, "n", &[ranked("low", "1", 0)]);
-    let mut patient = ranked("p", "1", 9);
-    patient["spec"]["preemptionPolicy"] = "Never".into();
-    assert_eq!(decide(&mut s, patient), waits_for("nowhere", &[]));
+    let mut non_preempting = ranked("p", "1", 9);
+    non_preempting["spec"]["preemptionPolicy"] = "Never".into();
+    assert_eq!(decide(&mut s, non_preempting), waits_for("nowhere", &[]));
     assert_eq!(decide(&mut s, ranked("too-big", "2", 9)), waits_for("nowhere", &[]));
     let mut elsewhere = ranked("q", "1", 9);
     elsewhere["spec"]["nodeSelector"] = json!({"disk": "ssd"});
@@ -115,7 +115,7 @@ fn some_pods_preempt_nobody() {
 }
 
 #[test]
-fn anti_affinity_and_spreading_can_be_made_room_for() {
+fn preemption_resolves_anti_affinity_and_topology_spread() {
     let apart = |app: &str| {
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
         [{"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": "kubernetes.io/hostname"}]}})
@@ -145,7 +145,7 @@ fn anti_affinity_and_spreading_can_be_made_room_for() {
 }
 
 #[test]
-fn a_claim_for_one_pod_at_a_time_goes_to_the_more_important_one() {
+fn user_of_read_write_once_pod_claim_is_preempted() {
     let mut s = cluster(&["a", "b"]);
     let mut alone = volumes::bound("data", "1Gi", "disk", "v");
     alone["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
@@ -165,20 +165,20 @@ fn a_claim_for_one_pod_at_a_time_goes_to_the_more_important_one() {
 }
 
 #[test]
-fn the_message_says_who_goes() {
+fn message_names_the_victims() {
     let mut s = cluster(&["n"]);
     place(&mut s, "n", &[ranked("low", "1", 0)]);
     let mut planner = Planner::default();
-    let mut told = || match planner.cycle(&mut s, &[info(ranked("p", "1", 9))]).remove(0) {
-        Decision::Refuse { refusal, .. } => refusal.message(),
+    let mut message = || match planner.cycle(&mut s, &[info(ranked("p", "1", 9))]).remove(0) {
+        Decision::Unschedulable { fit_error: refusal, .. } => refusal.message(),
         bound => panic!("{bound:?}"),
     };
     assert_eq!(
-        told(),
+        message(),
         "0/1 nodes are available: 1 Insufficient cpu. Preempting default/low on n. n: cpu short by 1"
     );
     assert_eq!(
-        told(),
+        message(),
         "0/1 nodes are available: 1 Insufficient cpu. Waiting for lower-priority pods to terminate on n. n: \
          cpu short by 1"
     );
@@ -203,11 +203,11 @@ proptest! {
         }
         let high = info(ranked("high", &format!("{wanted}00m"), priority));
         let decision = Planner::default().cycle(&mut s, std::slice::from_ref(&high)).remove(0);
-        let Decision::Refuse { refusal, evict, .. } = decision else { return Ok(()) };
+        let Decision::Unschedulable { fit_error, evict, .. } = decision else { return Ok(()) };
         let fits = |s: &Snapshot, name: &str| {
             Plugins::prepare(&high, s).filter(&high, s.node(name).unwrap()).is_ok()
         };
-        let Some(chosen) = refusal.nominated else {
+        let Some(chosen) = fit_error.nominated else {
             for name in names {
                 let lower: i64 = s.node(name).unwrap().pods.values()
                     .filter(|p| p.priority < priority).map(|p| p.requests.cpu_milli).sum();

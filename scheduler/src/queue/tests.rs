@@ -38,61 +38,61 @@ fn priority_comes_first_then_age() {
 }
 
 #[test]
-fn a_refused_pod_waits_for_what_may_help() {
+fn unschedulable_pod_waits_for_a_relevant_event() {
     let (mut q, now) = (Queue::default(), Instant::now());
     q.put(with("a", |_| {}), now);
     q.take(1);
-    q.refused("a", ClusterEvents::ROOM_FREED, now);
+    q.mark_unschedulable("a", ClusterEvents::CAPACITY_FREED, now);
     assert_eq!(q.pending().unschedulable, 1);
     q.event(ClusterEvents::POD_ADDED, now);
     assert_eq!(q.pending().unschedulable, 1, "no help");
-    q.event(ClusterEvents::ROOM_FREED, now);
+    q.event(ClusterEvents::CAPACITY_FREED, now);
     assert_eq!(q.pending().backoff, 1, "it failed just now");
-    q.advance(now + FIRST_BACKOFF / 2);
+    q.advance(now + INITIAL_BACKOFF / 2);
     assert!(!q.has_active());
-    assert_eq!(q.next_wake(), Some(now + FIRST_BACKOFF));
-    q.advance(now + FIRST_BACKOFF);
+    assert_eq!(q.next_wake(), Some(now + INITIAL_BACKOFF));
+    q.advance(now + INITIAL_BACKOFF);
     assert_eq!(names(&q.take(1)), ["a"]);
-    q.refused("a", ClusterEvents::ROOM_FREED, now);
+    q.mark_unschedulable("a", ClusterEvents::CAPACITY_FREED, now);
     q.event(ClusterEvents::ALL, now + seconds(60));
     assert!(q.has_active(), "its back-off is over");
 }
 
 #[test]
-fn backoff_doubles_up_to_its_end() {
+fn backoff_doubles_up_to_the_maximum() {
     let lengths: Vec<u64> = (1..7).map(|n| Backoff::default().after(n).as_secs()).collect();
     assert_eq!(lengths, [1, 2, 4, 8, 10, 10]);
-    assert_eq!(Backoff::default().after(u32::MAX), LONGEST_BACKOFF);
+    assert_eq!(Backoff::default().after(u32::MAX), MAX_BACKOFF);
 }
 
 #[test]
-fn help_that_comes_during_the_cycle_is_not_lost() {
+fn event_during_the_cycle_is_not_lost() {
     let (mut q, now) = (Queue::default(), Instant::now());
     q.event(ClusterEvents::ALL, now);
     q.put(with("a", |_| {}), now);
     q.put(with("b", |_| {}), now);
     q.take(2);
-    q.refused("b", ClusterEvents::ROOM_FREED, now);
+    q.mark_unschedulable("b", ClusterEvents::CAPACITY_FREED, now);
     assert_eq!(q.pending().unschedulable, 1, "that was before it was taken");
-    q.event(ClusterEvents::ROOM_FREED, now);
-    q.refused("a", ClusterEvents::ROOM_FREED, now);
+    q.event(ClusterEvents::CAPACITY_FREED, now);
+    q.mark_unschedulable("a", ClusterEvents::CAPACITY_FREED, now);
     assert_eq!((q.pending().unschedulable, q.pending().backoff), (0, 2));
 }
 
 #[test]
-fn nobody_is_forgotten() {
+fn unschedulable_pod_is_retried_after_timeout_unless_removed() {
     let (mut q, now) = (Queue::default(), Instant::now());
     q.put(with("a", |_| {}), now);
     q.take(1);
-    q.refused("a", ClusterEvents::NODE_CHANGED, now);
-    q.advance(now + LONGEST_WAIT);
+    q.mark_unschedulable("a", ClusterEvents::NODE_CHANGED, now);
+    q.advance(now + MAX_UNSCHEDULABLE_DURATION);
     assert_eq!(names(&q.take(1)), ["a"]);
     q.failed("a", now);
     assert_eq!(q.pending().backoff, 1);
     q.remove("a");
     assert_eq!((q.pending(), q.next_wake()), (Pending::default(), None));
     q.failed("a", now);
-    q.refused("a", ClusterEvents::ALL, now);
+    q.mark_unschedulable("a", ClusterEvents::ALL, now);
     assert_eq!(q.pending(), Pending::default(), "a removed pod is not requeued");
 }
 
@@ -108,13 +108,13 @@ fn gates_hold_until_they_are_removed() {
 }
 
 #[test]
-fn a_changed_pod_is_tried_again_and_a_new_status_is_no_change() {
+fn spec_change_requeues_pod_but_status_change_does_not() {
     let (mut q, now) = (Queue::default(), Instant::now());
     q.put(with("a", |_| {}), now);
     q.take(1);
-    q.refused("a", ClusterEvents::NODE_CHANGED, now);
-    let told = |p: &mut Value| p["status"] = json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "m"}]});
-    q.put(with("a", told), now + seconds(30));
+    q.mark_unschedulable("a", ClusterEvents::NODE_CHANGED, now);
+    let set_condition = |p: &mut Value| p["status"] = json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "m"}]});
+    q.put(with("a", set_condition), now + seconds(30));
     assert_eq!(q.pending().unschedulable, 1);
     q.put(
         with("a", |p| p["spec"]["tolerations"] = json!([{"operator": "Exists"}])),
@@ -124,14 +124,14 @@ fn a_changed_pod_is_tried_again_and_a_new_status_is_no_change() {
 }
 
 #[test]
-fn an_event_that_helps_one_pod_leaves_another_waiting_for_its_own() {
+fn event_requeues_only_the_pods_that_wait_for_it() {
     let (mut q, now) = (Queue::default(), Instant::now());
-    for (name, awaited) in [("a", ClusterEvents::ROOM_FREED), ("b", ClusterEvents::POD_ADDED)] {
+    for (name, awaited) in [("a", ClusterEvents::CAPACITY_FREED), ("b", ClusterEvents::POD_ADDED)] {
         q.put(with(name, |_| {}), now);
         q.take(1);
-        q.refused(name, awaited, now);
+        q.mark_unschedulable(name, awaited, now);
     }
-    q.event(ClusterEvents::ROOM_FREED, now + seconds(60));
+    q.event(ClusterEvents::CAPACITY_FREED, now + seconds(60));
     assert_eq!(names(&q.take(9)), ["a"]);
     q.event(ClusterEvents::POD_ADDED, now + seconds(60));
     assert_eq!(names(&q.take(9)), ["b"]);

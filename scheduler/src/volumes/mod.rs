@@ -7,7 +7,7 @@
 pub(crate) mod feed;
 pub(crate) mod needs;
 pub(crate) mod progress;
-pub mod refusal;
+pub mod reason;
 
 use crate::node::NodeState;
 use crate::pod::PodInfo;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 pub struct Volumes {
     claims: HashMap<ObjectKey, Arc<PersistentVolumeClaim>>,
     /// Unbound claims with a `selected-node` annotation.
-    asking: BTreeSet<ObjectKey>,
+    provisioning: BTreeSet<ObjectKey>,
     volumes: HashMap<Arc<str>, Arc<Volume>>,
     /// Volumes by their `claimRef`. Unclaimed volumes are under `None`.
     by_claim: HashMap<Option<ObjectKey>, BTreeSet<Arc<str>>>,
@@ -102,12 +102,12 @@ impl Volume {
 impl Volumes {
     /// Sets a claim. `None` removes it.
     pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<PersistentVolumeClaim>>) {
-        let asks = |claim: &Arc<PersistentVolumeClaim>| {
+        let is_provisioning = |claim: &Arc<PersistentVolumeClaim>| {
             volume_name(claim).is_empty() && !annotation(&claim.metadata, SELECTED_NODE).is_empty()
         };
-        match claim.as_ref().is_some_and(asks) {
-            true => self.asking.insert(key.clone()),
-            false => self.asking.remove(key),
+        match claim.as_ref().is_some_and(is_provisioning) {
+            true => self.provisioning.insert(key.clone()),
+            false => self.provisioning.remove(key),
         };
         set(&mut self.claims, key.clone(), claim);
     }
@@ -169,7 +169,7 @@ impl Volumes {
     }
 
     /// Whether the driver publishes CSIStorageCapacity objects.
-    fn tells_room(&self, driver: &str) -> bool {
+    fn reports_capacity(&self, driver: &str) -> bool {
         let spec = self.drivers.get(driver).map(|driver| &driver.spec);
         spec.and_then(|spec| spec.storage_capacity).unwrap_or(false)
     }
@@ -191,14 +191,14 @@ impl Volumes {
 /// Volumes that pods use or were promised.
 impl Volumes {
     /// Records the claims of a pod that was added to a node.
-    pub(crate) fn pod_came(&mut self, pod: &Arc<PodInfo>) {
+    pub(crate) fn add_pod(&mut self, pod: &Arc<PodInfo>) {
         for claim in &pod.claims {
             self.users.entry(claim.key.clone()).or_default().push(pod.clone());
         }
     }
 
     /// Removes a pod and releases the volumes promised to it.
-    pub(crate) fn pod_left(&mut self, pod: &PodInfo) {
+    pub(crate) fn remove_pod(&mut self, pod: &PodInfo) {
         for claim in &pod.claims {
             if let Some(users) = self.users.get_mut(&claim.key) {
                 users.retain(|user| user.uid != pod.uid);
@@ -243,12 +243,16 @@ impl Volumes {
     /// The node on which a claim's volume is being provisioned, or is about to be.
     fn node_of(&self, key: &ObjectKey) -> Option<&str> {
         let promised = self.promised.get(key).filter(|promise| promise.volume.is_none());
-        let asked = || self.claims.get(key).map(|c| annotation(&c.metadata, SELECTED_NODE));
-        promised.map(|promise| &*promise.node).or_else(asked).filter(|node| !node.is_empty())
+        let selected = || self.claims.get(key).map(|c| annotation(&c.metadata, SELECTED_NODE));
+        promised.map(|promise| &*promise.node).or_else(selected).filter(|node| !node.is_empty())
     }
 
     /// The volume that is already pre-bound or promised to the claim.
-    fn meant_for(&self, key: &ObjectKey, claim: &PersistentVolumeClaim) -> Option<&Arc<Volume>> {
+    fn prebound_volume(
+        &self,
+        key: &ObjectKey,
+        claim: &PersistentVolumeClaim,
+    ) -> Option<&Arc<Volume>> {
         let promised = self.promised.get(key).and_then(|promise| promise.volume.as_ref());
         let named = self.by_claim.get(&Some(key.clone())).into_iter().flatten();
         let good = |volume: &&Arc<Volume>| {
@@ -270,19 +274,22 @@ impl Volumes {
     /// Bytes of local volumes that are about to be provisioned, per node. A claim counts until it is bound, and by then
     /// its node reports the reduced capacity. In the short gap between the two, the node may be overcommitted; it then
     /// rejects the claim and the pod is rescheduled.
-    fn asked(&self) -> HashMap<Arc<str>, i64> {
-        let mut asked: HashMap<Arc<str>, i64> = HashMap::new();
+    fn pending_bytes(&self) -> HashMap<Arc<str>, i64> {
+        let mut pending: HashMap<Arc<str>, i64> = HashMap::new();
         let promised = self.promised.keys().map(|key| &**key);
-        let all = self.asking.iter().chain(promised.filter(|key| !self.asking.contains(*key)));
+        let all = self
+            .provisioning
+            .iter()
+            .chain(promised.filter(|key| !self.provisioning.contains(*key)));
         for key in all {
             let Some(claim) = self.claims.get(key).filter(|c| volume_name(c).is_empty()) else {
                 continue;
             };
             let is_local = self.class(claim).is_some_and(|c| c.provisioner == LOCAL_PROVISIONER);
             let Some(node) = self.node_of(key).filter(|_| is_local) else { continue };
-            *asked.entry(node.into()).or_default() += size(claim);
+            *pending.entry(node.into()).or_default() += size(claim);
         }
-        asked
+        pending
     }
 }
 

@@ -4,15 +4,15 @@
 //! affinity. A `WaitForFirstConsumer` claim needs a matching available volume on the node, or a class that can
 //! provision one. Any other claim makes the pod unschedulable on all nodes. [`Needs::on`] then checks each node.
 
-use super::refusal::NoVolume;
+use super::reason::NoVolume;
 use super::{Choice, Volume, Volumes, size};
 use crate::node::NodeState;
 use crate::pod::{PodClaim, PodInfo};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, check_owner, class_of_claim, place, suits,
-    volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, check_owner, class_of_claim, preference_key,
+    suits, volume_name,
 };
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
@@ -27,7 +27,7 @@ pub(crate) struct Needs {
     /// Smallest first, so that large volumes remain for large claims.
     open: Vec<Open>,
     /// Bytes of local volumes that other claims are about to provision, per node.
-    asked: HashMap<Arc<str>, i64>,
+    pending_bytes: HashMap<Arc<str>, i64>,
 }
 
 #[derive(Debug)]
@@ -47,9 +47,9 @@ struct Open {
     /// The node on which its volume is being provisioned.
     node: Option<Arc<str>>,
     /// The volume that is already pre-bound or promised to the claim.
-    meant: Option<Arc<Volume>>,
+    prebound: Option<Arc<Volume>>,
     /// Available volumes that match the claim, best first.
-    suiting: Vec<Arc<Volume>>,
+    candidates: Vec<Arc<Volume>>,
     /// The CSIStorageCapacity objects of its class, if the driver publishes them.
     capacities: Option<Vec<Arc<CSIStorageCapacity>>>,
 }
@@ -86,7 +86,7 @@ impl Needs {
             )));
         }
         if needs.open.iter().any(|open| open.class.provisioner == LOCAL_PROVISIONER) {
-            needs.asked = volumes.asked();
+            needs.pending_bytes = volumes.pending_bytes();
         }
         needs.open.sort_by_key(|open| open.size);
         Ok(needs)
@@ -99,17 +99,20 @@ impl Needs {
             match &bound.volume {
                 Ok(volume) if volume.reaches(node) => {}
                 Ok(volume) => {
-                    return Err(NoVolume::OutOfReach { claim, volume: volume.name.clone() });
+                    return Err(NoVolume::NodeAffinityConflict {
+                        claim,
+                        volume: volume.name.clone(),
+                    });
                 }
                 Err(volume) => return Err(NoVolume::Gone { claim, volume: volume.clone() }),
             }
         }
         let mut choices: Vec<Choice> = Vec::with_capacity(self.open.len());
-        let mut asked = self.asked.get(&node.name).copied().unwrap_or(0);
+        let mut pending = self.pending_bytes.get(&node.name).copied().unwrap_or(0);
         for open in &self.open {
             let volume = open.find(node, &choices)?;
             if volume.is_none() {
-                open.check_room(node, &mut asked)?;
+                open.check_provisioning(node, &mut pending)?;
             }
             choices.push(Choice { claim: open.key.clone(), uid: open.uid.clone(), volume });
         }
@@ -125,11 +128,11 @@ impl Open {
         volumes: &Volumes,
         is_node: impl Fn(&str) -> bool,
     ) -> Self {
-        let meant = volumes.meant_for(&one.key, claim).cloned();
+        let prebound = volumes.prebound_volume(&one.key, claim).cloned();
         // Ignore a selected node that no longer exists.
         let node = volumes.node_of(&one.key).filter(|node| is_node(node)).map(Into::into);
-        let suiting = match (&meant, &node) {
-            (None, None) => suiting(volumes, claim),
+        let candidates = match (&prebound, &node) {
+            (None, None) => matching_volumes(volumes, claim),
             _ => Vec::new(),
         };
         let driver = &class.provisioner;
@@ -137,7 +140,7 @@ impl Open {
             Some(&*capacity.storage_class_name) == class.metadata.name.as_deref()
         };
         let capacities = volumes
-            .tells_room(driver)
+            .reports_capacity(driver)
             .then(|| volumes.capacities.values().filter(of_class).cloned().collect());
         Open {
             key: one.key.clone(),
@@ -146,8 +149,8 @@ impl Open {
             size: size(claim),
             class: class.clone(),
             node,
-            meant,
-            suiting,
+            prebound: prebound,
+            candidates: candidates,
             capacities,
         }
     }
@@ -155,10 +158,12 @@ impl Open {
     /// The existing volume that the claim gets on the node, or `None` if one has to be provisioned.
     fn find(&self, node: &NodeState, others: &[Choice]) -> Result<Option<Arc<str>>, NoVolume> {
         let claim = self.name.clone();
-        if let Some(meant) = &self.meant {
-            return match meant.reaches(node) {
-                true => Ok(Some(meant.name.clone())),
-                false => Err(NoVolume::OutOfReach { claim, volume: meant.name.clone() }),
+        if let Some(prebound) = &self.prebound {
+            return match prebound.reaches(node) {
+                true => Ok(Some(prebound.name.clone())),
+                false => {
+                    Err(NoVolume::NodeAffinityConflict { claim, volume: prebound.name.clone() })
+                }
             };
         }
         if let Some(elsewhere) = self.node.as_ref().filter(|making| **making != node.name) {
@@ -166,41 +171,42 @@ impl Open {
         }
         let taken =
             |volume: &Volume| others.iter().any(|o| o.volume.as_ref() == Some(&volume.name));
-        let mut good = self.suiting.iter().filter(|volume| !taken(volume) && volume.reaches(node));
+        let mut good =
+            self.candidates.iter().filter(|volume| !taken(volume) && volume.reaches(node));
         Ok(good.next().map(|volume| volume.name.clone()))
     }
 
     /// Checks that a volume can be provisioned on the node on top of the `pending` bytes. For a local volume, adds the
     /// claim's size to `pending`.
-    fn check_room(&self, node: &NodeState, asked: &mut i64) -> Result<(), NoVolume> {
+    fn check_provisioning(&self, node: &NodeState, pending: &mut i64) -> Result<(), NoVolume> {
         if self.node.is_some() {
             // Provisioning was already requested, so the provisioner decides.
             return Ok(());
         }
-        let (claim, wants) = (self.name.clone(), self.size);
+        let (claim, requested) = (self.name.clone(), self.size);
         let class: Arc<str> = self.class.metadata.name.as_deref().unwrap_or("").into();
         let provisioner = self.class.provisioner.as_str();
         if provisioner.is_empty() || provisioner == NO_PROVISIONER {
-            return Err(NoVolume::NothingSuits { claim, class });
+            return Err(NoVolume::NoMatchingVolume { claim, class });
         }
         let allowed = self.class.allowed_topologies.as_deref().unwrap_or_default();
         if !allowed.is_empty() && !allowed.iter().any(|term| is_allowed(term, node)) {
-            return Err(NoVolume::ClassElsewhere { claim, class });
+            return Err(NoVolume::TopologyNotAllowed { claim, class });
         }
         if provisioner == LOCAL_PROVISIONER {
-            let free = node.volume_room.map(|room| room.saturating_sub(*asked));
-            *asked = asked.saturating_add(wants);
+            let free = node.volume_capacity.map(|total| total.saturating_sub(*pending));
+            *pending = pending.saturating_add(requested);
             return match free {
-                Some(free) if free >= wants => Ok(()),
-                _ => Err(NoVolume::NoRoom { claim, wants, free }),
+                Some(free) if free >= requested => Ok(()),
+                _ => Err(NoVolume::InsufficientCapacity { claim, wants: requested, free }),
             };
         }
         let Some(capacities) = &self.capacities else { return Ok(()) };
         let there = capacities.iter().filter(|capacity| is_accessible(capacity, node));
         let free = there.filter_map(|capacity| largest(capacity)).max();
         match free {
-            Some(free) if free >= wants => Ok(()),
-            _ => Err(NoVolume::NoRoom { claim, wants, free }),
+            Some(free) if free >= requested => Ok(()),
+            _ => Err(NoVolume::InsufficientCapacity { claim, wants: requested, free }),
         }
     }
 }
@@ -262,11 +268,11 @@ fn unbound(claim: &PersistentVolumeClaim, volumes: &Volumes) -> String {
 }
 
 /// Available volumes that match the claim, in the binder's order of preference.
-fn suiting(volumes: &Volumes, claim: &PersistentVolumeClaim) -> Vec<Arc<Volume>> {
+fn matching_volumes(volumes: &Volumes, claim: &PersistentVolumeClaim) -> Vec<Arc<Volume>> {
     let free = volumes.free().filter(|volume| suits(&volume.object, claim));
-    let mut suiting: Vec<Arc<Volume>> = free.cloned().collect();
-    suiting.sort_by_cached_key(|volume| place(&volume.object));
-    suiting
+    let mut matching: Vec<Arc<Volume>> = free.cloned().collect();
+    matching.sort_by_cached_key(|volume| preference_key(&volume.object));
+    matching
 }
 
 fn is_allowed(term: &TopologySelectorTerm, node: &NodeState) -> bool {

@@ -21,14 +21,14 @@ pub(crate) enum Step {
     /// The binder or a provisioner is at work.
     Wait,
     /// The choice has to be written to the API server.
-    Tell(Note),
+    Write(BindingPatch),
     /// The choice can no longer be fulfilled, with the reason.
     Broken(String),
 }
 
 /// A patch for a volume or a claim.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Note {
+pub(crate) struct BindingPatch {
     /// The object's key. An empty namespace means a volume.
     pub key: ObjectKey,
     /// A merge patch, conditional on the observed `resourceVersion`.
@@ -39,7 +39,7 @@ pub(crate) struct Note {
 /// choice earlier, so if it is missing now, it was reverted.
 pub(crate) fn next(
     choice: &Choice,
-    told: bool,
+    written: bool,
     node: &NodeState,
     volumes: &Volumes,
     is_node: impl Fn(&str) -> bool,
@@ -64,13 +64,13 @@ pub(crate) fn next(
         };
     }
     match &choice.volume {
-        Some(volume) => take(claim, volume, told, volumes),
-        None => make(claim, told, node, is_node),
+        Some(volume) => prebind(claim, volume, written, volumes),
+        None => provision(claim, written, node, is_node),
     }
 }
 
 /// The next step for an existing volume, whose `claimRef` must refer to the claim.
-fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes) -> Step {
+fn prebind(claim: &PersistentVolumeClaim, name: &str, written: bool, volumes: &Volumes) -> Step {
     let wanted = claim.metadata.name.as_deref().unwrap_or("");
     let Some(volume) = volumes.volume(name) else {
         return Step::Broken(format!("volume {name} for PVC {wanted:?} no longer exists"));
@@ -83,7 +83,7 @@ fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes
             return Step::Broken(format!("volume {name} was bound to another PVC, {other}"));
         }
         Some(reference) if reference.uid == claim.metadata.uid => return Step::Wait,
-        None if told => {
+        None if written => {
             return Step::Broken(format!("volume {name} is no longer reserved for PVC {wanted:?}"));
         }
         _ => {}
@@ -104,20 +104,20 @@ fn take(claim: &PersistentVolumeClaim, name: &str, told: bool, volumes: &Volumes
     if referred.is_none() {
         patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
     }
-    Step::Tell(Note { key: ObjectKey::cluster(name), patch })
+    Step::Write(BindingPatch { key: ObjectKey::cluster(name), patch })
 }
 
 /// The next step for dynamic provisioning: the claim's `selected-node` must name the node.
-fn make(
+fn provision(
     claim: &PersistentVolumeClaim,
-    told: bool,
+    written: bool,
     node: &NodeState,
     is_node: impl Fn(&str) -> bool,
 ) -> Step {
     let (metadata, wanted) = (&claim.metadata, claim.metadata.name.as_deref().unwrap_or(""));
     match annotation(metadata, SELECTED_NODE) {
         selected if selected == &*node.name => return Step::Wait,
-        "" if told => {
+        "" if written => {
             return Step::Broken(format!(
                 "provisioning failed for PVC {wanted:?} on node {}; see the PVC's events",
                 node.name
@@ -135,7 +135,7 @@ fn make(
         "resourceVersion": metadata.resource_version,
         "annotations": {SELECTED_NODE: &*node.name},
     }});
-    Step::Tell(Note { key: ObjectKey::of(metadata), patch })
+    Step::Write(BindingPatch { key: ObjectKey::of(metadata), patch })
 }
 
 fn uid_of(claim: &PersistentVolumeClaim) -> &str {
@@ -159,42 +159,42 @@ mod tests {
     }
 
     /// The next step for the claim `data` on node `n`, as text.
-    fn judged(s: &Snapshot, volume: Option<&str>, told: bool) -> String {
+    fn next_step(s: &Snapshot, volume: Option<&str>, written: bool) -> String {
         let choice = Choice {
             claim: ObjectKey::new("default", "data").into(),
             uid: "data-uid".into(),
             volume: volume.map(Into::into),
         };
         let is_node = |name: &str| s.node(name).is_some();
-        match next(&choice, told, s.node("n").unwrap(), s.volumes(), is_node) {
+        match next(&choice, written, s.node("n").unwrap(), s.volumes(), is_node) {
             Step::Done => "done".into(),
             Step::Wait => "wait".into(),
-            Step::Tell(note) => format!("write {}", note.key),
+            Step::Write(note) => format!("write {}", note.key),
             Step::Broken(why) => why,
         }
     }
 
     #[test]
-    fn a_claim_names_the_node_until_its_provisioner_refuses() {
+    fn selected_node_is_set_until_provisioning_fails() {
         let mut s = cluster();
-        assert_eq!(judged(&s, None, false), "write default/data");
-        assert!(judged(&s, None, true).starts_with("provisioning failed for PVC \"data\""));
+        assert_eq!(next_step(&s, None, false), "write default/data");
+        assert!(next_step(&s, None, true).starts_with("provisioning failed for PVC \"data\""));
         for (node, expected) in [
             ("n", "wait"),
             ("m", "the volume of PVC \"data\" is being provisioned on m"),
             ("gone", "write default/data"),
         ] {
-            let mut asked = claim("data", "1Gi", "local");
-            asked["metadata"]["annotations"] = json!({SELECTED_NODE: node});
-            set_claim(&mut s, asked);
-            assert_eq!(judged(&s, None, false), expected);
+            let mut selected = claim("data", "1Gi", "local");
+            selected["metadata"]["annotations"] = json!({SELECTED_NODE: node});
+            set_claim(&mut s, selected);
+            assert_eq!(next_step(&s, None, false), expected);
         }
     }
 
     #[test]
     fn a_volume_refers_to_the_claim_by_its_uid() {
         let mut s = cluster();
-        let take = |s: &Snapshot, told: bool| judged(s, Some("v"), told);
+        let take = |s: &Snapshot, written: bool| next_step(s, Some("v"), written);
         assert_eq!(take(&s, false), "volume v for PVC \"data\" no longer exists");
         set_volume(&mut s, volume("v", "1Gi", "local"));
         assert_eq!(take(&s, false), "write v");
@@ -215,18 +215,18 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_claim_is_done_where_its_volume_reaches_the_node() {
+    fn bound_claim_is_done_if_volume_affinity_matches_the_node() {
         let mut s = cluster();
         set_claim(&mut s, bound("data", "1Gi", "local", "v"));
-        assert_eq!(judged(&s, None, true), "wait", "the volume has not been seen yet");
+        assert_eq!(next_step(&s, None, true), "wait", "the volume has not been seen yet");
         set_volume(&mut s, volume_on("n", "v", "1Gi", "local"));
-        assert_eq!(judged(&s, None, true), "done");
+        assert_eq!(next_step(&s, None, true), "done");
         set_volume(&mut s, volume_on("m", "v", "1Gi", "local"));
         let why = "PVC \"data\" got volume v, which can't be used on node n";
-        assert_eq!(judged(&s, None, true), why);
+        assert_eq!(next_step(&s, None, true), why);
         let mut another = claim("data", "1Gi", "local");
         another["metadata"]["uid"] = "another".into();
         set_claim(&mut s, another);
-        assert_eq!(judged(&s, None, true), "persistentvolumeclaim \"data\" not found");
+        assert_eq!(next_step(&s, None, true), "persistentvolumeclaim \"data\" not found");
     }
 }

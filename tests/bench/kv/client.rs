@@ -1,6 +1,6 @@
 //! A client of one member, over a dedicated HTTP/2 connection with mutual TLS.
 
-use super::Fault;
+use super::BoxError;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -45,7 +45,7 @@ pub struct Client {
 
 impl Client {
     /// Connects to the member at this port of the loopback.
-    pub async fn connect(port: u16, tls: &Arc<ClientConfig>) -> Result<Self, Fault> {
+    pub async fn connect(port: u16, tls: &Arc<ClientConfig>) -> Result<Self, BoxError> {
         let tcp = TcpStream::connect(("127.0.0.1", port)).await?;
         tcp.set_nodelay(true)?;
         let name = "localhost".try_into()?;

@@ -1,7 +1,7 @@
 //! Loopback clusters of etcd or of rkube's store, whose members can be killed with kill -9 and restarted. They are
 //! cleaned up on drop.
 
-use super::Fault;
+use super::BoxError;
 use super::client::Client;
 use super::tls::Certificates;
 use crate::ports::free_port;
@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 /// Timeout for any cluster operation.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a request is resent until one succeeds; this is the resolution of such measurements.
-const EVERY: Duration = Duration::from_millis(5);
+const RESEND_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a refused connection is retried.
-const RETRY: Duration = Duration::from_millis(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The store implementation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,13 +68,13 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a new one and returns once all members serve.
-    pub async fn start(kind: Kind) -> Result<Self, Fault> {
+    pub async fn start(kind: Kind) -> Result<Self, BoxError> {
         let count = match kind {
             Kind::Etcd => 3,
             Kind::Rkube => super::server::MEMBERS,
         };
         let dir = tempfile::Builder::new().prefix("rkube-bench-kv-").tempdir()?;
-        let certificates = Certificates::make(dir.path().join("tls"), count)?;
+        let certificates = Certificates::generate(dir.path().join("tls"), count)?;
         let ports: Vec<u16> = (0..2 * count).map(|_| free_port()).collect();
         let addresses: Vec<Address> =
             ports.chunks(2).map(|pair| Address { client: pair[0], peer: pair[1] }).collect();
@@ -120,7 +120,7 @@ impl Cluster {
         self.members[index].kill();
     }
 
-    pub async fn connect(&self, index: usize) -> Result<Client, Fault> {
+    pub async fn connect(&self, index: usize) -> Result<Client, BoxError> {
         Client::connect(self.members[index].spec.addresses[index].client, &self.tls).await
     }
 
@@ -130,7 +130,7 @@ impl Cluster {
             let client = loop {
                 match self.connect(index).await {
                     Ok(client) => break client,
-                    Err(_) => sleep(RETRY).await,
+                    Err(_) => sleep(RECONNECT_INTERVAL).await,
                 }
             };
             let read = |_| {
@@ -139,7 +139,7 @@ impl Cluster {
             };
             first_success(read).await;
         };
-        let answer = timeout(PATIENCE, answer).await;
+        let answer = timeout(TIMEOUT, answer).await;
         assert!(answer.is_ok(), "member {index} does not serve: {}", self.log(index));
     }
 
@@ -155,13 +155,13 @@ impl Cluster {
                 if let Some(leader) = self.statuses().await.ok().as_deref().and_then(leader_of) {
                     return leader;
                 }
-                sleep(EVERY).await;
+                sleep(RESEND_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, agreed).await.expect("a leader")
+        timeout(TIMEOUT, agreed).await.expect("a leader")
     }
 
-    async fn statuses(&self) -> Result<Vec<StatusResponse>, Fault> {
+    async fn statuses(&self) -> Result<Vec<StatusResponse>, BoxError> {
         let ask = async |index| Ok(self.connect(index).await?.status().await?);
         try_join_all((0..self.len()).map(ask)).await
     }
@@ -270,7 +270,7 @@ pub fn etcd_version() -> String {
 /// that a member accepted while it had no leader may hang for seconds.
 pub async fn first_success<T, F: Future<Output = Option<T>>>(attempt: impl Fn(usize) -> F) -> T {
     let mut begun = FuturesUnordered::new();
-    let mut ticks = interval(EVERY);
+    let mut ticks = interval(RESEND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::cluster::Cluster;
-use super::{Fault, key, value};
+use super::{BoxError, key, value};
 use crate::process::cpu_all_us;
 use futures::future::try_join_all;
 use std::ops::Range;
@@ -63,7 +63,7 @@ pub async fn put(
     clients: usize,
     at: At,
     keys: Range<usize>,
-) -> Result<Puts, Fault> {
+) -> Result<Puts, BoxError> {
     let leader = cluster.leader().await;
     let member = |client: usize| match at {
         At::Leader => leader,

@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use table::Row;
 
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const VALUE_BYTES: usize = 1024;
 const PREFIX: &str = "/registry/configmaps/default/key-";
@@ -73,7 +73,7 @@ fn value(index: usize) -> Bytes {
     value.into()
 }
 
-fn block_on(work: impl Future<Output = Result<Vec<Row>, Fault>>) {
+fn block_on(work: impl Future<Output = Result<Vec<Row>, BoxError>>) {
     let members = server::MEMBERS;
     println!(
         "three members of {}, {members} of rkube; values of 1 KiB; TLS 1.3, AES-128-GCM; one connection per \
@@ -88,7 +88,7 @@ fn block_on(work: impl Future<Output = Result<Vec<Row>, Fault>>) {
 
 /// The results of one load over all rounds.
 #[derive(Default)]
-struct Turns {
+struct LoadResults {
     /// What each batch took.
     floor: Vec<f64>,
     /// In the order of [`KINDS`].
@@ -104,7 +104,7 @@ pub fn puts() {
         for cluster in &clusters {
             put(cluster, 64, At::All, 0..WARM).await?;
         }
-        let mut results: [Turns; 4] = Default::default();
+        let mut results: [LoadResults; 4] = Default::default();
         let mut next = WARM;
         for _ in 0..ROUNDS {
             for (load, result) in LOADS.iter().zip(&mut results) {
@@ -124,7 +124,7 @@ pub fn puts() {
 }
 
 /// Every put was acknowledged, so every key has to be there.
-async fn all_there(cluster: &Cluster, keys: usize) -> Result<(), Fault> {
+async fn all_there(cluster: &Cluster, keys: usize) -> Result<(), BoxError> {
     for index in 0..cluster.len() {
         let count = cluster.connect(index).await?.count(PREFIX.as_bytes()).await?;
         assert_eq!(count, keys, "keys on member {index}");
@@ -136,7 +136,7 @@ fn percentile(sorted: &[f64], percent: usize) -> f64 {
     sorted[(sorted.len() - 1) * percent / 100]
 }
 
-fn load_rows(load: &Load, mut result: Turns) -> Vec<Row> {
+fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
     result.floor.sort_by(f64::total_cmp);
     for puts in &mut result.puts {
         puts.latencies.sort_by(f64::total_cmp);
@@ -226,7 +226,7 @@ struct Filled {
 }
 
 impl Filled {
-    async fn measure(kind: Kind) -> Result<Self, Fault> {
+    async fn measure(kind: Kind) -> Result<Self, BoxError> {
         let mut cluster = Cluster::start(kind).await?;
         put(&cluster, 256, At::All, 0..KEYS).await?;
         all_there(&cluster, KEYS).await?;
@@ -280,7 +280,7 @@ pub fn failover() {
 }
 
 /// The failover gaps in milliseconds; `None` for a single member.
-async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, Fault> {
+async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, BoxError> {
     let mut cluster = Cluster::start(kind).await?;
     if cluster.len() == 1 {
         return Ok(None);

@@ -1,6 +1,6 @@
 //! `kv-server SPEC`: a member of rkube's store that serves etcd's API.
 
-use super::Fault;
+use super::BoxError;
 use super::cluster::Spec;
 use bytes::Bytes;
 use hyper::server::conn::http2::Builder;
@@ -50,18 +50,18 @@ pub fn main(args: &[String]) {
 
 /// Written by the first member for the others: the cluster ID, and the member IDs in address order.
 #[derive(Serialize, Deserialize)]
-struct Word {
+struct JoinInfo {
     cluster_id: u64,
     member_ids: Vec<u64>,
 }
 
 /// Opens a member and connects it to the others. The first member bootstraps the cluster and adds the rest, which wait
 /// for its [`JoinInfo`] file.
-async fn open_member(spec: &Spec) -> Result<Store, Fault> {
+async fn open_member(spec: &Spec) -> Result<Store, BoxError> {
     let file = spec.dir.with_file_name("word");
     let mut config = StoreConfig { info: info(spec, spec.index), ..StoreConfig::new(&spec.dir) };
     if spec.index > 0 {
-        let Word { cluster_id, member_ids } = wait_for(&file).await?;
+        let JoinInfo { cluster_id, member_ids } = wait_for(&file).await?;
         config.bootstrap =
             Bootstrap::Join(Identity { cluster_id, member_id: member_ids[spec.index] });
         let seed = |(index, id): (usize, &u64)| Member {
@@ -93,7 +93,7 @@ fn info(spec: &Spec, index: usize) -> MemberInfo {
     }
 }
 
-async fn wait_for(file: &Path) -> Result<Word, Fault> {
+async fn wait_for(file: &Path) -> Result<JoinInfo, BoxError> {
     loop {
         match std::fs::read(file) {
             Ok(text) => return Ok(serde_json::from_slice(&text)?),
@@ -105,7 +105,7 @@ async fn wait_for(file: &Path) -> Result<Word, Fault> {
     }
 }
 
-async fn add_the_others(spec: &Spec, store: &Store, file: &Path) -> Result<(), Fault> {
+async fn add_the_others(spec: &Spec, store: &Store, file: &Path) -> Result<(), BoxError> {
     let Identity { cluster_id, member_id } = store.identity();
     let mut member_ids = vec![member_id];
     for index in 1..spec.addresses.len() {
@@ -114,14 +114,14 @@ async fn add_the_others(spec: &Spec, store: &Store, file: &Path) -> Result<(), F
         member_ids.push(id);
     }
     let part = file.with_extension("part");
-    std::fs::write(&part, serde_json::to_vec(&Word { cluster_id, member_ids })?)?;
+    std::fs::write(&part, serde_json::to_vec(&JoinInfo { cluster_id, member_ids })?)?;
     std::fs::rename(&part, file)?;
     let votes = |members: &Vec<Member>| members.iter().all(|m| m.role == Role::Voter);
     store.watch_members().wait_for(votes).await?;
     Ok(())
 }
 
-async fn serve(spec: &Spec, store: Store) -> Result<(), Fault> {
+async fn serve(spec: &Spec, store: Store) -> Result<(), BoxError> {
     let port = spec.addresses[spec.index].client;
     let acceptor = TlsAcceptor::from(spec.certificates.server(spec.index)?);
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
@@ -137,7 +137,7 @@ async fn serve(spec: &Spec, store: Store) -> Result<(), Fault> {
     }
 }
 
-async fn connection(tcp: TcpStream, acceptor: TlsAcceptor, member: Served) -> Result<(), Fault> {
+async fn connection(tcp: TcpStream, acceptor: TlsAcceptor, member: Served) -> Result<(), BoxError> {
     tcp.set_nodelay(true)?;
     let stream = TokioIo::new(acceptor.accept(tcp).await?);
     let kv = KvServer::new(member.clone());

@@ -46,7 +46,7 @@ impl Row {
 
     fn verdict(&self) -> &'static str {
         match (self.rkube, &self.goal) {
-            (Some(value), Some(target)) if target.holds(value) => "met",
+            (Some(value), Some(target)) if target.is_met_by(value) => "met",
             (Some(_), Some(_)) => "MISSED",
             _ => "",
         }

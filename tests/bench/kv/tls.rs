@@ -1,6 +1,6 @@
 //! Certificates for one run: a CA, one certificate per member for its clients and peers, and one for the clients.
 
-use super::Fault;
+use super::BoxError;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
@@ -22,7 +22,7 @@ pub struct Certificates(PathBuf);
 
 impl Certificates {
     /// Generates all certificates, with P-256 keys.
-    pub fn make(dir: PathBuf, members: usize) -> Result<Self, Fault> {
+    pub fn generate(dir: PathBuf, members: usize) -> Result<Self, BoxError> {
         std::fs::create_dir(&dir)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "bench-ca");
@@ -41,11 +41,11 @@ impl Certificates {
     }
 
     /// Uses the existing certificates in `dir`.
-    pub fn in_folder(dir: PathBuf) -> Self {
+    pub fn in_dir(dir: PathBuf) -> Self {
         Certificates(dir)
     }
 
-    fn issue(&self, issuer: &Issuer<'_, KeyPair>, name: &str) -> Result<(), Fault> {
+    fn issue(&self, issuer: &Issuer<'_, KeyPair>, name: &str) -> Result<(), BoxError> {
         let mut params = CertificateParams::new(["localhost".to_owned()])?;
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         params.subject_alt_names.push(SanType::IpAddress(loopback));
@@ -61,7 +61,7 @@ impl Certificates {
     }
 
     /// A peer certificate for an rkube member, reissued at each start as the server does.
-    pub fn peer(&self, name: &str) -> Result<Pair, Fault> {
+    pub fn peer(&self, name: &str) -> Result<Pair, BoxError> {
         let key = KeyPair::from_pem(&std::fs::read_to_string(self.0.join("ca.key"))?)?;
         let issuer = Issuer::from_ca_cert_pem(&std::fs::read_to_string(self.ca())?, key)?;
         let mut params = CertificateParams::new([name.to_owned()])?;
@@ -74,7 +74,7 @@ impl Certificates {
     }
 
     /// The CA's certificate.
-    pub fn authority(&self) -> Result<CertificateDer<'static>, Fault> {
+    pub fn authority(&self) -> Result<CertificateDer<'static>, BoxError> {
         Ok(CertificateDer::from_pem_file(self.ca()).map_err(|e| format!("{e:?}"))?)
     }
 
@@ -99,7 +99,7 @@ impl Certificates {
     }
 
     /// The client TLS configuration. It offers one cipher suite, so that both servers use the same.
-    pub fn client(&self) -> Result<Arc<ClientConfig>, Fault> {
+    pub fn client(&self) -> Result<Arc<ClientConfig>, BoxError> {
         let (chain, key) = read(&self.certificate(CLIENT), &self.key(CLIENT))?;
         let mut config = ClientConfig::builder_with_provider(provider().into())
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -110,7 +110,7 @@ impl Certificates {
     }
 
     /// A member's server TLS configuration, which requires client certificates.
-    pub fn server(&self, member: usize) -> Result<Arc<ServerConfig>, Fault> {
+    pub fn server(&self, member: usize) -> Result<Arc<ServerConfig>, BoxError> {
         let (chain, key) = read(&self.member_certificate(member), &self.member_key(member))?;
         let provider = Arc::new(provider());
         let roots = Arc::new(self.roots()?);
@@ -123,7 +123,7 @@ impl Certificates {
         Ok(Arc::new(config))
     }
 
-    fn roots(&self) -> Result<RootCertStore, Fault> {
+    fn roots(&self) -> Result<RootCertStore, BoxError> {
         let mut roots = RootCertStore::empty();
         roots.add(self.authority()?)?;
         Ok(roots)
@@ -144,7 +144,7 @@ fn provider() -> CryptoProvider {
 
 pub type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn read(certificate: &Path, key: &Path) -> Result<Pair, Fault> {
+fn read(certificate: &Path, key: &Path) -> Result<Pair, BoxError> {
     let certificate = CertificateDer::from_pem_file(certificate).map_err(|e| format!("{e:?}"))?;
     let key = PrivateKeyDer::from_pem_file(key).map_err(|e| format!("{e:?}"))?;
     Ok((vec![certificate], key))

@@ -6,7 +6,7 @@
 
 use super::cases::{self, Case, NODES, node_name};
 use crate::process::cpu_us;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use k8s_openapi::api::core::v1::Node;
 use rkube_api::claims::BIND_COMPLETED;
 use rkube_runtime::ObjectKey;
@@ -22,13 +22,13 @@ const DRIVER: &str = "csi.example.com";
 type Pods = Vec<Arc<PodInfo>>;
 
 /// All cases.
-pub fn decisions() -> Vec<Figure> {
+pub fn decisions() -> Vec<Measurement> {
     let node = |i| serde_json::from_value(cases::node(i)).expect("a node");
     let nodes: Vec<Node> = (0..NODES).map(node).collect();
     cases::all().iter().map(|case| measure(case, &nodes)).collect()
 }
 
-fn measure(case: &Case, nodes: &[Node]) -> Figure {
+fn measure(case: &Case, nodes: &[Node]) -> Measurement {
     let (running, new) = (pods(case.running()), pods(case.waiting()));
     // With each batch, one node is added, one is removed, and one of these pods is attempted.
     let churn = pods((0..=new.len() / BATCH).map_while(|i| case.churn(i)));
@@ -49,8 +49,9 @@ fn measure(case: &Case, nodes: &[Node]) -> Figure {
             if let Some(pod) = churn.get(i) {
                 snapshot.set_node(&nodes[i]);
                 snapshot.remove_node(&node_name(i + 1));
-                let refused = schedule(&mut planner, &mut snapshot, std::slice::from_ref(pod));
-                assert_eq!(refused.len(), 1);
+                let unschedulable =
+                    schedule(&mut planner, &mut snapshot, std::slice::from_ref(pod));
+                assert_eq!(unschedulable.len(), 1);
             }
             let mut waiting = schedule(&mut planner, &mut snapshot, batch);
             if !waiting.is_empty() {
@@ -61,7 +62,7 @@ fn measure(case: &Case, nodes: &[Node]) -> Figure {
         fastest = fastest.min(cpu_us(std::process::id()) - before);
     }
     let each = fastest / new.len() as f64;
-    Figure {
+    Measurement {
         name: case.name,
         value: 1e6 / each,
         unit: "/s",
@@ -72,20 +73,20 @@ fn measure(case: &Case, nodes: &[Node]) -> Figure {
 
 /// Schedules pods and applies the decisions as if all requests succeeded immediately. Returns the unschedulable pods.
 fn schedule(planner: &mut Planner, snapshot: &mut Snapshot, pods: &[Arc<PodInfo>]) -> Pods {
-    let mut refused = Pods::new();
+    let mut unschedulable = Pods::new();
     for decision in planner.cycle(snapshot, pods) {
         match decision {
             Decision::Bind { pod, node } => snapshot.place(pod, &node),
-            Decision::Refuse { pod, refusal, evict } => {
+            Decision::Unschedulable { pod, fit_error: refusal, evict } => {
                 std::hint::black_box(refusal.message());
                 for victim in evict {
                     snapshot.remove_pod(&victim.uid);
                 }
-                refused.push(pod);
+                unschedulable.push(pod);
             }
         }
     }
-    refused
+    unschedulable
 }
 
 /// Sets the CSI driver's volume limit for the node.

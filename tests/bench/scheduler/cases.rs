@@ -98,10 +98,10 @@ pub fn node_name(i: usize) -> String {
 }
 
 pub fn node(i: usize) -> Value {
-    let (name, room) = (node_name(i), json!({"cpu": "4", "memory": "32Gi", "pods": "110"}));
+    let (name, capacity) = (node_name(i), json!({"cpu": "4", "memory": "32Gi", "pods": "110"}));
     json!({
         "metadata": {"name": name, "labels": {HOST: name, ZONE: format!("moon-{}", i % 3 + 1)}},
-        "status": {"capacity": room, "allocatable": room,
+        "status": {"capacity": capacity, "allocatable": capacity,
             "conditions": [{"type": "Ready", "status": "True"}]},
     })
 }

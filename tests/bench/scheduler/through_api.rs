@@ -6,7 +6,7 @@ use crate::connection::{Connection, Credentials};
 use crate::load::{bindings, over};
 use crate::process::{Server, block_on, cpu_all_us};
 use crate::scale::wait_for_nodes;
-use crate::{Figure, Target};
+use crate::{Measurement, Target};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 const ALL_NODES: &str = "/api/v1/nodes";
 
 /// Runs all cases that have an upstream threshold.
-pub fn bound() -> Vec<Figure> {
+pub fn bound() -> Vec<Measurement> {
     cases::all().iter().filter_map(|case| Some(measure(case, case.floor?))).collect()
 }
 
-fn measure(case: &Case, floor: f64) -> Figure {
+fn measure(case: &Case, floor: f64) -> Measurement {
     let dir = tempfile::tempdir().expect("a directory");
     let (server, _) = Server::start_with(dir, &["--node-monitor-grace-period", "3600"]);
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
@@ -49,7 +49,7 @@ fn measure(case: &Case, floor: f64) -> Figure {
     let note =
         format!("server CPU per pod {:.0} µs", (cpu_all_us(server.pid()) - before) / count as f64);
     server.stop();
-    Figure { name: case.name, value, unit: "/s", target: Target::Above(floor), note }
+    Measurement { name: case.name, value, unit: "/s", target: Target::Above(floor), note }
 }
 
 fn bodies(objects: impl IntoIterator<Item = Value>) -> Rc<[Bytes]> {

@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 
 /// Responds to a ConversionReview.
-pub fn answer(review: &Value) -> Value {
-    let asked = &review["request"];
-    let wanted = asked["desiredAPIVersion"].as_str().unwrap_or("");
-    let objects = asked["objects"].as_array().into_iter().flatten();
+pub fn respond(review: &Value) -> Value {
+    let request = &review["request"];
+    let wanted = request["desiredAPIVersion"].as_str().unwrap_or("");
+    let objects = request["objects"].as_array().into_iter().flatten();
     let converted: Result<Vec<Value>, String> =
         objects.map(|object| converted(object.clone(), wanted)).collect();
     let response = match converted {
-        Ok(objects) => json!({"uid": asked["uid"], "convertedObjects": objects,
+        Ok(objects) => json!({"uid": request["uid"], "convertedObjects": objects,
             "result": {"status": "Success"}}),
         Err(why) => {
-            json!({"uid": asked["uid"], "result": {"status": "Failure", "message": why}})
+            json!({"uid": request["uid"], "result": {"status": "Failure", "message": why}})
         }
     };
     json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})

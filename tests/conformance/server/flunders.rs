@@ -1,6 +1,6 @@
 //! An extension API server that keeps flunders in memory and serves any user that the front proxy has authenticated.
 
-use super::{Answer, Vouched, json, text, typed};
+use super::{FullResponse, VerifiedClient, json, text, typed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Method, Request};
@@ -15,19 +15,19 @@ const VERSION: &str = "wardle.example.com/v1alpha1";
 pub struct Flunders(Arc<Mutex<BTreeMap<(String, String), Value>>>);
 
 impl Flunders {
-    pub fn answer(&self, request: Request<Bytes>) -> BoxFuture<'static, Answer> {
-        let answer = self.answered(&request);
-        Box::pin(async move { answer })
+    pub fn respond(&self, request: Request<Bytes>) -> BoxFuture<'static, FullResponse> {
+        let response = self.route(&request);
+        Box::pin(async move { response })
     }
 
-    fn answered(&self, request: &Request<Bytes>) -> Answer {
+    fn route(&self, request: &Request<Bytes>) -> FullResponse {
         let path = request.uri().path();
         if path == "/readyz" {
             return text(200, "ok");
         }
         // Trust the headers only from a client whose certificate the CA has signed.
-        let vouched = request.extensions().get::<Vouched>().is_some();
-        if !vouched || !request.headers().contains_key("x-remote-user") {
+        let verified = request.extensions().get::<VerifiedClient>().is_some();
+        if !verified || !request.headers().contains_key("x-remote-user") {
             return status(401, "Unauthorized", "Unauthorized".into());
         }
         let Some(rest) = path.strip_prefix("/apis/").and_then(|p| p.strip_prefix(VERSION)) else {
@@ -47,14 +47,14 @@ impl Flunders {
         }
     }
 
-    fn list(&self, namespace: &str) -> Answer {
+    fn list(&self, namespace: &str) -> FullResponse {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let items = all.iter().filter(|((of, _), _)| of == namespace).map(|(_, flunder)| flunder);
         json(&value!({"apiVersion": VERSION, "kind": "FlunderList", "metadata": {},
             "items": items.collect::<Vec<_>>()}))
     }
 
-    fn create(&self, namespace: &str, body: &[u8]) -> Answer {
+    fn create(&self, namespace: &str, body: &[u8]) -> FullResponse {
         let Ok(mut flunder) = serde_json::from_slice::<Value>(body) else {
             return status(400, "BadRequest", "no JSON".into());
         };
@@ -72,7 +72,7 @@ impl Flunders {
         typed(201, "application/json", flunder.to_string())
     }
 
-    fn one(&self, method: &Method, namespace: &str, name: &str) -> Answer {
+    fn one(&self, method: &Method, namespace: &str, name: &str) -> FullResponse {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (namespace.to_owned(), name.to_owned());
         let found = match *method {
@@ -93,7 +93,7 @@ fn resources() -> Value {
             "verbs": ["create", "delete", "get", "list"]}]})
 }
 
-fn status(code: u16, reason: &str, message: String) -> Answer {
+fn status(code: u16, reason: &str, message: String) -> FullResponse {
     let status = value!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "code": code, "reason": reason, "message": message});
     typed(code, "application/json", status.to_string())

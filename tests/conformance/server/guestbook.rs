@@ -1,7 +1,7 @@
 //! A three-tier guestbook: a primary for writes, replicas for reads, and a frontend. They find each other by Service
 //! name.
 
-use super::{Answer, Handler, json, listen, text};
+use super::{FullResponse, Handler, json, listen, text};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::Request;
@@ -28,7 +28,7 @@ pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
     let answering = book.clone();
     let handler: Handler = Arc::new(move |request| {
         let book = answering.clone();
-        Box::pin(async move { book.answer(&request).await })
+        Box::pin(async move { book.respond(&request).await })
     });
     if let Some(primary) = primary {
         let registered = book.clone();
@@ -53,11 +53,11 @@ async fn register(primary: &str, port: u16) -> Result<String> {
     // The local address of a connection to the primary is one that the primary can reach.
     let stream = tokio::net::TcpStream::connect(primary).await?;
     let own = stream.local_addr()?.ip();
-    ask(&format!("http://{primary}/register?value={own}:{port}")).await
+    fetch(&format!("http://{primary}/register?value={own}:{port}")).await
 }
 
 impl Book {
-    async fn answer(&self, request: &Request<Bytes>) -> Answer {
+    async fn respond(&self, request: &Request<Bytes>) -> FullResponse {
         let given = parameter(request, "value").to_owned();
         let replicas = || self.replicas.lock().clone();
         match request.uri().path() {
@@ -69,7 +69,8 @@ impl Book {
             "/set" => {
                 self.entry.lock().clone_from(&given);
                 for replica in replicas() {
-                    if let Err(error) = ask(&format!("http://{replica}/set?value={given}")).await {
+                    if let Err(error) = fetch(&format!("http://{replica}/set?value={given}")).await
+                    {
                         return text(502, format!("{replica}: {error:#}"));
                     }
                 }
@@ -89,7 +90,7 @@ pub async fn frontend(port: u16, backend_port: u16) -> Result<()> {
                 "set" => (format!("agnhost-primary:{backend_port}/set?value={entry}"), "message"),
                 _ => (format!("agnhost-replica:{backend_port}/get"), "data"),
             };
-            match ask(&format!("http://{path}")).await {
+            match fetch(&format!("http://{path}")).await {
                 Ok(_) if key == "message" => json(&value!({"message": "Updated"})),
                 Ok(data) => json(&value!({"data": data})),
                 Err(error) => text(502, format!("{path}: {error:#}")),
@@ -105,12 +106,12 @@ fn parameter<'a>(request: &'a Request<Bytes>, name: &str) -> &'a str {
 }
 
 /// Fetches a URL and returns the body.
-pub async fn ask(url: &str) -> Result<String> {
+pub async fn fetch(url: &str) -> Result<String> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
-    let answer =
+    let response =
         client.get(url.parse()?).await.with_context(|| format!("failed to fetch {url}"))?;
-    let status = answer.status();
-    let body = answer.into_body().collect().await?.to_bytes();
+    let status = response.status();
+    let body = response.into_body().collect().await?.to_bytes();
     anyhow::ensure!(status.is_success(), "{url}: {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

@@ -1,6 +1,6 @@
 //! Admission and conversion webhooks, selected by the request path.
 
-use super::{Answer, convert, json, text};
+use super::{FullResponse, convert, json, text};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long the slow webhook takes.
 const DELAY: Duration = Duration::from_secs(5);
 /// The label or data key with which an object selects the webhook's behaviour.
-const WISH: &str = "webhook-e2e-test";
+const TEST_KEY: &str = "webhook-e2e-test";
 
 /// The webhook's decision on a review.
 enum Verdict {
@@ -24,7 +24,7 @@ enum Verdict {
     Silent,
 }
 
-pub fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
+pub fn respond(request: Request<Bytes>) -> BoxFuture<'static, FullResponse> {
     Box::pin(async move {
         let path = request.uri().path().to_owned();
         if path == "/readyz" {
@@ -34,20 +34,20 @@ pub fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
             return text(400, "no review");
         };
         if path == "/crdconvert" {
-            return json(&convert::answer(&review));
+            return json(&convert::respond(&review));
         }
         if path == "/always-allow-delay-5s" {
             tokio::time::sleep(DELAY).await;
         }
-        let asked = &review["request"];
-        let response = match decide(&path, asked) {
+        let admission = &review["request"];
+        let response = match decide(&path, admission) {
             None => return text(404, "404 page not found\n"),
             Some(Verdict::Silent) => return pending().await,
-            Some(Verdict::Allowed) => value!({"uid": asked["uid"], "allowed": true}),
+            Some(Verdict::Allowed) => value!({"uid": admission["uid"], "allowed": true}),
             Some(Verdict::Denied(message)) => value!({
-                "uid": asked["uid"], "allowed": false, "status": {"message": message}}),
+                "uid": admission["uid"], "allowed": false, "status": {"message": message}}),
             Some(Verdict::Patched(patch)) => value!({
-                "uid": asked["uid"], "allowed": true, "patchType": "JSONPatch",
+                "uid": admission["uid"], "allowed": true, "patchType": "JSONPatch",
                 "patch": STANDARD.encode(patch.to_string())}),
         };
         let (version, kind) = (&review["apiVersion"], &review["kind"]);
@@ -55,16 +55,16 @@ pub fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
     })
 }
 
-fn decide(path: &str, asked: &Value) -> Option<Verdict> {
-    let object = &asked["object"];
+fn decide(path: &str, request: &Value) -> Option<Verdict> {
+    let object = &request["object"];
     let denied = |message: &str| Verdict::Denied(message.to_owned());
-    let labelled = object["metadata"]["labels"][WISH] == "webhook-disallow";
+    let labelled = object["metadata"]["labels"][TEST_KEY] == "webhook-disallow";
     Some(match path {
         "/always-deny" => denied("this webhook denies all requests"),
         "/always-allow-delay-5s" => Verdict::Allowed,
         "/add-label" => add_label(object),
         "/pods" => pod(object),
-        "/pods/attach" if asked["name"] == "to-be-attached-pod" => {
+        "/pods/attach" if request["name"] == "to-be-attached-pod" => {
             denied("attaching to pod 'to-be-attached-pod' is not allowed")
         }
         "/pods/attach" => Verdict::Allowed,
@@ -76,8 +76,8 @@ fn decide(path: &str, asked: &Value) -> Option<Verdict> {
             )
         }
         "/mutating-pods" => Verdict::Allowed,
-        "/configmaps" => data(asked, "configmap", "key and value"),
-        "/custom-resource" => data(asked, "custom resource", "data"),
+        "/configmaps" => data(request, "configmap", "key and value"),
+        "/custom-resource" => data(request, "custom resource", "data"),
         "/mutating-configmaps" | "/mutating-custom-resource" => stage(object),
         "/crd" if labelled => denied("the crd contains unwanted label"),
         "/crd" => Verdict::Allowed,
@@ -94,27 +94,31 @@ fn add_label(object: &Value) -> Verdict {
 }
 
 fn pod(pod: &Value) -> Verdict {
-    let wish = &pod["metadata"]["labels"][WISH];
-    if wish == "wait-forever" {
+    let label = &pod["metadata"]["labels"][TEST_KEY];
+    if label == "wait-forever" {
         return Verdict::Silent;
     }
     let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
     let mut names = containers.filter_map(|c| c["name"].as_str());
-    let mut faults = String::new();
+    let mut errors = String::new();
     if names.any(|name| name.contains("webhook-disallow")) {
-        faults.push_str("the pod contains unwanted container name; ");
+        errors.push_str("the pod contains unwanted container name; ");
     }
-    if wish == "webhook-disallow" {
-        faults.push_str("the pod contains unwanted label; ");
+    if label == "webhook-disallow" {
+        errors.push_str("the pod contains unwanted label; ");
     }
-    if faults.is_empty() { Verdict::Allowed } else { Verdict::Denied(faults) }
+    if errors.is_empty() { Verdict::Allowed } else { Verdict::Denied(errors) }
 }
 
 /// Decides by the object's data.
-fn data(asked: &Value, what: &str, unwanted: &str) -> Verdict {
-    let wish = |object: &Value| object["data"][WISH].as_str().unwrap_or("").to_owned();
-    let operation = asked["operation"].as_str().unwrap_or("");
-    match (operation, wish(&asked["object"]).as_str(), wish(&asked["oldObject"]).as_str()) {
+fn data(request: &Value, what: &str, unwanted: &str) -> Verdict {
+    let value_of = |object: &Value| object["data"][TEST_KEY].as_str().unwrap_or("").to_owned();
+    let operation = request["operation"].as_str().unwrap_or("");
+    match (
+        operation,
+        value_of(&request["object"]).as_str(),
+        value_of(&request["oldObject"]).as_str(),
+    ) {
         ("CREATE" | "UPDATE", "webhook-disallow", _) => {
             Verdict::Denied(format!("the {what} contains unwanted {unwanted}"))
         }

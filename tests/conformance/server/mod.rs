@@ -31,17 +31,17 @@ use tokio_rustls::TlsAcceptor;
 /// An environment variable that is set in the image and makes this binary act as a server.
 const MARK: &str = "RKUBE_TEST_SERVER";
 
-type Answer = Response<Full<Bytes>>;
+type FullResponse = Response<Full<Bytes>>;
 
 /// A request extension that marks clients with a certificate from the configured CA.
 #[derive(Clone, Copy)]
-struct Vouched;
+struct VerifiedClient;
 
 /// Handles a request whose body has been read.
-type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Answer> + Send + Sync>;
+type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, FullResponse> + Send + Sync>;
 
 /// If this process runs in the server image, serves until SIGTERM.
-pub fn run_if_meant() -> Option<ExitCode> {
+pub fn run_if_in_image() -> Option<ExitCode> {
     std::env::var_os(MARK)?;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let ended = runtime.block_on(async {
@@ -71,11 +71,11 @@ async fn serve(args: Vec<String>) -> Result<()> {
         acceptor(value("--tls-cert-file")?, value("--tls-private-key-file")?, client_ca)
     };
     match args.first().map(String::as_str) {
-        Some("webhook") => listen(port()?, Some(acceptor(None)?), Arc::new(hooks::answer)).await,
+        Some("webhook") => listen(port()?, Some(acceptor(None)?), Arc::new(hooks::respond)).await,
         Some("flunders") => {
             let acceptor = acceptor(Some(value("--requestheader-client-ca-file")?))?;
             let flunders = flunders::Flunders::default();
-            listen(port()?, Some(acceptor), Arc::new(move |r| flunders.answer(r))).await
+            listen(port()?, Some(acceptor), Arc::new(move |r| flunders.respond(r))).await
         }
         Some("porter") => plain::porter(args.iter().any(|arg| arg == "--json-response")).await,
         Some("guestbook") => match value("--backend-port") {
@@ -118,10 +118,10 @@ fn tls(
 }
 
 /// Builds a TLS acceptor with a new self-signed certificate.
-fn unknown_tls() -> Result<TlsAcceptor> {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    tls(vec![made.cert.der().clone()], key, Vec::new())
+fn self_signed_tls() -> Result<TlsAcceptor> {
+    let created = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
+    tls(vec![created.cert.der().clone()], key, Vec::new())
 }
 
 async fn listen(port: u16, tls: Option<TlsAcceptor>, handler: Handler) -> Result<()> {
@@ -131,11 +131,12 @@ async fn listen(port: u16, tls: Option<TlsAcceptor>, handler: Handler) -> Result
         let (tls, handler) = (tls.clone(), handler.clone());
         tokio::spawn(async move {
             match tls {
-                None => converse(stream, handler, None).await,
+                None => serve_connection(stream, handler, None).await,
                 Some(tls) => match tls.accept(stream).await {
                     Ok(stream) => {
-                        let vouched = stream.get_ref().1.peer_certificates().map(|_| Vouched);
-                        converse(stream, handler, vouched).await;
+                        let verified =
+                            stream.get_ref().1.peer_certificates().map(|_| VerifiedClient);
+                        serve_connection(stream, handler, verified).await;
                     }
                     Err(error) => eprintln!("TLS handshake: {error}"),
                 },
@@ -144,23 +145,23 @@ async fn listen(port: u16, tls: Option<TlsAcceptor>, handler: Handler) -> Result
     }
 }
 
-async fn converse(
+async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     handler: Handler,
-    vouched: Option<Vouched>,
+    verified: Option<VerifiedClient>,
 ) {
     let service = service_fn(move |request: Request<Incoming>| {
         let handler = handler.clone();
         async move {
             let (mut head, body) = request.into_parts();
-            if let Some(vouched) = vouched {
-                head.extensions.insert(vouched);
+            if let Some(verified) = verified {
+                head.extensions.insert(verified);
             }
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let (method, path) = (head.method.clone(), head.uri.path().to_owned());
-            let answer = handler(Request::from_parts(head, body)).await;
-            println!("{method} {path}: {}", answer.status());
-            Ok::<_, Infallible>(answer)
+            let response = handler(Request::from_parts(head, body)).await;
+            println!("{method} {path}: {}", response.status());
+            Ok::<_, Infallible>(response)
         }
     });
     // Ignore clients that disconnect mid-request.
@@ -168,15 +169,15 @@ async fn converse(
         Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
 }
 
-fn text(code: u16, text: impl Into<String>) -> Answer {
+fn text(code: u16, text: impl Into<String>) -> FullResponse {
     typed(code, "text/plain; charset=utf-8", text.into())
 }
 
-fn json(value: &serde_json::Value) -> Answer {
+fn json(value: &serde_json::Value) -> FullResponse {
     typed(200, "application/json", value.to_string())
 }
 
-fn typed(code: u16, kind: &str, body: String) -> Answer {
-    let answer = Response::builder().status(code).header("content-type", kind);
-    answer.body(Full::from(body)).expect("a response")
+fn typed(code: u16, kind: &str, body: String) -> FullResponse {
+    let response = Response::builder().status(code).header("content-type", kind);
+    response.body(Full::from(body)).expect("a response")
 }

@@ -1,7 +1,7 @@
 //! The `porter` and `netexec` servers, which return configured values or echo the request.
 
-use super::guestbook::ask;
-use super::{Answer, json, listen, text, typed, unknown_tls};
+use super::guestbook::fetch;
+use super::{FullResponse, json, listen, self_signed_tls, text, typed};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
@@ -13,7 +13,7 @@ use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 /// How long to wait for the response to a datagram.
-const PATIENCE: Duration = Duration::from_secs(2);
+const UDP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the value of each environment variable `SERVE_PORT_N` on port N, and that of each `SERVE_TLS_PORT_N` with
 /// TLS.
@@ -23,16 +23,16 @@ pub async fn porter(as_json: bool) -> Result<()> {
         let (port, tls) =
             match (name.strip_prefix("SERVE_PORT_"), name.strip_prefix("SERVE_TLS_PORT_")) {
                 (Some(port), _) => (port, None),
-                (_, Some(port)) => (port, Some(unknown_tls()?)),
+                (_, Some(port)) => (port, Some(self_signed_tls()?)),
                 _ => continue,
             };
-        let handler = move |request: Request<Bytes>| -> BoxFuture<'static, Answer> {
-            let told = match as_json {
+        let handler = move |request: Request<Bytes>| -> BoxFuture<'static, FullResponse> {
+            let response = match as_json {
                 true => json(&value!({"Method": request.method().as_str(), "Body": body})),
                 false if body.starts_with('<') => typed(200, "text/html", body.clone()),
                 false => text(200, body.clone()),
             };
-            Box::pin(async move { told })
+            Box::pin(async move { response })
         };
         servers.push(listen(port.parse()?, tls, Arc::new(handler)));
     }
@@ -41,8 +41,8 @@ pub async fn porter(as_json: bool) -> Result<()> {
 
 /// Serves HTTP on `port`, and UDP on `udp` if that is given.
 pub async fn netexec(port: u16, udp: Option<u16>) -> Result<()> {
-    let Some(udp) = udp else { return listen(port, None, Arc::new(answer)).await };
-    tokio::try_join!(listen(port, None, Arc::new(answer)), datagrams(udp)).map(drop)
+    let Some(udp) = udp else { return listen(port, None, Arc::new(respond)).await };
+    tokio::try_join!(listen(port, None, Arc::new(respond)), datagrams(udp)).map(drop)
 }
 
 async fn datagrams(port: u16) -> Result<()> {
@@ -50,12 +50,12 @@ async fn datagrams(port: u16) -> Result<()> {
     let mut buffer = [0; 1024];
     loop {
         let (length, from) = socket.recv_from(&mut buffer).await?;
-        let answer = match &buffer[..length] {
+        let response = match &buffer[..length] {
             b"hostname" => hostname(),
             _ => String::new(),
         };
         // The client may be gone by now.
-        let _ = socket.send_to(answer.as_bytes(), from).await;
+        let _ = socket.send_to(response.as_bytes(), from).await;
     }
 }
 
@@ -63,7 +63,7 @@ fn hostname() -> String {
     std::env::var("HOSTNAME").unwrap_or_default()
 }
 
-fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
+fn respond(request: Request<Bytes>) -> BoxFuture<'static, FullResponse> {
     Box::pin(async move {
         let query = request.uri().query().unwrap_or("");
         match request.uri().path() {
@@ -80,11 +80,11 @@ fn answer(request: Request<Bytes>) -> BoxFuture<'static, Answer> {
 }
 
 /// A frame with a `HealthCheckResponse`: serving, except for the service `ailing`.
-fn health(asked: &[u8]) -> Answer {
-    let status = if asked.ends_with(b"ailing") { 2 } else { 1 };
+fn health(request: &[u8]) -> FullResponse {
+    let status = if request.ends_with(b"ailing") { 2 } else { 1 };
     let frame = Bytes::copy_from_slice(&[0, 0, 0, 0, 2, 8, status]);
-    let answer = Response::builder().header("content-type", "application/grpc");
-    answer.body(frame.into()).expect("a response")
+    let response = Response::builder().header("content-type", "application/grpc");
+    response.body(frame.into()).expect("a response")
 }
 
 /// Requests another pod's hostname with the protocol that the query specifies.
@@ -95,12 +95,12 @@ async fn dial(query: &str) -> Result<String> {
     };
     let (host, port) = (value("host")?, value("port")?.parse::<u16>()?);
     if value("protocol")? != "udp" {
-        return ask(&format!("http://{host}:{port}/hostname")).await;
+        return fetch(&format!("http://{host}:{port}/hostname")).await;
     }
     let socket = UdpSocket::bind(("0.0.0.0", 0)).await?;
     socket.connect((host, port)).await?;
     socket.send(b"hostname").await?;
     let mut buffer = [0; 1024];
-    let length = timeout(PATIENCE, socket.recv(&mut buffer)).await.context("no response")??;
+    let length = timeout(UDP_TIMEOUT, socket.recv(&mut buffer)).await.context("no response")??;
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }

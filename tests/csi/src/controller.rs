@@ -1,6 +1,6 @@
 //! The controller plugin: creates, attaches, snapshots and expands volumes.
 
-use crate::journal::answer;
+use crate::journal::handle_call;
 use crate::node::{attachment, check_password, is_for_one_node, mode};
 use crate::pool::{Attachment, Snapshot, Source, Volume};
 use crate::{Driver, Entry, internal, required};
@@ -177,7 +177,7 @@ impl Driver {
             Ok(volume.clone())
         })?;
         if volume.is_block {
-            self.pool.stretch(&volume).map_err(internal)?;
+            self.pool.resize_image(&volume).map_err(internal)?;
         }
         Ok(volume.capacity)
     }
@@ -227,7 +227,7 @@ impl Controller for Driver {
             ..entry("CreateVolume", &format!("vol-{}", request.name))
         };
         let work = || self.create(&request).map(|v| csi::CreateVolumeResponse { volume: Some(v) });
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn delete_volume(
@@ -238,7 +238,7 @@ impl Controller for Driver {
         let entry =
             Entry { secrets: names(&request.secrets), ..entry("DeleteVolume", &request.volume_id) };
         let work = || self.delete(&request).map(|()| csi::DeleteVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn controller_publish_volume(
@@ -258,7 +258,7 @@ impl Controller for Driver {
             let publish_context = self.attach(&request)?;
             Ok(csi::ControllerPublishVolumeResponse { publish_context })
         };
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn controller_unpublish_volume(
@@ -272,7 +272,7 @@ impl Controller for Driver {
             ..entry("ControllerUnpublishVolume", &request.volume_id)
         };
         let work = || self.detach(&request).map(|()| csi::ControllerUnpublishVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn controller_get_capabilities(
@@ -311,7 +311,7 @@ impl Controller for Driver {
                 node_expansion_required: true,
             })
         };
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn create_snapshot(
@@ -326,7 +326,7 @@ impl Controller for Driver {
         };
         let work =
             || self.copy(&request).map(|s| csi::CreateSnapshotResponse { snapshot: Some(s) });
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn delete_snapshot(
@@ -344,6 +344,6 @@ impl Controller for Driver {
             self.pool.remove("snapshots", &request.snapshot_id)?;
             Ok(csi::DeleteSnapshotResponse {})
         };
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 }

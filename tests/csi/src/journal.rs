@@ -73,7 +73,7 @@ impl Journal {
 
 /// A fault to inject into the next call of a method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum Injection {
     /// The call fails with this gRPC code and has no effect.
     Fail(i32),
     /// Like `Fail`, but also for all later calls.
@@ -87,14 +87,14 @@ pub enum Order {
 /// A directory with one file per pending injection. The file is renamed when a call consumes it, so that a test can see
 /// that.
 #[derive(Clone, Debug)]
-pub struct Orders(pub(crate) PathBuf);
+pub struct Injector(pub(crate) PathBuf);
 
-impl Orders {
+impl Injector {
     /// Injects a fault into the next call of a method, such as `NodeStageVolume`.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn give(&self, call: &str, order: &Order) -> io::Result<()> {
+    pub fn inject(&self, call: &str, order: &Injection) -> io::Result<()> {
         // Write and rename, because a call may arrive at any time.
         let new = self.0.join(format!("{call}.new"));
         fs::write(&new, serde_json::to_string(order)?)?;
@@ -114,14 +114,14 @@ impl Orders {
         fs::remove_file(self.0.join(format!("{call}.held")))
     }
 
-    fn take(&self, call: &str) -> Option<Order> {
+    fn take(&self, call: &str) -> Option<Injection> {
         let (given, held) = (self.0.join(call), self.0.join(format!("{call}.held")));
         // Among concurrent calls, the one whose rename succeeds gets the injection.
         fs::rename(&given, &held).ok()?;
         let order = serde_json::from_slice(&fs::read(&held).ok()?).ok();
         match order {
-            Some(Order::Fail(_)) => drop(fs::remove_file(held)),
-            Some(Order::FailAlways(_)) => drop(fs::rename(held, given)),
+            Some(Injection::Fail(_)) => drop(fs::remove_file(held)),
+            Some(Injection::FailAlways(_)) => drop(fs::rename(held, given)),
             _ => {}
         }
         order
@@ -135,30 +135,30 @@ impl Orders {
 }
 
 /// Handles one call, applying any injected fault, and records it in the journal.
-pub(crate) async fn answer<T>(
+pub(crate) async fn handle_call<T>(
     pool: &Pool,
     entry: Entry,
     work: impl FnOnce() -> Result<T, Status>,
 ) -> Result<Response<T>, Status> {
-    let (journal, orders) = (pool.journal(), pool.orders());
+    let (journal, orders) = (pool.journal(), pool.injector());
     let write = |answer: &str| {
         let entry = Entry { answer: answer.to_owned(), ..entry.clone() };
         journal.write(&entry).map_err(crate::internal)
     };
     let order = orders.take(&entry.call);
-    if matches!(order, Some(Order::HoldBefore | Order::HoldAfter)) {
+    if matches!(order, Some(Injection::HoldBefore | Injection::HoldAfter)) {
         write("Held")?;
     }
-    if order == Some(Order::HoldBefore) {
+    if order == Some(Injection::HoldBefore) {
         orders.wait(&entry.call).await;
     }
     let result = match order {
-        Some(Order::Fail(code) | Order::FailAlways(code)) => {
+        Some(Injection::Fail(code) | Injection::FailAlways(code)) => {
             Err(Status::new(Code::from_i32(code), "a test ordered it"))
         }
         _ => work(),
     };
-    if order == Some(Order::HoldAfter) {
+    if order == Some(Injection::HoldAfter) {
         orders.wait(&entry.call).await;
     }
     let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);

@@ -16,7 +16,7 @@ mod program;
 mod serve;
 pub mod sidecars;
 
-pub use journal::{Entry, Journal, Order, Orders};
+pub use journal::{Entry, Injection, Injector, Journal};
 pub use pool::{Pool, Volume};
 pub use program::run;
 pub use serve::{Registration, Serving, serve_controller, serve_node};

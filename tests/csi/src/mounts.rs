@@ -87,8 +87,8 @@ pub(crate) fn grow(image: &Path) -> io::Result<()> {
 fn losetup(options: &[&str], path: &Path) -> io::Result<String> {
     let output = Command::new("losetup").args(options).arg(path).output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("losetup {options:?}: {}", said.trim())));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("losetup {options:?}: {}", stderr.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

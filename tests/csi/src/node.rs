@@ -1,6 +1,6 @@
 //! The node plugin: stages and publishes volumes.
 
-use crate::journal::answer;
+use crate::journal::handle_call;
 use crate::pool::Volume;
 use crate::{Driver, Entry, internal, mounts, required};
 use nix::mount::MsFlags;
@@ -275,15 +275,15 @@ fn unless_gone(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Sets a directory's group and its setgid bit, so that new files inherit the group.
-fn give_to_group(folder: &Path, group: u32) -> io::Result<()> {
-    std::os::unix::fs::chown(folder, None, Some(group))?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o2775))
+fn give_to_group(dir: &Path, group: u32) -> io::Result<()> {
+    std::os::unix::fs::chown(dir, None, Some(group))?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o2775))
 }
 
 /// Counts the bytes and files below a directory.
-fn measure(folder: &Path) -> io::Result<(i64, i64)> {
+fn measure(dir: &Path) -> io::Result<(i64, i64)> {
     let mut sum = (0, 1);
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
         let (bytes, files) = if metadata.is_dir() {
@@ -312,7 +312,7 @@ impl Node for Driver {
             ..self.entry("NodeStageVolume", &request.volume_id, &request.staging_target_path)
         };
         let work = || self.stage(&request).map(|()| csi::NodeStageVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn node_unstage_volume(
@@ -323,7 +323,7 @@ impl Node for Driver {
         let entry =
             self.entry("NodeUnstageVolume", &request.volume_id, &request.staging_target_path);
         let work = || self.unstage(&request).map(|()| csi::NodeUnstageVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn node_publish_volume(
@@ -341,7 +341,7 @@ impl Node for Driver {
             ..self.entry("NodePublishVolume", &request.volume_id, &request.target_path)
         };
         let work = || self.publish(&request).map(|()| csi::NodePublishVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn node_unpublish_volume(
@@ -351,7 +351,7 @@ impl Node for Driver {
         let request = request.into_inner();
         let entry = self.entry("NodeUnpublishVolume", &request.volume_id, &request.target_path);
         let work = || self.unpublish(&request).map(|()| csi::NodeUnpublishVolumeResponse {});
-        answer(&self.pool, entry, work).await
+        handle_call(&self.pool, entry, work).await
     }
 
     async fn node_get_volume_stats(
@@ -360,7 +360,7 @@ impl Node for Driver {
     ) -> Result<Response<csi::NodeGetVolumeStatsResponse>, Status> {
         let request = request.into_inner();
         let entry = self.entry("NodeGetVolumeStats", &request.volume_id, &request.volume_path);
-        answer(&self.pool, entry, || self.stats(&request)).await
+        handle_call(&self.pool, entry, || self.stats(&request)).await
     }
 
     async fn node_expand_volume(
@@ -372,7 +372,7 @@ impl Node for Driver {
             secrets: request.secrets.keys().cloned().collect(),
             ..self.entry("NodeExpandVolume", &request.volume_id, &request.volume_path)
         };
-        answer(&self.pool, entry, || self.expand(&request)).await
+        handle_call(&self.pool, entry, || self.expand(&request)).await
     }
 
     async fn node_get_capabilities(

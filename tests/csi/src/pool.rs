@@ -1,6 +1,6 @@
 //! The directory that all plugins of a driver share; it stands in for a storage backend.
 
-use crate::{Journal, Orders, internal, required};
+use crate::{Injector, Journal, internal, required};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,8 +78,8 @@ impl Pool {
     /// The directory is not writable.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
-        for folder in ["volumes", "inline", "snapshots", "nodes", "orders"] {
-            fs::create_dir_all(root.join(folder))?;
+        for subdir in ["volumes", "inline", "snapshots", "nodes", "orders"] {
+            fs::create_dir_all(root.join(subdir))?;
         }
         Ok(Self { root })
     }
@@ -90,8 +90,8 @@ impl Pool {
     }
 
     /// Fault injection for the drivers that share this pool.
-    pub fn orders(&self) -> Orders {
-        Orders(self.root.join("orders"))
+    pub fn injector(&self) -> Injector {
+        Injector(self.root.join("orders"))
     }
 
     /// All volumes.
@@ -127,7 +127,7 @@ impl Pool {
 
     /// One volume.
     pub(crate) fn volume(&self, id: &str) -> Result<Volume, Status> {
-        read(&self.folder("volumes", "volume_id", id)?)
+        read(&self.dir_of("volumes", "volume_id", id)?)
     }
 
     /// Updates a volume under the pool's lock. If `change` fails, nothing is written.
@@ -142,7 +142,7 @@ impl Pool {
         let _lock = self.lock()?;
         let mut volume = self.volume(id)?;
         let result = change(&mut volume)?;
-        write(&self.folder("volumes", "volume_id", id)?, &volume).map_err(internal)?;
+        write(&self.dir_of("volumes", "volume_id", id)?, &volume).map_err(internal)?;
         Ok(result)
     }
 
@@ -155,59 +155,60 @@ impl Pool {
 
     /// Creates a volume's files, copied from its source if it has one, and then its record.
     pub(crate) fn add(&self, volume: &Volume) -> Result<(), Status> {
-        let folder = self.folder("volumes", "name", &volume.id)?;
+        let dir = self.dir_of("volumes", "name", &volume.id)?;
         let from = match &volume.source {
-            Some(Source::Snapshot(id)) => Some(self.folder("snapshots", "snapshot_id", id)?),
-            Some(Source::Volume(id)) => Some(self.folder("volumes", "volume_id", id)?),
+            Some(Source::Snapshot(id)) => Some(self.dir_of("snapshots", "snapshot_id", id)?),
+            Some(Source::Volume(id)) => Some(self.dir_of("volumes", "volume_id", id)?),
             None => None,
         };
-        make(&folder, from.as_deref(), volume.is_block).map_err(internal)?;
+        create_content(&dir, from.as_deref(), volume.is_block).map_err(internal)?;
         if volume.is_block {
-            self.stretch(volume).map_err(internal)?;
+            self.resize_image(volume).map_err(internal)?;
         }
-        write(&folder, volume).map_err(internal)
+        write(&dir, volume).map_err(internal)
     }
 
     /// Resizes an image file to its volume's capacity.
-    pub(crate) fn stretch(&self, volume: &Volume) -> io::Result<()> {
+    pub(crate) fn resize_image(&self, volume: &Volume) -> io::Result<()> {
         let image = fs::OpenOptions::new().write(true).open(self.image(&volume.id))?;
         image.set_len(volume.capacity.unsigned_abs())
     }
 
     /// Copies a volume to a snapshot.
     pub(crate) fn add_snapshot(&self, snapshot: &Snapshot) -> Result<(), Status> {
-        let from = self.folder("volumes", "source_volume_id", &snapshot.volume)?;
-        let folder = self.folder("snapshots", "name", &snapshot.id)?;
-        make(&folder, Some(&from), self.volume(&snapshot.volume)?.is_block).map_err(internal)?;
-        write(&folder, snapshot).map_err(internal)
+        let from = self.dir_of("volumes", "source_volume_id", &snapshot.volume)?;
+        let dir = self.dir_of("snapshots", "name", &snapshot.id)?;
+        create_content(&dir, Some(&from), self.volume(&snapshot.volume)?.is_block)
+            .map_err(internal)?;
+        write(&dir, snapshot).map_err(internal)
     }
 
     /// One snapshot.
     pub(crate) fn snapshot(&self, id: &str) -> Result<Snapshot, Status> {
-        read(&self.folder("snapshots", "snapshot_id", id)?)
+        read(&self.dir_of("snapshots", "snapshot_id", id)?)
     }
 
     /// Removes a volume or a snapshot, which may be gone already.
     pub(crate) fn remove(&self, kind: &str, id: &str) -> Result<(), Status> {
-        match fs::remove_dir_all(self.folder(kind, "the id", id)?) {
+        match fs::remove_dir_all(self.dir_of(kind, "the id", id)?) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(internal(error)),
             _ => Ok(()),
         }
     }
 
     /// Registers a node.
-    pub(crate) fn enter(&self, node: &str, record: &NodeRecord) -> io::Result<()> {
-        let folder = self.root.join("nodes").join(node);
-        fs::create_dir_all(&folder)?;
-        write(&folder, record)
+    pub(crate) fn register_node(&self, node: &str, record: &NodeRecord) -> io::Result<()> {
+        let dir = self.root.join("nodes").join(node);
+        fs::create_dir_all(&dir)?;
+        write(&dir, record)
     }
 
     pub(crate) fn node(&self, node: &str) -> Result<NodeRecord, Status> {
-        read(&self.folder("nodes", "node_id", node)?)
+        read(&self.dir_of("nodes", "node_id", node)?)
     }
 
     /// The directory of a volume, snapshot or node. Rejects an ID that would escape the pool.
-    fn folder(&self, kind: &str, field: &str, id: &str) -> Result<PathBuf, Status> {
+    fn dir_of(&self, kind: &str, field: &str, id: &str) -> Result<PathBuf, Status> {
         if required(field, id)?.starts_with('.') || id.contains('/') {
             return Err(Status::invalid_argument(format!(
                 "{field} {id:?} is not a valid directory name"
@@ -218,20 +219,20 @@ impl Pool {
 }
 
 /// Creates a directory with files or an image, empty or copied. Discards what an interrupted attempt left.
-fn make(folder: &Path, from: Option<&Path>, is_block: bool) -> io::Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)?;
+fn create_content(dir: &Path, from: Option<&Path>, is_block: bool) -> io::Result<()> {
+    if dir.exists() {
+        fs::remove_dir_all(dir)?;
     }
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(dir)?;
     let content = if is_block { "image" } else { "files" };
     match from {
-        Some(from) => copy(&from.join(content), folder),
-        None if is_block => File::create(folder.join(content)).map(drop),
+        Some(from) => copy(&from.join(content), dir),
+        None if is_block => File::create(dir.join(content)).map(drop),
         None => {
-            fs::create_dir(folder.join(content))?;
+            fs::create_dir(dir.join(content))?;
             // Writable by any container user, as on a new file system with fsGroup.
             fs::set_permissions(
-                folder.join(content),
+                dir.join(content),
                 std::os::unix::fs::PermissionsExt::from_mode(0o777),
             )
         }
@@ -243,26 +244,26 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("cp: {status}"))) }
 }
 
-fn all<T: DeserializeOwned>(folder: &Path) -> io::Result<Vec<T>> {
-    let mut folders: Vec<_> = fs::read_dir(folder)?.flatten().map(|entry| entry.path()).collect();
-    folders.sort();
-    let texts = folders.iter().filter_map(|folder| fs::read(folder.join("record.json")).ok());
+fn all<T: DeserializeOwned>(dir: &Path) -> io::Result<Vec<T>> {
+    let mut dirs: Vec<_> = fs::read_dir(dir)?.flatten().map(|entry| entry.path()).collect();
+    dirs.sort();
+    let texts = dirs.iter().filter_map(|entry_dir| fs::read(entry_dir.join("record.json")).ok());
     texts.map(|text| serde_json::from_slice(&text).map_err(io::Error::other)).collect()
 }
 
-fn read<T: DeserializeOwned>(folder: &Path) -> Result<T, Status> {
-    match fs::read(folder.join("record.json")) {
+fn read<T: DeserializeOwned>(dir: &Path) -> Result<T, Status> {
+    match fs::read(dir.join("record.json")) {
         Ok(text) => serde_json::from_slice(&text).map_err(|error| internal(error.into())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let id = folder.file_name().unwrap_or_default().to_string_lossy();
+            let id = dir.file_name().unwrap_or_default().to_string_lossy();
             Err(Status::not_found(format!("there is no {id}")))
         }
         Err(error) => Err(internal(error)),
     }
 }
 
-fn write<T: Serialize>(folder: &Path, record: &T) -> io::Result<()> {
-    let new = folder.join("record.new");
+fn write<T: Serialize>(dir: &Path, record: &T) -> io::Result<()> {
+    let new = dir.join("record.new");
     fs::write(&new, serde_json::to_vec_pretty(record)?)?;
-    fs::rename(new, folder.join("record.json"))
+    fs::rename(new, dir.join("record.json"))
 }

@@ -19,11 +19,11 @@ struct Cli {
     #[arg(long)]
     endpoint: PathBuf,
     #[command(subcommand)]
-    half: Half,
+    half: Plugin,
 }
 
 #[derive(Subcommand)]
-enum Half {
+enum Plugin {
     /// Stages and publishes volumes on a node.
     Node {
         /// The path of the driver's socket as the kubelet sees it, if different.
@@ -49,14 +49,14 @@ pub fn run(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match cli.half {
-            Half::Node { kubelet_registration_path, registration } => {
+            Plugin::Node { kubelet_registration_path, registration } => {
                 let endpoint = kubelet_registration_path.unwrap_or_else(|| cli.endpoint.clone());
                 let registration = Registration { socket: registration, endpoint };
                 let mut serving = serve_node(&driver, &cli.endpoint, Some(&registration))?;
                 serving.registered().await?;
                 pending().await
             }
-            Half::Controller => {
+            Plugin::Controller => {
                 let client = kube::Client::try_default().await?;
                 sidecars::run(client, &driver, &cli.endpoint).await
             }

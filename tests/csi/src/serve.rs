@@ -21,12 +21,12 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 
 /// The registration result from the kubelet; `None` until it arrives.
-type Answer = Option<Result<(), String>>;
+type RegistrationResult = Option<Result<(), String>>;
 
 /// A running plugin. Dropping it acts like killing the process: in-flight calls are aborted.
 pub struct Serving {
     runtime: Option<Runtime>,
-    registered: watch::Receiver<Answer>,
+    registered: watch::Receiver<RegistrationResult>,
 }
 
 impl Serving {
@@ -70,7 +70,7 @@ pub fn serve_node(
 ) -> io::Result<Serving> {
     let options = &driver.options;
     let record = NodeRecord { zone: options.zone.clone(), max_volumes: options.max_volumes };
-    driver.pool.enter(&options.node_id(), &record)?;
+    driver.pool.register_node(&options.node_id(), &record)?;
     let runtime = runtime()?;
     let router = Server::builder()
         .add_service(IdentityServer::new(driver.clone()))
@@ -110,8 +110,8 @@ fn runtime() -> io::Result<Runtime> {
 }
 
 fn listen(runtime: &Runtime, router: Router, socket: &Path) -> io::Result<()> {
-    if let Some(folder) = socket.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(dir) = socket.parent() {
+        fs::create_dir_all(dir)?;
     }
     // Remove a stale socket.
     match fs::remove_file(socket) {
@@ -128,7 +128,7 @@ fn listen(runtime: &Runtime, router: Router, socket: &Path) -> io::Result<()> {
 struct Registrar {
     name: String,
     endpoint: String,
-    answer: watch::Sender<Answer>,
+    answer: watch::Sender<RegistrationResult>,
 }
 
 #[tonic::async_trait]

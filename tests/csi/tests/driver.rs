@@ -1,7 +1,7 @@
 //! Tests the driver through its sockets against the CSI specification.
 
 use rkube_csi_driver::{
-    Driver, Options, Order, Pool, Registration, Serving, serve_controller, serve_node,
+    Driver, Injection, Options, Pool, Registration, Serving, serve_controller, serve_node,
 };
 use rkube_proto::csi;
 use rkube_proto::csi::controller_client::ControllerClient;
@@ -34,7 +34,7 @@ fn capability(mode: Mode, is_block: bool) -> Option<csi::VolumeCapability> {
 
 /// A pool with a controller plugin, and a directory for node plugins.
 struct World {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     driver: Driver,
     controller: ControllerClient<Channel>,
     _serving: Serving,
@@ -42,12 +42,17 @@ struct World {
 
 impl World {
     fn new(options: Options) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let pool = Pool::open(folder.path().join("pool")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let pool = Pool::open(dir.path().join("pool")).unwrap();
         let driver = Driver { options, pool };
-        let socket = folder.path().join("controller.sock");
+        let socket = dir.path().join("controller.sock");
         let serving = serve_controller(&driver, &socket).unwrap();
-        Self { folder, driver, controller: ControllerClient::new(dial(&socket)), _serving: serving }
+        Self {
+            dir: dir,
+            driver,
+            controller: ControllerClient::new(dial(&socket)),
+            _serving: serving,
+        }
     }
 
     fn node(&self, name: &str) -> (NodeClient<Channel>, Serving) {
@@ -59,7 +64,7 @@ impl World {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     async fn create(&mut self, name: &str, is_block: bool) -> csi::Volume {
@@ -105,7 +110,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_volume_keeps_its_files_and_is_copied() {
+async fn volume_lifecycle_with_snapshot_and_restore() {
     let mut world = World::new(Options::default());
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, _serving) = world.node("n1");
@@ -155,7 +160,7 @@ async fn a_volume_keeps_its_files_and_is_copied() {
 }
 
 #[tokio::test]
-async fn a_volume_of_one_node_is_attached_to_no_second_one() {
+async fn single_node_volume_cannot_attach_to_a_second_node() {
     let mut world = World::new(Options { attach: true, ..Options::default() });
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, _one) = world.node("n1");
@@ -173,15 +178,15 @@ async fn a_volume_of_one_node_is_attached_to_no_second_one() {
     assert_eq!(second.code(), Code::FailedPrecondition);
 
     let mut stage = world.stage(&volume, false);
-    let refused = node.node_stage_volume(stage.clone()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument, "without the context of its attachment");
+    let rejected = node.node_stage_volume(stage.clone()).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument, "without the context of its attachment");
     stage.publish_context = first.into_inner().publish_context;
     node.node_stage_volume(stage).await.unwrap();
     world.take_down(&mut node, &volume).await;
 }
 
 #[tokio::test]
-async fn a_device_grows_on_its_node() {
+async fn block_device_grows_after_node_expansion() {
     let mut world = World::new(Options::default());
     let volume = world.create("pvc-1", true).await.volume_id;
     let (mut node, _serving) = world.node("n1");
@@ -214,12 +219,12 @@ async fn a_device_grows_on_its_node() {
 }
 
 #[tokio::test]
-async fn a_killed_driver_breaks_off_a_call_and_does_it_again() {
+async fn call_aborted_by_a_killed_driver_can_be_retried() {
     let mut world = World::new(Options::default());
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, serving) = world.node("n1");
-    let orders = world.driver.pool.orders();
-    orders.give("NodeStageVolume", &Order::HoldAfter).unwrap();
+    let orders = world.driver.pool.injector();
+    orders.inject("NodeStageVolume", &Injection::HoldAfter).unwrap();
     let stage = world.stage(&volume, false);
     let call = tokio::spawn(async move { node.node_stage_volume(stage).await });
     while !orders.is_held("NodeStageVolume") {
@@ -232,9 +237,9 @@ async fn a_killed_driver_breaks_off_a_call_and_does_it_again() {
     node.node_stage_volume(world.stage(&volume, false)).await.unwrap();
     world.take_down(&mut node, &volume).await;
 
-    orders.give("NodeStageVolume", &Order::Fail(Code::Unavailable as i32)).unwrap();
-    let refused = node.node_stage_volume(world.stage(&volume, false)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unavailable);
+    orders.inject("NodeStageVolume", &Injection::Fail(Code::Unavailable as i32)).unwrap();
+    let rejected = node.node_stage_volume(world.stage(&volume, false)).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::Unavailable);
     let answers = world.driver.pool.journal().entries().unwrap();
     let answers: Vec<_> = answers.iter().map(|e| (e.call.as_str(), e.answer.as_str())).collect();
     let expected = [
@@ -249,7 +254,7 @@ async fn a_killed_driver_breaks_off_a_call_and_does_it_again() {
 }
 
 #[tokio::test]
-async fn it_registers_as_other_drivers_do() {
+async fn driver_serves_plugin_registration() {
     let world = World::new(Options { node: "n1".to_owned(), ..Options::default() });
     let endpoint = PathBuf::from("/var/lib/kubelet/plugins/folders/csi.sock");
     let registration = Registration { socket: world.path("registry/folders.sock"), endpoint };
@@ -263,7 +268,7 @@ async fn it_registers_as_other_drivers_do() {
         supported_versions: vec!["1.0.0".to_owned()],
     };
     assert_eq!(agent.get_info(InfoRequest {}).await.unwrap().into_inner(), expected);
-    let refusal = RegistrationStatus { plugin_registered: false, error: "too old".to_owned() };
-    agent.notify_registration_status(refusal).await.unwrap();
+    let rejection = RegistrationStatus { plugin_registered: false, error: "too old".to_owned() };
+    agent.notify_registration_status(rejection).await.unwrap();
     assert_eq!(serving.registered().await, Err("too old".to_owned()));
 }

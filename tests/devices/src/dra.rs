@@ -1,7 +1,7 @@
 //! A minimal DRA driver. It has one device, so it does not read allocations from the API: a container finds the device
 //! at `/dev/gadget` and the claim's name in `GADGET_CLAIM`.
 
-use crate::{Answer, Serving};
+use crate::{RpcResult, Serving};
 use rkube_proto::dra::v1::dra_plugin_server as v1;
 use rkube_proto::dra::v1::*;
 use rkube_proto::dra::v1beta1::dra_plugin_server as v1beta1;
@@ -120,28 +120,28 @@ impl v1::DraPlugin for Gadgets {
     async fn node_prepare_resources(
         &self,
         request: Request<NodePrepareResourcesRequest>,
-    ) -> Answer<NodePrepareResourcesResponse> {
+    ) -> RpcResult<NodePrepareResourcesResponse> {
         fs::create_dir_all(&self.cdi_dir)?;
-        let mut answer = NodePrepareResourcesResponse::default();
+        let mut response = NodePrepareResourcesResponse::default();
         for claim in request.into_inner().claims {
             let error = self.attempt("Prepare", &claim, |file| fs::write(file, spec(&claim))).await;
             let cdi_device_ids = vec![format!("{DRIVER}/gadget={}", claim.uid)];
             let devices = vec![Device { request_names: Vec::new(), cdi_device_ids }];
-            answer.claims.insert(claim.uid, NodePrepareResourceResponse { devices, error });
+            response.claims.insert(claim.uid, NodePrepareResourceResponse { devices, error });
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn node_unprepare_resources(
         &self,
         request: Request<NodeUnprepareResourcesRequest>,
-    ) -> Answer<NodeUnprepareResourcesResponse> {
-        let mut answer = NodeUnprepareResourcesResponse::default();
+    ) -> RpcResult<NodeUnprepareResourcesResponse> {
+        let mut response = NodeUnprepareResourcesResponse::default();
         for claim in request.into_inner().claims {
             let error = self.attempt("Unprepare", &claim, remove).await;
-            answer.claims.insert(claim.uid, NodeUnprepareResourceResponse { error });
+            response.claims.insert(claim.uid, NodeUnprepareResourceResponse { error });
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 }
 
@@ -150,21 +150,21 @@ impl v1beta1::DraPlugin for Gadgets {
     async fn node_prepare_resources(
         &self,
         request: Request<NodePrepareResourcesRequest>,
-    ) -> Answer<NodePrepareResourcesResponse> {
+    ) -> RpcResult<NodePrepareResourcesResponse> {
         v1::DraPlugin::node_prepare_resources(self, request).await
     }
 
     async fn node_unprepare_resources(
         &self,
         request: Request<NodeUnprepareResourcesRequest>,
-    ) -> Answer<NodeUnprepareResourcesResponse> {
+    ) -> RpcResult<NodeUnprepareResourcesResponse> {
         v1::DraPlugin::node_unprepare_resources(self, request).await
     }
 }
 
 #[tonic::async_trait]
 impl Registration for Gadgets {
-    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<InfoRequest>) -> RpcResult<PluginInfo> {
         let service = if self.is_beta { "v1beta1.DRAPlugin" } else { "v1.DRAPlugin" };
         Ok(Response::new(PluginInfo {
             r#type: "DRAPlugin".into(),
@@ -177,7 +177,7 @@ impl Registration for Gadgets {
     async fn notify_registration_status(
         &self,
         _: Request<RegistrationStatus>,
-    ) -> Answer<RegistrationStatusResponse> {
+    ) -> RpcResult<RegistrationStatusResponse> {
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }

@@ -19,21 +19,21 @@ use tonic::{Request, Response, Status};
 /// The extended resource that pods request.
 pub const RESOURCE: &str = "test.rkube.io/widget";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The plugin; clones share the devices and the call log.
 #[derive(Clone, Default)]
 pub struct Widgets {
     /// The directory of the device files; without it, devices are allocated by CDI name only.
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     devices: watch::Sender<Vec<Device>>,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
 impl Widgets {
     /// A plugin whose devices are files in `dir`.
-    pub fn of(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: Some(folder.into()), ..Self::default() }
+    pub fn of(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: Some(dir.into()), ..Self::default() }
     }
 
     /// Sets the devices that the plugin advertises.
@@ -55,26 +55,26 @@ impl Widgets {
         self.calls.lock().unwrap().push(format!("{call} {}", ids.join(",")));
     }
 
-    fn equipment(&self, ids: &[String]) -> ContainerAllocateResponse {
+    fn allocation(&self, ids: &[String]) -> ContainerAllocateResponse {
         self.note("Allocate", ids);
         let file = |id: &String| {
-            let host_path = self.folder.as_ref()?.join(id).display().to_string();
+            let host_path = self.dir.as_ref()?.join(id).display().to_string();
             Some(DeviceSpec {
                 container_path: format!("/dev/{id}"),
                 host_path,
                 permissions: "r".into(),
             })
         };
-        let mount = |folder: &PathBuf| Mount {
+        let mount = |dir: &PathBuf| Mount {
             container_path: "/widgets".into(),
-            host_path: folder.display().to_string(),
+            host_path: dir.display().to_string(),
             read_only: true,
         };
-        let for_cdi = ids.iter().filter(|_| self.folder.is_none());
+        let for_cdi = ids.iter().filter(|_| self.dir.is_none());
         ContainerAllocateResponse {
             envs: [("WIDGETS".into(), ids.join(","))].into(),
             annotations: [(RESOURCE.into(), ids.join(","))].into(),
-            mounts: self.folder.iter().map(mount).collect(),
+            mounts: self.dir.iter().map(mount).collect(),
             devices: ids.iter().filter_map(file).collect(),
             cdi_devices: for_cdi.map(|id| CdiDevice { name: format!("{RESOURCE}={id}") }).collect(),
         }
@@ -85,14 +85,14 @@ impl Widgets {
 impl DevicePlugin for Widgets {
     type ListAndWatchStream = BoxStream<ListAndWatchResponse>;
 
-    async fn get_device_plugin_options(&self, _: Request<Empty>) -> Answer<DevicePluginOptions> {
+    async fn get_device_plugin_options(&self, _: Request<Empty>) -> RpcResult<DevicePluginOptions> {
         Ok(Response::new(DevicePluginOptions {
             pre_start_required: true,
             get_preferred_allocation_available: true,
         }))
     }
 
-    async fn list_and_watch(&self, _: Request<Empty>) -> Answer<Self::ListAndWatchStream> {
+    async fn list_and_watch(&self, _: Request<Empty>) -> RpcResult<Self::ListAndWatchStream> {
         let lists = WatchStream::new(self.devices.subscribe());
         Ok(Response::new(Box::pin(lists.map(|devices| Ok(ListAndWatchResponse { devices })))))
     }
@@ -100,7 +100,7 @@ impl DevicePlugin for Widgets {
     async fn get_preferred_allocation(
         &self,
         request: Request<PreferredAllocationRequest>,
-    ) -> Answer<PreferredAllocationResponse> {
+    ) -> RpcResult<PreferredAllocationResponse> {
         let prefer = |asked: ContainerPreferredAllocationRequest| {
             let must = &asked.must_include_device_ids;
             let others = asked.available_device_ids.iter().rev().filter(|id| !must.contains(id));
@@ -113,16 +113,16 @@ impl DevicePlugin for Widgets {
         }))
     }
 
-    async fn allocate(&self, request: Request<AllocateRequest>) -> Answer<AllocateResponse> {
+    async fn allocate(&self, request: Request<AllocateRequest>) -> RpcResult<AllocateResponse> {
         let asked = request.get_ref().container_requests.iter();
-        let container_responses = asked.map(|one| self.equipment(&one.devices_ids)).collect();
+        let container_responses = asked.map(|one| self.allocation(&one.devices_ids)).collect();
         Ok(Response::new(AllocateResponse { container_responses }))
     }
 
     async fn pre_start_container(
         &self,
         request: Request<PreStartContainerRequest>,
-    ) -> Answer<PreStartContainerResponse> {
+    ) -> RpcResult<PreStartContainerResponse> {
         self.note("PreStart", &request.get_ref().devices_ids);
         Ok(Response::new(PreStartContainerResponse {}))
     }

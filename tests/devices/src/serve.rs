@@ -1,6 +1,6 @@
 //! Serves the plugin's socket and both ways of registering with the kubelet.
 
-use crate::{Answer, RESOURCE, Widgets};
+use crate::{RESOURCE, RpcResult, Widgets};
 use rkube_proto::devices::RegisterRequest;
 use rkube_proto::devices::device_plugin_server::DevicePluginServer;
 use rkube_proto::devices::registration_client::RegistrationClient;
@@ -86,7 +86,7 @@ impl Widgets {
 
 #[tonic::async_trait]
 impl Registration for Widgets {
-    async fn get_info(&self, _: Request<InfoRequest>) -> Answer<PluginInfo> {
+    async fn get_info(&self, _: Request<InfoRequest>) -> RpcResult<PluginInfo> {
         Ok(Response::new(PluginInfo {
             r#type: "DevicePlugin".into(),
             name: RESOURCE.into(),
@@ -98,7 +98,7 @@ impl Registration for Widgets {
     async fn notify_registration_status(
         &self,
         _: Request<RegistrationStatus>,
-    ) -> Answer<RegistrationStatusResponse> {
+    ) -> RpcResult<RegistrationStatusResponse> {
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }

@@ -1,20 +1,31 @@
 //! Disruption budgets: each eviction is deducted from the budget, and while only evictions remove pods, enough stay
 //! ready after each.
 
-use super::{Law, Now};
+use super::{Invariant, State};
 use crate::history::{Event, name_of};
-use crate::rest::{is_active, is_going, is_ready};
+use crate::rest::{is_active, is_ready, is_terminating};
 use serde_json::Value;
 
 pub struct Budgets;
 
-impl Law for Budgets {
-    fn take(&mut self, now: &Now, event: &Event, old: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Budgets {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        old: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         let Some(old) = old else { return };
         match event.kind {
-            "PodDisruptionBudget" => faults.extend(unpaid(old, &event.object)),
-            "Pod" if now.is_drain && is_active(old) && is_ready(old) && is_going(&event.object) => {
-                faults.extend(too_few(now, &event.object));
+            "PodDisruptionBudget" => violations.extend(unpaid(old, &event.object)),
+            "Pod"
+                if now.is_drain
+                    && is_active(old)
+                    && is_ready(old)
+                    && is_terminating(&event.object) =>
+            {
+                violations.extend(too_few(now, &event.object));
             }
             _ => {}
         }
@@ -32,7 +43,7 @@ fn unpaid(old: &Value, new: &Value) -> Option<String> {
         .then(|| format!("{fresh} evictions, allowed {} → {}", left(old), left(new)))
 }
 
-fn too_few(now: &Now, pod: &Value) -> Option<String> {
+fn too_few(now: &State, pod: &Value) -> Option<String> {
     let app = &pod["metadata"]["labels"]["app"];
     let of_app =
         |o: &Value, labels: &Value| name_of(o).0 == name_of(pod).0 && labels["app"] == *app;

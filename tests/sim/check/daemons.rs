@@ -1,7 +1,7 @@
 //! DaemonSets: one pod per node, or with a surge one per template. Without faults, no more nodes lack a pod than
 //! allowed.
 
-use super::{Law, Now, uid};
+use super::{Invariant, State, uid};
 use crate::history::{Change, Event};
 use crate::rest::{is_active, is_on_delete, is_ready};
 use serde_json::Value;
@@ -20,8 +20,14 @@ fn node_of(pod: &Value) -> &Value {
     &terms["nodeSelectorTerms"][0]["matchFields"][0]["values"][0]
 }
 
-impl Law for Daemons {
-    fn take(&mut self, now: &Now, event: &Event, _: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Daemons {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        _: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         let pod = &*event.object;
         let Some(set) = now.owner("DaemonSet", pod).filter(|_| event.kind == "Pod") else { return };
         let rolls = !is_on_delete(set);
@@ -35,7 +41,7 @@ impl Law for Daemons {
             let too_many =
                 others.filter(|p| !surge || is_active(p) && hash(p) == hash(pod)).count();
             if too_many > 0 {
-                faults.push(format!("created for {}, which has {too_many}", node_of(pod)));
+                violations.push(format!("created for {}, which has {too_many}", node_of(pod)));
             }
         }
         if now.is_calm {
@@ -43,7 +49,7 @@ impl Law for Daemons {
             let serve: BTreeSet<_> = serve.filter_map(|p| p["spec"]["nodeName"].as_str()).collect();
             let nodes = now.all("Node").count();
             if serve.len() + usize::from(rolls && !surge) < nodes {
-                faults.push(format!("serves on {serve:?} alone, surge {surge}"));
+                violations.push(format!("serves on {serve:?} alone, surge {surge}"));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Deployments and ReplicaSets: no more pods than requested and, without faults, within `maxSurge` and
 //! `maxUnavailable`.
 
-use super::{Law, Now, uid};
+use super::{Invariant, State, uid};
 use crate::history::Event;
 use crate::rest::{controller, is_active, is_ready, is_terminal};
 use serde_json::Value;
@@ -19,15 +19,21 @@ pub struct Deployments {
     sizes: HashMap<String, Sizes>,
 }
 
-impl Law for Deployments {
-    fn take(&mut self, now: &Now, event: &Event, old: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Deployments {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        old: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         match event.kind {
-            "Pod" => self.pod(now, &event.object, old, faults),
+            "Pod" => self.pod(now, &event.object, old, violations),
             "Deployment" => {
                 let all = ["replicas", "updatedReplicas", "availableReplicas"];
                 self.resize(&event.object, &all);
                 if now.is_calm {
-                    faults.extend(self.broken_promise(now, &event.object));
+                    violations.extend(self.rollout_violation(now, &event.object));
                 }
             }
             "ReplicaSet" => self.resize(&event.object, &["replicas"]),
@@ -52,7 +58,7 @@ impl Deployments {
     }
 
     /// Checks the pod's ReplicaSet always, and its Deployment while there are no faults.
-    fn pod(&mut self, now: &Now, pod: &Value, old: Option<&Value>, faults: &mut Vec<String>) {
+    fn pod(&mut self, now: &State, pod: &Value, old: Option<&Value>, violations: &mut Vec<String>) {
         let Some(owner) = controller(pod) else { return };
         let adopted = old.is_some_and(|old| controller(old) != Some(owner));
         if let Some(sizes) = self.sizes.get_mut(owner).filter(|_| adopted) {
@@ -61,16 +67,16 @@ impl Deployments {
         }
         let pods = now.owned("Pod", owner).filter(|p| is_active(p)).count() as i64;
         if self.sizes.get(owner).is_some_and(|sizes| pods > sizes.most) {
-            faults.push(format!("{pods} pods of its set"));
+            violations.push(format!("{pods} pods of its set"));
         }
         let set = now.owner("ReplicaSet", pod).filter(|_| now.is_calm);
         if let Some(deployment) = set.and_then(|set| now.owner("Deployment", set)) {
-            faults.extend(self.broken_promise(now, deployment));
+            violations.extend(self.rollout_violation(now, deployment));
         }
     }
 
     /// Checks the surge and the availability of a Deployment.
-    fn broken_promise(&self, now: &Now, deployment: &Value) -> Option<String> {
+    fn rollout_violation(&self, now: &State, deployment: &Value) -> Option<String> {
         let (sizes, name) = (self.sizes.get(uid(deployment))?, &deployment["metadata"]["name"]);
         let mut counts = Vec::new();
         for set in now.owned("ReplicaSet", uid(deployment)) {

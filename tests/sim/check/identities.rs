@@ -1,7 +1,7 @@
 //! Stable pod identities: a pod has terminated before its name is freed, and an `OrderedReady` StatefulSet starts from
 //! the lowest ordinal. Without faults, no more pods are unavailable than its strategy allows.
 
-use super::{Law, Now, uid};
+use super::{Invariant, State, uid};
 use crate::history::{Change, Event, Name, name_of};
 use crate::rest::{controller, is_active, is_on_delete, is_ready, is_terminal};
 use serde_json::Value;
@@ -17,19 +17,25 @@ pub struct Identities {
     nodes: HashMap<String, String>,
 }
 
-impl Law for Identities {
-    fn take(&mut self, now: &Now, event: &Event, _: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Identities {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        _: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         if event.kind != "Pod" {
             return;
         }
         let pod = &*event.object;
         self.note(now, pod);
         if event.change == Change::Deleted && self.still_runs(now, pod) {
-            faults.push("gone though it may still run".into());
+            violations.push("gone though it may still run".into());
         }
         let Some(set) = now.owner("StatefulSet", pod) else { return };
         if event.change == Change::Added && set["spec"]["podManagementPolicy"] == "OrderedReady" {
-            faults.extend(self.before_its_turn(now, set, pod));
+            violations.extend(self.before_its_turn(now, set, pod));
         }
         if now.is_calm && set["status"]["replicas"] == set["spec"]["replicas"] {
             let wanted = set["spec"]["replicas"].as_i64().unwrap_or(1);
@@ -38,14 +44,15 @@ impl Law for Identities {
             let away =
                 if is_on_delete(set) { 0 } else { rolling["maxUnavailable"].as_i64().unwrap_or(1) };
             if (serve as i64) < wanted - away {
-                faults.push(format!("{serve} of {wanted} serve, though {away} may be unavailable"));
+                violations
+                    .push(format!("{serve} of {wanted} serve, though {away} may be unavailable"));
             }
         }
     }
 }
 
 impl Identities {
-    fn note(&mut self, now: &Now, pod: &Value) {
+    fn note(&mut self, now: &State, pod: &Value) {
         if is_ready(pod) {
             self.served.insert(uid(pod).to_owned());
         }
@@ -61,14 +68,14 @@ impl Identities {
     }
 
     /// Whether the pod's node still exists and has not reported the pod as terminated.
-    fn still_runs(&self, now: &Now, pod: &Value) -> bool {
+    fn still_runs(&self, now: &State, pod: &Value) -> bool {
         let node = self.nodes.get(uid(pod));
         node.is_some_and(|node| now.all("Node").any(|n| uid(n) == node)) && !is_terminal(pod)
     }
 
     /// Every lower ordinal must have had a ready pod, and without faults must still have one. A stricter check is
     /// impossible, because the controller sees pod changes with a delay.
-    fn before_its_turn(&self, now: &Now, set: &Value, pod: &Value) -> Option<String> {
+    fn before_its_turn(&self, now: &State, set: &Value, pod: &Value) -> Option<String> {
         let (namespace, name) = name_of(pod);
         let (set_name, ordinal) = name.rsplit_once('-')?;
         let place = |n: i64| (namespace.clone(), format!("{set_name}-{n}"));

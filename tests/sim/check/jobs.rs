@@ -1,9 +1,9 @@
 //! Jobs: each terminated pod is counted once, each index completes once, and no more pods are created than
 //! `parallelism` allows.
 
-use super::{Law, Now, uid};
+use super::{Invariant, State, uid};
 use crate::history::{Change, Event};
-use crate::rest::{is_active, is_finished, is_going, is_terminal};
+use crate::rest::{is_active, is_finished, is_terminal, is_terminating};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -11,7 +11,7 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 /// What is tracked about a Job in addition to its status.
 #[derive(Default)]
-struct Books {
+struct JobHistory {
     /// The uids that its status has ever listed as ended.
     listed: HashSet<String>,
     /// The highest parallelism since the controller last wrote the status.
@@ -19,7 +19,7 @@ struct Books {
 }
 
 /// A pod that terminated while it had the job-tracking finalizer.
-struct End {
+struct TerminatedPod {
     job: String,
     succeeded: bool,
     index: Option<u64>,
@@ -27,26 +27,32 @@ struct End {
 
 #[derive(Default)]
 pub struct Jobs {
-    books: HashMap<String, Books>,
+    books: HashMap<String, JobHistory>,
     /// By the pod's uid.
-    ends: BTreeMap<String, End>,
+    ends: BTreeMap<String, TerminatedPod>,
 }
 
-impl Law for Jobs {
-    fn take(&mut self, now: &Now, event: &Event, old: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Jobs {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        old: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         match event.kind {
             "Job" => {
                 let before = old.unwrap_or(&Value::Null);
-                self.count(now, before, &event.object, faults);
-                if is_finished(&event.object) && !is_finished(before) && !is_going(before) {
-                    faults.extend(self.missed(&event.object));
+                self.count(now, before, &event.object, violations);
+                if is_finished(&event.object) && !is_finished(before) && !is_terminating(before) {
+                    violations.extend(self.missed(&event.object));
                 }
             }
             "Pod" => {
                 let Some(job) = now.owner("Job", &event.object) else { return };
                 self.note_end(job, &event.object);
                 if event.change == Change::Added {
-                    faults.extend(self.too_many(now, job, &event.object));
+                    violations.extend(self.too_many(now, job, &event.object));
                 }
             }
             _ => {}
@@ -94,7 +100,7 @@ fn wanted(job: &Value) -> i64 {
 
 impl Jobs {
     /// Each UID that leaves `uncountedTerminatedPods` must be counted exactly once.
-    fn count(&mut self, now: &Now, old: &Value, new: &Value, faults: &mut Vec<String>) {
+    fn count(&mut self, now: &State, old: &Value, new: &Value, violations: &mut Vec<String>) {
         let books = self.books.entry(uid(new).to_owned()).or_default();
         // A status write implies that the controller has seen the current spec.
         let seen = old["status"] != new["status"];
@@ -106,17 +112,17 @@ impl Jobs {
             let is_number = end == "failed" || !is_indexed(new);
             if is_number && number(new) - number(old) != counted {
                 let (from, to) = (number(old), number(new));
-                faults.push(format!("{end}: {from} → {to}, though {counted} left the list"));
+                violations.push(format!("{end}: {from} → {to}, though {counted} left the list"));
             }
             for pod in after.difference(&before).filter(|pod| !books.listed.insert((*pod).clone()))
             {
-                faults.push(format!("{end}: {pod} is counted again"));
+                violations.push(format!("{end}: {pod} is counted again"));
             }
             // An orphan no longer belongs to the Job; another controller removes its finalizer.
             let own = now.owned("Pod", uid(new));
             let held = own.filter(|p| is_tracked(p) && before.contains(uid(p)));
             for pod in held.filter(|p| !after.contains(uid(p))) {
-                faults.push(format!(
+                violations.push(format!(
                     "{end}: {} was counted before its finalizer was removed",
                     uid(pod)
                 ));
@@ -126,21 +132,21 @@ impl Jobs {
             let (before, after) = (done(old), done(new));
             let succeeded = new["status"]["succeeded"].as_u64().unwrap_or(0);
             if !before.is_subset(&after) || after.len() as u64 != succeeded {
-                faults.push(format!("done {before:?}, then {after:?}, succeeded {succeeded}"));
+                violations.push(format!("done {before:?}, then {after:?}, succeeded {succeeded}"));
             }
             let ended = |index: &u64| {
                 let mut ends = self.ends.values();
                 ends.any(|e| e.job == uid(new) && e.succeeded && e.index == Some(*index))
             };
             for index in after.difference(&before).filter(|index| !ended(index)) {
-                faults.push(format!("index {index} is done, though no pod of it succeeded"));
+                violations.push(format!("index {index} is done, though no pod of it succeeded"));
             }
         }
     }
 
     fn note_end(&mut self, job: &Value, pod: &Value) {
         if is_terminal(pod) && is_tracked(pod) {
-            self.ends.entry(uid(pod).to_owned()).or_insert_with(|| End {
+            self.ends.entry(uid(pod).to_owned()).or_insert_with(|| TerminatedPod {
                 job: uid(job).to_owned(),
                 succeeded: pod["status"]["phase"] == "Succeeded",
                 index: index_of(pod).filter(|_| is_indexed(job)),
@@ -153,14 +159,14 @@ impl Jobs {
         let done = done(job);
         let listed = |pod: &str| self.books.get(uid(job)).is_some_and(|b| b.listed.contains(pod));
         let ends = self.ends.iter().filter(|(_, end)| end.job == uid(job));
-        let known = |pod: &str, end: &End| {
+        let known = |pod: &str, end: &TerminatedPod| {
             listed(pod) || end.succeeded && end.index.is_some_and(|i| done.contains(&i))
         };
         let missed = ends.filter(|(pod, end)| !known(pod, end));
         missed.map(|(pod, end)| format!("{pod} missed, succeeded: {}", end.succeeded)).collect()
     }
 
-    fn too_many(&self, now: &Now, job: &Value, pod: &Value) -> Option<String> {
+    fn too_many(&self, now: &State, job: &Value, pod: &Value) -> Option<String> {
         let most = self.books.get(uid(job))?.most;
         let active = || now.owned("Pod", uid(job)).filter(|p| is_active(p));
         if active().count() as i64 > most {

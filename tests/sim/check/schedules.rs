@@ -1,8 +1,8 @@
 //! CronJobs: at most one Job per scheduled time, and with `Forbid` one at a time.
 
-use super::{Law, Now, uid};
+use super::{Invariant, State, uid};
 use crate::history::{Change, Event};
-use crate::rest::{is_finished, is_going};
+use crate::rest::{is_finished, is_terminating};
 use serde_json::Value;
 use std::collections::HashSet;
 
@@ -12,8 +12,14 @@ pub struct Schedules {
     started: HashSet<(String, String)>,
 }
 
-impl Law for Schedules {
-    fn take(&mut self, now: &Now, event: &Event, _: Option<&Value>, faults: &mut Vec<String>) {
+impl Invariant for Schedules {
+    fn take(
+        &mut self,
+        now: &State,
+        event: &Event,
+        _: Option<&Value>,
+        violations: &mut Vec<String>,
+    ) {
         let job = &*event.object;
         let comes_or_goes = event.kind == "Job" && event.change != Change::Modified;
         let Some(cron) = now.owner("CronJob", job).filter(|_| comes_or_goes) else { return };
@@ -29,12 +35,12 @@ impl Law for Schedules {
             return;
         }
         if !self.started.insert(run) {
-            faults.push(format!("a second job for {time}"));
+            violations.push(format!("a second job for {time}"));
         }
-        let runs = |job: &&Value| !is_finished(job) && !is_going(job);
+        let runs = |job: &&Value| !is_finished(job) && !is_terminating(job);
         let running = now.owned("Job", uid(cron)).filter(runs).count();
         if cron["spec"]["concurrencyPolicy"] == "Forbid" && running > 1 {
-            faults.push(format!("{running} jobs at once"));
+            violations.push(format!("{running} jobs at once"));
         }
     }
 }

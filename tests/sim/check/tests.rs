@@ -12,10 +12,10 @@ fn record(events: Vec<Event>) -> Record {
     Record {
         events,
         acknowledged: Vec::new(),
-        let_go: BTreeSet::new(),
+        released: BTreeSet::new(),
         calm: Some((0, 100)),
         drain: None,
-        stream_faults: Vec::new(),
+        watch_violations: Vec::new(),
     }
 }
 
@@ -48,7 +48,7 @@ fn first(events: Vec<Event>) -> String {
 }
 
 #[test]
-fn pods_neither_move_nor_crowd() {
+fn detects_moved_pods_and_overcommitted_nodes() {
     use Change::{Added, Deleted, Modified};
     let bound = |r, name, node| event(r, "Pod", Added, pod(name, node));
     assert_eq!(first(vec![bound(1, "a", "n1"), bound(2, "b", "n2")]), "");
@@ -61,7 +61,7 @@ fn pods_neither_move_nor_crowd() {
 }
 
 #[test]
-fn what_was_acknowledged_or_held_stays() {
+fn detects_lost_writes_and_ignored_finalizers() {
     let held = |r, change| {
         let mut pod = pod("a", "");
         pod["metadata"]["finalizers"] = json!([HOLD]);
@@ -70,7 +70,7 @@ fn what_was_acknowledged_or_held_stays() {
     let events = vec![held(1, Change::Added), held(2, Change::Deleted)];
     assert!(first(events.clone()).contains("finalizer"));
     let mut record = record(events);
-    record.let_go.insert("a".into());
+    record.released.insert("a".into());
     assert_eq!(check(&record), Vec::<String>::new());
     let write = |revision| Acknowledged {
         what: String::new(),
@@ -85,7 +85,7 @@ fn what_was_acknowledged_or_held_stays() {
 }
 
 #[test]
-fn surge_and_availability_are_kept() {
+fn detects_exceeded_surge() {
     let deployment = json!({
         "metadata": {"name": "d", "namespace": "x", "uid": "d"},
         "spec": {"replicas": 1, "strategy": {"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}},
@@ -111,7 +111,7 @@ fn surge_and_availability_are_kept() {
 }
 
 #[test]
-fn places_are_filled_in_order_and_left_by_what_has_ended() {
+fn detects_out_of_order_and_prematurely_deleted_stateful_pods() {
     use Change::{Added, Deleted, Modified};
     let set = object("s", json!({"replicas": 3, "podManagementPolicy": "OrderedReady"}));
     let ready = |name, phase| {
@@ -137,8 +137,8 @@ fn places_are_filled_in_order_and_left_by_what_has_ended() {
 }
 
 #[test]
-fn a_calm_set_loses_no_more_pods_than_its_strategy_allows() {
-    let fault = |strategy: Value| {
+fn detects_too_many_unavailable_stateful_pods() {
+    let violation = |strategy: Value| {
         let mut set = object("s", json!({"replicas": 3, "updateStrategy": strategy}));
         set["status"] = json!({"replicas": 3});
         let mut pod = part("s-0", "StatefulSet", "s");
@@ -148,15 +148,15 @@ fn a_calm_set_loses_no_more_pods_than_its_strategy_allows() {
             event(2, "Pod", Change::Added, pod),
         ])
     };
-    assert_eq!(fault(json!({"rollingUpdate": {"maxUnavailable": 2}})), "");
+    assert_eq!(violation(json!({"rollingUpdate": {"maxUnavailable": 2}})), "");
     assert!(
-        fault(json!({"rollingUpdate": {"maxUnavailable": 1}})).contains("1 may be unavailable")
+        violation(json!({"rollingUpdate": {"maxUnavailable": 1}})).contains("1 may be unavailable")
     );
-    assert!(fault(json!({"type": "OnDelete"})).contains("0 may be unavailable"));
+    assert!(violation(json!({"type": "OnDelete"})).contains("0 may be unavailable"));
 }
 
 #[test]
-fn no_claim_goes_in_calm() {
+fn detects_claims_deleted_without_faults() {
     let claim = object("c", json!({}));
     let mut going = claim.clone();
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -167,7 +167,7 @@ fn no_claim_goes_in_calm() {
 }
 
 #[test]
-fn a_node_gets_one_daemon() {
+fn detects_duplicate_daemon_pods() {
     let set = |surge| {
         let rolling = json!({"rollingUpdate": {"maxSurge": surge}});
         event(1, "DaemonSet", Change::Added, object("d", json!({ "updateStrategy": rolling })))
@@ -184,7 +184,7 @@ fn a_node_gets_one_daemon() {
 }
 
 #[test]
-fn ends_are_counted_once() {
+fn detects_miscounted_job_pods() {
     let job = |r, change, succeeded: u64, listed: Value, finished: bool| {
         let mut job = object("j", json!({"parallelism": 1}));
         let ended = json!({"type": "Complete", "status": if finished { "True" } else { "False" }});
@@ -209,9 +209,9 @@ fn ends_are_counted_once() {
     ];
     let after = |events: Vec<Event>| first([start.clone(), events].concat());
     let lists = job(4, Modified, 0, json!(["p"]), false);
-    let lets_go = pod(5, Modified, "Succeeded", false);
+    let released = pod(5, Modified, "Succeeded", false);
     let counts = job(6, Modified, 1, json!([]), true);
-    assert_eq!(after(vec![lists.clone(), lets_go.clone(), counts.clone()]), "");
+    assert_eq!(after(vec![lists.clone(), released.clone(), counts.clone()]), "");
     assert!(
         after(vec![lists.clone(), counts.clone()]).contains("before its finalizer was removed")
     );
@@ -222,14 +222,14 @@ fn ends_are_counted_once() {
     assert!(after(vec![counts.clone()]).contains("0 → 1, though 0 left"));
     assert!(after(vec![job(4, Modified, 0, json!([]), true)]).contains("p missed"));
     let again = job(7, Modified, 1, json!(["p"]), false);
-    assert!(after(vec![lists, lets_go, counts, again]).contains("counted again"));
+    assert!(after(vec![lists, released, counts, again]).contains("counted again"));
     let second = event(4, "Pod", Added, part("q", "Job", "j"));
     let third = event(5, "Pod", Added, part("r", "Job", "j"));
     assert!(after(vec![second, third]).contains("2 pods run, 1 at most"));
 }
 
 #[test]
-fn a_schedule_starts_one_job_for_a_time() {
+fn detects_duplicate_and_concurrent_cron_jobs() {
     let cron = object("c", json!({"concurrencyPolicy": "Forbid"}));
     let job = |r, name: &str, time: &str| {
         let mut job = part(name, "CronJob", "c");
@@ -254,7 +254,7 @@ fn a_schedule_starts_one_job_for_a_time() {
 }
 
 #[test]
-fn evictions_are_paid_for() {
+fn detects_evictions_not_deducted_from_the_budget() {
     let budget = |r, change, allowed: i64, pods: Value| {
         let mut budget = object("b", json!({}));
         budget["status"] = json!({"disruptionsAllowed": allowed, "disruptedPods": pods});
@@ -269,7 +269,7 @@ fn evictions_are_paid_for() {
 }
 
 #[test]
-fn a_volume_is_one_claims() {
+fn detects_volumes_bound_to_two_claims() {
     use Change::{Added, Modified};
     let disk = |r, change, holder: &str| {
         let spec = json!({"claimRef": {"uid": holder}});

@@ -1,20 +1,20 @@
 //! Convergence of claims and volumes: every claim that can be bound is bound, and each volume's phase matches its
 //! claim.
 
-use super::{State, going, is_going};
+use super::{State, is_terminating, stuck_terminating};
 use crate::history::name_of;
 use crate::provisioner::is_provided;
 use serde_json::Value;
 
 pub(super) fn claim(state: &State, claim: &Value) -> Option<String> {
-    if is_going(claim) && is_used(state, claim) {
+    if is_terminating(claim) && is_used(state, claim) {
         return None;
     }
     let mut volumes = state.kind("PersistentVolume");
     let is_free =
         is_provided(claim) || volumes.any(|(_, volume)| volume["status"]["phase"] == "Available");
     let phase = &claim["status"]["phase"];
-    going(claim)
+    stuck_terminating(claim)
         .or_else(|| (phase != "Bound" && is_free).then(|| format!("{phase}, and a volume is free")))
 }
 
@@ -40,5 +40,6 @@ pub(super) fn volume(state: &State, volume: &Value) -> Option<String> {
         false => "Released",
     };
     let phase = &volume["status"]["phase"];
-    going(volume).or_else(|| (phase != right).then(|| format!("{phase}, should be {right}")))
+    stuck_terminating(volume)
+        .or_else(|| (phase != right).then(|| format!("{phase}, should be {right}")))
 }

@@ -2,8 +2,8 @@
 //! nothing is left over.
 
 use super::{
-    State, claim_of, controller, going, is_active, is_finished, is_going, is_on_delete, is_ready,
-    observed,
+    State, claim_of, controller, is_active, is_finished, is_on_delete, is_ready, is_terminating,
+    observed, stuck_terminating,
 };
 use crate::check::is_tracked;
 use crate::history::name_of;
@@ -49,10 +49,10 @@ pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
     live.extend([update, status["currentRevision"].as_str().unwrap_or_default()]);
     let past = state.owned("ControllerRevision", set).filter(|r| !live.contains(&*name_of(r).1));
     let past = past.count() as u64;
-    going(set)
+    stuck_terminating(set)
         .or_else(|| (!right).then(|| format!("{names:?} of {wanted}, {updated} new: {status}")))
         .or_else(|| pods.iter().find_map(|pod| claim_is_amiss(state, set, pod)))
-        .or_else(|| too_much_past(spec, past))
+        .or_else(|| excess_history(spec, past))
 }
 
 /// Checks that the pod's claim exists and is owned by the set if the retention policy is `Delete`.
@@ -64,11 +64,11 @@ fn claim_is_amiss(state: &State, set: &Value, pod: &Value) -> Option<String> {
     let goes_along = set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete";
     let has_templates = set["spec"]["volumeClaimTemplates"].is_array();
     let owner = set["metadata"]["uid"].as_str().filter(|_| goes_along);
-    let right = !has_templates || is_going(claim) || controller(claim) == owner;
+    let right = !has_templates || is_terminating(claim) || controller(claim) == owner;
     (!right).then(|| format!("{name:?} belongs to {:?}", controller(claim)))
 }
 
-fn too_much_past(spec: &Value, past: u64) -> Option<String> {
+fn excess_history(spec: &Value, past: u64) -> Option<String> {
     let limit = spec["revisionHistoryLimit"].as_u64().unwrap_or(10);
     (past > limit).then(|| format!("{past} revisions of {limit} that are to be kept"))
 }
@@ -89,19 +89,19 @@ pub(super) fn daemon_set(state: &State, set: &Value) -> Option<String> {
         && (updated == nodes || is_on_delete(set));
     let live: BTreeSet<&str> = pods.iter().map(|p| label(p, REVISION)).chain([newest]).collect();
     let past = revisions().filter(|r| !live.contains(label(r, REVISION))).count() as u64;
-    going(set)
+    stuck_terminating(set)
         .or_else(|| {
             let right = right && rolled && observed(set);
             (!right).then(|| format!("{} pods on {on:?}: {status}", pods.len()))
         })
-        .or_else(|| too_much_past(&set["spec"], past))
+        .or_else(|| excess_history(&set["spec"], past))
 }
 
 pub(super) fn job(state: &State, job: &Value) -> Option<String> {
     let left = state.owned("Pod", job).filter(|p| is_active(p) || is_tracked(p)).count();
     let ended = is_finished(job) && left == 0 && are(&job["status"], &["active"], 0);
     let expires = job["spec"]["ttlSecondsAfterFinished"].is_u64();
-    going(job)
+    stuck_terminating(job)
         .or_else(|| {
             (!ended).then(|| format!("{left} pods left: {} {}", job["spec"], job["status"]))
         })
@@ -117,7 +117,8 @@ pub(super) fn cron_job(state: &State, cron: &Value) -> Option<String> {
     let history =
         kept("Complete", "successfulJobsHistoryLimit") && kept("Failed", "failedJobsHistoryLimit");
     let right = active == 0 && history;
-    going(cron).or_else(|| (!right).then(|| format!("history kept: {history}: {}", cron["status"])))
+    stuck_terminating(cron)
+        .or_else(|| (!right).then(|| format!("history kept: {history}: {}", cron["status"])))
 }
 
 pub(super) fn autoscaler(state: &State, autoscaler: &Value) -> Option<String> {
@@ -151,8 +152,8 @@ pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {
         && are(status, &["disruptionsAllowed"], allowed)
         && status["disruptedPods"].as_object().is_none_or(|pods| pods.is_empty())
         && observed(budget);
-    let told = || {
+    let describe = || {
         format!("{healthy} of {expected} healthy, {allowed} disruptions allowed: {spec} {status}")
     };
-    going(budget).or_else(|| (!right).then(told))
+    stuck_terminating(budget).or_else(|| (!right).then(describe))
 }

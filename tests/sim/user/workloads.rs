@@ -4,7 +4,7 @@ use super::{Act, HOLD, User};
 use crate::cast::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
 use crate::history::{Name, Objects, path_of};
 use crate::provisioner::CLASS;
-use crate::rest::is_going;
+use crate::rest::is_terminating;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
@@ -193,7 +193,7 @@ impl User {
                 Some(("PATCH", "", path, json!({"spec": {"updateStrategy": strategy}})))
             }
             80..90 => self.delete(path),
-            _ => self.hold_or_let_go(path, object),
+            _ => self.toggle_finalizer(path, object),
         }
     }
 
@@ -202,33 +202,33 @@ impl User {
         match self.rng.random_range(0..100) {
             0..70 => Some(("PATCH", "", path, self.image())),
             70..90 => self.delete(path),
-            _ => self.hold_or_let_go(path, object),
+            _ => self.toggle_finalizer(path, object),
         }
     }
 
     pub(super) fn on_job(&mut self, name: &Name, object: &Value) -> Option<Act> {
         let path = format!("{}/{}", path_of("Job", &name.0), name.1);
-        let rests = object["spec"]["suspend"] == true;
+        let is_suspended = object["spec"]["suspend"] == true;
         let parallelism = self.rng.random_range(0..4);
         match self.rng.random_range(0..100) {
             0..40 => Some(("PATCH", "", path, json!({"spec": {"parallelism": parallelism}}))),
-            40..75 => Some(("PATCH", "", path, json!({"spec": {"suspend": !rests}}))),
+            40..75 => Some(("PATCH", "", path, json!({"spec": {"suspend": !is_suspended}}))),
             75..90 => self.delete(path),
-            _ => self.hold_or_let_go(path, object),
+            _ => self.toggle_finalizer(path, object),
         }
     }
 
     pub(super) fn on_cron(&mut self, name: &Name, object: &Value) -> Option<Act> {
         let path = format!("{}/{}", path_of("CronJob", &name.0), name.1);
-        let rests = object["spec"]["suspend"] == true;
+        let is_suspended = object["spec"]["suspend"] == true;
         match self.rng.random_range(0..100) {
-            0..40 => Some(("PATCH", "", path, json!({"spec": {"suspend": !rests}}))),
+            0..40 => Some(("PATCH", "", path, json!({"spec": {"suspend": !is_suspended}}))),
             40..70 => {
                 let schedule = ["* * * * *", "*/2 * * * *"].choose(&mut self.rng);
                 Some(("PATCH", "", path, json!({"spec": {"schedule": schedule}})))
             }
             70..90 => self.delete(path),
-            _ => self.hold_or_let_go(path, object),
+            _ => self.toggle_finalizer(path, object),
         }
     }
 
@@ -243,10 +243,10 @@ impl User {
         Some(("PATCH", "", path, json!({ "spec": spec })))
     }
 
-    fn hold_or_let_go(&mut self, path: String, object: &Value) -> Option<Act> {
+    fn toggle_finalizer(&mut self, path: String, object: &Value) -> Option<Act> {
         let held = object["metadata"]["finalizers"].as_array();
         let patch = match held.is_some_and(|f| f.iter().any(|f| f == HOLD)) {
-            true => self.let_go(object),
+            true => self.release_patch(object),
             false => super::hold(object),
         };
         Some(("PATCH", "", path, patch))
@@ -256,7 +256,7 @@ impl User {
     /// terminating namespace, which must be deleted without that help.
     pub(super) async fn tidy_workloads(&mut self, namespace: &str) {
         let path = format!("/api/v1/namespaces/{namespace}");
-        let stays = !is_going(&self.insist("GET", &path, Value::Null).await);
+        let stays = !is_terminating(&self.insist("GET", &path, Value::Null).await);
         for kind in ["StatefulSet", "DaemonSet", "CronJob", "Job"] {
             for (path, object) in self.all(kind, namespace).await {
                 self.release(&path, &object).await;
@@ -317,7 +317,7 @@ impl User {
                 let (path, mut eviction) = super::eviction(&name);
                 eviction["deleteOptions"] = json!({"preconditions": {"uid": uid}});
                 let done = self.send("POST", &format!("{path}/eviction"), eviction).await;
-                if matches!(done, Err(kube::Error::Api(refusal)) if refusal.code == 429) {
+                if matches!(done, Err(kube::Error::Api(error)) if error.code == 429) {
                     left.push((name, uid));
                 }
             }

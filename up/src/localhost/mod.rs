@@ -26,17 +26,17 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long to wait for a connection to a node before trying the next one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a failed accept or receive.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Added to a port below 1000 that is in use: 80 becomes 8080, and 443 becomes 8443.
-const ABOVE: u16 = 8000;
+const FALLBACK_OFFSET: u16 = 8000;
 
 /// The target of a forwarded port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Goal {
+struct Target {
     /// A description for the user, such as `service default/web`.
-    what: String,
+    description: String,
     transport: Transport,
     /// `http`, `https`, or empty if unknown.
     scheme: &'static str,
@@ -47,7 +47,7 @@ struct Goal {
 }
 
 /// Targets by protocol and port.
-type Goals = BTreeMap<(Transport, u16), Goal>;
+type Targets = BTreeMap<(Transport, u16), Target>;
 
 /// Keeps the forwarded ports in sync with the cluster. Never returns.
 pub async fn serve(client: Client) -> Infallible {
@@ -58,13 +58,13 @@ pub async fn serve(client: Client) -> Infallible {
     let mut ingresses = ListWatch::<Ingress>::new(Api::all(client.clone()));
     let (mut gateways, mut of_gateways) = (GatewayWatch::new(client), Vec::new());
     let (mut of_services, mut of_ingresses) = (BTreeMap::new(), BTreeMap::new());
-    let mut doors = Doors::default();
+    let mut forwarders = Forwarders::default();
     loop {
         tokio::select! {
-            event = services.next() => take(event, &mut of_services, of_service),
-            event = pods.next() => take(event, &mut of_pods, of_pod),
-            event = nodes.next() => take(event, &mut addresses, ready_addresses),
-            event = ingresses.next() => take(event, &mut of_ingresses, of_ingress),
+            event = services.next() => apply_event(event, &mut of_services, of_service),
+            event = pods.next() => apply_event(event, &mut of_pods, of_pod),
+            event = nodes.next() => apply_event(event, &mut addresses, ready_addresses),
+            event = ingresses.next() => apply_event(event, &mut of_ingresses, of_ingress),
             objects = gateways.next() => {
                 of_gateways = gateway::gateways(&objects).iter().flat_map(of_gateway).collect();
             }
@@ -72,27 +72,27 @@ pub async fn serve(client: Client) -> Infallible {
         let of_proxy = of_ingresses.values().chain([&of_gateways]);
         let all = of_proxy.chain(of_services.values()).chain(of_pods.values());
         let nodes: Vec<IpAddr> = addresses.values().flatten().copied().collect();
-        doors.set(goals(all.flatten(), &nodes));
+        forwarders.set(targets(all.flatten(), &nodes));
     }
 }
 
 /// Chooses each port's target as the nodes do: the oldest object wins, and ties go to the first in `all`.
-fn goals<'a>(all: impl Iterator<Item = &'a (u16, Goal)>, nodes: &[IpAddr]) -> Goals {
-    let mut goals = Goals::new();
-    for (port, goal) in all {
-        let first = goals.entry((goal.transport, *port)).or_insert_with(|| goal.clone());
-        if goal.since < first.since {
-            *first = goal.clone();
+fn targets<'a>(all: impl Iterator<Item = &'a (u16, Target)>, nodes: &[IpAddr]) -> Targets {
+    let mut targets = Targets::new();
+    for (port, target) in all {
+        let first = targets.entry((target.transport, *port)).or_insert_with(|| target.clone());
+        if target.since < first.since {
+            *first = target.clone();
         }
     }
-    for ((_, port), goal) in goals.iter_mut().filter(|(_, goal)| goal.nodes.is_empty()) {
-        goal.nodes = at(nodes, *port);
+    for ((_, port), target) in targets.iter_mut().filter(|(_, goal)| goal.nodes.is_empty()) {
+        target.nodes = at(nodes, *port);
     }
-    goals
+    targets
 }
 
 /// Applies a watch event to `known`, which maps object names to their ports.
-fn take<K: Resource<DynamicType = ()>, T>(
+fn apply_event<K: Resource<DynamicType = ()>, T>(
     event: Event<K>,
     known: &mut BTreeMap<String, Vec<T>>,
     ports: fn(&K) -> Vec<T>,
@@ -124,21 +124,21 @@ fn name<K: Resource<DynamicType = ()>>(object: &K) -> String {
     format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
 }
 
-fn of_service(service: &Service) -> Vec<(u16, Goal)> {
+fn of_service(service: &Service) -> Vec<(u16, Target)> {
     let ip = |entry: &LoadBalancerIngress| entry.ip.as_ref()?.parse().ok();
     let nodes: Vec<IpAddr> = balancer::ingress(service).iter().filter_map(ip).collect();
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    let goal = |port: &ServicePort, number: i32, nodes: &[IpAddr]| {
+    let target = |port: &ServicePort, number: i32, nodes: &[IpAddr]| {
         let what = format!("the service {}", name(service));
         let (transport, number) = (transport(port.protocol.as_deref())?, number.try_into().ok()?);
         let (since, nodes) = (service.creation_timestamp(), at(nodes, number));
-        Some((number, Goal { what, transport, scheme: scheme(port), since, nodes }))
+        Some((number, Target { description: what, transport, scheme: scheme(port), since, nodes }))
     };
     let balanced = ports
         .clone()
         .filter(|_| !nodes.is_empty())
-        .filter_map(|port| goal(port, port.port, &nodes));
-    balanced.chain(ports.filter_map(|port| goal(port, port.node_port?, &[]))).collect()
+        .filter_map(|port| target(port, port.port, &nodes));
+    balanced.chain(ports.filter_map(|port| target(port, port.node_port?, &[]))).collect()
 }
 
 /// Returns `None` for SCTP, which is not forwarded.
@@ -146,17 +146,20 @@ fn transport(protocol: Option<&str>) -> Option<Transport> {
     Transport::of(protocol).filter(|transport| *transport != Transport::Sctp)
 }
 
-fn of_pod(pod: &Pod) -> Vec<(u16, Goal)> {
+fn of_pod(pod: &Pod) -> Vec<(u16, Target)> {
     let node = pod.status.as_ref().and_then(|status| status.host_ip.as_ref()?.parse().ok());
-    let goal = |port: HostPort| {
+    let target = |port: HostPort| {
         let ip = port.ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()).or(node);
         // The loopback address of a node is not reachable from this machine.
         let ip = ip.filter(|ip| !ip.is_loopback())?;
         let (transport, number) = (transport(Some(&port.protocol))?, port.port.try_into().ok()?);
         let (what, since) = (format!("the pod {}", name(pod)), pod.creation_timestamp());
-        Some((number, Goal { what, transport, scheme: "", since, nodes: at(&[ip], number) }))
+        Some((
+            number,
+            Target { description: what, transport, scheme: "", since, nodes: at(&[ip], number) },
+        ))
     };
-    pod.spec.iter().flat_map(HostPort::of).filter_map(goal).collect()
+    pod.spec.iter().flat_map(HostPort::of).filter_map(target).collect()
 }
 
 fn ready_addresses(node: &Node) -> Vec<IpAddr> {
@@ -169,19 +172,19 @@ fn ready_addresses(node: &Node) -> Vec<IpAddr> {
 
 /// Guesses the URL scheme from the port's number, name and application protocol.
 fn scheme(port: &ServicePort) -> &'static str {
-    let said = [port.app_protocol.as_deref(), port.name.as_deref()].into_iter().flatten();
-    let mut said = said.map(|word| word.rsplit('/').next().unwrap_or_default());
+    let hints = [port.app_protocol.as_deref(), port.name.as_deref()].into_iter().flatten();
+    let mut hints = hints.map(|word| word.rsplit('/').next().unwrap_or_default());
     let is = |word: &str, scheme: &str| word == scheme || word.starts_with(&format!("{scheme}-"));
     match port.port {
         443 | 8443 => "https",
-        _ if said.clone().any(|word| is(word, "https")) => "https",
+        _ if hints.clone().any(|word| is(word, "https")) => "https",
         80 | 8080 => "http",
-        _ if said.any(|word| is(word, "http")) => "http",
+        _ if hints.any(|word| is(word, "http")) => "http",
         _ => "",
     }
 }
 
-fn of_ingress(ingress: &Ingress) -> Vec<(u16, Goal)> {
+fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
     let balancer = ingress.status.as_ref().and_then(|s| s.load_balancer.as_ref());
     let entries = balancer.and_then(|b| b.ingress.as_ref()).into_iter().flatten();
     let ip = |entry: &IngressLoadBalancerIngress| entry.ip.as_ref()?.parse().ok();
@@ -190,18 +193,27 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Goal)> {
         return Vec::new();
     }
     let has_tls = ingress.spec.as_ref().and_then(|s| s.tls.as_ref()).is_some_and(|t| !t.is_empty());
-    let goal = |port, scheme| {
+    let target = |port, scheme| {
         let (what, since) = ("the cluster's Ingresses".into(), ingress.creation_timestamp());
-        (port, Goal { what, transport: Transport::Tcp, scheme, since, nodes: at(&nodes, port) })
+        (
+            port,
+            Target {
+                description: what,
+                transport: Transport::Tcp,
+                scheme,
+                since,
+                nodes: at(&nodes, port),
+            },
+        )
     };
-    [goal(80, "http")].into_iter().chain(has_tls.then(|| goal(443, "https"))).collect()
+    [target(80, "http")].into_iter().chain(has_tls.then(|| target(443, "https"))).collect()
 }
 
-fn of_gateway(gateway: &Gateway) -> Vec<(u16, Goal)> {
+fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
     let addresses = gateway::list(&gateway.object.status["addresses"]).iter();
     let nodes: Vec<IpAddr> = addresses.filter_map(|a| a["value"].as_str()?.parse().ok()).collect();
     let (namespace, name) = gateway.object.name();
-    let goal = |listener: &Listener| {
+    let target = |listener: &Listener| {
         let scheme = match gateway.serves(listener).filter(|_| !nodes.is_empty())? {
             Protocol::Http => "http",
             Protocol::Https => "https",
@@ -211,8 +223,8 @@ fn of_gateway(gateway: &Gateway) -> Vec<(u16, Goal)> {
         let since = gateway.object.metadata.creation_timestamp.clone();
         Some((
             listener.port,
-            Goal {
-                what,
+            Target {
+                description: what,
                 transport: Transport::Tcp,
                 scheme,
                 since,
@@ -220,7 +232,7 @@ fn of_gateway(gateway: &Gateway) -> Vec<(u16, Goal)> {
             },
         ))
     };
-    gateway.listeners.iter().filter_map(goal).collect()
+    gateway.listeners.iter().filter_map(target).collect()
 }
 
 fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {
@@ -229,55 +241,57 @@ fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {
 
 /// The open forwarders, by the protocol and port on the nodes.
 #[derive(Default)]
-struct Doors(BTreeMap<(Transport, u16), Door>);
+struct Forwarders(BTreeMap<(Transport, u16), Forwarder>);
 
-struct Door {
+struct Forwarder {
     /// The port on localhost.
-    at: u16,
-    goal: watch::Sender<Goal>,
+    local_port: u16,
+    target: watch::Sender<Target>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Doors {
+impl Forwarders {
     /// Opens and closes forwarders to match `wanted`, and prints new or changed mappings.
-    fn set(&mut self, wanted: Goals) {
+    fn set(&mut self, wanted: Targets) {
         self.0.retain(|port, _| wanted.contains_key(port));
-        for (key @ (_, port), goal) in wanted {
-            if let Some(door) = self.0.get(&key) {
-                let old = door.goal.send_replace(goal.clone());
-                if old.what != goal.what {
-                    println!("{}", told(port, door.at, &goal));
+        for (key @ (_, port), target) in wanted {
+            if let Some(forwarder) = self.0.get(&key) {
+                let old = forwarder.target.send_replace(target.clone());
+                if old.description != target.description {
+                    println!("{}", describe(port, forwarder.local_port, &target));
                 }
                 continue;
             }
-            match Door::open(port, goal.clone()) {
-                Ok(door) => {
-                    println!("{}", told(port, door.at, &goal));
-                    self.0.insert(key, door);
+            match Forwarder::open(port, target.clone()) {
+                Ok(forwarder) => {
+                    println!("{}", describe(port, forwarder.local_port, &target));
+                    self.0.insert(key, forwarder);
                 }
-                Err(error) => println!("cannot publish {} on localhost: {error}", goal.what),
+                Err(error) => {
+                    println!("cannot publish {} on localhost: {error}", target.description)
+                }
             }
         }
     }
 }
 
-impl Door {
-    fn open(port: u16, goal: Goal) -> Result<Self, Error> {
-        let transport = goal.transport;
-        let (goal, known) = watch::channel(goal);
+impl Forwarder {
+    fn open(port: u16, target: Target) -> Result<Self, Error> {
+        let transport = target.transport;
+        let (target, known) = watch::channel(target);
         let (at, task) = if transport == Transport::Udp {
             let (at, v4, v6) = listen(port, udp::bind)?;
             (at, tokio::spawn(udp::forward_all(v4, v6, known)))
         } else {
             let (at, v4, v6) = listen(port, bind)?;
-            (at, tokio::spawn(pass_all(v4, v6, known)))
+            (at, tokio::spawn(forward_tcp(v4, v6, known)))
         };
-        Ok(Door { at, goal, _task: AbortOnDropHandle::new(task) })
+        Ok(Forwarder { local_port: at, target: target, _task: AbortOnDropHandle::new(task) })
     }
 }
 
 /// Returns the local port that would currently be used for a port of the nodes.
-pub fn place(port: u16) -> u16 {
+pub fn local_port(port: u16) -> u16 {
     listen(port, bind).map_or(port, |(at, ..)| at)
 }
 
@@ -292,7 +306,7 @@ fn bind(address: SocketAddr) -> Result<(u16, TcpListener), Error> {
 
 /// Listens on `port`, or on another port if it is in use. IPv6 is optional.
 fn listen<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
-    let above = (port < 1000).then(|| port + ABOVE);
+    let above = (port < 1000).then(|| port + FALLBACK_OFFSET);
     let mut outcome = listen_at(port, bind);
     for other in above.into_iter().chain([0]) {
         if !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
@@ -313,8 +327,12 @@ fn listen_at<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> 
 }
 
 /// Describes a mapping, with a clickable URL if the scheme is known.
-fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> String {
-    let place = match (*scheme, at) {
+fn describe(
+    port: u16,
+    at: u16,
+    Target { description: what, transport, scheme, .. }: &Target,
+) -> String {
+    let address = match (*scheme, at) {
         _ if *transport == Transport::Udp => format!("localhost:{at}/UDP"),
         ("http", 80) | ("https", 443) => format!("{scheme}://localhost/"),
         ("", _) => format!("localhost:{at}"),
@@ -324,11 +342,11 @@ fn told(port: u16, at: u16, Goal { what, transport, scheme, .. }: &Goal) -> Stri
         true => String::new(),
         false => format!(" (port {port} is already in use on this machine)"),
     };
-    format!("{place} forwards to {what}{why}")
+    format!("{address} forwards to {what}{why}")
 }
 
 /// Forwards TCP connections. Dropping the future also closes the open connections.
-async fn pass_all(v4: TcpListener, v6: Option<TcpListener>, goal: watch::Receiver<Goal>) {
+async fn forward_tcp(v4: TcpListener, v6: Option<TcpListener>, target: watch::Receiver<Target>) {
     let mut open = JoinSet::new();
     loop {
         let second = async {
@@ -344,17 +362,19 @@ async fn pass_all(v4: TcpListener, v6: Option<TcpListener>, goal: watch::Receive
         while open.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {
-                let nodes = goal.borrow().nodes.clone();
-                open.spawn(pass_on(stream, nodes));
+                let nodes = target.borrow().nodes.clone();
+                open.spawn(forward_connection(stream, nodes));
             }
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
 
-async fn pass_on(mut near: TcpStream, nodes: Vec<SocketAddr>) {
+async fn forward_connection(mut near: TcpStream, nodes: Vec<SocketAddr>) {
     for node in nodes {
-        if let Ok(Ok(mut far)) = tokio::time::timeout(PATIENCE, TcpStream::connect(node)).await {
+        if let Ok(Ok(mut far)) =
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(node)).await
+        {
             // An error on either side closes the other side.
             let _ = copy_bidirectional(&mut near, &mut far).await;
             return;
@@ -369,19 +389,19 @@ mod tests {
     use serde_json::{Value, json};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    fn service(ports: Value, ingress: Value) -> Vec<(u16, Goal)> {
+    fn service(ports: Value, ingress: Value) -> Vec<(u16, Target)> {
         let service = json!({"metadata": {"name": "web", "namespace": "shop"},
             "spec": {"ports": ports}, "status": {"loadBalancer": {"ingress": ingress}}});
         of_service(&serde_json::from_value(service).unwrap())
     }
 
     #[test]
-    fn each_port_of_a_balancer_is_a_goal_and_says_how_to_look_at_it() {
+    fn each_load_balancer_port_is_a_target_with_a_scheme() {
         let ports = json!([{"port": 80}, {"port": 53, "protocol": "UDP"}, {"port": 5432, "name": "db"},
             {"port": 9000, "appProtocol": "kubernetes.io/https"}]);
         let found = service(ports, json!([{"ip": "10.99.0.11"}]));
         let lines: Vec<String> =
-            found.iter().map(|(port, goal)| told(*port, *port, goal)).collect();
+            found.iter().map(|(port, goal)| describe(*port, *port, goal)).collect();
         assert_eq!(
             lines,
             [
@@ -396,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ingress_has_the_ports_of_the_web() {
+    fn an_ingress_uses_port_80_and_with_tls_443() {
         let ingress = |tls: Value| {
             let ingress = json!({"metadata": {"name": "web"}, "spec": {"tls": tls},
                 "status": {"loadBalancer": {"ingress": [{"ip": "10.99.0.11"}]}}});
@@ -407,13 +427,13 @@ mod tests {
     }
 
     #[test]
-    fn who_came_first_has_the_port() {
-        let goal = |what: &str, since: &str| {
+    fn the_oldest_object_gets_the_port() {
+        let target = |what: &str, since: &str| {
             let since = Some(Time(since.parse().unwrap()));
             (
                 80,
-                Goal {
-                    what: what.into(),
+                Target {
+                    description: what.into(),
                     transport: Transport::Tcp,
                     scheme: "http",
                     since,
@@ -421,10 +441,12 @@ mod tests {
                 },
             )
         };
-        let ingress = goal("ingress", "2026-01-02T00:00:00Z");
+        let ingress = target("ingress", "2026-01-02T00:00:00Z");
         let first = |service: &str| {
-            let service = goal("service", service);
-            goals([&ingress, &service].into_iter(), &[])[&(Transport::Tcp, 80)].what.clone()
+            let service = target("service", service);
+            targets([&ingress, &service].into_iter(), &[])[&(Transport::Tcp, 80)]
+                .description
+                .clone()
         };
         assert_eq!(first("2026-01-01T00:00:00Z"), "service");
         assert_eq!(first("2026-01-02T00:00:00Z"), "ingress");
@@ -437,10 +459,10 @@ mod tests {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let nodes = vec![dead, node.local_addr().unwrap()];
-        let door = Door::open(
+        let forwarder = Forwarder::open(
             port,
-            Goal {
-                what: "it".into(),
+            Target {
+                description: "it".into(),
                 transport: Transport::Tcp,
                 scheme: "http",
                 since: None,
@@ -448,13 +470,13 @@ mod tests {
             },
         )
         .unwrap();
-        assert_ne!(door.at, port);
-        let line = told(port, door.at, &door.goal.borrow());
+        assert_ne!(forwarder.local_port, port);
+        let line = describe(port, forwarder.local_port, &forwarder.target.borrow());
         assert!(
             line.ends_with(&format!("(port {port} is already in use on this machine)")),
             "{line}"
         );
-        let mut client = TcpStream::connect(("127.0.0.1", door.at)).await.unwrap();
+        let mut client = TcpStream::connect(("127.0.0.1", forwarder.local_port)).await.unwrap();
         let (mut served, _) = node.accept().await.unwrap();
         served.write_all(b"hello").await.unwrap();
         drop(served);

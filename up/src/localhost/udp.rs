@@ -1,6 +1,6 @@
 //! Forwards UDP from localhost to the nodes, with one socket for each client.
 
-use super::{Goal, PAUSE};
+use super::{RETRY_DELAY, Target};
 use std::collections::HashMap;
 use std::io::Error;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,24 +22,29 @@ pub fn bind(address: SocketAddr) -> Result<(u16, UdpSocket), Error> {
 }
 
 /// Forwards datagrams until it is dropped.
-pub async fn forward_all(v4: UdpSocket, v6: Option<UdpSocket>, goal: watch::Receiver<Goal>) {
+pub async fn forward_all(v4: UdpSocket, v6: Option<UdpSocket>, target: watch::Receiver<Target>) {
     let sockets = [v4].into_iter().chain(v6);
-    futures::future::join_all(sockets.map(|socket| forward(Arc::new(socket), &goal))).await;
+    futures::future::join_all(sockets.map(|socket| forward(Arc::new(socket), &target))).await;
 }
 
-async fn forward(listener: Arc<UdpSocket>, goal: &watch::Receiver<Goal>) {
+async fn forward(listener: Arc<UdpSocket>, target: &watch::Receiver<Target>) {
     let mut clients: HashMap<SocketAddr, (u64, mpsc::Sender<Vec<u8>>)> = HashMap::new();
     let (mut sessions, mut buffer) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
     for sequence in 0..u64::MAX {
         let Ok((length, client)) = listener.recv_from(&mut buffer).await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         while sessions.try_join_next().is_some() {}
         clients.retain(|_, (_, queue)| !queue.is_closed());
         let (used, queue) = clients.entry(client).or_insert_with(|| {
             let (queue, queued) = mpsc::channel(MAX_QUEUED);
-            sessions.spawn(session(listener.clone(), client, queued, goal.borrow().nodes.clone()));
+            sessions.spawn(session(
+                listener.clone(),
+                client,
+                queued,
+                target.borrow().nodes.clone(),
+            ));
             (sequence, queue)
         });
         *used = sequence;

@@ -11,19 +11,19 @@ const FORMAT_PATTERN: f64 = 128.0;
 const FORMAT_NAME: u64 = 64;
 
 /// A call's own cost, excluding its arguments, and the size of its result if known.
-struct Made {
+struct CallEstimate {
     cost: Range,
     size: Option<Range>,
 }
 
-impl From<Range> for Made {
+impl From<Range> for CallEstimate {
     fn from(cost: Range) -> Self {
-        Made { cost, size: None }
+        CallEstimate { cost, size: None }
     }
 }
 
-fn made(cost: Range, size: Range) -> Made {
-    Made { cost, size: Some(size) }
+fn sized(cost: Range, size: Range) -> CallEstimate {
+    CallEstimate { cost, size: Some(size) }
 }
 
 impl<'a> Estimator<'a> {
@@ -68,7 +68,7 @@ impl<'a> Estimator<'a> {
         let overloads = program.checked.overloads.get(&expr.id).map_or(&[][..], Vec::as_slice);
         let (mut cost, mut size) = (None, None);
         for overload in overloads {
-            let Made { cost: this, size: given } = self
+            let CallEstimate { cost: this, size: given } = self
                 .library(function, overload, operands)
                 .unwrap_or_else(|| self.language(overload, operands));
             cost = Some(cost.map_or(this, |cost: Range| cost.union(this)));
@@ -92,7 +92,7 @@ impl<'a> Estimator<'a> {
     }
 
     /// Estimates the functions for which Kubernetes defines its own costs.
-    fn library(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<Made> {
+    fn library(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<CallEstimate> {
         let size = |index| self.operand(operands, index);
         let read = |index| size(index).scaled(TRAVERSAL);
         Some(match function {
@@ -101,7 +101,7 @@ impl<'a> Estimator<'a> {
                 self.search(operands.first()?).into()
             }
             "url" | "jsonpatch.escapeKey" | "lowerAscii" | "upperAscii" | "substring" | "trim" => {
-                made(read(0), size(0))
+                sized(read(0), size(0))
             }
             "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver" => {
                 read(0).into()
@@ -109,18 +109,20 @@ impl<'a> Estimator<'a> {
             "ip" if overload != "cidr_ip" => read(0).into(),
             "ip.isCanonical" => size(0).scaled(2.0 * TRAVERSAL).into(),
             "containsIP" | "containsCIDR" => network(overload, read(1)).into(),
-            "replace" => made(size(0).scaled(2.0 * TRAVERSAL), replaced(size(0), size(1), size(2))),
+            "replace" => {
+                sized(size(0).scaled(2.0 * TRAVERSAL), replaced(size(0), size(1), size(2)))
+            }
             "split" => {
-                let limit = operands.get(2).and_then(|limit| written_int(limit));
+                let limit = operands.get(2).and_then(|limit| int_literal(limit));
                 // A negative limit means no limit.
                 let most = limit.map(|limit| u64::try_from(limit).unwrap_or(u64::MAX));
-                made(size(0).scaled(2.0 * TRAVERSAL), Range::up_to(most.unwrap_or(size(0).max)))
+                sized(size(0).scaled(2.0 * TRAVERSAL), Range::up_to(most.unwrap_or(size(0).max)))
             }
             "join" => {
                 let joined = self.joined(operands.first()?, operands.get(1));
-                made(joined.scaled(TRAVERSAL), joined)
+                sized(joined.scaled(TRAVERSAL), joined)
             }
-            "find" | "findAll" => made(pattern(size(0), size(1)), Range::up_to(size(0).max)),
+            "find" | "findAll" => sized(pattern(size(0), size(1)), Range::up_to(size(0).max)),
             "validate" => read(1).scaled(FORMAT_PATTERN * REGEX).into(),
             "fieldSelector" | "labelSelector" => selector(size(1)).into(),
             "sets.contains" | "sets.intersects" => size(0).times(size(1)).add(Range::ONE).into(),
@@ -131,10 +133,10 @@ impl<'a> Estimator<'a> {
     }
 
     /// Estimates the functions that create a list.
-    fn new_list(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<Made> {
+    fn new_list(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<CallEstimate> {
         let size = self.operand(operands, 0);
         let written = |index: usize| {
-            let number = operands.get(index).map(|number| written_int(number));
+            let number = operands.get(index).map(|number| int_literal(number));
             number.map(|number| number.map(|n| u64::try_from(n).unwrap_or(0)))
         };
         let text = overload.contains("_string_") || overload.contains("_bytes_");
@@ -155,21 +157,21 @@ impl<'a> Estimator<'a> {
             }
             _ => return None,
         };
-        Some(made(size.scaled(each).add(Range::exact(NEW_LIST)), size))
+        Some(sized(size.scaled(each).add(Range::exact(NEW_LIST)), size))
     }
 
     /// Estimates CEL's standard functions.
-    fn language(&self, overload: &str, operands: &[&Expr]) -> Made {
+    fn language(&self, overload: &str, operands: &[&Expr]) -> CallEstimate {
         let size = |index| self.operand(operands, index);
         let read = |index| size(index).scaled(TRAVERSAL);
         match overload {
             "string_format" => read(0).into(),
             "string_to_bytes" => {
-                made(read(0), Range { min: size(0).min, max: size(0).max.saturating_mul(4) })
+                sized(read(0), Range { min: size(0).min, max: size(0).max.saturating_mul(4) })
             }
-            "bytes_to_string" => made(read(0), Range { min: size(0).min / 4, max: size(0).max }),
+            "bytes_to_string" => sized(read(0), Range { min: size(0).min / 4, max: size(0).max }),
             "strings_quote" => {
-                made(read(0), size(0).times(Range { min: 1, max: 2 }).add(Range::exact(2)))
+                sized(read(0), size(0).times(Range { min: 1, max: 2 }).add(Range::exact(2)))
             }
             "starts_with_string" | "ends_with_string" => read(1).into(),
             "in_list" => size(1).into(),
@@ -177,9 +179,9 @@ impl<'a> Estimator<'a> {
             "contains_string" => read(0).times(read(1)).into(),
             "add_string" | "add_bytes" => {
                 let both = size(0).add(size(1));
-                made(both.scaled(TRAVERSAL), both)
+                sized(both.scaled(TRAVERSAL), both)
             }
-            "add_list" => made(Range::ONE, size(0).add(size(1))),
+            "add_list" => sized(Range::ONE, size(0).add(size(1))),
             "equals"
             | "not_equals"
             | "less_string"
@@ -209,7 +211,7 @@ impl<'a> Estimator<'a> {
     /// The declared size of a list's items. Item sizes of lists that the expression constructs are ignored.
     fn item_size(&self, list: &Expr) -> Range {
         let declared = match self.place(list) {
-            Place::Made => None,
+            Place::Constructed => None,
             place => declared_size(self.part(place, Step::Element)),
         };
         declared.unwrap_or(Range::ANY)
@@ -249,7 +251,7 @@ fn either(a: Option<Range>, b: Option<Range>) -> Option<Range> {
 }
 
 /// The value of an integer literal.
-fn written_int(expr: &Expr) -> Option<i64> {
+fn int_literal(expr: &Expr) -> Option<i64> {
     match &expr.kind {
         ExprKind::Literal(Value::Int(number)) => Some(*number),
         _ => None,

@@ -53,7 +53,7 @@ struct Estimator<'a> {
 #[derive(Clone, Copy)]
 enum Place<'a> {
     /// The expression constructs it.
-    Made,
+    Constructed,
     /// It is read from a field with this declaration.
     At(&'a Declared),
     /// It is a map key, which counts as an empty string.
@@ -107,7 +107,7 @@ impl<'a> Estimator<'a> {
     }
 
     fn place(&self, expr: &Expr) -> Place<'a> {
-        let known = || self.places.get(&expr.id).copied().unwrap_or(Place::Made);
+        let known = || self.places.get(&expr.id).copied().unwrap_or(Place::Constructed);
         self.local(expr).map_or_else(known, |local| local.place)
     }
 
@@ -115,7 +115,7 @@ impl<'a> Estimator<'a> {
         let declared = match of {
             // Upstream treats the first step of every path as the variable's name. A path that starts at a constructed
             // value has no such step, so its first step leads to `self`.
-            Place::Made => return self.root,
+            Place::Constructed => return self.root,
             Place::At(declared) => declared,
             Place::Key | Place::Unknown => return Place::Unknown,
         };
@@ -131,7 +131,7 @@ impl<'a> Estimator<'a> {
     fn size(&self, expr: &Expr) -> Option<Range> {
         let computed = self.sizes.get(&expr.id).copied();
         computed
-            .or_else(|| written_size(expr))
+            .or_else(|| literal_size(expr))
             .or_else(|| declared_size(self.place(expr)))
             .or_else(|| self.ty(expr).is_scalar().then_some(Range::ONE))
             .or_else(|| self.local(expr)?.size)
@@ -217,7 +217,7 @@ impl<'a> Estimator<'a> {
         let before = self.cost(&fold.range).add(self.cost(&fold.accu_init));
         let outside = self.scope.len();
         self.scope.push((&fold.accu_var, self.named(&fold.accu_init)));
-        self.enter_round(fold);
+        self.enter_iteration(fold);
         let round = self.cost(&fold.condition).add(self.cost(&fold.step));
         self.scope.truncate(outside + 1);
         let result = self.cost(&fold.result);
@@ -237,7 +237,7 @@ impl<'a> Estimator<'a> {
     }
 
     /// Brings the iteration variables into scope.
-    fn enter_round(&mut self, fold: &'a Comprehension) {
+    fn enter_iteration(&mut self, fold: &'a Comprehension) {
         let (parts, from) = (self.parts(&fold.range), self.place(&fold.range));
         let is_list = matches!(self.ty(&fold.range), Type::List(_));
         let is_list = parts.map_or(is_list, |parts| parts.list);
@@ -277,7 +277,7 @@ impl<'a> Estimator<'a> {
 }
 
 /// The size of a literal.
-fn written_size(expr: &Expr) -> Option<Range> {
+fn literal_size(expr: &Expr) -> Option<Range> {
     let size = match &expr.kind {
         ExprKind::Literal(Value::Type(_)) => return None,
         ExprKind::Literal(value) => value.size(),
@@ -292,7 +292,7 @@ fn declared_size(place: Place<'_>) -> Option<Range> {
     match place {
         Place::At(declared) => Some(Range::up_to(declared.max_elements)),
         Place::Key => Some(Range::ZERO),
-        Place::Made | Place::Unknown => None,
+        Place::Constructed | Place::Unknown => None,
     }
 }
 

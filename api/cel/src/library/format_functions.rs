@@ -42,9 +42,9 @@ pub fn builtin(name: &str) -> Option<Builtin> {
         },
         "validate" => |args| match args {
             [Value::Format(format), Value::String(text)] => {
-                let faults: Vec<Value> =
+                let errors: Vec<Value> =
                     format.validate(text).into_iter().map(Value::from).collect();
-                let some = (!faults.is_empty()).then(|| Arc::new(Value::from(faults)));
+                let some = (!errors.is_empty()).then(|| Arc::new(Value::from(errors)));
                 Ok(Value::Optional(some))
             }
             _ => no_overload(),

@@ -146,15 +146,15 @@ fn quantities(name: &str) -> Option<Builtin> {
             [Value::Quantity(a), Value::Int(b)] => Ok(Value::Quantity(*a - Quantity::from_i64(*b))),
             _ => no_overload(),
         },
-        "isGreaterThan" => |args| Ok(amounts(args)?.is_gt().into()),
-        "isLessThan" => |args| Ok(amounts(args)?.is_lt().into()),
-        "compareTo" => |args| Ok(Value::Int(amounts(args)? as i64)),
+        "isGreaterThan" => |args| Ok(compare_operands(args)?.is_gt().into()),
+        "isLessThan" => |args| Ok(compare_operands(args)?.is_lt().into()),
+        "compareTo" => |args| Ok(Value::Int(compare_operands(args)? as i64)),
         _ => return None,
     })
 }
 
 /// Compares two quantities or two versions, which share the comparison functions' names.
-fn amounts(args: &[Value]) -> Result<Ordering, crate::evaluated::EvalError> {
+fn compare_operands(args: &[Value]) -> Result<Ordering, crate::evaluated::EvalError> {
     match args {
         [Value::Quantity(a), Value::Quantity(b)] => Ok(a.cmp(b)),
         [Value::Semver(a), Value::Semver(b)] => Ok(a.compare(b)),

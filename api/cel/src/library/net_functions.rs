@@ -50,8 +50,8 @@ pub fn builtin(name: &str) -> Option<Builtin> {
             _ => no_overload(),
         },
         "containsCIDR" => |args| match args {
-            [Value::Cidr(c), Value::Cidr(d)] => Ok(holds(*c, *d).into()),
-            [Value::Cidr(c), Value::String(s)] => Ok(holds(*c, cidr(s)?).into()),
+            [Value::Cidr(c), Value::Cidr(d)] => Ok(contains_cidr(*c, *d).into()),
+            [Value::Cidr(c), Value::String(s)] => Ok(contains_cidr(*c, cidr(s)?).into()),
             _ => no_overload(),
         },
         "masked" => |args| match args {
@@ -66,7 +66,7 @@ pub fn builtin(name: &str) -> Option<Builtin> {
     })
 }
 
-fn holds(outer: Cidr, inner: Cidr) -> bool {
+fn contains_cidr(outer: Cidr, inner: Cidr) -> bool {
     outer.contains(inner.address) && outer.prefix <= inner.prefix
 }
 
@@ -84,9 +84,9 @@ fn link_local_multicast(ip: IpAddr) -> bool {
     }
 }
 
-fn is(args: &[Value], holds: fn(IpAddr) -> bool) -> Evaluated {
+fn is(args: &[Value], predicate: fn(IpAddr) -> bool) -> Evaluated {
     match args {
-        [Value::Ip(ip)] => Ok(holds(*ip).into()),
+        [Value::Ip(ip)] => Ok(predicate(*ip).into()),
         _ => no_overload(),
     }
 }

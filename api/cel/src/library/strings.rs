@@ -108,16 +108,16 @@ fn char_at(args: &[Value]) -> Evaluated {
 }
 
 /// Converts a byte offset to a character index, and `None` to -1.
-fn place(text: &str, at: Option<usize>) -> Value {
+fn char_index(text: &str, at: Option<usize>) -> Value {
     Value::Int(at.map_or(-1, |at| text[..at].chars().count() as i64))
 }
 
 fn index_of(args: &[Value]) -> Evaluated {
     match args {
-        [Value::String(text), Value::String(part)] => Ok(place(text, text.find(&**part))),
+        [Value::String(text), Value::String(part)] => Ok(char_index(text, text.find(&**part))),
         [Value::String(text), Value::String(part), Value::Int(from)] => {
             let from = offset(text, *from)?;
-            Ok(place(text, text[from..].find(&**part).map(|at| at + from)))
+            Ok(char_index(text, text[from..].find(&**part).map(|at| at + from)))
         }
         [Value::List(list), item] => {
             let found = list.items.iter().position(|i| ops::equal(i, item));
@@ -129,12 +129,12 @@ fn index_of(args: &[Value]) -> Evaluated {
 
 fn last_index_of(args: &[Value]) -> Evaluated {
     match args {
-        [Value::String(text), Value::String(part)] => Ok(place(text, text.rfind(&**part))),
+        [Value::String(text), Value::String(part)] => Ok(char_index(text, text.rfind(&**part))),
         [Value::String(text), Value::String(part), Value::Int(from)] => {
             let from = offset(text, *from)?;
             let end = (from + part.len()).min(text.len());
             let within = (0..=end).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-            Ok(place(text, text[..within].rfind(&**part)))
+            Ok(char_index(text, text[..within].rfind(&**part)))
         }
         [Value::List(list), item] => {
             let found = list.items.iter().rposition(|i| ops::equal(i, item));

@@ -15,9 +15,9 @@ const RULE_LIMIT: u64 = 10_000_000;
 /// The cost limit of all rules of a schema.
 const TOTAL_LIMIT: u64 = 100_000_000;
 /// How many of the most expensive rules are reported when the total exceeds the limit.
-const NAMED: usize = 4;
+const MAX_REPORTED_RULES: usize = 4;
 /// The largest request, in bytes.
-const REQUEST: u64 = 3 * 1024 * 1024;
+const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
@@ -30,7 +30,7 @@ struct Check {
 
 /// A node of the schema, with its context.
 #[derive(Clone)]
-struct Place<'s> {
+struct SchemaNode<'s> {
     schema: &'s Json,
     shape: Option<Arc<Shape>>,
     path: String,
@@ -46,7 +46,7 @@ pub fn check(schema: &Json, path: &str) -> Vec<FieldError> {
     let mut table = ObjectTable::default();
     let shape = shape(schema, true, ROOT_TYPE, &mut table);
     let mut check = Check { errors: Vec::new(), costs: Vec::new(), table: Arc::new(table) };
-    check.place(&Place {
+    check.place(&SchemaNode {
         schema,
         shape,
         path: path.into(),
@@ -57,9 +57,9 @@ pub fn check(schema: &Json, path: &str) -> Vec<FieldError> {
     check.errors
 }
 
-impl<'s> Place<'s> {
-    fn below(&self, schema: &'s Json, shape: Option<&Arc<Shape>>, path: String) -> Place<'s> {
-        Place { schema, shape: shape.cloned(), path, ..self.clone() }
+impl<'s> SchemaNode<'s> {
+    fn below(&self, schema: &'s Json, shape: Option<&Arc<Shape>>, path: String) -> SchemaNode<'s> {
+        SchemaNode { schema, shape: shape.cloned(), path, ..self.clone() }
     }
 
     /// Multiplies the cardinality by `maxItems` or `maxProperties`.
@@ -82,9 +82,9 @@ impl Check {
         self.errors.push(FieldError::Invalid { path, value, detail });
     }
 
-    fn place(&mut self, place: &Place<'_>) {
+    fn place(&mut self, place: &SchemaNode<'_>) {
         self.rules(place);
-        let Place { schema, shape, path, .. } = place;
+        let SchemaNode { schema, shape, path, .. } = place;
         let element = shape.as_ref().and_then(|s| s.element());
         if let Some(properties) = schema["properties"].as_object() {
             for (name, below) in properties {
@@ -109,7 +109,7 @@ impl Check {
         }
     }
 
-    fn rules(&mut self, place: &Place<'_>) {
+    fn rules(&mut self, place: &SchemaNode<'_>) {
         let rules = place.schema[EXTENSION].as_array().into_iter().flatten();
         for (i, rule) in rules.enumerate() {
             let path = format!("{}.{EXTENSION}[{i}]", place.path);
@@ -135,7 +135,7 @@ impl Check {
     }
 
     /// Validates a rule's fields without compiling it.
-    fn form(&mut self, place: &Place<'_>, rule: &Json, path: &str) {
+    fn form(&mut self, place: &SchemaNode<'_>, rule: &Json, path: &str) {
         let text = |key: &str| rule[key].as_str().unwrap_or_default();
         let blank =
             |key: &str| rule[key].as_str().is_some_and(|t| !t.is_empty() && t.trim().is_empty());
@@ -175,7 +175,7 @@ impl Check {
         }
     }
 
-    fn rule(&mut self, place: &Place<'_>, shape: &Shape, rule: &Json, path: &str) {
+    fn rule(&mut self, place: &SchemaNode<'_>, shape: &Shape, rule: &Json, path: &str) {
         let optional_old = rule["optionalOldSelf"] == true;
         let env = env(shape, &self.table, optional_old);
         let at = format!("{path}.rule");
@@ -226,7 +226,7 @@ impl Check {
             return;
         }
         self.costs.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
-        let named = self.costs.iter().take(NAMED).filter(|(cost, _)| *cost > 0);
+        let named = self.costs.iter().take(MAX_REPORTED_RULES).filter(|(cost, _)| *cost > 0);
         let detail = "contributed to estimated rule & messageExpression cost total exceeding cost limit for entire OpenAPIv3 schema";
         let named = named
             .map(|(_, path)| FieldError::Forbidden { path: path.clone(), detail: detail.into() });
@@ -237,10 +237,10 @@ impl Check {
     }
 }
 
-impl Place<'_> {
+impl SchemaNode<'_> {
     /// The cost of an expression over all occurrences of this node.
     fn cost(&self, once: u64, shape: &Shape) -> u64 {
-        let most = self.cardinality.unwrap_or(REQUEST / (shape.declared.min_size + 1));
+        let most = self.cardinality.unwrap_or(MAX_REQUEST_BYTES / (shape.declared.min_size + 1));
         once.saturating_mul(most)
     }
 }

@@ -27,7 +27,7 @@ fn schema() -> Json {
 }
 
 #[test]
-fn are_estimated_as_upstream_does() {
+fn cost_estimates_match_upstream() {
     let mut table = ObjectTable::default();
     let shape = shape(&schema(), false, "self", &mut table).unwrap();
     let table: Arc<dyn ObjectTypes> = Arc::new(table);

@@ -48,11 +48,11 @@ struct Findings<'w> {
     warnings: &'w mut Vec<String>,
     budget: Budget,
     /// No further rule is evaluated.
-    over: bool,
+    exhausted: bool,
 }
 
 /// Whether the value, or else its nearest ancestor that has an old value, equals the old value.
-type Kept = bool;
+type Unchanged = bool;
 
 impl Rules {
     /// The rules of a schema; `None` if it has none.
@@ -73,7 +73,7 @@ impl Rules {
         warnings: &mut Vec<String>,
     ) -> Vec<FieldError> {
         let budget = Budget::new(RUNTIME_BUDGET);
-        let mut findings = Findings { errors: Vec::new(), warnings, budget, over: false };
+        let mut findings = Findings { errors: Vec::new(), warnings, budget, exhausted: false };
         let kept = old == Some(new);
         self.root.validate(&mut findings, "", new, old, kept);
         findings.errors
@@ -121,8 +121,15 @@ impl Node {
             && self.all_of.is_empty()
     }
 
-    fn validate(&self, f: &mut Findings, path: &str, new: &Json, old: Option<&Json>, kept: Kept) {
-        if new.is_null() || f.over {
+    fn validate(
+        &self,
+        f: &mut Findings,
+        path: &str,
+        new: &Json,
+        old: Option<&Json>,
+        kept: Unchanged,
+    ) {
+        if new.is_null() || f.exhausted {
             return;
         }
         self.evaluate(f, path, new, old.filter(|o| !o.is_null()), kept);
@@ -136,7 +143,14 @@ impl Node {
         }
     }
 
-    fn list(&self, f: &mut Findings, path: &str, new: &[Json], old: Option<&Json>, kept: Kept) {
+    fn list(
+        &self,
+        f: &mut Findings,
+        path: &str,
+        new: &[Json],
+        old: Option<&Json>,
+        kept: Unchanged,
+    ) {
         let Some(node) = &self.items else { return };
         let old = old.and_then(Json::as_array);
         for (i, item) in new.iter().enumerate() {
@@ -144,7 +158,7 @@ impl Node {
                 old?.iter().find(|o| keys.iter().all(|k| o.get(k) == item.get(k)))
             });
             let path = format!("{path}[{i}]");
-            node.validate(f, &path, item, before, still_kept(kept, item, before));
+            node.validate(f, &path, item, before, still_unchanged(kept, item, before));
         }
     }
 
@@ -154,14 +168,14 @@ impl Node {
         path: &str,
         new: &serde_json::Map<String, Json>,
         old: Option<&Json>,
-        kept: Kept,
+        kept: Unchanged,
     ) {
         if self.additional.is_none() && self.properties.is_empty() {
             return;
         }
         for (name, value) in new {
             let before = old.and_then(|o| o.get(name));
-            let kept = still_kept(kept, value, before);
+            let kept = still_unchanged(kept, value, before);
             if let Some(node) = &self.additional {
                 node.validate(f, &format!("{path}[{name}]"), value, before, kept);
             }
@@ -171,12 +185,19 @@ impl Node {
         }
     }
 
-    fn evaluate(&self, f: &mut Findings, path: &str, new: &Json, old: Option<&Json>, kept: Kept) {
+    fn evaluate(
+        &self,
+        f: &mut Findings,
+        path: &str,
+        new: &Json,
+        old: Option<&Json>,
+        kept: Unchanged,
+    ) {
         let Some(shape) = self.shape.as_ref().filter(|_| !self.rules.is_empty()) else { return };
         let this = shape.value(new);
         let before = old.map(|o| shape.value(o));
         for rule in &self.rules {
-            if f.over {
+            if f.exhausted {
                 return;
             }
             let outcome = rule.evaluate(&this, before.as_ref(), &mut f.budget);
@@ -187,12 +208,12 @@ impl Node {
 }
 
 /// Computes [`Unchanged`] for a child value.
-fn still_kept(kept: Kept, new: &Json, old: Option<&Json>) -> Kept {
+fn still_unchanged(kept: Unchanged, new: &Json, old: Option<&Json>) -> Unchanged {
     old.map_or(kept, |old| old == new)
 }
 
 impl Findings<'_> {
-    fn take(&mut self, rule: &Rule, outcome: Outcome, path: &str, value: Json, kept: Kept) {
+    fn take(&mut self, rule: &Rule, outcome: Outcome, path: &str, value: Json, kept: Unchanged) {
         let text = rule.shown();
         let invalid = |detail: String| FieldError::Invalid {
             path: path.into(),
@@ -201,27 +222,27 @@ impl Findings<'_> {
         };
         let out = "validation failed due to running out of cost budget, no further validation rules will be run";
         match outcome {
-            Outcome::Holds => {}
+            Outcome::Passes => {}
             Outcome::NoBudget => {
-                self.over = true;
+                self.exhausted = true;
                 self.errors.push(invalid(out.into()));
             }
             Outcome::Error(error @ EvalError::CostLimit) => {
-                self.over = true;
+                self.exhausted = true;
                 self.errors.push(invalid(format!(
                     "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                 )));
             }
-            Outcome::Error(EvalError::Fault(fault)) if fault.starts_with("no such overload") => {
+            Outcome::Error(EvalError::Runtime(cause)) if cause.starts_with("no such overload") => {
                 self.errors.push(invalid(format!(
-                    "'{fault}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
+                    "'{cause}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                 )));
             }
-            Outcome::Error(fault) => {
-                self.errors.push(invalid(format!("{fault} evaluating rule: {text}")));
+            Outcome::Error(failure) => {
+                self.errors.push(invalid(format!("{failure} evaluating rule: {text}")));
             }
             Outcome::Fails(message) => {
-                let place = rule.place(path);
+                let place = rule.error_path(path);
                 let error = rule.error(place, value, message);
                 if kept && !rule.transition {
                     self.warnings.push(error.to_string());

@@ -30,7 +30,7 @@ pub struct Rule {
 /// The result of evaluating a rule.
 pub enum Outcome {
     /// The rule passed or does not apply.
-    Holds,
+    Passes,
     /// The rule failed, with this message.
     Fails(String),
     /// Evaluation failed.
@@ -118,7 +118,7 @@ impl Rule {
             Err(why) => return Outcome::Error(format!("rule compile error: {why}").into()),
         };
         if self.transition && old.is_none() && !self.optional_old {
-            return Outcome::Holds;
+            return Outcome::Passes;
         }
         if budget.remaining() == 0 {
             return Outcome::NoBudget;
@@ -135,13 +135,13 @@ impl Rule {
         match run(program, &activation, budget) {
             Err(error) => Outcome::Error(error),
             Ok(None) => Outcome::NoBudget,
-            Ok(Some(Value::Bool(true))) => Outcome::Holds,
-            Ok(Some(_)) => Outcome::Fails(self.say(&activation, budget)),
+            Ok(Some(Value::Bool(true))) => Outcome::Passes,
+            Ok(Some(_)) => Outcome::Fails(self.failure_message(&activation, budget)),
         }
     }
 
     /// The message for a value that fails the rule.
-    fn say(&self, activation: &Activation<'_>, budget: &mut Budget) -> String {
+    fn failure_message(&self, activation: &Activation<'_>, budget: &mut Budget) -> String {
         let made = self.message_program.as_ref().map(|p| run(p, activation, budget));
         if let Some(Ok(Some(Value::String(text)))) = made {
             let text = text.trim();
@@ -156,7 +156,7 @@ impl Rule {
     }
 
     /// The field path of the rule's error.
-    pub fn place(&self, path: &str) -> String {
+    pub fn error_path(&self, path: &str) -> String {
         match self.field_path.strip_prefix('.') {
             Some(below) if path.is_empty() => below.into(),
             _ => format!("{path}{}", normalized(&self.field_path)),

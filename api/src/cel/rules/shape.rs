@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The maximum request size, used to estimate unbounded sizes.
-const REQUEST: u64 = 3 * 1024 * 1024;
+const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 
 /// One node of a schema.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ enum Kind {
 /// added to `table`.
 pub fn shape(schema: &Json, root: bool, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>> {
     if schema["x-kubernetes-int-or-string"] == true {
-        let most = bytes_of(&schema["maxLength"]).unwrap_or(REQUEST - 2);
+        let most = bytes_of(&schema["maxLength"]).unwrap_or(MAX_REQUEST_BYTES - 2);
         return simple(Kind::IntOrString, Type::Dyn, most, 1, "");
     }
     match schema["type"].as_str()? {
@@ -77,7 +77,7 @@ fn bytes_of(value: &Json) -> Option<u64> {
 fn text(schema: &Json) -> Option<Arc<Shape>> {
     match schema["format"].as_str().unwrap_or("") {
         "byte" => {
-            let most = bound(&schema["maxLength"]).unwrap_or(REQUEST - 2);
+            let most = bound(&schema["maxLength"]).unwrap_or(MAX_REQUEST_BYTES - 2);
             simple(Kind::Bytes, Type::Bytes, most, 2, "string")
         }
         "duration" => simple(Kind::Duration, Type::Duration, 32, 3, "string"),
@@ -88,7 +88,7 @@ fn text(schema: &Json) -> Option<Arc<Shape>> {
                 words.iter().filter_map(Json::as_str).map(str::len).max().unwrap_or(0) as u64
             };
             let words = schema["enum"].as_array().filter(|w| !w.is_empty()).map(longest);
-            let most = bytes_of(&schema["maxLength"]).or(words).unwrap_or(REQUEST - 2);
+            let most = bytes_of(&schema["maxLength"]).or(words).unwrap_or(MAX_REQUEST_BYTES - 2);
             simple(Kind::String, Type::String, most, 2, "string")
         }
     }
@@ -98,7 +98,7 @@ fn list(schema: &Json, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>
     let items = &schema["items"];
     let item = shape(items, embedded(items), &format!("{name}.@idx"), table)?;
     let least = item.declared.min_size;
-    let most = bound(&schema["maxItems"]).unwrap_or((REQUEST - 2) / (least + 1));
+    let most = bound(&schema["maxItems"]).unwrap_or((MAX_REQUEST_BYTES - 2) / (least + 1));
     let declared = Declared {
         element: Some(Arc::clone(&item.declared)),
         ..Declared::simple(Type::list(item.declared.ty.clone()), most, 2)
@@ -127,7 +127,7 @@ fn map(schema: &Json, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>>
     let values = &schema["additionalProperties"];
     let value = shape(values, embedded(values), &format!("{name}.@elem"), table)?;
     let least = value.declared.min_size;
-    let most = bound(&schema["maxProperties"]).unwrap_or((REQUEST - 2) / (least + 6));
+    let most = bound(&schema["maxProperties"]).unwrap_or((MAX_REQUEST_BYTES - 2) / (least + 6));
     let ty = Type::map(Type::String, value.declared.ty.clone());
     let declared = Arc::new(Declared {
         element: Some(Arc::clone(&value.declared)),

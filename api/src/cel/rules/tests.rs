@@ -28,12 +28,12 @@ fn with_rule(rule: Json) -> Json {
     spec(json!({"x-kubernetes-validations": [rule]}))
 }
 
-fn faults(schema: &Json) -> Vec<String> {
+fn rule_errors(schema: &Json) -> Vec<String> {
     check(schema, PATH).iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn definitions_are_checked() {
+fn invalid_rules_are_rejected_with_upstream_messages() {
     let at = format!("{PATH}.properties[spec].x-kubernetes-validations[0]");
     for (rule, words) in [
         (
@@ -80,7 +80,7 @@ fn definitions_are_checked() {
             "",
         ),
     ] {
-        let found = faults(&with_rule(rule.clone()));
+        let found = rule_errors(&with_rule(rule.clone()));
         if words.is_empty() {
             assert!(found.is_empty(), "{rule}: {found:?}");
         } else {
@@ -99,11 +99,11 @@ fn old_self_needs_correlation() {
     schema["properties"]["spec"]["properties"]["small"]["items"]["x-kubernetes-validations"] =
         rule.clone();
     let words = "oldSelf cannot be used on the uncorrelatable portion of the schema within spec.validation.openAPIV3Schema.properties[spec].properties[small]";
-    let found = faults(&schema);
+    let found = rule_errors(&schema);
     assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
     let mut schema = spec(json!({}));
     schema["properties"]["spec"]["properties"]["rows"]["items"]["x-kubernetes-validations"] = rule;
-    assert_eq!(faults(&schema), Vec::<String>::new());
+    assert_eq!(rule_errors(&schema), Vec::<String>::new());
 }
 
 #[test]
@@ -111,10 +111,10 @@ fn costs_add_up() {
     let rule =
         |n: usize| json!({"rule": format!("self.list.all(a, a.size() < {n})"), "message": "m"});
     let rules: Vec<Json> = (0..40).map(rule).collect();
-    let found = faults(&spec(json!({"x-kubernetes-validations": rules})));
+    let found = rule_errors(&spec(json!({"x-kubernetes-validations": rules})));
     assert!(found.iter().any(|f| f.contains("contributed to estimated rule")), "{found:?}");
     assert!(found.last().unwrap().starts_with(&format!("{PATH}: Forbidden: ")), "{found:?}");
-    let shallow = faults(&with_rule(json!({"rule": "self.list.all(a, a.startsWith('abc'))"})));
+    let shallow = rule_errors(&with_rule(json!({"rule": "self.list.all(a, a.startsWith('abc'))"})));
     assert!(shallow.is_empty(), "{shallow:?}");
 }
 
@@ -128,7 +128,7 @@ fn errors(rules: Json, new: Json, old: Option<Json>) -> (Vec<String>, Vec<String
 }
 
 #[test]
-fn objects_are_held_against_rules() {
+fn objects_are_validated_against_rules() {
     for (rule, new, words) in [
         (json!({"rule": "self.x + self.y > 0"}), json!({"x": 1, "y": 0}), ""),
         (
@@ -192,7 +192,7 @@ fn objects_are_held_against_rules() {
 }
 
 #[test]
-fn scalars_are_shown() {
+fn errors_show_scalar_values() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "string",
         "x-kubernetes-validations": [{"rule": "self.size() < 2"}]}}});
     let found = Rules::compile(&schema).unwrap().validate(&json!({"n": "abc"}), None, &mut vec![]);
@@ -215,7 +215,7 @@ fn transitions_and_ratcheting() {
 }
 
 #[test]
-fn rows_meet_their_old_selves() {
+fn old_self_is_matched_by_list_map_key() {
     let mut schema = spec(json!({}));
     schema["properties"]["spec"]["properties"]["rows"]["items"]["x-kubernetes-validations"] =
         json!([{"rule": "self.v >= oldSelf.v"}]);
@@ -229,7 +229,7 @@ fn rows_meet_their_old_selves() {
 }
 
 #[test]
-fn parts_of_atomic_maps_meet_their_old_selves() {
+fn old_self_is_available_in_atomic_maps() {
     let name = json!({"type": "string", "x-kubernetes-validations": [{"rule": "self == oldSelf"}]});
     let schema = json!({"type": "object", "properties": {"owner": {
         "type": "object", "x-kubernetes-map-type": "atomic", "properties": {"name": name}}}});
@@ -241,7 +241,7 @@ fn parts_of_atomic_maps_meet_their_old_selves() {
 }
 
 #[test]
-fn the_budget_of_an_object_ends() {
+fn evaluation_stops_at_the_cost_limit() {
     let costly =
         json!({"rule": "self.list.all(a, self.list.all(b, a.size() >= 0 && b.size() >= 0))"});
     let list: Vec<String> = (0..1000).map(|i| i.to_string()).collect();

@@ -149,7 +149,7 @@ fn apply_creates_and_prunes() {
 }
 
 #[test]
-fn what_others_own_stays() {
+fn apply_keeps_fields_that_others_own() {
     let one =
         applied(None, deployment(json!({"replicas": 3, "paused": true})), writer("a", 0), false)
             .unwrap();
@@ -217,7 +217,7 @@ fn kubectl_takes_over_its_client_side_fields() {
 }
 
 #[test]
-fn what_nobody_manages_has_a_manager_at_the_first_apply() {
+fn first_apply_assigns_unmanaged_fields_to_a_manager() {
     let live = deployment(json!({"replicas": 1, "paused": true}));
     let error = applied(Some(&live), deployment(json!({"replicas": 2})), writer("a", 0), false)
         .unwrap_err();
@@ -233,7 +233,7 @@ fn what_nobody_manages_has_a_manager_at_the_first_apply() {
 }
 
 #[test]
-fn items_keep_their_places() {
+fn apply_preserves_list_order() {
     let containers = |names: &[&str]| {
         let list: Vec<Value> = names.iter().map(|n| json!({"name": n, "image": "i"})).collect();
         deployment(json!({"template": template(list.into())}))

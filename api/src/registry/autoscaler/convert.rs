@@ -11,10 +11,10 @@ const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
 /// The location of a value in v2 and in v1.
-type Place = (&'static str, &'static str);
+type FieldMapping = (&'static str, &'static str);
 
 /// For each metric type: its field, and the mapping of its values to the form in v1's annotations.
-const PLACES: &[(&str, &str, &[Place])] = &[
+const METRIC_FIELDS: &[(&str, &str, &[FieldMapping])] = &[
     (
         "Resource",
         "resource",
@@ -216,7 +216,7 @@ fn renamed(mut value: Value, names: &[(&str, &str)]) -> Value {
 /// `side` is `target` for the spec and `current` for the status.
 fn to_v1_metric(metric: &Value, side: &str) -> Value {
     let kind = text(metric, "type");
-    let Some((_, key, places)) = PLACES.iter().find(|(k, ..)| *k == kind) else {
+    let Some((_, key, places)) = METRIC_FIELDS.iter().find(|(k, ..)| *k == kind) else {
         return metric.clone();
     };
     let source = metric.get(*key).unwrap_or(&Value::Null);
@@ -231,7 +231,7 @@ fn to_v1_metric(metric: &Value, side: &str) -> Value {
 
 fn to_v2_metric(metric: &Value, side: &str) -> Value {
     let kind = text(metric, "type");
-    let Some((_, key, places)) = PLACES.iter().find(|(k, ..)| *k == kind) else {
+    let Some((_, key, places)) = METRIC_FIELDS.iter().find(|(k, ..)| *k == kind) else {
         return metric.clone();
     };
     let old = metric.get(*key).unwrap_or(&Value::Null);
@@ -256,7 +256,7 @@ fn to_v2_metric(metric: &Value, side: &str) -> Value {
     json!({"type": kind, *key: new})
 }
 
-fn in_use(places: &'static [Place], side: &str) -> impl Iterator<Item = Place> {
+fn in_use(places: &'static [FieldMapping], side: &str) -> impl Iterator<Item = FieldMapping> {
     let other = if side == "target" { "/current/" } else { "/target/" };
     places.iter().copied().filter(move |(place, _)| !place.starts_with(other))
 }
@@ -302,12 +302,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_on_the_way_there_and_back() {
+    fn conversion_round_trips() {
         assert_eq!(to_v2(to_v1(object())), object());
     }
 
     #[test]
-    fn notes_that_are_no_json_are_left_out() {
+    fn annotations_with_invalid_json_are_dropped() {
         let odd = json!({"metadata": {"annotations": {METRICS: "{", "a": "b"}}, "spec": {}});
         assert_eq!(to_v2(odd)["metadata"]["annotations"], json!({"a": "b"}));
     }

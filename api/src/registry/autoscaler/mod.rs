@@ -64,10 +64,10 @@ fn view() -> Kind {
                 }
             },
             status: |_| json!({"currentReplicas": 0, "desiredReplicas": 0}),
-            check: |faults, object| validate::check(faults, &convert::to_v2(object.clone())),
-            check_status: |faults, new, old| {
+            check: |errors, object| validate::check(errors, &convert::to_v2(object.clone())),
+            check_status: |errors, new, old| {
                 let (new, old) = (convert::to_v2(new.clone()), convert::to_v2(old.clone()));
-                validate::check_status(faults, &new, &old);
+                validate::check_status(errors, &new, &old);
             },
             cells: |object, _| print::cells(&convert::to_v2(object.clone())),
             ..Rules::default()
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_behavior_is_filled_both_ways() {
+    fn behavior_defaults_scale_up_and_scale_down() {
         let mut object = json!({"spec": {"behavior": {"scaleUp": {"selectPolicy": "Min"}}}});
         default(&mut object);
         let behavior = &object["spec"]["behavior"];

@@ -81,7 +81,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn metrics_show_what_is_and_what_should_be() {
+    fn metrics_show_current_and_target_values() {
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu",
             "target": {"type": "Utilization", "averageUtilization": 80}}});
         let queue = json!({"type": "External", "external": {"metric": {"name": "q"},

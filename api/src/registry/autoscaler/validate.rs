@@ -1,7 +1,7 @@
 //! Validates an autoscaling/v2 HorizontalPodAutoscaler.
 
 use crate::registry::access::{get, int, items, len, text};
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::rules::spec;
 use crate::registry::{metadata, pod};
 use serde_json::Value;
@@ -22,214 +22,214 @@ const SOURCES: &[(&str, &str)] = &[
 ];
 
 /// Validates the spec.
-pub(super) fn check(faults: &mut Faults, object: &Value) {
+pub(super) fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let least = int(spec, "minReplicas").unwrap_or(1);
     if least < 0 {
         let detail = "must be greater than or equal to 0";
-        faults.invalid(&SPEC.field("minReplicas"), least, detail);
+        errors.invalid(&SPEC.field("minReplicas"), least, detail);
     }
     let most = int(spec, "maxReplicas").unwrap_or(0);
     if most < 1 {
-        faults.invalid(&SPEC.field("maxReplicas"), most, "must be greater than 0");
+        errors.invalid(&SPEC.field("maxReplicas"), most, "must be greater than 0");
     }
     if most < least {
         let detail = "must be greater than or equal to `minReplicas`";
-        faults.invalid(&SPEC.field("maxReplicas"), most, detail);
+        errors.invalid(&SPEC.field("maxReplicas"), most, detail);
     }
     let target = get(spec, "scaleTargetRef").unwrap_or(&Value::Null);
-    reference(faults, &SPEC.field("scaleTargetRef"), target);
+    reference(errors, &SPEC.field("scaleTargetRef"), target);
     let version = text(target, "apiVersion");
     if !version.contains('/') && target["kind"] != "ReplicationController" {
         let path = SPEC.field("scaleTargetRef");
-        faults.invalid(&path.field("apiVersion"), version, "apiVersion must specify API group");
+        errors.invalid(&path.field("apiVersion"), version, "apiVersion must specify API group");
     }
     let list = SPEC.field("metrics");
     for (index, metric) in items(spec, "metrics") {
-        self::metric(faults, &list.index(index), metric);
+        self::metric(errors, &list.index(index), metric);
     }
     let needs_no_pods = |metric: &Value| matches!(text(metric, "type"), "External" | "Object");
     if least == 0 && !items(spec, "metrics").any(|(_, metric)| needs_no_pods(metric)) {
         let detail = "must specify at least one Object or External metric to support scaling to \
                       zero replicas";
-        faults.forbidden(&list, detail);
+        errors.forbidden(&list, detail);
     }
     if let Some(behavior) = get(spec, "behavior") {
         let path = SPEC.field("behavior");
         for way in ["scaleUp", "scaleDown"] {
             if let Some(rules) = get(behavior, way) {
-                scaling_rules(faults, &path.field(way), rules);
+                scaling_rules(errors, &path.field(way), rules);
             }
         }
     }
 }
 
 /// Validates a status update.
-pub(super) fn check_status(faults: &mut Faults, new: &Value, _old: &Value) {
+pub(super) fn check_status(errors: &mut ErrorList, new: &Value, _old: &Value) {
     let status = crate::registry::rules::status(new);
     let root = Path::root("status");
     for key in ["currentReplicas", "desiredReplicas"] {
-        faults.non_negative(&root.field(key), int(status, key));
+        errors.non_negative(&root.field(key), int(status, key));
     }
 }
 
 /// A segment of a URL's path.
-fn segment(faults: &mut Faults, path: &Path<'_>, value: &str) {
+fn segment(errors: &mut ErrorList, path: &Path<'_>, value: &str) {
     if value.is_empty() {
-        return faults.required(path, "");
+        return errors.required(path, "");
     }
     if matches!(value, "." | "..") {
-        faults.invalid(path, value, format!("may not be '{value}'"));
+        errors.invalid(path, value, format!("may not be '{value}'"));
     }
     for mark in ['/', '%'] {
         if value.contains(mark) {
-            faults.invalid(path, value, format!("may not contain '{mark}'"));
+            errors.invalid(path, value, format!("may not contain '{mark}'"));
         }
     }
 }
 
-fn reference(faults: &mut Faults, path: &Path<'_>, reference: &Value) {
-    segment(faults, &path.field("kind"), text(reference, "kind"));
-    segment(faults, &path.field("name"), text(reference, "name"));
+fn reference(errors: &mut ErrorList, path: &Path<'_>, reference: &Value) {
+    segment(errors, &path.field("kind"), text(reference, "kind"));
+    segment(errors, &path.field("name"), text(reference, "name"));
     let version = text(reference, "apiVersion");
     if version.matches('/').count() > 1 {
         let detail = format!("unexpected GroupVersion string: {version}");
-        faults.invalid(&path.field("apiVersion"), version, detail);
+        errors.invalid(&path.field("apiVersion"), version, detail);
     }
 }
 
-fn metric(faults: &mut Faults, path: &Path<'_>, metric: &Value) {
+fn metric(errors: &mut ErrorList, path: &Path<'_>, metric: &Value) {
     let kind = text(metric, "type");
     if kind.is_empty() {
-        faults.required(&path.field("type"), "must specify a metric source type");
+        errors.required(&path.field("type"), "must specify a metric source type");
     }
     let expected = SOURCES.iter().find(|(name, _)| *name == kind).map(|(_, key)| *key);
     if expected.is_none() {
         let known: Vec<&str> = SOURCES.iter().map(|(name, _)| *name).collect();
-        faults.not_supported(&path.field("type"), kind, &known);
+        errors.not_supported(&path.field("type"), kind, &known);
     }
     for (_, key) in SOURCES {
         let Some(source) = get(metric, key) else { continue };
         if Some(*key) == expected {
-            self::source(faults, &path.field(key), key, source);
+            self::source(errors, &path.field(key), key, source);
         } else {
             let detail = "must populate the given metric source only";
-            faults.forbidden(&path.field(key), detail);
+            errors.forbidden(&path.field(key), detail);
         }
     }
     if let Some(key) = expected
         && get(metric, key).is_none()
     {
         let detail = "must populate information for the given metric source";
-        faults.required(&path.field(key), detail);
+        errors.required(&path.field(key), detail);
     }
 }
 
-fn source(faults: &mut Faults, path: &Path<'_>, key: &str, source: &Value) {
+fn source(errors: &mut ErrorList, path: &Path<'_>, key: &str, source: &Value) {
     let none = Value::Null;
     let target = get(source, "target").unwrap_or(&none);
     match key {
         "resource" | "containerResource" => {
             if text(source, "name").is_empty() {
-                faults.required(&path.field("name"), "must specify a resource name");
+                errors.required(&path.field("name"), "must specify a resource name");
             }
             if key == "containerResource" && text(source, "container").is_empty() {
-                faults.required(&path.field("container"), "must specify a container");
+                errors.required(&path.field("container"), "must specify a container");
             }
         }
         _ => {
             if key == "object" {
                 let described = get(source, "describedObject").unwrap_or(&none);
-                reference(faults, &path.field("describedObject"), described);
+                reference(errors, &path.field("describedObject"), described);
             }
             let metric = get(source, "metric").unwrap_or(&none);
             let metric_path = path.field("metric");
-            segment(faults, &metric_path.field("name"), text(metric, "name"));
+            segment(errors, &metric_path.field("name"), text(metric, "name"));
             if let Some(selector) = get(metric, "selector") {
-                metadata::label_selector(faults, &metric_path.field("selector"), selector);
+                metadata::label_selector(errors, &metric_path.field("selector"), selector);
             }
         }
     }
-    self::target(faults, &path.field("target"), key, target);
+    self::target(errors, &path.field("target"), key, target);
 }
 
-fn target(faults: &mut Faults, path: &Path<'_>, key: &str, target: &Value) {
+fn target(errors: &mut ErrorList, path: &Path<'_>, key: &str, target: &Value) {
     let kind = text(target, "type");
     if kind.is_empty() {
-        faults.required(&path.field("type"), "must specify a metric target type");
+        errors.required(&path.field("type"), "must specify a metric target type");
     }
     if !TARGETS.contains(&kind) {
         let detail = "must be either Utilization, Value, or AverageValue";
-        faults.invalid(&path.field("type"), kind, detail);
+        errors.invalid(&path.field("type"), kind, detail);
     }
     for amount in ["value", "averageValue"] {
         let quantity = get(target, amount).and_then(pod::quantity);
         if quantity.is_some_and(|q| q.is_negative() || q.is_zero()) {
-            faults.invalid(&path.field(amount), target[amount].clone(), "must be positive");
+            errors.invalid(&path.field(amount), target[amount].clone(), "must be positive");
         }
     }
     let utilization = int(target, "averageUtilization");
     if let Some(percent) = utilization.filter(|p| *p < 1) {
-        faults.invalid(&path.field("averageUtilization"), percent, "must be greater than 0");
+        errors.invalid(&path.field("averageUtilization"), percent, "must be greater than 0");
     }
     let average = get(target, "averageValue").is_some();
     match key {
         "resource" | "containerResource" if utilization.is_none() && !average => {
             let detail = "must set either a target raw value or a target utilization";
-            faults.required(&path.field("averageUtilization"), detail);
+            errors.required(&path.field("averageUtilization"), detail);
         }
         "resource" | "containerResource" if utilization.is_some() && average => {
             let detail = "may not set both a target raw value and a target utilization";
-            faults.forbidden(&path.field("averageValue"), detail);
+            errors.forbidden(&path.field("averageValue"), detail);
         }
         "pods" if !average => {
             let detail = "must specify a positive target averageValue";
-            faults.required(&path.field("averageValue"), detail);
+            errors.required(&path.field("averageValue"), detail);
         }
         "external" if get(target, "value").is_some() && average => {
             let detail = "may not set both a target value for metric and a per-pod target";
-            faults.forbidden(&path.field("value"), detail);
+            errors.forbidden(&path.field("value"), detail);
         }
         "object" | "external" if get(target, "value").is_none() && !average => {
             let detail = "must set either a target value for metric or a per-pod target";
-            faults.required(&path.field("averageValue"), detail);
+            errors.required(&path.field("averageValue"), detail);
         }
         _ => {}
     }
 }
 
-fn scaling_rules(faults: &mut Faults, path: &Path<'_>, rules: &Value) {
+fn scaling_rules(errors: &mut ErrorList, path: &Path<'_>, rules: &Value) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
         let path = path.field("stabilizationWindowSeconds");
-        faults.non_negative(&path, Some(window));
+        errors.non_negative(&path, Some(window));
         if window > MAX_WINDOW {
-            faults.invalid(&path, window, format!("must be less than or equal to {MAX_WINDOW}"));
+            errors.invalid(&path, window, format!("must be less than or equal to {MAX_WINDOW}"));
         }
     }
     let select = text(rules, "selectPolicy");
     if !select.is_empty() && !SELECT.contains(&select) {
-        faults.not_supported(&path.field("selectPolicy"), select, SELECT);
+        errors.not_supported(&path.field("selectPolicy"), select, SELECT);
     }
     let list = path.field("policies");
     if len(rules, "policies") == 0 {
-        faults.required(&list, "must specify at least one Policy");
+        errors.required(&list, "must specify at least one Policy");
     }
     for (index, policy) in items(rules, "policies") {
         let path = list.index(index);
         let kind = text(policy, "type");
         if !POLICY_TYPES.contains(&kind) {
-            faults.not_supported(&path.field("type"), kind, POLICY_TYPES);
+            errors.not_supported(&path.field("type"), kind, POLICY_TYPES);
         }
         for key in ["value", "periodSeconds"] {
             let value = int(policy, key).unwrap_or(0);
             if value <= 0 {
-                faults.invalid(&path.field(key), value, "must be greater than zero");
+                errors.invalid(&path.field(key), value, "must be greater than zero");
             }
         }
         let period = int(policy, "periodSeconds").unwrap_or(0);
         if period > MAX_PERIOD {
             let detail = format!("must be less than or equal to {MAX_PERIOD}");
-            faults.invalid(&path.field("periodSeconds"), period, detail);
+            errors.invalid(&path.field("periodSeconds"), period, detail);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Validates the printer columns and the scale subresource of a CRD version.
 
 use super::super::access::{get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use serde_json::Value;
 
 const TYPES: &[&str] = &["integer", "number", "string", "boolean", "date"];
@@ -10,37 +10,37 @@ const FORMATS: &[&str] =
 const NO_DOT: &str = "must be a simple json path starting with .";
 
 /// Validates a version's printer columns.
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value) {
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, version: &Value) {
     let list = path.field("additionalPrinterColumns");
     for (index, column) in items(version, "additionalPrinterColumns") {
         let path = list.index(index);
         if text(column, "name").is_empty() {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         }
         let ty = text(column, "type");
         if ty.is_empty() {
             let detail = format!("must be one of {}", TYPES.join(","));
-            faults.required(&path.field("type"), &detail);
+            errors.required(&path.field("type"), &detail);
         } else if !TYPES.contains(&ty) {
-            faults.invalid(&path.field("type"), ty, format!("must be one of {}", TYPES.join(",")));
+            errors.invalid(&path.field("type"), ty, format!("must be one of {}", TYPES.join(",")));
         }
         let format = text(column, "format");
         if !format.is_empty() && !FORMATS.contains(&format) {
             let detail = format!("must be one of {}", FORMATS.join(","));
-            faults.invalid(&path.field("format"), format, detail);
+            errors.invalid(&path.field("format"), format, detail);
         }
         let json_path = text(column, "jsonPath");
         // As upstream, other invalid paths are accepted and yield no column: the kind is usable without it.
         if json_path.is_empty() {
-            faults.required(&path.field("JSONPath"), "");
+            errors.required(&path.field("JSONPath"), "");
         } else if !json_path.starts_with('.') {
-            faults.invalid(&path.field("JSONPath"), json_path, NO_DOT);
+            errors.invalid(&path.field("JSONPath"), json_path, NO_DOT);
         }
     }
 }
 
 /// Validates a version's scale subresource.
-pub(super) fn check_scale(faults: &mut Faults, path: &Path<'_>, version: &Value) {
+pub(super) fn check_scale(errors: &mut ErrorList, path: &Path<'_>, version: &Value) {
     let Some(scale) = version.get("subresources").and_then(|s| get(s, "scale")) else { return };
     let path = path.field("subresources");
     let path = path.field("scale");
@@ -57,23 +57,23 @@ pub(super) fn check_scale(faults: &mut Faults, path: &Path<'_>, version: &Value)
         let path = path.field(key);
         if place.is_empty() {
             if key != "labelSelectorPath" {
-                faults.required(&path, "");
+                errors.required(&path, "");
             }
             continue;
         }
-        let before = faults.0.len();
-        simple_path(faults, &path, place);
+        let before = errors.0.len();
+        simple_path(errors, &path, place);
         let under = roots.iter().any(|root| place.starts_with(root));
-        if faults.0.len() == before && (!under || place.contains(['[', ']'])) {
-            faults.invalid(&path, place, detail);
+        if errors.0.len() == before && (!under || place.contains(['[', ']'])) {
+            errors.invalid(&path, place, detail);
         }
     }
 }
 
-fn simple_path(faults: &mut Faults, path: &Path<'_>, text: &str) {
+fn simple_path(errors: &mut ErrorList, path: &Path<'_>, text: &str) {
     if !text.starts_with('.') {
-        faults.invalid(path, text, NO_DOT);
+        errors.invalid(path, text, NO_DOT);
     } else if let Err(error) = crate::jsonpath::Template::parse(&format!("{{{text}}}")) {
-        faults.invalid(path, text, format!("is an invalid jsonpath: {error}"));
+        errors.invalid(path, text, format!("is an invalid jsonpath: {error}"));
     }
 }

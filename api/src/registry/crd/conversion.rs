@@ -1,7 +1,7 @@
 //! Validates the `spec.conversion` of a CustomResourceDefinition.
 
 use super::super::access::{get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use super::SPEC;
 use serde_json::Value;
 
@@ -10,16 +10,16 @@ const REVIEWS: &[&str] = &["v1", "v1beta1"];
 
 /// Validates `spec.conversion`. An unchanged conversion is skipped, so that unsupported review versions do not block
 /// other updates.
-pub(super) fn check(faults: &mut Faults, spec: &Value, old: Option<&Value>) {
+pub(super) fn check(errors: &mut ErrorList, spec: &Value, old: Option<&Value>) {
     let path = SPEC.field("conversion");
     let Some(conversion) = get(spec, "conversion") else {
-        return faults.required(&path, "");
+        return errors.required(&path, "");
     };
     if old.and_then(|old| old.get("conversion")) == Some(conversion) {
         return;
     }
     let strategy = text(conversion, "strategy");
-    faults.one_of(&path.field("strategy"), strategy, &["None", "Webhook"]);
+    errors.one_of(&path.field("strategy"), strategy, &["None", "Webhook"]);
     let webhook = get(conversion, "webhook");
     let path = path.field("webhook");
     let client_path = path.field("clientConfig");
@@ -27,13 +27,13 @@ pub(super) fn check(faults: &mut Faults, spec: &Value, old: Option<&Value>) {
     if strategy != "Webhook" {
         if webhook.is_some() {
             let detail = "should not be set when strategy is not set to Webhook";
-            faults.forbidden(&path, detail);
+            errors.forbidden(&path, detail);
         }
         return;
     }
     match webhook.and_then(|w| get(w, "clientConfig")) {
-        None => faults.required(&client_path, "required when strategy is set to Webhook"),
-        Some(config) => client(faults, &client_path, config),
+        None => errors.required(&client_path, "required when strategy is set to Webhook"),
+        Some(config) => client(errors, &client_path, config),
     }
     let versions: Vec<&str> = webhook
         .into_iter()
@@ -41,60 +41,60 @@ pub(super) fn check(faults: &mut Faults, spec: &Value, old: Option<&Value>) {
         .filter_map(|(_, v)| v.as_str())
         .collect();
     if versions.is_empty() {
-        faults.required(&reviews_path, "");
+        errors.required(&reviews_path, "");
     } else if !versions.iter().any(|v| REVIEWS.contains(v)) {
         let list = Value::from(versions);
         let detail = format!("must include at least one of {}", REVIEWS.join(", "));
-        faults.invalid(&reviews_path, list, detail);
+        errors.invalid(&reviews_path, list, detail);
     }
 }
 
-fn client(faults: &mut Faults, path: &Path<'_>, config: &Value) {
+fn client(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
     let (url, service) = (get(config, "url"), get(config, "service"));
     if url.is_some() == service.is_some() {
-        return faults.required(path, "exactly one of url or service is required");
+        return errors.required(path, "exactly one of url or service is required");
     }
     if let Some(url) = url.and_then(Value::as_str) {
-        self::url(faults, &path.field("url"), url);
+        self::url(errors, &path.field("url"), url);
     }
     let Some(service) = service else { return };
     let path = path.field("service");
     if text(service, "name").is_empty() {
-        faults.required(&path.field("name"), "service name is required");
+        errors.required(&path.field("name"), "service name is required");
     }
     if text(service, "namespace").is_empty() {
-        faults.required(&path.field("namespace"), "service namespace is required");
+        errors.required(&path.field("namespace"), "service namespace is required");
     }
     if let Some(port) = service.get("port").and_then(Value::as_i64)
         && !(1..=65535).contains(&port)
     {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
-        faults.invalid(&path.field("port"), port, detail);
+        errors.invalid(&path.field("port"), port, detail);
     }
     let place = text(service, "path");
     if !place.is_empty() && !place.starts_with('/') {
-        faults.invalid(&path.field("path"), place, "must start with a '/'");
+        errors.invalid(&path.field("path"), place, "must start with a '/'");
     }
 }
 
-fn url(faults: &mut Faults, path: &Path<'_>, url: &str) {
+fn url(errors: &mut ErrorList, path: &Path<'_>, url: &str) {
     const FORM: &str = "; desired format: https://host[/path]";
     let Some(rest) = url.strip_prefix("https://") else {
         let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
         let detail = format!("'https' is the only allowed URL scheme{FORM}");
-        return faults.invalid(path, scheme, detail);
+        return errors.invalid(path, scheme, detail);
     };
     let host = rest.split(['/', '?', '#']).next().unwrap_or("");
     if host.is_empty() {
-        faults.invalid(path, "", format!("host must be specified{FORM}"));
+        errors.invalid(path, "", format!("host must be specified{FORM}"));
     }
     if let Some((user, _)) = host.split_once('@') {
-        faults.invalid(path, user, "user information is not permitted in the URL");
+        errors.invalid(path, user, "user information is not permitted in the URL");
     }
     if let Some((_, fragment)) = rest.split_once('#') {
-        faults.invalid(path, fragment, "fragments are not permitted in the URL");
+        errors.invalid(path, fragment, "fragments are not permitted in the URL");
     }
     if let Some((_, query)) = rest.split_once('?') {
-        faults.invalid(path, query, "query parameters are not permitted in the URL");
+        errors.invalid(path, query, "query parameters are not permitted in the URL");
     }
 }

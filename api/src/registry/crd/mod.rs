@@ -14,7 +14,7 @@ pub use names::{Names, accepted, condition, conditions_of, established, set_cond
 
 use super::access::{carry_over, child, default_to, existing, items, name_cell, text};
 use super::builder::define;
-use super::fault::Path;
+use super::field::Path;
 use super::{Kind, Strategy, Target};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
@@ -114,11 +114,11 @@ impl Strategy for Rules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        rules::of_new(object)
+        rules::validate_create(object)
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        rules::of_change(target, new, old)
+        rules::validate_update(target, new, old)
     }
 
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 /// The names in use in one API group.
 #[derive(Debug, Default)]
-pub struct Names(Vec<(String, Sort)>);
+pub struct Names(Vec<(String, NameType)>);
 
 /// Resource names and kind names do not conflict with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sort {
+enum NameType {
     Resource,
     Kind,
 }
@@ -29,26 +29,26 @@ impl Names {
     /// Adds the names of a built-in kind.
     pub fn add_kind(&mut self, kind: &super::Kind) {
         let resources = [&kind.plural, &kind.singular].into_iter().chain(&kind.short_names);
-        self.0.extend(resources.map(|name| (name.clone(), Sort::Resource)));
-        self.0.push((kind.kind.clone(), Sort::Kind));
-        self.0.push((format!("{}List", kind.kind), Sort::Kind));
+        self.0.extend(resources.map(|name| (name.clone(), NameType::Resource)));
+        self.0.push((kind.kind.clone(), NameType::Kind));
+        self.0.push((format!("{}List", kind.kind), NameType::Kind));
     }
 
-    fn has(&self, name: &str, sort: Sort) -> bool {
+    fn has(&self, name: &str, sort: NameType) -> bool {
         self.0.iter().any(|(taken, s)| taken == name && *s == sort)
     }
 }
 
 /// All names in a `names` object, with their types.
-fn all(names: &Value) -> Vec<(&str, Sort)> {
+fn all(names: &Value) -> Vec<(&str, NameType)> {
     let mut list = vec![
-        (text(names, "plural"), Sort::Resource),
-        (text(names, "singular"), Sort::Resource),
-        (text(names, "kind"), Sort::Kind),
-        (text(names, "listKind"), Sort::Kind),
+        (text(names, "plural"), NameType::Resource),
+        (text(names, "singular"), NameType::Resource),
+        (text(names, "kind"), NameType::Kind),
+        (text(names, "listKind"), NameType::Kind),
     ];
     let short = items(names, "shortNames").filter_map(|(_, n)| n.as_str());
-    list.extend(short.map(|name| (name, Sort::Resource)));
+    list.extend(short.map(|name| (name, NameType::Resource)));
     list.retain(|(name, _)| !name.is_empty());
     list
 }
@@ -70,11 +70,11 @@ pub fn accepted(definition: &Value, taken: &Names, now: &str) -> Value {
         conflict = Some((reason, text));
     };
     let fields = [
-        ("plural", "PluralConflict", Sort::Resource),
-        ("singular", "SingularConflict", Sort::Resource),
-        ("shortNames", "ShortNamesConflict", Sort::Resource),
-        ("kind", "KindConflict", Sort::Kind),
-        ("listKind", "ListKindConflict", Sort::Kind),
+        ("plural", "PluralConflict", NameType::Resource),
+        ("singular", "SingularConflict", NameType::Resource),
+        ("shortNames", "ShortNamesConflict", NameType::Resource),
+        ("kind", "KindConflict", NameType::Kind),
+        ("listKind", "ListKindConflict", NameType::Kind),
     ];
     for (field, reason, sort) in fields {
         let wanted: Vec<&str> = match &requested[field] {

@@ -1,7 +1,7 @@
 //! Validates a CustomResourceDefinition: its names, its versions and their contents.
 
 use super::super::access::{equivalent, flag, get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use super::super::{Target, metadata, names as shape};
 use super::names::{APPROVED, established, is_protected};
 use super::{SPEC, columns, conversion, schema_rules, selectable, storage_version};
@@ -13,63 +13,63 @@ const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumer
 const STATUS: Path<'static> = Path::root("status");
 
 /// Validates a new definition.
-pub(super) fn of_new(object: &Value) -> Vec<FieldError> {
+pub(super) fn validate_create(object: &Value) -> Vec<FieldError> {
     let found = metadata::validate(object, shape::dns_subdomain);
-    let mut faults = metadata::with_any_finalizers(found);
-    name(&mut faults, object);
+    let mut errors = metadata::with_any_finalizers(found);
+    name(&mut errors, object);
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    self::spec(&mut faults, object, spec, None);
-    faults.0
+    self::spec(&mut errors, object, spec, None);
+    errors.0
 }
 
 /// Validates an update.
-pub(super) fn of_change(target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut faults = metadata::with_any_finalizers(metadata::validate_update(new, old));
+pub(super) fn validate_update(target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
+    let mut errors = metadata::with_any_finalizers(metadata::validate_update(new, old));
     let spec = new.get("spec").unwrap_or(&Value::Null);
     let before = old.get("spec").unwrap_or(&Value::Null);
     if target != Target::Status {
         if !equivalent(spec, before) {
-            self::spec(&mut faults, new, spec, Some(before));
+            self::spec(&mut errors, new, spec, Some(before));
         }
-        immutable(&mut faults, spec, before, established(old));
+        immutable(&mut errors, spec, before, established(old));
     }
-    stored_versions(&mut faults, new, spec);
+    stored_versions(&mut errors, new, spec);
     let accepted = STATUS.field("acceptedNames");
     if let Some(names) = new.get("status").and_then(|s| get(s, "acceptedNames")) {
-        word_shapes(&mut faults, &accepted, names);
+        name_formats(&mut errors, &accepted, names);
     }
-    faults.0
+    errors.0
 }
 
-fn name(faults: &mut Faults, object: &Value) {
+fn name(errors: &mut ErrorList, object: &Value) {
     let spec = &object["spec"];
     let wanted = format!("{}.{}", text(&spec["names"], "plural"), text(spec, "group"));
     let name = metadata_str(object, "name");
     if name != wanted {
         let metadata = Path::root("metadata");
         let detail = "must be spec.names.plural+\".\"+spec.group";
-        faults.invalid(&metadata.field("name"), name, detail);
+        errors.invalid(&metadata.field("name"), name, detail);
     }
 }
 
-fn spec(faults: &mut Faults, object: &Value, spec: &Value, old: Option<&Value>) {
-    group(faults, object, text(spec, "group"));
+fn spec(errors: &mut ErrorList, object: &Value, spec: &Value, old: Option<&Value>) {
+    group(errors, object, text(spec, "group"));
     let scope = text(spec, "scope");
-    faults.one_of(&SPEC.field("scope"), scope, &["Cluster", "Namespaced"]);
-    versions(faults, spec);
+    errors.one_of(&SPEC.field("scope"), scope, &["Cluster", "Namespaced"]);
+    versions(errors, spec);
     if flag(spec, "preserveUnknownFields") {
         let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        faults.invalid(&SPEC.field("preserveUnknownFields"), true, detail);
+        errors.invalid(&SPEC.field("preserveUnknownFields"), true, detail);
     }
     let names = spec.get("names").unwrap_or(&Value::Null);
     let path = SPEC.field("names");
     for key in ["plural", "singular", "kind", "listKind"] {
         if text(names, key).is_empty() {
-            faults.required(&path.field(key), "");
+            errors.required(&path.field(key), "");
         }
     }
-    word_shapes(faults, &path, names);
-    conversion::check(faults, spec, old);
+    name_formats(errors, &path, names);
+    conversion::check(errors, spec, old);
     let list = SPEC.field("versions");
     for (index, version) in items(spec, "versions") {
         let path = list.index(index);
@@ -81,19 +81,19 @@ fn spec(faults: &mut Faults, object: &Value, spec: &Value, old: Option<&Value>) 
             // The version is unchanged, so stricter validation must not block other updates.
             continue;
         }
-        one_version(faults, &path, version);
+        one_version(errors, &path, version);
     }
 }
 
-fn group(faults: &mut Faults, object: &Value, group: &str) {
+fn group(errors: &mut ErrorList, object: &Value, group: &str) {
     let path = SPEC.field("group");
     let wrong = shape::dns_subdomain(group);
     if group.is_empty() {
-        faults.required(&path, "");
+        errors.required(&path, "");
     } else if !wrong.is_empty() {
-        faults.invalid(&path, group, wrong.join(","));
+        errors.invalid(&path, group, wrong.join(","));
     } else if !group.contains('.') {
-        faults.invalid(&path, group, "should be a domain with at least one dot");
+        errors.invalid(&path, group, "should be a domain with at least one dot");
     }
     if is_protected(group) {
         let note = text(&object["metadata"]["annotations"], APPROVED);
@@ -103,17 +103,17 @@ fn group(faults: &mut Faults, object: &Value, group: &str) {
         if note.is_empty() {
             let detail =
                 format!("protected groups must have approval annotation {APPROVED:?}, {help}");
-            faults.required(&annotations.key(APPROVED), &detail);
+            errors.required(&annotations.key(APPROVED), &detail);
         } else if !note.starts_with("http") && !note.starts_with("unapproved") {
             let detail = format!(
                 "protected groups must have approval annotation {APPROVED:?} with either a URL or a reason starting with \"unapproved\", {help}"
             );
-            faults.invalid(&annotations.key(APPROVED), note, detail);
+            errors.invalid(&annotations.key(APPROVED), note, detail);
         }
     }
 }
 
-fn versions(faults: &mut Faults, spec: &Value) {
+fn versions(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("versions");
     let mut seen: Vec<&str> = Vec::new();
     let mut unique = true;
@@ -126,49 +126,49 @@ fn versions(faults: &mut Faults, spec: &Value) {
         let wrong = dns_1035(name);
         if !wrong.is_empty() {
             let path = list.index(index);
-            faults.invalid(&path.field("name"), name, wrong.join(","));
+            errors.invalid(&path.field("name"), name, wrong.join(","));
         }
     }
     let all = || spec.get("versions").cloned().unwrap_or_default();
     if !unique {
-        faults.invalid(&list, all(), "must contain unique version names");
+        errors.invalid(&list, all(), "must contain unique version names");
     }
     if storage != 1 {
-        faults.invalid(&list, all(), "must have exactly one version marked as storage version");
+        errors.invalid(&list, all(), "must have exactly one version marked as storage version");
     }
 }
 
-fn one_version(faults: &mut Faults, path: &Path<'_>, version: &Value) {
+fn one_version(errors: &mut ErrorList, path: &Path<'_>, version: &Value) {
     const MAX_WARNING: usize = 256;
     let schema_path = path.field("schema");
     let open_path = schema_path.field("openAPIV3Schema");
     let schema = version.get("schema").and_then(|s| get(s, "openAPIV3Schema"));
     match schema {
-        Some(schema) => schema_rules::check(faults, &open_path, schema),
-        None => faults.required(&open_path, "schemas are required"),
+        Some(schema) => schema_rules::check(errors, &open_path, schema),
+        None => errors.required(&open_path, "schemas are required"),
     }
     let warning = text(version, "deprecationWarning");
     let warning_path = path.field("deprecationWarning");
     if !warning.is_empty() {
         if !flag(version, "deprecated") {
-            faults.invalid(&warning_path, warning, "can only be set for deprecated versions");
+            errors.invalid(&warning_path, warning, "can only be set for deprecated versions");
         }
         if warning.len() > MAX_WARNING {
-            faults.too_long(&warning_path, MAX_WARNING);
+            errors.too_long(&warning_path, MAX_WARNING);
         }
         if warning.chars().any(char::is_control) {
             let detail =
                 "must only contain printable UTF-8 characters; non-printable characters found";
-            faults.invalid(&warning_path, warning, detail);
+            errors.invalid(&warning_path, warning, detail);
         }
     }
-    columns::check(faults, path, version);
-    columns::check_scale(faults, path, version);
-    selectable::check(faults, path, version, schema.unwrap_or(&Value::Null));
+    columns::check(errors, path, version);
+    columns::check_scale(errors, path, version);
+    selectable::check(errors, path, version, schema.unwrap_or(&Value::Null));
 }
 
 /// Validates the format of names, in the spec or the status.
-fn word_shapes(faults: &mut Faults, path: &Path<'_>, names: &Value) {
+fn name_formats(errors: &mut ErrorList, path: &Path<'_>, names: &Value) {
     for (key, mixed) in [("plural", false), ("singular", false), ("kind", true), ("listKind", true)]
     {
         let name = text(names, key);
@@ -176,7 +176,7 @@ fn word_shapes(faults: &mut Faults, path: &Path<'_>, names: &Value) {
         let wrong = dns_1035(&lower);
         if !name.is_empty() && !wrong.is_empty() {
             let head = if mixed { "may have mixed case, but should otherwise match: " } else { "" };
-            faults.invalid(&path.field(key), name, format!("{head}{}", wrong.join(",")));
+            errors.invalid(&path.field(key), name, format!("{head}{}", wrong.join(",")));
         }
     }
     for key in ["shortNames", "categories"] {
@@ -185,50 +185,50 @@ fn word_shapes(faults: &mut Faults, path: &Path<'_>, names: &Value) {
             let name = name.as_str().unwrap_or("");
             let wrong = dns_1035(name);
             if !wrong.is_empty() {
-                faults.invalid(&list.index(index), name, wrong.join(","));
+                errors.invalid(&list.index(index), name, wrong.join(","));
             }
         }
     }
     let list_kind = text(names, "listKind");
     if !list_kind.is_empty() && list_kind == text(names, "kind") {
         let detail = "kind and listKind may not be the same";
-        faults.invalid(&path.field("listKind"), list_kind, detail);
+        errors.invalid(&path.field("listKind"), list_kind, detail);
     }
 }
 
-fn immutable(faults: &mut Faults, new: &Value, old: &Value, established: bool) {
+fn immutable(errors: &mut ErrorList, new: &Value, old: &Value, established: bool) {
     let names = SPEC.field("names");
     let name = |spec: &Value, key: &str| spec.get("names").and_then(|n| n.get(key)).cloned();
     if established {
-        faults.immutable(&SPEC.field("scope"), new.get("scope"), old.get("scope"));
+        errors.immutable(&SPEC.field("scope"), new.get("scope"), old.get("scope"));
         let (now, was) = (name(new, "kind"), name(old, "kind"));
-        faults.immutable(&names.field("kind"), now.as_ref(), was.as_ref());
+        errors.immutable(&names.field("kind"), now.as_ref(), was.as_ref());
     }
-    faults.immutable(&SPEC.field("group"), new.get("group"), old.get("group"));
+    errors.immutable(&SPEC.field("group"), new.get("group"), old.get("group"));
     let (now, was) = (name(new, "plural"), name(old, "plural"));
-    faults.immutable(&names.field("plural"), now.as_ref(), was.as_ref());
+    errors.immutable(&names.field("plural"), now.as_ref(), was.as_ref());
 }
 
-fn stored_versions(faults: &mut Faults, object: &Value, spec: &Value) {
+fn stored_versions(errors: &mut ErrorList, object: &Value, spec: &Value) {
     let path = STATUS.field("storedVersions");
     let status = object.get("status").unwrap_or(&Value::Null);
     let stored: Vec<&str> =
         items(status, "storedVersions").filter_map(|(_, v)| v.as_str()).collect();
     let list = || status.get("storedVersions").cloned().unwrap_or_default();
     if stored.is_empty() {
-        faults.invalid(&path, list(), "must have at least one stored version");
+        errors.invalid(&path, list(), "must have at least one stored version");
     }
     for (index, version) in stored.iter().enumerate() {
         if !items(spec, "versions").any(|(_, v)| text(v, "name") == *version) {
             let detail = format!(
                 "missing from spec.versions; {version} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {version} and removes {version} from status.storedVersions"
             );
-            faults.invalid(&path.index(index), *version, detail);
+            errors.invalid(&path.index(index), *version, detail);
         }
     }
     let storage = storage_version(object);
     if !stored.is_empty() && !storage.is_empty() && !stored.contains(&storage) {
-        faults.invalid(&path, list(), format!("must have the storage version {storage}"));
+        errors.invalid(&path, list(), format!("must have the storage version {storage}"));
     }
 }
 

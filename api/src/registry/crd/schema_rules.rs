@@ -1,7 +1,7 @@
 //! Validates the schema of a CRD version: the supported subset of OpenAPI 3, and its defaults.
 
 use super::super::access::{fields, flag, get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use super::structural;
 use crate::cel;
 use crate::error::FieldError;
@@ -12,17 +12,17 @@ use serde_json::Value;
 const MAX_DEPTH: usize = 64;
 
 /// Validates the schema at `path`.
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
-    let before = faults.0.len();
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
+    let before = errors.0.len();
     if too_deep(schema, 0) {
         let detail = format!("must not be nested deeper than {MAX_DEPTH}");
-        return faults.invalid(path, "", detail);
+        return errors.invalid(path, "", detail);
     }
-    one(faults, path, schema);
-    structural::check(faults, path, schema);
-    if faults.0.len() == before {
-        defaults(faults, path, schema);
-        faults.0.extend(cel::rules::check(schema, &path.to_string()));
+    one(errors, path, schema);
+    structural::check(errors, path, schema);
+    if errors.0.len() == before {
+        defaults(errors, path, schema);
+        errors.0.extend(cel::rules::check(schema, &path.to_string()));
     }
 }
 
@@ -37,14 +37,14 @@ fn too_deep(schema: &Value, depth: usize) -> bool {
 }
 
 /// Validates a schema and, recursively, its subschemas.
-fn one(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
-    unsupported(faults, path, schema);
-    extensions(faults, path, schema);
-    lists(faults, path, schema);
+fn one(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
+    unsupported(errors, path, schema);
+    extensions(errors, path, schema);
+    lists(errors, path, schema);
     if flag(schema, "uniqueItems") {
         let detail =
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        faults.forbidden(&path.field("uniqueItems"), detail);
+        errors.forbidden(&path.field("uniqueItems"), detail);
     }
     let additional = get(schema, "additionalProperties");
     let properties =
@@ -52,86 +52,86 @@ fn one(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
     if let Some(additional) = additional {
         if properties.is_some() && *additional != Value::Bool(true) {
             let detail = "additionalProperties and properties are mutual exclusive";
-            faults.forbidden(&path.field("additionalProperties"), detail);
+            errors.forbidden(&path.field("additionalProperties"), detail);
         }
-        one(faults, &path.field("additionalProperties"), additional);
+        one(errors, &path.field("additionalProperties"), additional);
     }
     let list = path.field("properties");
     for (name, inner) in properties.into_iter().flat_map(fields) {
-        one(faults, &list.key(name), inner);
+        one(errors, &list.key(name), inner);
     }
     if let Some(inner) = get(schema, "items") {
-        one(faults, &path.field("items"), inner);
+        one(errors, &path.field("items"), inner);
     }
     if let Some(inner) = get(schema, "not") {
-        one(faults, &path.field("not"), inner);
+        one(errors, &path.field("not"), inner);
     }
     for key in ["allOf", "oneOf", "anyOf"] {
         let list = path.field(key);
         for (index, inner) in items(schema, key) {
-            one(faults, &list.index(index), inner);
+            one(errors, &list.index(index), inner);
         }
     }
 }
 
-fn unsupported(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn unsupported(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     for key in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"]
     {
         let set = get(schema, key).is_some_and(|v| *v != Value::String(String::new()));
         if set {
-            faults.forbidden(&path.field(key), format!("{key} is not supported"));
+            errors.forbidden(&path.field(key), format!("{key} is not supported"));
         }
     }
     if text(schema, "type") == "null" {
         let detail = "type cannot be set to null, use nullable as an alternative";
-        faults.forbidden(&path.field("type"), detail);
+        errors.forbidden(&path.field("type"), detail);
     }
     if schema.get("items").is_some_and(Value::is_array) {
         let detail = "items must be a schema object and not an array";
-        faults.forbidden(&path.field("items"), detail);
+        errors.forbidden(&path.field("items"), detail);
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
         let detail = "must be true or undefined";
         let path = path.field("x-kubernetes-preserve-unknown-fields");
-        faults.invalid(&path, false, detail);
+        errors.invalid(&path, false, detail);
     }
 }
 
-fn extensions(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn extensions(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     let ty = text(schema, "type");
     let known = ["", "object", "array", "string", "integer", "number", "boolean", "null"];
     if !known.contains(&ty) {
-        faults.not_supported(&path.field("type"), ty, &known[1..7]);
+        errors.not_supported(&path.field("type"), ty, &known[1..7]);
     }
     let map_type = text(schema, "x-kubernetes-map-type");
     if !map_type.is_empty() {
         if !matches!(map_type, "atomic" | "granular") {
             let path = path.field("x-kubernetes-map-type");
-            faults.not_supported(&path, map_type, &["atomic", "granular"]);
+            errors.not_supported(&path, map_type, &["atomic", "granular"]);
         }
         let detail = "must be object if x-kubernetes-map-type is specified";
-        wanted_type(faults, &path.field("type"), ty, "object", detail);
+        wanted_type(errors, &path.field("type"), ty, "object", detail);
     }
     let list_type = text(schema, "x-kubernetes-list-type");
     if !list_type.is_empty() {
         if !matches!(list_type, "atomic" | "set" | "map") {
             let path = path.field("x-kubernetes-list-type");
-            faults.not_supported(&path, list_type, &["atomic", "map", "set"]);
+            errors.not_supported(&path, list_type, &["atomic", "map", "set"]);
         }
         let detail = "must be array if x-kubernetes-list-type is specified";
-        wanted_type(faults, &path.field("type"), ty, "array", detail);
+        wanted_type(errors, &path.field("type"), ty, "array", detail);
     }
 }
 
-fn wanted_type(faults: &mut Faults, path: &Path<'_>, ty: &str, wanted: &str, detail: &str) {
+fn wanted_type(errors: &mut ErrorList, path: &Path<'_>, ty: &str, wanted: &str, detail: &str) {
     match ty {
-        "" => faults.required(path, detail),
-        ty if ty != wanted => faults.invalid(path, ty, detail),
+        "" => errors.required(path, detail),
+        ty if ty != wanted => errors.invalid(path, ty, detail),
         _ => {}
     }
 }
 
-fn lists(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn lists(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     let (list_type, has_keys) = (
         text(schema, "x-kubernetes-list-type"),
         items(schema, "x-kubernetes-list-map-keys").next().is_some(),
@@ -143,8 +143,8 @@ fn lists(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
         let path = path.field("x-kubernetes-list-type");
         let detail = "must be map if x-kubernetes-list-map-keys is non-empty";
         match list_type {
-            "" => faults.required(&path, detail),
-            other => faults.invalid(&path, other, detail),
+            "" => errors.required(&path, detail),
+            other => errors.invalid(&path, other, detail),
         }
     }
     match list_type {
@@ -152,27 +152,27 @@ fn lists(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
             let keys_path = path.field("x-kubernetes-list-map-keys");
             if !has_keys {
                 let detail = "must not be empty if x-kubernetes-list-type is map";
-                faults.required(&keys_path, detail);
+                errors.required(&keys_path, detail);
             }
             if item.is_null() {
                 let detail = "must have a schema if x-kubernetes-list-type is map";
-                return faults.required(&items_path, detail);
+                return errors.required(&items_path, detail);
             }
             let detail = "must be object if parent array's x-kubernetes-list-type is map";
-            wanted_type(faults, &items_path.field("type"), text(item, "type"), "object", detail);
+            wanted_type(errors, &items_path.field("type"), text(item, "type"), "object", detail);
             if get(item, "additionalProperties").is_some() {
                 let detail = "must not be set if parent array's x-kubernetes-list-type is map";
-                faults.forbidden(&items_path.field("additionalProperties"), detail);
+                errors.forbidden(&items_path.field("additionalProperties"), detail);
             }
-            map_keys(faults, &keys_path, &items_path, schema, item);
+            map_keys(errors, &keys_path, &items_path, schema, item);
         }
-        "set" => set_items(faults, &items_path, item),
+        "set" => set_items(errors, &items_path, item),
         _ => {}
     }
 }
 
 fn map_keys(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     keys_path: &Path<'_>,
     items_path: &Path<'_>,
     schema: &Value,
@@ -185,79 +185,79 @@ fn map_keys(
     for (index, key) in items(schema, "x-kubernetes-list-map-keys") {
         let key = key.as_str().unwrap_or("");
         if seen.contains(&key) {
-            faults.duplicate(&keys_path.index(index), key);
+            errors.duplicate(&keys_path.index(index), key);
             continue;
         }
         seen.push(key);
         let Some(property) = get(properties, key) else {
             let detail = "entries must all be names of item properties";
-            faults.invalid(&keys_path.index(index), key, detail);
+            errors.invalid(&keys_path.index(index), key, detail);
             continue;
         };
         let path = list.key(key);
         let ty = text(property, "type");
         if matches!(ty, "array" | "object") {
             let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            faults.invalid(&path.field("type"), ty, detail);
+            errors.invalid(&path.field("type"), ty, detail);
         }
         let required = items(item, "required").any(|(_, name)| name == key);
         if !required && get(property, "default").is_none() {
             let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            faults.required(&path.field("default"), detail);
+            errors.required(&path.field("default"), detail);
         }
         if flag(property, "nullable") {
             let detail = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
-            faults.forbidden(&path.field("nullable"), detail);
+            errors.forbidden(&path.field("nullable"), detail);
         }
     }
 }
 
-fn set_items(faults: &mut Faults, path: &Path<'_>, item: &Value) {
+fn set_items(errors: &mut ErrorList, path: &Path<'_>, item: &Value) {
     if flag(item, "nullable") {
         let detail = "cannot be nullable when x-kubernetes-list-type is set";
-        faults.forbidden(&path.field("nullable"), detail);
+        errors.forbidden(&path.field("nullable"), detail);
     }
     match text(item, "type") {
         "array" if !matches!(text(item, "x-kubernetes-list-type"), "" | "atomic") => {
             let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
             let list = text(item, "x-kubernetes-list-type");
-            faults.invalid(&path.field("x-kubernetes-list-type"), list, detail);
+            errors.invalid(&path.field("x-kubernetes-list-type"), list, detail);
         }
         "object" if text(item, "x-kubernetes-map-type") != "atomic" => {
             let detail = "must be atomic as item of a list with x-kubernetes-list-type=set, but is granular by default";
-            faults.required(&path.field("x-kubernetes-map-type"), detail);
+            errors.required(&path.field("x-kubernetes-map-type"), detail);
         }
         _ => {}
     }
 }
 
 /// Defaults must be valid against their own schema.
-fn defaults(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn defaults(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     if let Some(default) = get(schema, "default") {
         let path = path.field("default");
         let node = Node::parse(schema);
         if !unknown(&node, default).is_empty() {
-            faults.invalid(&path, default.clone(), "must not have unknown fields");
+            errors.invalid(&path, default.clone(), "must not have unknown fields");
         }
         let found = node.validate(default, None);
-        faults.0.extend(found.into_iter().map(|fault| below(&path, fault)));
+        errors.0.extend(found.into_iter().map(|error| below(&path, error)));
     }
     let list = path.field("properties");
     for (name, inner) in get(schema, "properties").into_iter().flat_map(fields) {
-        defaults(faults, &list.key(name), inner);
+        defaults(errors, &list.key(name), inner);
     }
     // Upstream does not check defaults under `additionalProperties`.
     if let Some(inner) = get(schema, "items").filter(|v| v.is_object()) {
-        defaults(faults, &path.field("items"), inner);
+        defaults(errors, &path.field("items"), inner);
     }
 }
 
 /// Prefixes the path of an error in a default with the default's path.
-fn below(path: &Path<'_>, mut fault: FieldError) -> FieldError {
-    let place = fault.path_mut();
+fn below(path: &Path<'_>, mut error: FieldError) -> FieldError {
+    let place = error.path_mut();
     *place = match place.as_str() {
         "" | "<nil>" => path.to_string(),
         inner => format!("{path}.{inner}"),
     };
-    fault
+    error
 }

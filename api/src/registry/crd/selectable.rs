@@ -1,16 +1,16 @@
 //! Validates the `selectableFields` of a CRD version.
 
 use super::super::access::{get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use serde_json::Value;
 
 const MAX: usize = 8;
 
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value, schema: &Value) {
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, version: &Value, schema: &Value) {
     let list = path.field("selectableFields");
     let count = items(version, "selectableFields").count();
     if count > MAX {
-        faults.0.push(crate::error::FieldError::TooMany {
+        errors.0.push(crate::error::FieldError::TooMany {
             path: list.to_string(),
             actual: count,
             max: MAX,
@@ -22,15 +22,15 @@ pub(super) fn check(faults: &mut Faults, path: &Path<'_>, version: &Value, schem
         let path = path.field("jsonPath");
         let place = text(entry, "jsonPath");
         if place.is_empty() {
-            faults.required(&path, "");
+            errors.required(&path, "");
             continue;
         }
         if seen.contains(&place) {
-            faults.duplicate(&path, place);
+            errors.duplicate(&path, place);
         }
         seen.push(place);
         if let Err(detail) = scalar_at(schema, place) {
-            faults.invalid(&path, place, detail);
+            errors.invalid(&path, place, detail);
         }
     }
 }

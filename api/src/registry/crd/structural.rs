@@ -2,7 +2,7 @@
 //! every field that those name is also declared outside.
 
 use super::super::access::{fields, flag, get, items, text};
-use super::super::fault::{Faults, Path};
+use super::super::field::{ErrorList, Path};
 use crate::regexp::Pattern;
 use serde_json::{Value, json};
 
@@ -18,59 +18,59 @@ enum Level {
 }
 
 /// Validates a whole schema.
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
-    invariants(faults, path, schema, Level::Root);
-    completeness(faults, path, schema);
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
+    invariants(errors, path, schema, Level::Root);
+    completeness(errors, path, schema);
 }
 
-fn invariants(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
+fn invariants(errors: &mut ErrorList, path: &Path<'_>, schema: &Value, level: Level) {
     let ty = text(schema, "type");
     if ty == "array" && get(schema, "items").is_none() {
-        faults.required(&path.field("items"), "must be specified");
+        errors.required(&path.field("items"), "must be specified");
     }
     if let Some(inner) = get(schema, "items") {
-        invariants(faults, &path.field("items"), inner, Level::Item);
+        invariants(errors, &path.field("items"), inner, Level::Item);
     }
     let properties = get(schema, "properties").unwrap_or(&Value::Null);
     let list = path.field("properties");
     for (name, inner) in fields(properties) {
-        invariants(faults, &list.key(name), inner, Level::Field);
+        invariants(errors, &list.key(name), inner, Level::Field);
     }
     if let Some(inner) = get(schema, "additionalProperties") {
         let path = path.field("additionalProperties");
         if level == Level::Root {
-            faults.forbidden(&path, "must not be used at the root");
+            errors.forbidden(&path, "must not be used at the root");
         }
         if inner.is_object() {
-            invariants(faults, &path, inner, Level::Field);
+            invariants(errors, &path, inner, Level::Field);
         }
     }
-    extensions(faults, path, schema);
-    conditions(faults, path, schema);
-    types(faults, path, schema, level);
-    whole_objects(faults, path, schema, level);
+    extensions(errors, path, schema);
+    conditions(errors, path, schema);
+    types(errors, path, schema, level);
+    whole_objects(errors, path, schema, level);
 }
 
-fn extensions(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn extensions(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     if !flag(schema, INT_OR_STRING) {
         return;
     }
     for key in [PRESERVE, EMBEDDED] {
         if flag(schema, key) {
             let detail = "must be false if x-kubernetes-int-or-string is true";
-            faults.invalid(&path.field(key), true, detail);
+            errors.invalid(&path.field(key), true, detail);
         }
     }
 }
 
-fn types(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
+fn types(errors: &mut ErrorList, path: &Path<'_>, schema: &Value, level: Level) {
     let ty = text(schema, "type");
     let path = path.field("type");
     if flag(schema, EMBEDDED) && ty != "object" {
         let detail = "must be object if x-kubernetes-embedded-resource is true";
         match ty {
-            "" => faults.required(&path, detail),
-            ty => faults.invalid(&path, ty, detail),
+            "" => errors.required(&path, detail),
+            ty => errors.invalid(&path, ty, detail),
         }
     } else if ty.is_empty() && !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE) {
         let detail = match level {
@@ -78,24 +78,24 @@ fn types(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
             Level::Item => "must not be empty for specified array items",
             Level::Field => "must not be empty for specified object fields",
         };
-        faults.required(&path, detail);
+        errors.required(&path, detail);
     }
     if level == Level::Root && !ty.is_empty() && ty != "object" {
-        faults.invalid(&path, ty, "must be object at the root");
+        errors.invalid(&path, ty, "must be object at the root");
     }
 }
 
 /// Checks the root and embedded resources, which have `apiVersion`, `kind` and `metadata`.
-fn whole_objects(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Level) {
+fn whole_objects(errors: &mut ErrorList, path: &Path<'_>, schema: &Value, level: Level) {
     let embedded = flag(schema, EMBEDDED);
     if embedded && get(schema, "additionalProperties").is_some() {
         let detail = "must not be used if x-kubernetes-embedded-resource is set";
-        faults.forbidden(&path.field("additionalProperties"), detail);
+        errors.forbidden(&path.field("additionalProperties"), detail);
     }
     let properties = get(schema, "properties").unwrap_or(&Value::Null);
     if embedded && !flag(schema, PRESERVE) && fields(properties).next().is_none() {
         let detail = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
-        faults.required(&path.field("properties"), detail);
+        errors.required(&path.field("properties"), detail);
     }
     if level != Level::Root && !embedded {
         return;
@@ -106,7 +106,7 @@ fn whole_objects(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Le
         let ty = text(property, "type");
         if ty != wanted {
             let path = list.key(key);
-            faults.invalid(&path.field("type"), ty, format!("must be {wanted}"));
+            errors.invalid(&path.field("type"), ty, format!("must be {wanted}"));
         }
     }
     if let Some(metadata) = get(properties, "metadata").filter(|_| level == Level::Root) {
@@ -119,7 +119,7 @@ fn whole_objects(faults: &mut Faults, path: &Path<'_>, schema: &Value, level: Le
         });
         if odd {
             let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-            faults.forbidden(&list.key("metadata"), detail);
+            errors.forbidden(&list.key("metadata"), detail);
         }
     }
 }
@@ -130,15 +130,15 @@ fn is_either(schema: &Value) -> bool {
     schema.get("anyOf") == Some(&either)
 }
 
-fn conditions(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn conditions(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     let first = items(schema, "allOf").next();
     let first_free = first.is_some_and(|(_, first)| is_either(first));
-    alternatives(faults, path, schema, is_either(schema), first_free);
+    alternatives(errors, path, schema, is_either(schema), first_free);
 }
 
 /// `free`: the schema's `anyOf` may specify types. `first_free`: so may that of its first `allOf`.
 fn alternatives(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     schema: &Value,
     free: bool,
@@ -147,32 +147,32 @@ fn alternatives(
     for key in ["anyOf", "allOf", "oneOf"] {
         let list = path.field(key);
         for (index, inner) in items(schema, key).filter(|_| !(free && key == "anyOf")) {
-            nested(faults, &list.index(index), inner, first_free && key == "allOf" && index == 0);
+            nested(errors, &list.index(index), inner, first_free && key == "allOf" && index == 0);
         }
     }
     if let Some(inner) = get(schema, "not") {
-        nested(faults, &path.field("not"), inner, false);
+        nested(errors, &path.field("not"), inner, false);
     }
     let pattern = text(schema, "pattern");
     if let Err(error) = Pattern::new(pattern) {
         let detail = format!("must be a valid regular expression, but isn't: {error}");
-        faults.invalid(&path.field("pattern"), pattern, detail);
+        errors.invalid(&path.field("pattern"), pattern, detail);
     }
 }
 
 /// A schema inside a junctor may not specify types. `free`: its `anyOf` may.
-fn nested(faults: &mut Faults, path: &Path<'_>, schema: &Value, free: bool) {
-    alternatives(faults, path, schema, free, false);
+fn nested(errors: &mut ErrorList, path: &Path<'_>, schema: &Value, free: bool) {
+    alternatives(errors, path, schema, free, false);
     if let Some(inner) = get(schema, "items") {
-        nested(faults, &path.field("items"), inner, false);
+        nested(errors, &path.field("items"), inner, false);
     }
     let list = path.field("properties");
     for (name, inner) in get(schema, "properties").into_iter().flat_map(fields) {
         let path = list.key(name);
         if name == "metadata" {
-            faults.forbidden(&path, "must not be specified in a nested context");
+            errors.forbidden(&path, "must not be specified in a nested context");
         }
-        nested(faults, &path, inner, false);
+        nested(errors, &path, inner, false);
     }
     for (keys, detail) in [
         (&["type", "title", "description"][..], "must be empty to be structural"),
@@ -195,7 +195,7 @@ fn nested(faults: &mut Faults, path: &Path<'_>, schema: &Value, free: bool) {
         for key in keys {
             let set = get(schema, key).is_some_and(|v| !crate::schema::is_zero(v));
             if set {
-                faults.forbidden(&path.field(key), detail);
+                errors.forbidden(&path.field(key), detail);
             }
         }
     }
@@ -203,46 +203,46 @@ fn nested(faults: &mut Faults, path: &Path<'_>, schema: &Value, free: bool) {
 
 /// Checks that every field and list named in a junctor at the root is also declared outside of junctors. Upstream does
 /// not require that of deeper junctors.
-fn completeness(faults: &mut Faults, path: &Path<'_>, schema: &Value) {
+fn completeness(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
     for key in ["allOf", "anyOf", "oneOf"] {
         let list = path.field(key);
         for (index, inner) in items(schema, key) {
-            declared(faults, &list.index(index), inner, schema);
+            declared(errors, &list.index(index), inner, schema);
         }
     }
     if let Some(inner) = get(schema, "not") {
-        declared(faults, &path.field("not"), inner, schema);
+        declared(errors, &path.field("not"), inner, schema);
     }
 }
 
-fn declared(faults: &mut Faults, path: &Path<'_>, nested: &Value, outer: &Value) {
+fn declared(errors: &mut ErrorList, path: &Path<'_>, nested: &Value, outer: &Value) {
     let list = path.field("properties");
     for (name, inner) in get(nested, "properties").into_iter().flat_map(fields) {
         let known = get(outer, "properties").and_then(|p| get(p, name));
         match known {
-            Some(known) => declared(faults, &list.key(name), inner, known),
-            None => missing(faults, path, &format!("properties[{name}]")),
+            Some(known) => declared(errors, &list.key(name), inner, known),
+            None => missing(errors, path, &format!("properties[{name}]")),
         }
     }
     if let Some(inner) = get(nested, "items") {
         match get(outer, "items") {
-            Some(known) => declared(faults, &path.field("items"), inner, known),
-            None => missing(faults, path, "items"),
+            Some(known) => declared(errors, &path.field("items"), inner, known),
+            None => missing(errors, path, "items"),
         }
     }
     for key in ["allOf", "anyOf", "oneOf"] {
         let list = path.field(key);
         for (index, inner) in items(nested, key) {
-            declared(faults, &list.index(index), inner, outer);
+            declared(errors, &list.index(index), inner, outer);
         }
     }
     if let Some(inner) = get(nested, "not") {
-        declared(faults, &path.field("not"), inner, outer);
+        declared(errors, &path.field("not"), inner, outer);
     }
 }
 
 /// Reports the error where the declaration is missing: on the schema that contains the junctor.
-fn missing(faults: &mut Faults, path: &Path<'_>, what: &str) {
+fn missing(errors: &mut ErrorList, path: &Path<'_>, what: &str) {
     let shown = path.to_string();
     let mut place = String::new();
     for step in shown.split('.') {
@@ -255,5 +255,5 @@ fn missing(faults: &mut Faults, path: &Path<'_>, what: &str) {
         }
     }
     let detail = format!("because it is defined in {shown}.{what}");
-    faults.0.push(crate::error::FieldError::Required { path: format!("{place}.{what}"), detail });
+    errors.0.push(crate::error::FieldError::Required { path: format!("{place}.{what}"), detail });
 }

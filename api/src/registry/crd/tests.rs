@@ -19,7 +19,7 @@ fn definition(version: Value) -> Value {
 }
 
 /// The errors of a definition with these properties. `more` is added to the schema's root.
-fn faults(properties: Value, more: Value) -> Vec<String> {
+fn schema_errors(properties: Value, more: Value) -> Vec<String> {
     let mut schema = json!({"type": "object", "properties": properties});
     schema.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap());
     let version = json!({"name": "v1", "served": true, "storage": true,
@@ -38,7 +38,7 @@ fn ruled(mut schema: Value, text: &str) -> Value {
 }
 
 #[test]
-fn affordable_rules_are_taken() {
+fn rules_within_the_cost_limit_are_accepted() {
     let either = || json!({"x-kubernetes-int-or-string": true});
     let text = |most: u64| json!({"type": "string", "maxLength": most});
     let oars = |text: &str| {
@@ -65,28 +65,32 @@ fn affordable_rules_are_taken() {
             rule("self.berth.split('-', 3).all(part, size(part) < 9)"),
         ),
     ] {
-        assert_eq!(faults(properties, more.clone()), [""; 0], "{more}");
+        assert_eq!(schema_errors(properties, more.clone()), [""; 0], "{more}");
     }
 }
 
 #[test]
-fn costly_rules_are_refused() {
+fn rules_over_the_cost_limit_are_rejected() {
     let text = json!({"type": "string", "maxLength": 43});
-    let found = faults(json!({"from": text, "to": text}), rule("cidr(self.from) != cidr(self.to)"));
+    let found =
+        schema_errors(json!({"from": text, "to": text}), rule("cidr(self.from) != cidr(self.to)"));
     assert!(found[0].contains("estimated rule cost exceeds budget by factor of more than 100x"));
 }
 
 #[test]
-fn a_message_counts_once() {
+fn message_expression_cost_is_counted_once() {
     let named = json!({"x-kubernetes-validations":
         [{"rule": "self != 'x'", "messageExpression": "'no boat is called ' + self"}]});
     let mut name = json!({"type": "string", "maxLength": 40});
     name.as_object_mut().unwrap().extend(named.as_object().cloned().unwrap());
-    assert_eq!(faults(json!({"names": {"type": "array", "items": name}}), json!({})), [""; 0]);
+    assert_eq!(
+        schema_errors(json!({"names": {"type": "array", "items": name}}), json!({})),
+        [""; 0]
+    );
 }
 
 #[test]
-fn numbers_or_texts_may_say_their_type() {
+fn int_or_string_may_specify_types() {
     let either = json!([{"type": "integer"}, {"type": "string"}]);
     for draught in [
         json!({"x-kubernetes-int-or-string": true, "type": "integer"}),
@@ -95,37 +99,37 @@ fn numbers_or_texts_may_say_their_type() {
         json!({"x-kubernetes-int-or-string": true, "allOf": [{"anyOf": either}, {"minimum": 1}]}),
         json!({"type": "string", "anyOf": either}),
     ] {
-        assert_eq!(faults(json!({"draught": draught}), json!({})), [""; 0], "{draught}");
+        assert_eq!(schema_errors(json!({"draught": draught}), json!({})), [""; 0], "{draught}");
     }
     let draught = json!({"type": "string", "oneOf": either});
-    assert_eq!(faults(json!({"draught": draught}), json!({})).len(), 2);
+    assert_eq!(schema_errors(json!({"draught": draught}), json!({})).len(), 2);
 }
 
 #[test]
-fn old_values_are_known_in_whole_maps_and_unknown_in_lists() {
+fn old_self_is_allowed_in_atomic_maps_but_not_in_atomic_lists() {
     let same = || ruled(json!({"type": "string", "maxLength": 9}), "self == oldSelf");
     let owner = json!({"type": "object", "x-kubernetes-map-type": "atomic",
         "properties": {"name": same()}});
-    assert_eq!(faults(json!({"owner": owner}), json!({})), [""; 0]);
+    assert_eq!(schema_errors(json!({"owner": owner}), json!({})), [""; 0]);
     let owners = json!({"type": "array", "x-kubernetes-list-type": "atomic", "maxItems": 9,
         "items": same()});
-    let found = faults(json!({"owners": owners}), json!({}));
+    let found = schema_errors(json!({"owners": owners}), json!({}));
     assert!(found.len() == 1 && found[0].contains("oldSelf cannot be used"), "{found:?}");
 }
 
 #[test]
-fn only_the_root_declares_what_its_conditions_name() {
+fn junctor_fields_must_be_declared_only_at_the_root() {
     let condition =
         json!({"anyOf": [{"required": ["sail"], "properties": {"sail": {"minLength": 1}}}]});
     let mut rig = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     rig.as_object_mut().unwrap().extend(condition.as_object().cloned().unwrap());
-    assert_eq!(faults(json!({"rig": rig}), json!({})), [""; 0]);
-    let found = faults(json!({}), condition);
+    assert_eq!(schema_errors(json!({"rig": rig}), json!({})), [""; 0]);
+    let found = schema_errors(json!({}), condition);
     assert!(found.len() == 1 && found[0].contains("properties[sail]: Required value"), "{found:?}");
 }
 
 #[test]
-fn a_column_whose_path_is_odd_is_no_reason_to_refuse_a_kind() {
+fn unparsable_column_path_is_accepted() {
     let found = |path: &str| {
         let column = json!({"name": "Crew", "type": "string", "jsonPath": path});
         let schema = json!({"openAPIV3Schema": {"type": "object"}});

@@ -109,7 +109,7 @@ impl Shared<'_> {
             computed: false,
             created_by_update: false,
             needs_revision: false,
-            comes_back_deleted: false,
+            returns_deleted_object: false,
             idle: None,
             describe: None,
             deprecation: warning(group, kind, version),

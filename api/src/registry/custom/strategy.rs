@@ -88,10 +88,10 @@ impl Cell {
 }
 
 /// Whether this error prevents the CEL rules from being evaluated.
-fn blocks_rules(fault: &FieldError) -> bool {
+fn blocks_rules(error: &FieldError) -> bool {
     use FieldError::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
     matches!(
-        fault,
+        error,
         NotSupported { .. }
             | Required { .. }
             | TooLong { .. }
@@ -102,11 +102,11 @@ fn blocks_rules(fault: &FieldError) -> bool {
 
 impl Rules {
     /// Validates against the schema and its CEL rules. The rules run only on structurally valid objects.
-    fn content(&self, new: &Value, old: Option<&Value>, faults: &mut Vec<FieldError>) {
-        faults.extend(self.node.validate(new, old));
+    fn content(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+        errors.extend(self.node.validate(new, old));
         let Some(rules) = &self.cel else { return };
-        if faults.iter().any(blocks_rules) {
-            faults.push(FieldError::Invalid {
+        if errors.iter().any(blocks_rules) {
+            errors.push(FieldError::Invalid {
                 path: NOWHERE.into(),
                 value: Value::Null,
                 detail: "some validation rules were not checked because the object was invalid; \
@@ -119,7 +119,7 @@ impl Rules {
         for path in broken.iter_mut().map(FieldError::path_mut).filter(|path| path.is_empty()) {
             *path = NOWHERE.into();
         }
-        faults.extend(broken);
+        errors.extend(broken);
     }
 }
 
@@ -150,16 +150,16 @@ impl Strategy for Rules {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let found = metadata::validate(object, names::dns_subdomain);
-        let mut faults = metadata::with_any_finalizers(found).0;
-        self.content(object, None, &mut faults);
-        faults
+        let mut errors = metadata::with_any_finalizers(found).0;
+        self.content(object, None, &mut errors);
+        errors
     }
 
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let found = metadata::validate_update(new, old);
-        let mut faults = metadata::with_any_finalizers(found).0;
-        self.content(new, Some(old), &mut faults);
-        faults
+        let mut errors = metadata::with_any_finalizers(found).0;
+        self.content(new, Some(old), &mut errors);
+        errors
     }
 
     fn selectable_values(&self, object: &Value) -> Vec<String> {

@@ -15,7 +15,7 @@ fn a_column_that_cannot_be_read_is_left_out() {
 }
 
 #[test]
-fn rules_are_asked_about_what_has_the_right_form() {
+fn cel_rules_run_only_on_structurally_valid_objects() {
     let rule = |rule: &str| json!([{"rule": rule, "message": rule}]);
     let schema = json!({"type": "object", "x-kubernetes-validations": rule("has(self.spec)"),
         "properties": {"spec": {"type": "object", "required": ["count"],
@@ -30,9 +30,9 @@ fn rules_are_asked_about_what_has_the_right_form() {
             "acceptedNames": {"kind": "Block", "plural": "blocks"}, "storedVersions": ["v1"],
             "conditions": [{"type": "Established", "status": "True"}]}});
     let kinds = kinds(&definition, 1);
-    let faults = |object: Value| -> Vec<String> {
+    let errors = |object: Value| -> Vec<String> {
         let found = kinds[0].strategy.validate(&object).into_iter();
-        found.map(|fault| fault.to_string()).collect()
+        found.map(|error| error.to_string()).collect()
     };
     let block = |more: Value| {
         let mut object = json!({"apiVersion": "x.io/v1", "kind": "Block",
@@ -41,19 +41,19 @@ fn rules_are_asked_about_what_has_the_right_form() {
         object
     };
     assert_eq!(
-        faults(block(json!({"spec": {"word": "A", "count": 0}}))),
+        errors(block(json!({"spec": {"word": "A", "count": 0}}))),
         [
             "spec.word: Invalid value: \"A\": spec.word in body should match '^[a-z]*$'",
             "spec: Invalid value: \"object\": self.count > 0",
         ]
     );
     assert_eq!(
-        faults(block(json!({"spec": {}}))),
+        errors(block(json!({"spec": {}}))),
         [
             "spec.count: Required value",
             "<nil>: Invalid value: null: some validation rules were not checked because the object \
              was invalid; correct the existing errors to complete validation",
         ]
     );
-    assert_eq!(faults(block(json!({}))), ["<nil>: Invalid value: \"object\": has(self.spec)"]);
+    assert_eq!(errors(block(json!({}))), ["<nil>: Invalid value: \"object\": has(self.spec)"]);
 }

@@ -3,7 +3,7 @@
 use super::volume::Volumes;
 use super::{resources, restart, security};
 use crate::registry::access::{fields, flag, get, int, items, len, text};
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::names;
 use serde_json::Value;
 use std::collections::HashSet;
@@ -57,30 +57,30 @@ pub(super) struct Context<'a> {
 
 /// The pod's main containers.
 pub(super) fn main_containers(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     context: &Context<'_>,
     path: &Path<'_>,
     spec: &Value,
 ) {
     if len(spec, "containers") == 0 {
-        return faults.required(path, "");
+        return errors.required(path, "");
     }
     let mut names = HashSet::new();
     for (index, container) in items(spec, "containers") {
         let path = path.index(index);
-        common(faults, context, &path, container, true);
+        common(errors, context, &path, container, true);
         let name = text(container, "name");
         if !name.is_empty() && !names.insert(name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
-        handlers(faults, context, &path, container);
+        handlers(errors, context, &path, container);
     }
-    host_port_conflicts(faults, path, items(spec, "containers"));
+    host_port_conflicts(errors, path, items(spec, "containers"));
 }
 
 /// Validates init containers, including sidecars (`restartPolicy: Always`).
 pub(super) fn init_containers(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     context: &Context<'_>,
     list: &Path<'_>,
     spec: &Value,
@@ -89,33 +89,33 @@ pub(super) fn init_containers(
         items(spec, "containers").map(|(_, c)| text(c, "name")).collect();
     for (index, container) in items(spec, "initContainers") {
         let path = list.index(index);
-        common(faults, context, &path, container, true);
+        common(errors, context, &path, container, true);
         let name = text(container, "name");
         if !name.is_empty() && !names.insert(name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         // Init containers run one at a time, so they may reuse each other's host ports.
-        host_port_conflicts(faults, list, std::iter::once((index, container)));
+        host_port_conflicts(errors, list, std::iter::once((index, container)));
         if text(container, "restartPolicy") == "Always" {
-            handlers(faults, context, &path, container);
+            handlers(errors, context, &path, container);
         } else {
-            init_only(faults, &path, container);
+            init_only(errors, &path, container);
         }
     }
 }
 
-fn init_only(faults: &mut Faults, path: &Path<'_>, container: &Value) {
+fn init_only(errors: &mut ErrorList, path: &Path<'_>, container: &Value) {
     for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
         if get(container, key).is_some() {
             let detail = "may not be set for init containers without restartPolicy=Always";
-            faults.forbidden(&path.field(key), detail);
+            errors.forbidden(&path.field(key), detail);
         }
     }
 }
 
 /// Validates ephemeral containers.
 pub(super) fn ephemeral_containers(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     context: &Context<'_>,
     path: &Path<'_>,
     spec: &Value,
@@ -126,20 +126,20 @@ pub(super) fn ephemeral_containers(
         .collect();
     for (index, container) in items(spec, "ephemeralContainers") {
         let path = path.index(index);
-        common(faults, context, &path, container, false);
+        common(errors, context, &path, container, false);
         let name = text(container, "name");
         if !name.is_empty() && !names.insert(name) {
-            faults.duplicate(&path.field("name"), name);
+            errors.duplicate(&path.field("name"), name);
         }
         let target = text(container, "targetContainerName");
         let known = || items(spec, "containers").chain(items(spec, "initContainers"));
         if !target.is_empty() && !known().any(|(_, c)| text(c, "name") == target) {
-            faults.not_found(&path.field("targetContainerName"), target);
+            errors.not_found(&path.field("targetContainerName"), target);
         }
         for key in NOT_EPHEMERAL {
             if get(container, key).is_some() {
                 let detail = "cannot be set for an Ephemeral Container";
-                faults.forbidden(&path.field(key), detail);
+                errors.forbidden(&path.field(key), detail);
             }
         }
         let list = path.field("volumeMounts");
@@ -148,19 +148,19 @@ pub(super) fn ephemeral_containers(
             for key in ["subPath", "subPathExpr"] {
                 if !text(mount, key).is_empty() {
                     let detail = "cannot be set for an Ephemeral Container";
-                    faults.forbidden(&path.field(key), detail);
+                    errors.forbidden(&path.field(key), detail);
                 }
             }
         }
         if get(container, "resources").is_some_and(|r| len(r, "limits") + len(r, "requests") > 0) {
             let detail = "cannot be set for an Ephemeral Container";
-            faults.forbidden(&path.field("resources"), detail);
+            errors.forbidden(&path.field("resources"), detail);
         }
     }
 }
 
 fn common(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     context: &Context<'_>,
     path: &Path<'_>,
     container: &Value,
@@ -168,46 +168,46 @@ fn common(
 ) {
     let name = text(container, "name");
     if name.is_empty() {
-        faults.required(&path.field("name"), "");
+        errors.required(&path.field("name"), "");
     } else {
-        faults.each(&path.field("name"), name, names::dns_label(name));
+        errors.each(&path.field("name"), name, names::dns_label(name));
     }
-    image(faults, context, &path.field("image"), text(container, "image"));
+    image(errors, context, &path.field("image"), text(container, "image"));
     let policy = text(container, "terminationMessagePolicy");
     if policy != "File" && policy != "FallbackToLogsOnError" {
         let path = path.field("terminationMessagePolicy");
         let supported = &["FallbackToLogsOnError", "File"];
-        faults.one_of(&path, policy, supported);
+        errors.one_of(&path, policy, supported);
     }
     if with_ports {
-        ports(faults, context, &path.field("ports"), container);
+        ports(errors, context, &path.field("ports"), container);
     }
-    env(faults, context, &path.field("env"), container);
-    env_from(faults, &path.field("envFrom"), container);
-    mounts(faults, context, path, container);
-    faults.one_of(
+    env(errors, context, &path.field("env"), container);
+    env_from(errors, &path.field("envFrom"), container);
+    mounts(errors, context, path, container);
+    errors.one_of(
         &path.field("imagePullPolicy"),
         text(container, "imagePullPolicy"),
         PULL_POLICIES,
     );
     if let Some(resources) = get(container, "resources") {
-        resources::resources(faults, &path.field("resources"), resources);
+        resources::resources(errors, &path.field("resources"), resources);
     }
     if let Some(security) = get(container, "securityContext") {
-        security::container(faults, &path.field("securityContext"), security, context.spec);
+        security::container(errors, &path.field("securityContext"), security, context.spec);
     }
-    restart::check(faults, path, container, context.spec);
+    restart::check(errors, path, container, context.spec);
 }
 
-fn image(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, image: &str) {
+fn image(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, image: &str) {
     if image.is_empty() {
-        faults.required(path, "");
+        errors.required(path, "");
     } else if context.is_pod && image.trim() != image {
-        faults.invalid(path, image, "must not have leading or trailing whitespace");
+        errors.invalid(path, image, "must not have leading or trailing whitespace");
     }
 }
 
-fn ports(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
+fn ports(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     let mut names = HashSet::new();
     for (index, port) in items(container, "ports") {
         let path = path.index(index);
@@ -215,34 +215,34 @@ fn ports(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container:
         if !name.is_empty() {
             let wrong = names::port_name(name);
             if wrong.is_empty() && !names.insert(name) {
-                faults.duplicate(&path.field("name"), name);
+                errors.duplicate(&path.field("name"), name);
             }
-            faults.each(&path.field("name"), name, wrong);
+            errors.each(&path.field("name"), name, wrong);
         }
         let number = int(port, "containerPort").unwrap_or(0);
         if number == 0 {
-            faults.required(&path.field("containerPort"), "");
+            errors.required(&path.field("containerPort"), "");
         } else {
-            faults.within(&path.field("containerPort"), number, 1, 65535);
+            errors.within(&path.field("containerPort"), number, 1, 65535);
         }
         let host = int(port, "hostPort").unwrap_or(0);
         if host != 0 {
-            faults.within(&path.field("hostPort"), host, 1, 65535);
+            errors.within(&path.field("hostPort"), host, 1, 65535);
         }
         if flag(context.spec, "hostNetwork") && host != number && (context.is_pod || host != 0) {
             let detail = "must match `containerPort` when `hostNetwork` is true";
-            faults.invalid(&path.field("hostPort"), host, detail);
+            errors.invalid(&path.field("hostPort"), host, detail);
         }
-        faults.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
+        errors.one_of(&path.field("protocol"), text(port, "protocol"), PROTOCOLS);
         let ip = text(port, "hostIP");
         if !ip.is_empty() {
-            faults.each(&path.field("hostIP"), ip, names::ip(ip));
+            errors.each(&path.field("hostIP"), ip, names::ip(ip));
         }
     }
 }
 
 fn host_port_conflicts<'a>(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     containers: impl Iterator<Item = (usize, &'a Value)>,
 ) {
@@ -258,7 +258,7 @@ fn host_port_conflicts<'a>(
                 let path = path.index(c);
                 let path = path.field("ports");
                 let path = path.index(p);
-                faults.duplicate(&path.field("hostPort"), key);
+                errors.duplicate(&path.field("hostPort"), key);
             } else {
                 taken.insert(key);
             }
@@ -266,70 +266,70 @@ fn host_port_conflicts<'a>(
     }
 }
 
-fn env(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
+fn env(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     for (index, variable) in items(container, "env") {
         let path = path.index(index);
         let name = text(variable, "name");
         if name.is_empty() {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         } else {
-            faults.each(&path.field("name"), name, names::env_name(name));
+            errors.each(&path.field("name"), name, names::env_name(name));
         }
         if let Some(source) = get(variable, "valueFrom") {
             let path = path.field("valueFrom");
-            value_from(faults, &path, source, text(variable, "value"));
+            value_from(errors, &path, source, text(variable, "value"));
             if let Some(file) = get(source, "fileKeyRef") {
-                file_key_ref(faults, context, &path.field("fileKeyRef"), file);
+                file_key_ref(errors, context, &path.field("fileKeyRef"), file);
             }
         }
     }
 }
 
-fn value_from(faults: &mut Faults, path: &Path<'_>, source: &Value, value: &str) {
+fn value_from(errors: &mut ErrorList, path: &Path<'_>, source: &Value, value: &str) {
     let mut sources = 0;
     for (kind, detail) in fields(source).filter(|(_, v)| !v.is_null()) {
         sources += 1;
         let path = path.field(kind);
         match kind.as_str() {
-            "fieldRef" => field_ref(faults, &path, detail, ENV_FIELDS),
-            "resourceFieldRef" => resource_ref(faults, &path, detail, false),
-            "configMapKeyRef" | "secretKeyRef" => key_ref(faults, &path, detail),
+            "fieldRef" => field_ref(errors, &path, detail, ENV_FIELDS),
+            "resourceFieldRef" => resource_ref(errors, &path, detail, false),
+            "configMapKeyRef" | "secretKeyRef" => key_ref(errors, &path, detail),
             _ => {}
         }
     }
     if sources == 0 {
         let detail = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`";
-        faults.invalid(path, "", detail);
+        errors.invalid(path, "", detail);
     } else if !value.is_empty() {
-        faults.invalid(path, "", "may not be specified when `value` is not empty");
+        errors.invalid(path, "", "may not be specified when `value` is not empty");
     } else if sources > 1 {
-        faults.invalid(path, "", ONE_SOURCE);
+        errors.invalid(path, "", ONE_SOURCE);
     }
 }
 
 /// Validates a `fieldRef`, including `metadata.labels['x']` and `metadata.annotations['x']`.
-pub(super) fn field_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, known: &[&str]) {
+pub(super) fn field_ref(errors: &mut ErrorList, path: &Path<'_>, field: &Value, known: &[&str]) {
     let name = text(field, "fieldPath");
     if text(field, "apiVersion").is_empty() {
-        return faults.required(&path.field("apiVersion"), "");
+        return errors.required(&path.field("apiVersion"), "");
     }
     if name.is_empty() {
-        return faults.required(&path.field("fieldPath"), "");
+        return errors.required(&path.field("fieldPath"), "");
     }
     let subscripted = name.strip_suffix("']").and_then(|n| n.split_once("['"));
     match subscripted {
         Some(("metadata.annotations", key)) => {
-            faults.each(path, key, names::label_key(&key.to_lowercase()));
+            errors.each(path, key, names::label_key(&key.to_lowercase()));
         }
-        Some(("metadata.labels", key)) => faults.each(path, key, names::label_key(key)),
-        Some((other, _)) => faults.invalid(path, other, "does not support subscript"),
+        Some(("metadata.labels", key)) => errors.each(path, key, names::label_key(key)),
+        Some((other, _)) => errors.invalid(path, other, "does not support subscript"),
         None if known.contains(&name) => {}
         None if KNOWN_LABELS.contains(&name) => {
-            faults.not_supported(&path.field("fieldPath"), name, known);
+            errors.not_supported(&path.field("fieldPath"), name, known);
         }
         None => {
             let detail = format!("error converting fieldPath: field label not supported: {name}");
-            faults.invalid(&path.field("fieldPath"), name, detail);
+            errors.invalid(&path.field("fieldPath"), name, detail);
         }
     }
 }
@@ -354,14 +354,19 @@ const KNOWN_LABELS: &[&str] = &[
 ];
 
 /// Validates a `resourceFieldRef`.
-pub(super) fn resource_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, in_volume: bool) {
+pub(super) fn resource_ref(
+    errors: &mut ErrorList,
+    path: &Path<'_>,
+    field: &Value,
+    in_volume: bool,
+) {
     let resource = text(field, "resource");
     if in_volume && text(field, "containerName").is_empty() {
-        faults.required(&path.field("containerName"), "");
+        errors.required(&path.field("containerName"), "");
     } else if resource.is_empty() {
-        faults.required(&path.field("resource"), "");
+        errors.required(&path.field("resource"), "");
     } else if !RESOURCE_FIELDS.contains(&resource) && !resource.contains(".hugepages-") {
-        faults.not_supported(&path.field("resource"), resource, RESOURCE_FIELDS);
+        errors.not_supported(&path.field("resource"), resource, RESOURCE_FIELDS);
     }
     let divisor = text(field, "divisor");
     let (valid, detail): (&[&str], _) = match resource.ends_with(".cpu") {
@@ -372,77 +377,77 @@ pub(super) fn resource_ref(faults: &mut Faults, path: &Path<'_>, field: &Value, 
         ),
     };
     if !matches!(divisor, "" | "0" | "1") && !valid.contains(&divisor) {
-        faults.invalid(&path.field("divisor"), divisor, detail);
+        errors.invalid(&path.field("divisor"), divisor, detail);
     }
 }
 
-fn key_ref(faults: &mut Faults, path: &Path<'_>, reference: &Value) {
+fn key_ref(errors: &mut ErrorList, path: &Path<'_>, reference: &Value) {
     let (name, key) = (text(reference, "name"), text(reference, "key"));
-    faults.each(&path.field("name"), name, names::dns_subdomain(name));
+    errors.each(&path.field("name"), name, names::dns_subdomain(name));
     if key.is_empty() {
-        faults.required(&path.field("key"), "");
+        errors.required(&path.field("key"), "");
     } else {
-        faults.each(&path.field("key"), key, names::config_key(key));
+        errors.each(&path.field("key"), key, names::config_key(key));
     }
 }
 
-fn file_key_ref(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, file: &Value) {
-    faults.required_name(path, file, "key", names::env_name);
-    faults.required_fields(path, file, &["path"]);
-    super::volume::no_way_up(faults, &path.field("path"), text(file, "path"));
+fn file_key_ref(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, file: &Value) {
+    errors.required_name(path, file, "key", names::env_name);
+    errors.required_fields(path, file, &["path"]);
+    super::volume::no_backsteps(errors, &path.field("path"), text(file, "path"));
     let (path, name) = (path.field("volumeName"), text(file, "volumeName"));
     match context.volumes.get(name) {
-        None => faults.not_found(&path, name),
+        None => errors.not_found(&path, name),
         Some(volume) if get(volume, "emptyDir").is_none() => {
-            faults.invalid(&path, name, "referenced volume must be of type emptyDir");
+            errors.invalid(&path, name, "referenced volume must be of type emptyDir");
         }
         Some(_) => {}
     }
 }
 
-fn env_from(faults: &mut Faults, list: &Path<'_>, container: &Value) {
+fn env_from(errors: &mut ErrorList, list: &Path<'_>, container: &Value) {
     for (index, source) in items(container, "envFrom") {
         let path = list.index(index);
         let prefix = text(source, "prefix");
-        faults.each(&path.field("prefix"), prefix, names::env_name(prefix));
+        errors.each(&path.field("prefix"), prefix, names::env_name(prefix));
         let mut sources = 0;
         for key in ["configMapRef", "secretRef"] {
             let Some(reference) = get(source, key) else { continue };
             sources += 1;
             let (path, name) = (path.field(key), text(reference, "name"));
             if name.is_empty() {
-                faults.required(&path.field("name"), "");
+                errors.required(&path.field("name"), "");
             } else {
-                faults.each(&path.field("name"), name, names::dns_subdomain(name));
+                errors.each(&path.field("name"), name, names::dns_subdomain(name));
             }
         }
         match sources {
-            0 => faults.invalid(list, "", "must specify one of: `configMapRef` or `secretRef`"),
+            0 => errors.invalid(list, "", "must specify one of: `configMapRef` or `secretRef`"),
             1 => {}
-            _ => faults.invalid(list, "", ONE_SOURCE),
+            _ => errors.invalid(list, "", ONE_SOURCE),
         }
     }
 }
 
-fn mounts(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
+fn mounts(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     let list = path.field("volumeMounts");
     let mut taken = HashSet::new();
     for (index, mount) in items(container, "volumeMounts") {
         let path = list.index(index);
         let (name, at) = (text(mount, "name"), text(mount, "mountPath"));
         if name.is_empty() {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         } else if !context.volumes.contains_key(name) {
-            faults.not_found(&path.field("name"), name);
+            errors.not_found(&path.field("name"), name);
         }
         if at.is_empty() {
-            faults.required(&path.field("mountPath"), "");
+            errors.required(&path.field("mountPath"), "");
         } else if !taken.insert(at) {
-            faults.invalid(&path.field("mountPath"), at, "must be unique");
+            errors.invalid(&path.field("mountPath"), at, "must be unique");
         }
         let (sub, expression) = (text(mount, "subPath"), text(mount, "subPathExpr"));
         if !sub.is_empty() && !expression.is_empty() {
-            faults.invalid(
+            errors.invalid(
                 &path.field("subPathExpr"),
                 expression,
                 "subPathExpr and subPath are mutually exclusive",
@@ -450,10 +455,10 @@ fn mounts(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container
         }
         for (key, value) in [("subPath", sub), ("subPathExpr", expression)] {
             // Upstream names the list, not the item.
-            super::volume::local_path(faults, &list.field(key), value);
+            super::volume::local_path(errors, &list.field(key), value);
         }
-        propagation(faults, &path.field("mountPropagation"), mount, container);
-        recursive_read_only(faults, &path, mount);
+        propagation(errors, &path.field("mountPropagation"), mount, container);
+        recursive_read_only(errors, &path, mount);
     }
     let list = path.field("volumeDevices");
     let mut used: HashSet<&str> =
@@ -463,43 +468,43 @@ fn mounts(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container
         let (name, at) = (text(device, "name"), text(device, "devicePath"));
         let is_claim = |v| get(v, "persistentVolumeClaim").or(get(v, "ephemeral")).is_some();
         match context.volumes.get(name) {
-            _ if name.is_empty() => faults.required(&path.field("name"), ""),
-            None => faults.not_found(&path.field("name"), name),
+            _ if name.is_empty() => errors.required(&path.field("name"), ""),
+            None => errors.not_found(&path.field("name"), name),
             Some(volume) if !is_claim(volume) => {
                 let detail = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
-                faults.invalid(&path.field("name"), name, detail);
+                errors.invalid(&path.field("name"), name, detail);
             }
             Some(_) if !used.insert(name) => {
-                faults.invalid(&path.field("name"), name, "must not already exist in volumeMounts");
+                errors.invalid(&path.field("name"), name, "must not already exist in volumeMounts");
             }
             Some(_) => {}
         }
         if context.spec["hostUsers"] == false {
-            faults.forbidden(&list, "when `hostUsers` is false");
+            errors.forbidden(&list, "when `hostUsers` is false");
         }
         if at.is_empty() {
-            faults.required(&path.field("devicePath"), "");
+            errors.required(&path.field("devicePath"), "");
         } else if !taken.insert(at) {
-            faults.invalid(&path.field("devicePath"), at, "must not already exist in volumeMounts");
+            errors.invalid(&path.field("devicePath"), at, "must not already exist in volumeMounts");
         }
     }
 }
 
-fn recursive_read_only(faults: &mut Faults, path: &Path<'_>, mount: &Value) {
+fn recursive_read_only(errors: &mut ErrorList, path: &Path<'_>, mount: &Value) {
     const KEY: &str = "recursiveReadOnly";
-    faults.optional_enum(path, mount, KEY, &["Disabled", "Enabled", "IfPossible"]);
+    errors.optional_enum(path, mount, KEY, &["Disabled", "Enabled", "IfPossible"]);
     if matches!(text(mount, KEY), "Enabled" | "IfPossible") {
         if !flag(mount, "readOnly") {
-            faults.forbidden(&path.field(KEY), "may only be specified when readOnly is true");
+            errors.forbidden(&path.field(KEY), "may only be specified when readOnly is true");
         }
         if !matches!(text(mount, "mountPropagation"), "" | "None") {
             let detail = "may only be specified when mountPropagation is None or not specified";
-            faults.forbidden(&path.field(KEY), detail);
+            errors.forbidden(&path.field(KEY), detail);
         }
     }
 }
 
-fn propagation(faults: &mut Faults, path: &Path<'_>, mount: &Value, container: &Value) {
+fn propagation(errors: &mut ErrorList, path: &Path<'_>, mount: &Value, container: &Value) {
     let value = text(mount, "mountPropagation");
     match value {
         "" | "None" | "HostToContainer" => {}
@@ -509,21 +514,21 @@ fn propagation(faults: &mut Faults, path: &Path<'_>, mount: &Value, container: &
             if !privileged {
                 let detail =
                     "Bidirectional mount propagation is available only to privileged containers";
-                faults.forbidden(path, detail);
+                errors.forbidden(path, detail);
             }
         }
         other => {
-            faults.not_supported(path, other, &["Bidirectional", "HostToContainer", "None"]);
+            errors.not_supported(path, other, &["Bidirectional", "HostToContainer", "None"]);
         }
     }
 }
 
-fn handlers(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, container: &Value) {
+fn handlers(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, container: &Value) {
     if let Some(lifecycle) = get(container, "lifecycle") {
         let path = path.field("lifecycle");
         for hook in ["postStart", "preStop"] {
             if let Some(one) = get(lifecycle, hook) {
-                handler(faults, &path.field(hook), one, &["exec", "httpGet", "tcpSocket", "sleep"]);
+                handler(errors, &path.field(hook), one, &["exec", "httpGet", "tcpSocket", "sleep"]);
                 let grace = int(context.spec, "terminationGracePeriodSeconds").unwrap_or(i64::MAX);
                 if let Some(seconds) =
                     int(&one["sleep"], "seconds").filter(|s| !(0..=grace).contains(s))
@@ -531,20 +536,20 @@ fn handlers(faults: &mut Faults, context: &Context<'_>, path: &Path<'_>, contain
                     let detail = format!(
                         "must be non-negative and less than terminationGracePeriodSeconds ({grace})"
                     );
-                    faults.invalid(&path.field(hook).field("sleep"), seconds, detail);
+                    errors.invalid(&path.field(hook).field("sleep"), seconds, detail);
                 }
             }
         }
     }
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(one) = get(container, kind) {
-            probe(faults, &path.field(kind), one, kind);
+            probe(errors, &path.field(kind), one, kind);
         }
     }
 }
 
-fn probe(faults: &mut Faults, path: &Path<'_>, probe: &Value, kind: &str) {
-    handler(faults, path, probe, &["exec", "httpGet", "tcpSocket", "grpc"]);
+fn probe(errors: &mut ErrorList, path: &Path<'_>, probe: &Value, kind: &str) {
+    handler(errors, path, probe, &["exec", "httpGet", "tcpSocket", "grpc"]);
     for key in [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -552,75 +557,75 @@ fn probe(faults: &mut Faults, path: &Path<'_>, probe: &Value, kind: &str) {
         "successThreshold",
         "failureThreshold",
     ] {
-        faults.non_negative(&path.field(key), int(probe, key));
+        errors.non_negative(&path.field(key), int(probe, key));
     }
     match (int(probe, "terminationGracePeriodSeconds"), kind) {
         (Some(seconds), "readinessProbe") => {
             let detail = "must not be set for readinessProbes";
-            faults.invalid(&path.field("terminationGracePeriodSeconds"), seconds, detail);
+            errors.invalid(&path.field("terminationGracePeriodSeconds"), seconds, detail);
         }
         (Some(seconds), _) if seconds <= 0 => {
             let path = path.field("terminationGracePeriodSeconds");
-            faults.invalid(&path, seconds, "must be greater than 0");
+            errors.invalid(&path, seconds, "must be greater than 0");
         }
         _ => {}
     }
     let successes = int(probe, "successThreshold").unwrap_or(1);
     if kind != "readinessProbe" && successes != 1 {
-        faults.invalid(&path.field("successThreshold"), successes, "must be 1");
+        errors.invalid(&path.field("successThreshold"), successes, "must be 1");
     }
 }
 
-fn handler(faults: &mut Faults, path: &Path<'_>, handler: &Value, kinds: &[&str]) {
+fn handler(errors: &mut ErrorList, path: &Path<'_>, handler: &Value, kinds: &[&str]) {
     let mut seen = 0;
     for kind in kinds {
         let Some(action) = get(handler, kind) else { continue };
         let path = path.field(kind);
         seen += 1;
         if seen > 1 {
-            faults.forbidden(&path, ONE_HANDLER);
+            errors.forbidden(&path, ONE_HANDLER);
             continue;
         }
         match *kind {
-            "exec" if len(action, "command") == 0 => faults.required(&path.field("command"), ""),
-            "httpGet" => http_get(faults, &path, action),
-            "tcpSocket" => port(faults, &path.field("port"), get(action, "port")),
+            "exec" if len(action, "command") == 0 => errors.required(&path.field("command"), ""),
+            "httpGet" => http_get(errors, &path, action),
+            "tcpSocket" => port(errors, &path.field("port"), get(action, "port")),
             "grpc" => {
-                faults.within(&path.field("port"), int(action, "port").unwrap_or(0), 1, 65535);
+                errors.within(&path.field("port"), int(action, "port").unwrap_or(0), 1, 65535);
             }
             _ => {}
         }
     }
     if seen == 0 {
-        faults.required(path, "must specify a handler type");
+        errors.required(path, "must specify a handler type");
     }
 }
 
-fn http_get(faults: &mut Faults, path: &Path<'_>, action: &Value) {
+fn http_get(errors: &mut ErrorList, path: &Path<'_>, action: &Value) {
     if text(action, "path").is_empty() {
-        faults.required(&path.field("path"), "");
+        errors.required(&path.field("path"), "");
     }
-    port(faults, &path.field("port"), get(action, "port"));
+    port(errors, &path.field("port"), get(action, "port"));
     let scheme = text(action, "scheme");
     if scheme != "HTTP" && scheme != "HTTPS" {
-        faults.not_supported(&path.field("scheme"), scheme, &["HTTP", "HTTPS"]);
+        errors.not_supported(&path.field("scheme"), scheme, &["HTTP", "HTTPS"]);
     }
     for (_, header) in items(action, "httpHeaders") {
         let name = text(header, "name");
-        faults.each(&path.field("httpHeaders"), name, names::http_header(name));
+        errors.each(&path.field("httpHeaders"), name, names::http_header(name));
     }
 }
 
 /// A port by number or by name.
-pub(in crate::registry) fn port(faults: &mut Faults, path: &Path<'_>, port: Option<&Value>) {
+pub(in crate::registry) fn port(errors: &mut ErrorList, path: &Path<'_>, port: Option<&Value>) {
     match port {
-        Some(Value::String(name)) => faults.each(path, name, names::port_name(name)),
+        Some(Value::String(name)) => errors.each(path, name, names::port_name(name)),
         Some(number) => {
             let number = number.as_i64().unwrap_or(0);
             for wrong in names::port_number(number) {
-                faults.invalid(path, number, wrong);
+                errors.invalid(path, number, wrong);
             }
         }
-        None => faults.within(path, 0, 1, 65535),
+        None => errors.within(path, 0, 1, 65535),
     }
 }

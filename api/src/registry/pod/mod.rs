@@ -22,7 +22,7 @@ pub(in crate::registry) use volume::one_source as validate_volume_source;
 
 use super::access::{carry_over, child, default_to, existing, flag, len, text};
 use super::builder::define;
-use super::fault::{Faults, Path};
+use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use jiff::Timestamp;
@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 pub(super) fn entries() -> Vec<Kind> {
     let stream = &["create", "get"];
     let pod = define::<Pod>()
-        .comes_back_deleted()
+        .returns_deleted_object()
         .short_names(&["po"])
         .categories(&["all"])
         .columns(&[
@@ -144,40 +144,40 @@ impl Strategy for PodRules {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate(object, names::dns_subdomain);
+        let mut errors = metadata::validate(object, names::dns_subdomain);
         let spec = object.get("spec").unwrap_or(&Value::Null);
-        validate::spec(&mut faults, &Path::root("spec"), spec, true);
-        validate::pod_only(&mut faults, object);
+        validate::spec(&mut errors, &Path::root("spec"), spec, true);
+        validate::pod_only(&mut errors, object);
         if len(spec, "ephemeralContainers") > 0 {
             let path = Path::root("spec");
-            faults.forbidden(&path.field("ephemeralContainers"), "cannot be set on create");
+            errors.forbidden(&path.field("ephemeralContainers"), "cannot be set on create");
         }
-        faults.0
+        errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut faults = metadata::validate_update(new, old);
+        let mut errors = metadata::validate_update(new, old);
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
         match target {
-            Target::Status => status::check(&mut faults, new, old),
+            Target::Status => status::check(&mut errors, new, old),
             Target::EphemeralContainers => {
-                update::ephemeral(&mut faults, now, before);
-                validate::spec(&mut faults, &Path::root("spec"), now, true);
+                update::ephemeral(&mut errors, now, before);
+                validate::spec(&mut errors, &Path::root("spec"), now, true);
             }
             Target::Resize => {
-                resize::faults(&mut faults, now, before);
-                validate::spec(&mut faults, &Path::root("spec"), now, true);
+                resize::validate(&mut errors, now, before);
+                validate::spec(&mut errors, &Path::root("spec"), now, true);
             }
             _ if now == before => {}
             Target::Main | Target::Finalize | Target::Approval => {
-                update::spec(&mut faults, now, before);
-                if faults.0.is_empty() {
-                    validate::spec(&mut faults, &Path::root("spec"), now, true);
+                update::spec(&mut errors, now, before);
+                if errors.0.is_empty() {
+                    validate::spec(&mut errors, &Path::root("spec"), now, true);
                 }
             }
         }
-        faults.0
+        errors.0
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -262,27 +262,27 @@ pub(super) fn template_warnings(warnings: &mut Vec<String>, path: &str, spec: &V
 }
 
 /// Validates a pod template that requires `restartPolicy: Always`.
-pub(super) fn validate_template(faults: &mut Faults, path: &Path<'_>, template: &Value) {
-    validate_any_template(faults, path, template);
+pub(super) fn validate_template(errors: &mut ErrorList, path: &Path<'_>, template: &Value) {
+    validate_any_template(errors, path, template);
     let spec_path = path.field("spec");
     let policy = template.get("spec").map_or("", |spec| text(spec, "restartPolicy"));
     if matches!(policy, "OnFailure" | "Never") {
-        faults.not_supported(&spec_path.field("restartPolicy"), policy, &["Always"]);
+        errors.not_supported(&spec_path.field("restartPolicy"), policy, &["Always"]);
     }
 }
 
 /// Validates a pod template's metadata and spec.
-pub(super) fn validate_any_template(faults: &mut Faults, path: &Path<'_>, template: &Value) {
+pub(super) fn validate_any_template(errors: &mut ErrorList, path: &Path<'_>, template: &Value) {
     let none = Value::Null;
     let meta = template.get("metadata").unwrap_or(&none);
     let meta_path = path.field("metadata");
-    metadata::labels(faults, &meta_path.field("labels"), meta.get("labels"));
-    metadata::annotations(faults, &meta_path.field("annotations"), meta);
+    metadata::labels(errors, &meta_path.field("labels"), meta.get("labels"));
+    metadata::annotations(errors, &meta_path.field("annotations"), meta);
     let spec = template.get("spec").unwrap_or(&none);
     let spec_path = path.field("spec");
-    validate::spec(faults, &spec_path, spec, false);
+    validate::spec(errors, &spec_path, spec, false);
     if len(spec, "ephemeralContainers") > 0 {
         let detail = "ephemeral containers not allowed in pod template";
-        faults.forbidden(&spec_path.field("ephemeralContainers"), detail);
+        errors.forbidden(&spec_path.field("ephemeralContainers"), detail);
     }
 }

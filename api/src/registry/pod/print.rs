@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn status_and_restarts_tell_what_matters_most() {
+    fn row_shows_ready_status_and_restarts() {
         let one = || json!({"containers": [{"name": "c"}]});
         let with_init = || json!({"containers": [{"name": "c"}], "initContainers": [{"name": "i"}, {"name": "j"}]});
         let sidecar = || json!({"containers": [{"name": "c"}], "initContainers": [{"name": "i", "restartPolicy": "Always"}]});

@@ -4,7 +4,7 @@ use super::default::{self, qos_class};
 use crate::registry::access::{
     carry_over, equivalent, existing, fields, get, items, items_mut, remove, text,
 };
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
@@ -43,7 +43,7 @@ fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
 }
 
 /// Validates a resize.
-pub(super) fn faults(faults: &mut Faults, new: &Value, old: &Value) {
+pub(super) fn validate(faults: &mut ErrorList, new: &Value, old: &Value) {
     if let Some(list) = LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list))) {
         let path = SPEC.field(list);
         if names(new, list).count() != names(old, list).count() {
@@ -86,20 +86,20 @@ fn resources_of(container: &Value) -> &Value {
     get(container, "resources").unwrap_or(&Value::Null)
 }
 
-fn resources(faults: &mut Faults, path: &Path<'_>, new: &Value, old: &Value) {
+fn resources(errors: &mut ErrorList, path: &Path<'_>, new: &Value, old: &Value) {
     let none = Value::Null;
     for side in ["limits", "requests"] {
         let (now, before) = (get(new, side).unwrap_or(&none), get(old, side).unwrap_or(&none));
         let gone = |name: &&str| get(before, name).is_some() && get(now, name).is_none();
         if CHANGEABLE.iter().any(gone) {
-            faults.forbidden(&path.field(side), format!("resource {side} cannot be removed"));
+            errors.forbidden(&path.field(side), format!("resource {side} cannot be removed"));
         }
         let others = |of: &Value| -> Value {
             let kept = fields(of).filter(|(name, _)| !CHANGEABLE.contains(&name.as_str()));
             kept.map(|(name, amount)| (name.clone(), amount.clone())).collect()
         };
         if others(now) != others(before) {
-            faults.forbidden(path, "only cpu and memory resources are mutable");
+            errors.forbidden(path, "only cpu and memory resources are mutable");
         }
     }
     let (mut now, mut before) = (new.clone(), old.clone());
@@ -108,7 +108,7 @@ fn resources(faults: &mut Faults, path: &Path<'_>, new: &Value, old: &Value) {
         remove(resources, "requests");
     }
     if !equivalent(&now, &before) {
-        faults.forbidden(path, "only cpu and memory resources are mutable");
+        errors.forbidden(path, "only cpu and memory resources are mutable");
     }
 }
 
@@ -123,13 +123,13 @@ mod tests {
     }
 
     fn found(new: &Value) -> Vec<String> {
-        let mut all = Faults::default();
-        faults(&mut all, &new["spec"], &pod("1")["spec"]);
+        let mut all = ErrorList::default();
+        validate(&mut all, &new["spec"], &pod("1")["spec"]);
         all.0.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn only_resources_are_taken() {
+    fn resize_changes_only_resources() {
         let mut new = pod("2");
         new["spec"]["nodeName"] = "other".into();
         new["spec"]["containers"][0]["image"] = "b".into();
@@ -157,10 +157,10 @@ mod tests {
             pod
         };
         let errors = |mut new: Value| {
-            let (old, mut errors) = (with_limit("1", "4"), Faults::default());
+            let (old, mut errors) = (with_limit("1", "4"), ErrorList::default());
             default::pod(&mut new["spec"]);
             prepare(&mut new, &old);
-            faults(&mut errors, &new["spec"], &old["spec"]);
+            validate(&mut errors, &new["spec"], &old["spec"]);
             Vec::from_iter(errors.0.iter().map(ToString::to_string))
         };
         assert_eq!(errors(with_limit("2", "4")), Vec::<String>::new());
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_another_sort_of_pod_is_refused() {
+    fn changes_of_qos_class_or_other_resources_are_rejected() {
         let mut none = pod("1");
         none["spec"]["containers"][0]["resources"] = json!({});
         assert!(found(&none)[0].contains("QOS Class may not change"));

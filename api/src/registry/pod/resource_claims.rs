@@ -2,43 +2,43 @@
 
 use crate::registry::access::{get, items, text};
 use crate::registry::device::unique_name;
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::names;
 use serde_json::Value;
 
 const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 
 /// Validates the resource claims in the spec of a pod or pod template.
-pub(super) fn check(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let list = path.field("resourceClaims");
     let mut declared = Vec::new();
     for (index, claim) in items(spec, "resourceClaims") {
-        unique_name(faults, &list.index(index), claim, &mut declared);
-        source(faults, &list.index(index), claim);
+        unique_name(errors, &list.index(index), claim, &mut declared);
+        source(errors, &list.index(index), claim);
     }
     for key in ["containers", "initContainers"] {
         for (index, container) in items(spec, key) {
             let Some(resources) = get(container, "resources") else { continue };
-            uses(faults, &path.field(key).index(index).field("resources"), resources, &declared);
+            uses(errors, &path.field(key).index(index).field("resources"), resources, &declared);
         }
     }
 }
 
-fn source(faults: &mut Faults, path: &Path<'_>, claim: &Value) {
+fn source(errors: &mut ErrorList, path: &Path<'_>, claim: &Value) {
     let set: Vec<&str> = SOURCES.into_iter().filter(|key| get(claim, key).is_some()).collect();
     let detail = match set[..] {
         [key] => {
             let name = text(claim, key);
-            return faults.each(&path.field(key), name, names::dns_subdomain(name));
+            return errors.each(&path.field(key), name, names::dns_subdomain(name));
         }
         [] => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
         _ => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
     };
-    faults.invalid(path, claim.clone(), detail);
+    errors.invalid(path, claim.clone(), detail);
 }
 
 /// A container uses a claim as a whole, or some of its requests, each once.
-fn uses(faults: &mut Faults, path: &Path<'_>, resources: &Value, declared: &[&str]) {
+fn uses(errors: &mut ErrorList, path: &Path<'_>, resources: &Value, declared: &[&str]) {
     let list = path.field("claims");
     let mut seen: Vec<(&str, &str)> = Vec::new();
     for (index, claim) in items(resources, "claims") {
@@ -46,14 +46,14 @@ fn uses(faults: &mut Faults, path: &Path<'_>, resources: &Value, declared: &[&st
             (list.index(index), text(claim, "name"), text(claim, "request"));
         let overlaps = |other: &str| other == request || other.is_empty() || request.is_empty();
         if name.is_empty() {
-            faults.required(&path, "");
+            errors.required(&path, "");
         } else if !declared.contains(&name) {
-            faults.not_found(&path, name);
+            errors.not_found(&path, name);
         } else if seen.iter().any(|(claim, other)| *claim == name && overlaps(other)) {
-            faults.duplicate(&path, name);
+            errors.duplicate(&path, name);
         }
         if !request.is_empty() {
-            faults.each(&path.field("request"), request, names::dns_label(request));
+            errors.each(&path.field("request"), request, names::dns_label(request));
         }
         seen.push((name, request));
     }

@@ -4,7 +4,7 @@ use crate::amounts::amounts;
 use crate::quantity::Quantity;
 use crate::quota::container_total;
 use crate::registry::access::{fields, get, items};
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::names;
 use serde_json::Value;
 
@@ -14,10 +14,10 @@ pub(super) fn is_pod_level(name: &str) -> bool {
 }
 
 /// `spec.resources`, which must cover the resources of the containers.
-pub(super) fn pod_level(faults: &mut Faults, spec_path: &Path<'_>, spec: &Value) {
+pub(super) fn pod_level(errors: &mut ErrorList, spec_path: &Path<'_>, spec: &Value) {
     let Some(own) = get(spec, "resources") else { return };
     let path = spec_path.field("resources");
-    faults.forbidden_fields(
+    errors.forbidden_fields(
         &path,
         own,
         &["claims"],
@@ -25,20 +25,20 @@ pub(super) fn pod_level(faults: &mut Faults, spec_path: &Path<'_>, spec: &Value)
     );
     for side in ["limits", "requests"] {
         for (name, _) in fields(&own[side]).filter(|(name, _)| !is_pod_level(name)) {
-            faults.not_supported(
+            errors.not_supported(
                 &path.field(side).key(name),
                 name,
                 &["cpu", "hugepages-", "memory"],
             );
         }
     }
-    resources(faults, &path, own);
+    resources(errors, &path, own);
     let (requests, limits) = (amounts(&own["requests"]), amounts(&own["limits"]));
     for (name, total) in container_total(spec, "requests") {
         if let Some(request) = requests.get(&name).filter(|request| **request < total) {
             let detail =
                 format!("must be greater than or equal to aggregate container requests of {total}");
-            faults.invalid(&path.field("requests").key(&name), request.to_string(), detail);
+            errors.invalid(&path.field("requests").key(&name), request.to_string(), detail);
         }
     }
     for (index, container) in items(spec, "containers") {
@@ -46,7 +46,7 @@ pub(super) fn pod_level(faults: &mut Faults, spec_path: &Path<'_>, spec: &Value)
             if let Some(max) = limits.get(&name).filter(|max| **max < limit) {
                 let detail = format!("must be less than or equal to pod limits of {max}");
                 let list = path.field("containers");
-                faults.invalid(
+                errors.invalid(
                     &list.index(index).key(&name).field("limits"),
                     limit.to_string(),
                     detail,
@@ -57,7 +57,7 @@ pub(super) fn pod_level(faults: &mut Faults, spec_path: &Path<'_>, spec: &Value)
 }
 
 /// Requests and limits: names, signs, and requests within limits.
-pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value) {
+pub(super) fn resources(errors: &mut ErrorList, path: &Path<'_>, resources: &Value) {
     let none = Value::Null;
     let limits = get(resources, "limits").unwrap_or(&none);
     for (side, amounts) in
@@ -65,14 +65,14 @@ pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value)
     {
         let side_path = path.field(side);
         for (name, amount) in fields(amounts) {
-            amount_faults(faults, &side_path.key(name), name, amount);
+            validate_amount(errors, &side_path.key(name), name, amount);
         }
     }
     let names =
         || [limits, get(resources, "requests").unwrap_or(&none)].into_iter().flat_map(fields);
     let any = |wanted: fn(&str) -> bool| names().any(|(name, _)| wanted(name));
     if any(|name| name.starts_with("hugepages-")) && !any(|name| matches!(name, "cpu" | "memory")) {
-        faults.forbidden(path, "HugePages require cpu or memory");
+        errors.forbidden(path, "HugePages require cpu or memory");
     }
     let requests_path = path.field("requests");
     for (name, request) in get(resources, "requests").into_iter().flat_map(fields) {
@@ -81,14 +81,14 @@ pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value)
         match (quantity(request), limit.and_then(quantity)) {
             (Some(wanted), Some(limit)) if fixed && wanted != limit => {
                 let detail = format!("must be equal to {name} limit of {limit}");
-                faults.invalid(&requests_path, wanted.to_string(), detail);
+                errors.invalid(&requests_path, wanted.to_string(), detail);
             }
             (Some(wanted), Some(limit)) if wanted > limit => {
                 let detail = format!("must be less than or equal to {name} limit of {limit}");
-                faults.invalid(&requests_path, wanted.to_string(), detail);
+                errors.invalid(&requests_path, wanted.to_string(), detail);
             }
             (Some(_), None) if fixed => {
-                faults.required(
+                errors.required(
                     &path.field("limits"),
                     "Limit must be set for non overcommitable resources",
                 );
@@ -98,20 +98,20 @@ pub(super) fn resources(faults: &mut Faults, path: &Path<'_>, resources: &Value)
     }
 }
 
-fn amount_faults(faults: &mut Faults, path: &Path<'_>, name: &str, amount: &Value) {
-    faults.each(path, name, names::label_key(name));
+fn validate_amount(errors: &mut ErrorList, path: &Path<'_>, name: &str, amount: &Value) {
+    errors.each(path, name, names::label_key(name));
     let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage" | "storage")
         || name.starts_with("hugepages-");
     if !name.contains('/') && !standard {
-        faults.invalid(path, name, "must be a standard resource type or fully qualified");
-        faults.invalid(path, name, "must be a standard resource for containers");
+        errors.invalid(path, name, "must be a standard resource type or fully qualified");
+        errors.invalid(path, name, "must be a standard resource for containers");
     }
     let Some(parsed) = quantity(amount) else { return };
     if parsed.is_negative() {
-        faults.invalid(path, parsed.to_string(), "must be greater than or equal to 0");
+        errors.invalid(path, parsed.to_string(), "must be greater than or equal to 0");
     }
     if name.contains('/') && !parsed.is_integer() {
-        faults.invalid(path, parsed.to_string(), "must be an integer");
+        errors.invalid(path, parsed.to_string(), "must be an integer");
     }
 }
 

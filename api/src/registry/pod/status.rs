@@ -1,7 +1,7 @@
 //! Defaults and validation of a pod's status.
 
 use crate::registry::access::{carry_over, get, int, items, text};
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::names;
 use serde_json::{Value, json};
 
@@ -27,34 +27,34 @@ pub(super) fn keep_server_fields(new: &mut Value, old: &Value) {
 }
 
 /// Validates a change of the status. `new` and `old` are whole pods.
-pub(super) fn check(faults: &mut Faults, new: &Value, old: &Value) {
+pub(super) fn check(errors: &mut ErrorList, new: &Value, old: &Value) {
     let status = &new["status"];
     let list = STATUS.field("conditions");
     for (index, condition) in items(status, "conditions") {
         let kind = text(condition, "type");
-        faults.each(&list.index(index).field("Type"), kind, names::label_key(kind));
+        errors.each(&list.index(index).field("Type"), kind, names::label_key(kind));
     }
     for key in ["podIPs", "hostIPs"] {
         for (index, address) in items(status, key) {
             let ip = text(address, "ip");
-            faults.each(&STATUS.field(key).index(index), ip, names::ip(ip));
+            errors.each(&STATUS.field(key).index(index), ip, names::ip(ip));
         }
         let families: Vec<bool> =
             items(status, key).map(|(_, a)| text(a, "ip").contains(':')).collect();
         if families.len() > 2 || matches!(families[..], [first, second] if first == second) {
             let detail = "may specify no more than one IP for each IP family";
-            faults.invalid(&STATUS.field(key), status[key].clone(), detail);
+            errors.invalid(&STATUS.field(key), status[key].clone(), detail);
         }
     }
     if let Some(first) = status["hostIPs"][0].get("ip").filter(|ip| **ip != status["hostIP"]) {
         let list = STATUS.field("hostIPs");
-        faults.invalid(&list.index(0).field("ip"), first.clone(), "must be equal to `hostIP`");
+        errors.invalid(&list.index(0).field("ip"), first.clone(), "must be equal to `hostIP`");
     }
-    restarts(faults, status, old);
+    restarts(errors, status, old);
 }
 
 /// A container that has terminated may run again only if a restart policy allows it.
-fn restarts(faults: &mut Faults, status: &Value, old: &Value) {
+fn restarts(errors: &mut ErrorList, status: &Value, old: &Value) {
     let spec = &old["spec"];
     let containers = || items(spec, "containers").chain(items(spec, "initContainers"));
     let mut rules = containers().flat_map(|(_, c)| items(c, "restartPolicyRules"));
@@ -73,7 +73,7 @@ fn restarts(faults: &mut Faults, status: &Value, old: &Value) {
         if !may_restart && now.is_some_and(|(_, now)| get(&now["state"], "terminated").is_none()) {
             let list = STATUS.field("containerStatuses");
             let detail = "may not be transitioned to non-terminated state";
-            faults.forbidden(&list.index(index).field("state"), detail);
+            errors.forbidden(&list.index(index).field("state"), detail);
         }
     }
 }

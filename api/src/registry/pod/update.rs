@@ -4,23 +4,23 @@ use super::default::CONTAINER_LISTS;
 use crate::registry::access::{
     child, equivalent, fields, int, items, items_mut, len, remove, same_field, text,
 };
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
 const OTHER_FIELDS: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Validates an update of a pod's spec.
-pub(super) fn spec(faults: &mut Faults, new: &Value, old: &Value) {
+pub(super) fn spec(errors: &mut ErrorList, new: &Value, old: &Value) {
     for list in ["containers", "initContainers"] {
         let path = SPEC.field(list);
         if len(new, list) != len(old, list) {
-            return faults.forbidden(&path, "pod updates may not add or remove containers");
+            return errors.forbidden(&path, "pod updates may not add or remove containers");
         }
     }
-    deadline(faults, new, old);
-    tolerations(faults, new, old);
-    let gates_only_removed = gates(faults, new, old);
+    deadline(errors, new, old);
+    tolerations(errors, new, old);
+    let gates_only_removed = gates(errors, new, old);
     let (mut compared, mut before) = (new.clone(), old.clone());
     for spec in [&mut compared, &mut before] {
         blank(spec);
@@ -32,10 +32,10 @@ pub(super) fn spec(faults: &mut Faults, new: &Value, old: &Value) {
     if !text(old, "nodeName").is_empty() || len(old, "schedulingGates") == 0 {
         if !equivalent(&compared, &before) {
             let detail = format!("{OTHER_FIELDS}\n{}", difference(&compared, &before));
-            faults.forbidden(&SPEC, detail);
+            errors.forbidden(&SPEC, detail);
         }
     } else {
-        gated(faults, compared, before);
+        gated(errors, compared, before);
     }
 }
 
@@ -58,15 +58,15 @@ fn blank(spec: &mut Value) {
 }
 
 /// A pod with scheduling gates may narrow its node selector and node affinity.
-fn gated(faults: &mut Faults, mut new: Value, mut old: Value) {
+fn gated(errors: &mut ErrorList, mut new: Value, mut old: Value) {
     for (key, value) in old.get("nodeSelector").into_iter().flat_map(fields) {
         if new.get("nodeSelector").and_then(|n| n.get(key)) != Some(value) {
             let detail = "may only be extended while the pod has scheduling gates";
-            faults.invalid(&SPEC.field("nodeSelector"), new["nodeSelector"].clone(), detail);
+            errors.invalid(&SPEC.field("nodeSelector"), new["nodeSelector"].clone(), detail);
             break;
         }
     }
-    required_node_affinity(faults, &new, &old);
+    required_node_affinity(errors, &new, &old);
     for spec in [&mut new, &mut old] {
         remove(spec, "nodeSelector");
         if let Some(affinity) = child(spec, "affinity") {
@@ -75,12 +75,12 @@ fn gated(faults: &mut Faults, mut new: Value, mut old: Value) {
     }
     if !equivalent(&new, &old) {
         let detail = format!("{OTHER_FIELDS}\n{}", difference(&new, &old));
-        faults.forbidden(&SPEC, detail);
+        errors.forbidden(&SPEC, detail);
     }
 }
 
 /// The existing terms of a gated pod may only get more requirements.
-fn required_node_affinity(faults: &mut Faults, new: &Value, old: &Value) {
+fn required_node_affinity(errors: &mut ErrorList, new: &Value, old: &Value) {
     const TERMS: &str =
         "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
     fn list(value: Option<&Value>) -> &[Value] {
@@ -93,18 +93,18 @@ fn required_node_affinity(faults: &mut Faults, new: &Value, old: &Value) {
     };
     if !before.is_empty() && (now.len() != before.len() || !now.iter().zip(before).all(extends)) {
         let detail = "only additions to the existing node selector terms are allowed";
-        faults.invalid(&SPEC.field("affinity").field("nodeAffinity"), now, detail);
+        errors.invalid(&SPEC.field("affinity").field("nodeAffinity"), now, detail);
     }
 }
 
-fn deadline(faults: &mut Faults, new: &Value, old: &Value) {
+fn deadline(errors: &mut ErrorList, new: &Value, old: &Value) {
     let path = SPEC.field("activeDeadlineSeconds");
     match (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds")) {
         (Some(now), Some(before)) if now > before => {
-            faults.invalid(&path, now, "must be less than or equal to previous value");
+            errors.invalid(&path, now, "must be less than or equal to previous value");
         }
         (None, Some(_)) => {
-            faults.invalid(
+            errors.invalid(
                 &path,
                 Value::Null,
                 "must not update from a positive integer to nil value",
@@ -114,7 +114,7 @@ fn deadline(faults: &mut Faults, new: &Value, old: &Value) {
     }
 }
 
-fn tolerations(faults: &mut Faults, new: &Value, old: &Value) {
+fn tolerations(errors: &mut ErrorList, new: &Value, old: &Value) {
     let without_time = |toleration: &Value| {
         let mut toleration = toleration.clone();
         remove(&mut toleration, "tolerationSeconds");
@@ -123,12 +123,12 @@ fn tolerations(faults: &mut Faults, new: &Value, old: &Value) {
     let now: Vec<Value> = items(new, "tolerations").map(|(_, t)| without_time(t)).collect();
     if items(old, "tolerations").any(|(_, t)| !now.contains(&without_time(t))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
-        faults.forbidden(&SPEC.field("tolerations"), detail);
+        errors.forbidden(&SPEC.field("tolerations"), detail);
     }
 }
 
 /// Scheduling gates may only be removed. Returns whether none was added.
-fn gates(faults: &mut Faults, new: &Value, old: &Value) -> bool {
+fn gates(errors: &mut ErrorList, new: &Value, old: &Value) -> bool {
     let before: Vec<&Value> = items(old, "schedulingGates").map(|(_, g)| g).collect();
     let added: Vec<&str> = items(new, "schedulingGates")
         .filter(|(_, g)| !before.contains(g))
@@ -137,7 +137,7 @@ fn gates(faults: &mut Faults, new: &Value, old: &Value) -> bool {
     for name in &added {
         let list = SPEC.field("schedulingGates");
         let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
-        faults.forbidden(&list, detail);
+        errors.forbidden(&list, detail);
     }
     added.is_empty()
 }
@@ -158,7 +158,7 @@ fn difference(new: &Value, old: &Value) -> String {
 }
 
 /// Validates an update of ephemeral containers: existing ones may not be changed or removed.
-pub(super) fn ephemeral(faults: &mut Faults, new: &Value, old: &Value) {
+pub(super) fn ephemeral(errors: &mut ErrorList, new: &Value, old: &Value) {
     let path = SPEC.field("ephemeralContainers");
     for (_, before) in items(old, "ephemeralContainers") {
         let name = text(before, "name");
@@ -166,11 +166,11 @@ pub(super) fn ephemeral(faults: &mut Faults, new: &Value, old: &Value) {
         match found {
             None => {
                 let detail = format!("existing ephemeral containers {name:?} may not be removed\n");
-                faults.forbidden(&path, detail);
+                errors.forbidden(&path, detail);
             }
             Some((_, now)) if !equivalent(now, before) => {
                 let detail = format!("existing ephemeral containers {name:?} may not be changed\n");
-                faults.forbidden(&path, detail);
+                errors.forbidden(&path, detail);
             }
             Some(_) => {}
         }

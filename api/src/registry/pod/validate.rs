@@ -4,7 +4,7 @@ use super::container::{Context, ephemeral_containers, init_containers, main_cont
 use super::volume::volumes;
 use super::{resource_claims, resources, schedule, security};
 use crate::registry::access::{flag, get, int, items, len, text};
-use crate::registry::fault::{Faults, NameRule, Path};
+use crate::registry::field::{ErrorList, NameRule, Path};
 use crate::registry::{metadata, names};
 use serde_json::Value;
 
@@ -19,38 +19,38 @@ const MAX_SEARCH_BYTES: usize = 2048;
 const MAX_HOSTNAME_BYTES: usize = 64;
 
 /// Validates the spec of a pod or pod template.
-pub(super) fn spec(faults: &mut Faults, path: &Path<'_>, spec: &Value, is_pod: bool) {
-    let sound = volumes(faults, &path.field("volumes"), spec, is_pod);
-    let context = Context { volumes: &sound, spec, is_pod };
-    main_containers(faults, &context, &path.field("containers"), spec);
-    init_containers(faults, &context, &path.field("initContainers"), spec);
-    ephemeral_containers(faults, &context, &path.field("ephemeralContainers"), spec);
-    faults.one_of(&path.field("restartPolicy"), text(spec, "restartPolicy"), RESTART_POLICIES);
-    faults.one_of(&path.field("dnsPolicy"), text(spec, "dnsPolicy"), DNS_POLICIES);
-    metadata::labels(faults, &path.field("nodeSelector"), spec.get("nodeSelector"));
-    security::pod(faults, path, spec);
-    resources::pod_level(faults, path, spec);
+pub(super) fn spec(errors: &mut ErrorList, path: &Path<'_>, spec: &Value, is_pod: bool) {
+    let valid_volumes = volumes(errors, &path.field("volumes"), spec, is_pod);
+    let context = Context { volumes: &valid_volumes, spec, is_pod };
+    main_containers(errors, &context, &path.field("containers"), spec);
+    init_containers(errors, &context, &path.field("initContainers"), spec);
+    ephemeral_containers(errors, &context, &path.field("ephemeralContainers"), spec);
+    errors.one_of(&path.field("restartPolicy"), text(spec, "restartPolicy"), RESTART_POLICIES);
+    errors.one_of(&path.field("dnsPolicy"), text(spec, "dnsPolicy"), DNS_POLICIES);
+    metadata::labels(errors, &path.field("nodeSelector"), spec.get("nodeSelector"));
+    security::pod(errors, path, spec);
+    resources::pod_level(errors, path, spec);
     if let Some(affinity) = get(spec, "affinity") {
-        schedule::affinity(faults, &path.field("affinity"), affinity);
+        schedule::affinity(errors, &path.field("affinity"), affinity);
     }
-    dns_config(faults, &path.field("dnsConfig"), spec);
-    hostname_override(faults, path, spec);
-    gates(faults, path, spec);
-    resource_claims::check(faults, path, spec);
-    names_of_others(faults, path, spec);
+    dns_config(errors, &path.field("dnsConfig"), spec);
+    hostname_override(errors, path, spec);
+    gates(errors, path, spec);
+    resource_claims::check(errors, path, spec);
+    names_of_others(errors, path, spec);
     if let Some(deadline) = int(spec, "activeDeadlineSeconds") {
-        faults.within(&path.field("activeDeadlineSeconds"), deadline, 1, MAX_INT32);
+        errors.within(&path.field("activeDeadlineSeconds"), deadline, 1, MAX_INT32);
     }
-    schedule::tolerations(faults, &path.field("tolerations"), spec);
-    host_aliases(faults, &path.field("hostAliases"), spec);
-    schedule::topology_spread(faults, &path.field("topologySpreadConstraints"), spec);
+    schedule::tolerations(errors, &path.field("tolerations"), spec);
+    host_aliases(errors, &path.field("hostAliases"), spec);
+    schedule::topology_spread(errors, &path.field("topologySpreadConstraints"), spec);
     if let Some(policy) = get(spec, "preemptionPolicy").and_then(Value::as_str) {
         let known = &["Never", "PreemptLowerPriority"];
-        faults.one_of(&path.field("preemptionPolicy"), policy, known);
+        errors.one_of(&path.field("preemptionPolicy"), policy, known);
     }
 }
 
-fn names_of_others(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn names_of_others(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let rules: [(&str, NameRule); 6] = [
         ("serviceAccountName", names::dns_subdomain),
         ("nodeName", names::dns_subdomain),
@@ -60,51 +60,51 @@ fn names_of_others(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
         ("runtimeClassName", names::dns_subdomain),
     ];
     for (key, rule) in rules {
-        faults.optional_name(path, spec, key, rule);
+        errors.optional_name(path, spec, key, rule);
     }
 }
 
-fn hostname_override(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn hostname_override(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let Some(name) = get(spec, "hostnameOverride").and_then(Value::as_str) else { return };
     let path = path.field("hostnameOverride");
     for key in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|key| flag(spec, key)) {
-        faults.forbidden(&path, format!("may not be specified when {key} is true"));
+        errors.forbidden(&path, format!("may not be specified when {key} is true"));
     }
     if name.len() > MAX_HOSTNAME_BYTES {
-        faults.too_long(&path, MAX_HOSTNAME_BYTES);
+        errors.too_long(&path, MAX_HOSTNAME_BYTES);
     }
-    faults.each(&path, name, names::dns_subdomain(name));
+    errors.each(&path, name, names::dns_subdomain(name));
 }
 
-fn gates(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn gates(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let list = path.field("readinessGates");
     for (index, gate) in items(spec, "readinessGates") {
         let kind = text(gate, "conditionType");
-        faults.each(&list.index(index).field("conditionType"), kind, names::label_key(kind));
+        errors.each(&list.index(index).field("conditionType"), kind, names::label_key(kind));
     }
     let list = path.field("schedulingGates");
     let mut seen = Vec::new();
     for (index, gate) in items(spec, "schedulingGates") {
         let name = text(gate, "name");
         let path = list.index(index);
-        faults.each(&path, name, names::label_key(name));
+        errors.each(&path, name, names::label_key(name));
         if seen.contains(&name) {
-            faults.duplicate(&path, name);
+            errors.duplicate(&path, name);
         }
         seen.push(name);
     }
 }
 
-fn dns_config(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn dns_config(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let config = get(spec, "dnsConfig");
     if text(spec, "dnsPolicy") == "None" {
         match config {
             None => {
-                return faults.required(path, "must provide `dnsConfig` when `dnsPolicy` is None");
+                return errors.required(path, "must provide `dnsConfig` when `dnsPolicy` is None");
             }
             Some(config) if len(config, "nameservers") == 0 => {
                 let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-                return faults.required(&path.field("nameservers"), detail);
+                return errors.required(&path.field("nameservers"), detail);
             }
             Some(_) => {}
         }
@@ -113,33 +113,33 @@ fn dns_config(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
     let list = path.field("nameservers");
     if len(config, "nameservers") > MAX_NAMESERVERS {
         let detail = format!("must not have more than {MAX_NAMESERVERS} nameservers");
-        faults.invalid(&list, config["nameservers"].clone(), detail);
+        errors.invalid(&list, config["nameservers"].clone(), detail);
     }
     for (index, server) in items(config, "nameservers") {
         let server = server.as_str().unwrap_or("");
-        faults.each(&list.index(index), server, names::ip(server));
+        errors.each(&list.index(index), server, names::ip(server));
     }
-    searches(faults, &path.field("searches"), config);
+    searches(errors, &path.field("searches"), config);
     let list = path.field("options");
     for (index, option) in items(config, "options") {
         if text(option, "name").is_empty() {
-            faults.required(&list.index(index), "must not be empty");
+            errors.required(&list.index(index), "must not be empty");
         }
     }
 }
 
-fn searches(faults: &mut Faults, path: &Path<'_>, config: &Value) {
+fn searches(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
     let count = len(config, "searches");
     if count > MAX_SEARCH_PATHS {
         let detail = format!("must not have more than {MAX_SEARCH_PATHS} search paths");
-        faults.invalid(path, config["searches"].clone(), detail);
+        errors.invalid(path, config["searches"].clone(), detail);
     }
     let bytes: usize = items(config, "searches").map(|(_, s)| s.as_str().map_or(0, str::len)).sum();
     if bytes + count.saturating_sub(1) > MAX_SEARCH_BYTES {
         let detail = format!(
             "must not have more than {MAX_SEARCH_BYTES} characters (including spaces) in the search list"
         );
-        faults.invalid(path, config["searches"].clone(), detail);
+        errors.invalid(path, config["searches"].clone(), detail);
     }
     for (index, search) in items(config, "searches") {
         let search = search.as_str().unwrap_or("");
@@ -149,26 +149,26 @@ fn searches(faults: &mut Faults, path: &Path<'_>, config: &Value) {
             let labels = plain.split('.').map(|label| label.strip_prefix('_').unwrap_or(label));
             let wrong =
                 names::dns_subdomain(&labels.collect::<Vec<_>>().join(".").replace('_', "-"));
-            faults.each(&path.index(index), search, wrong);
+            errors.each(&path.index(index), search, wrong);
         }
     }
 }
 
-fn host_aliases(faults: &mut Faults, path: &Path<'_>, spec: &Value) {
+fn host_aliases(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     for (index, alias) in items(spec, "hostAliases") {
         let path = path.index(index);
         let ip = text(alias, "ip");
-        faults.each(&path.field("ip"), ip, names::ip(ip));
+        errors.each(&path.field("ip"), ip, names::ip(ip));
         let list = path.field("hostnames");
         for (index, name) in items(alias, "hostnames") {
             let name = name.as_str().unwrap_or("");
-            faults.each(&list.index(index), name, names::dns_subdomain(name));
+            errors.each(&list.index(index), name, names::dns_subdomain(name));
         }
     }
 }
 
 /// The checks that apply to a pod but not to a template.
-pub(super) fn pod_only(faults: &mut Faults, object: &Value) {
+pub(super) fn pod_only(errors: &mut ErrorList, object: &Value) {
     let annotations = object.get("metadata").and_then(|m| get(m, "annotations"));
     let mirror = annotations.and_then(|a| get(a, "kubernetes.io/config.mirror"));
     let spec = object.get("spec").unwrap_or(&Value::Null);
@@ -178,7 +178,7 @@ pub(super) fn pod_only(faults: &mut Faults, object: &Value) {
         let root = Path::root("metadata");
         let list = root.field("annotations");
         let path = list.key("kubernetes.io/config.mirror");
-        faults.invalid(
+        errors.invalid(
             &path,
             value.clone(),
             "must set spec.nodeName if mirror pod annotation is set",
@@ -186,6 +186,6 @@ pub(super) fn pod_only(faults: &mut Faults, object: &Value) {
     }
     if len(spec, "schedulingGates") > 0 && !text(spec, "nodeName").is_empty() {
         let detail = "cannot be set until all schedulingGates have been cleared";
-        faults.forbidden(&Path::root("spec").field("nodeName"), detail);
+        errors.forbidden(&Path::root("spec").field("nodeName"), detail);
     }
 }

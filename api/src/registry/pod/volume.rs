@@ -2,7 +2,7 @@
 
 use super::container::{field_ref, resource_ref};
 use crate::registry::access::{fields, get, int, items, text};
-use crate::registry::fault::{Faults, Path};
+use crate::registry::field::{ErrorList, Path};
 use crate::registry::volume::validate_claim_spec;
 use crate::registry::{metadata, names};
 use serde_json::Value;
@@ -57,36 +57,36 @@ const HOST_PATH_TYPES: &[&str] = &[
 
 /// Validates a pod's volumes and returns the valid ones.
 pub(super) fn volumes<'a>(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     spec: &'a Value,
     is_pod: bool,
 ) -> Volumes<'a> {
-    let mut sound = Volumes::new();
+    let mut valid = Volumes::new();
     for (index, volume) in items(spec, "volumes") {
         let path = path.index(index);
-        let before = faults.0.len();
-        source(faults, &path, volume);
+        let before = errors.0.len();
+        source(errors, &path, volume);
         if let Some(image) = get(volume, "image").filter(|_| is_pod) {
-            faults.required_fields(&path.field("image"), image, &["reference"]);
+            errors.required_fields(&path.field("image"), image, &["reference"]);
         }
         let name = text(volume, "name");
         if name.is_empty() {
-            faults.required(&path.field("name"), "");
+            errors.required(&path.field("name"), "");
         } else {
-            faults.each(&path.field("name"), name, names::dns_label(name));
+            errors.each(&path.field("name"), name, names::dns_label(name));
         }
-        if sound.contains_key(name) {
-            faults.duplicate(&path.field("name"), name);
+        if valid.contains_key(name) {
+            errors.duplicate(&path.field("name"), name);
         }
-        if faults.0.len() == before {
-            sound.insert(name, volume);
+        if errors.0.len() == before {
+            valid.insert(name, volume);
         }
     }
-    sound
+    valid
 }
 
-fn source(faults: &mut Faults, path: &Path<'_>, volume: &Value) {
+fn source(errors: &mut ErrorList, path: &Path<'_>, volume: &Value) {
     let mut seen = 0;
     // The common sources are checked in upstream's order; the others follow in key order.
     const FIRST: [&str; 2] = ["emptyDir", "hostPath"];
@@ -100,60 +100,60 @@ fn source(faults: &mut Faults, path: &Path<'_>, volume: &Value) {
         seen += 1;
         let path = path.field(kind);
         if seen > 1 {
-            faults.forbidden(&path, "may not specify more than 1 volume type");
+            errors.forbidden(&path, "may not specify more than 1 volume type");
         } else {
-            one_source(faults, &path, kind, source);
+            one_source(errors, &path, kind, source);
         }
     }
     if seen == 0 {
-        faults.required(path, "must specify a volume type");
+        errors.required(path, "must specify a volume type");
     }
 }
 
 /// Validates a volume source of the given type, as far as rkube checks that type.
 pub(in crate::registry) fn one_source(
-    faults: &mut Faults,
+    errors: &mut ErrorList,
     path: &Path<'_>,
     kind: &str,
     source: &Value,
 ) {
     let required = REQUIRED_FIELDS.iter().find(|(name, _)| *name == kind);
-    faults.required_fields(path, source, required.map_or(&[], |(_, keys)| keys));
+    errors.required_fields(path, source, required.map_or(&[], |(_, keys)| keys));
     match kind {
-        "emptyDir" => empty_dir(faults, path, source),
-        "hostPath" => host_path(faults, path, source),
-        "configMap" => keyed(faults, path, source, "name"),
-        "secret" => keyed(faults, path, source, "secretName"),
+        "emptyDir" => empty_dir(errors, path, source),
+        "hostPath" => host_path(errors, path, source),
+        "configMap" => keyed(errors, path, source, "name"),
+        "secret" => keyed(errors, path, source, "secretName"),
         "downwardAPI" => {
-            mode(faults, &path.field("defaultMode"), int(source, "defaultMode"));
-            downward(faults, path, source);
+            mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
+            downward(errors, path, source);
         }
-        "projected" => projected(faults, path, source),
-        "local" => no_way_up(faults, &path.field("path"), text(source, "path")),
+        "projected" => projected(errors, path, source),
+        "local" => no_backsteps(errors, &path.field("path"), text(source, "path")),
         "nfs" if !matches!(text(source, "path").chars().next(), None | Some('/')) => {
-            faults.invalid(&path.field("path"), text(source, "path"), "must be an absolute path");
+            errors.invalid(&path.field("path"), text(source, "path"), "must be an absolute path");
         }
         "csi" => {
             if let Some(secret) = get(source, "nodePublishSecretRef") {
-                faults.required_fields(&path.field("nodePublishSecretRef"), secret, &["name"]);
+                errors.required_fields(&path.field("nodePublishSecretRef"), secret, &["name"]);
             }
         }
         "ephemeral" => {
             let path = path.field("volumeClaimTemplate");
             let Some(template) = get(source, "volumeClaimTemplate") else {
-                return faults.required(&path, "");
+                return errors.required(&path, "");
             };
-            metadata::template(faults, &path, template);
-            validate_claim_spec(faults, &path.field("spec"), &template["spec"]);
+            metadata::template(errors, &path, template);
+            validate_claim_spec(errors, &path.field("spec"), &template["spec"]);
         }
         "fc" if get(source, "targetWWNs").is_some() == get(source, "wwids").is_some() => {
             let detail = "must specify either targetWWNs or wwids, but not both";
-            faults.required(&path.field("targetWWNs"), detail);
+            errors.required(&path.field("targetWWNs"), detail);
         }
         "flocker" if fields(source).count() != 1 => {
-            faults.required(path, "one of datasetName and datasetUUID is required");
+            errors.required(path, "one of datasetName and datasetUUID is required");
         }
-        "image" => faults.one_of(
+        "image" => errors.one_of(
             &path.field("pullPolicy"),
             text(source, "pullPolicy"),
             &["Always", "IfNotPresent", "Never"],
@@ -162,99 +162,99 @@ pub(in crate::registry) fn one_source(
     }
 }
 
-fn empty_dir(faults: &mut Faults, path: &Path<'_>, source: &Value) {
+fn empty_dir(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     let limit = get(source, "sizeLimit").and_then(super::resources::quantity);
     if limit.is_some_and(|l| l.is_negative()) {
-        faults.forbidden(
+        errors.forbidden(
             &path.field("sizeLimit"),
             "SizeLimit field must be a valid resource quantity",
         );
     }
     let medium = text(source, "medium");
     if !matches!(medium, "" | "Memory") && !medium.starts_with("HugePages") {
-        faults.not_supported(&path.field("medium"), medium, &["", "HugePages", "Memory"]);
+        errors.not_supported(&path.field("medium"), medium, &["", "HugePages", "Memory"]);
     }
 }
 
-fn host_path(faults: &mut Faults, path: &Path<'_>, source: &Value) {
+fn host_path(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     let at = text(source, "path");
     if at.is_empty() {
-        return faults.required(&path.field("path"), "");
+        return errors.required(&path.field("path"), "");
     }
-    no_way_up(faults, &path.field("path"), at);
+    no_backsteps(errors, &path.field("path"), at);
     let kind = text(source, "type");
     if !HOST_PATH_TYPES.contains(&kind) {
-        faults.not_supported(&path.field("type"), kind, HOST_PATH_TYPES);
+        errors.not_supported(&path.field("type"), kind, HOST_PATH_TYPES);
     }
 }
 
 /// A path without `..` components.
-pub(super) fn no_way_up(faults: &mut Faults, path: &Path<'_>, at: &str) {
+pub(super) fn no_backsteps(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
     if at.split('/').any(|step| step == "..") {
-        faults.invalid(path, at, "must not contain '..'");
+        errors.invalid(path, at, "must not contain '..'");
     }
 }
 
-fn keyed(faults: &mut Faults, path: &Path<'_>, source: &Value, name: &str) {
+fn keyed(errors: &mut ErrorList, path: &Path<'_>, source: &Value, name: &str) {
     if text(source, name).is_empty() {
-        faults.required(&path.field(name), "");
+        errors.required(&path.field(name), "");
     }
-    mode(faults, &path.field("defaultMode"), int(source, "defaultMode"));
-    key_paths(faults, path, source);
+    mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
+    key_paths(errors, path, source);
 }
 
-fn key_paths(faults: &mut Faults, path: &Path<'_>, source: &Value) {
+fn key_paths(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     let list = path.field("items");
     for (index, item) in items(source, "items") {
         let path = list.index(index);
         if text(item, "key").is_empty() {
-            faults.required(&path.field("key"), "");
+            errors.required(&path.field("key"), "");
         }
         let at = text(item, "path");
         if at.is_empty() {
-            faults.required(&path.field("path"), "");
+            errors.required(&path.field("path"), "");
         } else {
-            non_escaping(faults, &path.field("path"), at);
+            non_escaping(errors, &path.field("path"), at);
         }
-        mode(faults, &path.field("mode"), int(item, "mode"));
+        mode(errors, &path.field("mode"), int(item, "mode"));
     }
 }
 
-fn downward(faults: &mut Faults, path: &Path<'_>, source: &Value) {
+fn downward(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     let list = path.field("items");
     for (index, item) in items(source, "items") {
         let path = list.index(index);
         let at = text(item, "path");
         if at.is_empty() {
-            faults.required(&path.field("path"), "");
+            errors.required(&path.field("path"), "");
         } else {
-            non_escaping(faults, &path.field("path"), at);
+            non_escaping(errors, &path.field("path"), at);
         }
         match (get(item, "fieldRef"), get(item, "resourceFieldRef")) {
             (Some(field), other) => {
-                field_ref(faults, &path.field("fieldRef"), field, FILE_FIELDS);
+                field_ref(errors, &path.field("fieldRef"), field, FILE_FIELDS);
                 if other.is_some() {
                     let detail =
                         "fieldRef and resourceFieldRef can not be specified simultaneously";
-                    faults.invalid(&path, "resource", detail);
+                    errors.invalid(&path, "resource", detail);
                 }
             }
             (None, Some(field)) => {
-                resource_ref(faults, &path.field("resourceFieldRef"), field, true);
+                resource_ref(errors, &path.field("resourceFieldRef"), field, true);
             }
             (None, None) => {
-                faults.required(
+                errors.required(
                     &path.field("fieldRef"),
                     "one of fieldRef and resourceFieldRef is required",
                 );
             }
         }
-        mode(faults, &path.field("mode"), int(item, "mode"));
+        mode(errors, &path.field("mode"), int(item, "mode"));
     }
 }
 
-fn projected(faults: &mut Faults, path: &Path<'_>, source: &Value) {
-    mode(faults, &path.field("defaultMode"), int(source, "defaultMode"));
+fn projected(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
+    mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
     let (list, mut files) = (path.field("sources"), HashSet::new());
     for (index, one) in items(source, "sources") {
         let path = list.index(index);
@@ -263,35 +263,35 @@ fn projected(faults: &mut Faults, path: &Path<'_>, source: &Value) {
             seen += 1;
             let path = path.field(kind);
             if seen > 1 {
-                faults.forbidden(&path, "may not specify more than 1 volume type");
+                errors.forbidden(&path, "may not specify more than 1 volume type");
                 continue;
             }
             for (_, item) in items(projection, "items") {
                 if !files.insert(text(item, "path")) {
-                    faults.invalid(&path, text(item, "path"), "conflicting duplicate paths");
+                    errors.invalid(&path, text(item, "path"), "conflicting duplicate paths");
                 }
             }
             match kind.as_str() {
                 "configMap" | "secret" => {
-                    faults.required_fields(&path, projection, &["name"]);
-                    key_paths(faults, &path, projection);
+                    errors.required_fields(&path, projection, &["name"]);
+                    key_paths(errors, &path, projection);
                 }
-                "downwardAPI" => downward(faults, &path, projection),
-                "serviceAccountToken" => token(faults, &path, projection),
+                "downwardAPI" => downward(errors, &path, projection),
+                "serviceAccountToken" => token(errors, &path, projection),
                 _ => {}
             }
         }
     }
 }
 
-fn token(faults: &mut Faults, path: &Path<'_>, projection: &Value) {
+fn token(errors: &mut ErrorList, path: &Path<'_>, projection: &Value) {
     let seconds = int(projection, "expirationSeconds").unwrap_or(3600);
     let seconds_path = path.field("expirationSeconds");
     if seconds < 600 {
-        faults.invalid(&seconds_path, seconds, "may not specify a duration less than 10 minutes");
+        errors.invalid(&seconds_path, seconds, "may not specify a duration less than 10 minutes");
     }
     if seconds > 1 << 32 {
-        faults.invalid(
+        errors.invalid(
             &seconds_path,
             seconds,
             "may not specify a duration larger than 2^32 seconds",
@@ -299,32 +299,32 @@ fn token(faults: &mut Faults, path: &Path<'_>, projection: &Value) {
     }
     let at = text(projection, "path");
     if at.is_empty() {
-        faults.required(&path.field("path"), "");
+        errors.required(&path.field("path"), "");
     } else {
-        non_escaping(faults, &path.field("path"), at);
+        non_escaping(errors, &path.field("path"), at);
     }
 }
 
-fn mode(faults: &mut Faults, path: &Path<'_>, mode: Option<i64>) {
+fn mode(errors: &mut ErrorList, path: &Path<'_>, mode: Option<i64>) {
     if let Some(mode) = mode.filter(|m| !(0..=0o777).contains(m)) {
-        faults.invalid(path, mode, MODE);
+        errors.invalid(path, mode, MODE);
     }
 }
 
 /// A relative path without `..` components. An empty path is valid.
-pub(super) fn local_path(faults: &mut Faults, path: &Path<'_>, at: &str) {
+pub(super) fn local_path(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
     if at.starts_with('/') {
-        faults.invalid(path, at, "must be a relative path");
+        errors.invalid(path, at, "must be a relative path");
     }
     if at.split('/').any(|step| step == "..") {
-        faults.invalid(path, at, "must not contain '..'");
+        errors.invalid(path, at, "must not contain '..'");
     }
 }
 
 /// A local path that also doesn't begin with two dots.
-fn non_escaping(faults: &mut Faults, path: &Path<'_>, at: &str) {
-    local_path(faults, path, at);
+fn non_escaping(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
+    local_path(errors, path, at);
     if at.starts_with("..") && !at.starts_with("../") {
-        faults.invalid(path, at, "must not start with '..'");
+        errors.invalid(path, at, "must not start with '..'");
     }
 }

@@ -16,7 +16,7 @@ fn strict(kind: &str, body: &str) -> String {
 const POD: &str = "Pod in version \"v1\" cannot be handled as a Pod: ";
 
 #[test]
-fn what_may_be_a_structure_is_read_without_a_word() {
+fn unknown_fields_in_union_types_are_dropped_silently() {
     let schema = crate::schema::builtin();
     let id = schema.id("apiextensions.v1.JSONSchemaProps").unwrap();
     let read = |body: &str| decode(schema, id, body.as_bytes(), FieldValidation::Strict);
@@ -34,7 +34,7 @@ fn what_may_be_a_structure_is_read_without_a_word() {
 }
 
 #[test]
-fn words_faults_as_upstream() {
+fn content_errors_match_upstream() {
     let pod = |spec: &str| {
         format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"name":"p"}},"spec":{spec}}}"#)
     };
@@ -78,7 +78,7 @@ fn words_faults_as_upstream() {
 }
 
 #[test]
-fn words_syntax_as_upstream() {
+fn syntax_errors_match_upstream() {
     let head = "the object provided is unrecognized (must be of type Pod): couldn't get version/kind; json parse error: ";
     for (body, want) in [
         (r#"{"a":"#, "unexpected end of JSON input ({\"a\":)"),
@@ -92,7 +92,7 @@ fn words_syntax_as_upstream() {
 }
 
 #[test]
-fn takes_what_go_clients_emit() {
+fn accepts_what_go_clients_emit() {
     let body = r#"{"kind":"Deployment","apiVersion":"apps/v1","metadata":{"name":"d","creationTimestamp":null},
         "spec":{"replicas":0,"selector":{"matchLabels":{"a":"b"}},"strategy":{},"paused":false,
         "template":{"metadata":{"creationTimestamp":null,"labels":{}},"spec":{"containers":[
@@ -108,7 +108,7 @@ fn takes_what_go_clients_emit() {
 }
 
 #[test]
-fn takes_the_forms_of_numbers_and_texts() {
+fn accepts_numbers_and_strings_for_ports_and_quantities() {
     let body = r#"{"metadata":{"labels":{"a":null}},"spec":{"ports":[{"port":80,"targetPort":"http"},{"port":81,"targetPort":8081}]}}"#;
     let got = run_as("core.v1.Service", body, FieldValidation::Warn).unwrap().value;
     assert_eq!(got["metadata"]["labels"], json!({"a": ""}));
@@ -119,7 +119,7 @@ fn takes_the_forms_of_numbers_and_texts() {
 }
 
 #[test]
-fn warns_or_keeps_silent() {
+fn warn_reports_unknown_fields_and_ignore_does_not() {
     let body = r#"{"metadata":{"nmae":"x"},"data":{"a":"1","a":"2"}}"#;
     let warned = run_as("core.v1.ConfigMap", body, FieldValidation::Warn).unwrap();
     assert_eq!(warned.warnings, ["unknown field \"metadata.nmae\"", "duplicate field \"data.a\""]);
@@ -130,7 +130,7 @@ fn warns_or_keeps_silent() {
 }
 
 #[test]
-fn refuses_depth_and_mass() {
+fn rejects_deep_nesting_and_too_many_objects() {
     let deep = format!(r#"{{"data":{}1{}}}"#, "[".repeat(5000), "]".repeat(5000));
     assert!(strict("apps.v1.ControllerRevision", &deep).contains("exceeded max depth"));
     let mass = format!(r#"{{"spec":{{"containers":[{}{{}}]}}}}"#, "{},".repeat(MAX_OBJECTS));
@@ -164,7 +164,7 @@ fn reads_yaml_but_no_alias_bomb() {
 }
 
 #[test]
-fn knows_its_kind() {
+fn kind_is_defaulted_and_mismatches_are_rejected() {
     let pod = crate::GroupVersionKind::new("v1", "Pod");
     let mut bare = json!({"metadata": {}});
     expect_kind(&mut bare, &pod).unwrap();

@@ -48,16 +48,16 @@ fn write_operation(w: &mut Writer, operation: &Value) {
     texts(w, 7, operation, "consumes");
     items(operation, "parameters").for_each(|p| parameter(w, 8, p));
     w.message(9, |w| {
-        for (code, answer) in entries(operation, "responses") {
-            named(w, 1, code, |w| w.message(1, |w| response(w, answer)));
+        for (code, reply) in entries(operation, "responses") {
+            named(w, 1, code, |w| w.message(1, |w| response(w, reply)));
         }
     });
     vendor_extensions(w, 13, operation);
 }
 
-fn response(w: &mut Writer, answer: &Value) {
-    w.text(1, text(answer, "description"));
-    if let Some(inner) = answer.get("schema") {
+fn response(w: &mut Writer, reply: &Value) {
+    w.text(1, text(reply, "description"));
+    if let Some(inner) = reply.get("schema") {
         w.message(2, |w| w.message(1, |w| schema(w, inner)));
     }
 }

@@ -49,11 +49,11 @@ fn write_operation(w: &mut Writer, operation: &Value) {
         });
     }
     w.message(8, |w| {
-        for (code, answer) in entries(operation, "responses") {
+        for (code, response) in entries(operation, "responses") {
             named(w, 2, code, |w| {
                 w.message(1, |w| {
-                    w.text(1, text(answer, "description"));
-                    content(w, 3, answer);
+                    w.text(1, text(response, "description"));
+                    content(w, 3, response);
                 });
             });
         }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_the_document_says() {
+    fn message_matches_the_json_document() {
         let document =
             schema::openapi::v3(schema::builtin(), &builtin().kinds, "apis/apps/v1").unwrap();
         let message = encode(&document);

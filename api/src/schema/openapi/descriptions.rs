@@ -111,8 +111,8 @@ mod tests {
                 }
             }
         }
-        let told =
+        let hint =
             "either types.tbl has them, with the numbers of upstream's generated.proto, or GATED";
-        assert_eq!(missing, Vec::<String>::new(), "{told}");
+        assert_eq!(missing, Vec::<String>::new(), "{hint}");
     }
 }

@@ -255,7 +255,7 @@ impl Builder<'_, '_> {
         let mut out: Map<String, Value> = codes
             .iter()
             .map(|(code, text)| {
-                let answer = match self.form {
+                let response = match self.form {
                     Form::V2 => json!({"description": text, "schema": schema}),
                     Form::V3 => {
                         let content: Map<String, Value> = forms
@@ -265,7 +265,7 @@ impl Builder<'_, '_> {
                         json!({"description": text, "content": content})
                     }
                 };
-                (code.to_string(), answer)
+                (code.to_string(), response)
             })
             .collect();
         out.insert("401".into(), json!({"description": "Unauthorized"}));

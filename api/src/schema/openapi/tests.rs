@@ -40,7 +40,7 @@ fn every_reference_resolves() {
 }
 
 #[test]
-fn says_what_kubectl_reads() {
+fn v3_has_what_kubectl_reads() {
     let doc = v3(builtin(), kinds(), "apis/apps/v1").unwrap();
     let gvk = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
     let patch = &doc["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
@@ -75,20 +75,19 @@ fn the_hash_follows_the_kinds() {
 
 /// If `RKUBE_OPENAPI_DIR` is set, writes the documents there for manual tests with a real kubectl.
 #[test]
-fn documents_for_a_try() {
+fn documents_encode_and_can_be_exported() {
     let v2 = v2(builtin(), kinds());
     let pb = gnostic::v2::encode(&v2);
     assert!(pb.len() > 10_000);
-    let Some(folder) = std::env::var_os("RKUBE_OPENAPI_DIR").map(std::path::PathBuf::from) else {
+    let Some(dir) = std::env::var_os("RKUBE_OPENAPI_DIR").map(std::path::PathBuf::from) else {
         return;
     };
-    std::fs::write(folder.join("v2.pb"), pb).unwrap();
-    std::fs::write(folder.join("v2.json"), v2.to_string()).unwrap();
+    std::fs::write(dir.join("v2.pb"), pb).unwrap();
+    std::fs::write(dir.join("v2.json"), v2.to_string()).unwrap();
     let index = v3_index(kinds());
-    std::fs::write(folder.join("v3.json"), index.to_string()).unwrap();
+    std::fs::write(dir.join("v3.json"), index.to_string()).unwrap();
     for path in index["paths"].as_object().unwrap().keys() {
         let name = format!("v3-{}.json", path.replace('/', "_"));
-        std::fs::write(folder.join(name), v3(builtin(), kinds(), path).unwrap().to_string())
-            .unwrap();
+        std::fs::write(dir.join(name), v3(builtin(), kinds(), path).unwrap().to_string()).unwrap();
     }
 }

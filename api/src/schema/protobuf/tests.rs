@@ -32,20 +32,21 @@ fn writes_the_bytes_that_go_writes() {
 }
 
 /// Whether `value` contains all of `sent`. A round trip may add the values that Go always encodes.
-fn holds(value: &Value, sent: &Value) -> bool {
+fn contains_all(value: &Value, sent: &Value) -> bool {
     match (value, sent) {
-        (Value::Object(all), Value::Object(some)) => {
-            some.iter().all(|(key, sent)| all.get(key).is_some_and(|value| holds(value, sent)))
-        }
+        (Value::Object(all), Value::Object(some)) => some
+            .iter()
+            .all(|(key, sent)| all.get(key).is_some_and(|value| contains_all(value, sent))),
         (Value::Array(all), Value::Array(some)) => {
-            all.len() == some.len() && all.iter().zip(some).all(|(value, sent)| holds(value, sent))
+            all.len() == some.len()
+                && all.iter().zip(some).all(|(value, sent)| contains_all(value, sent))
         }
         _ => value == sent,
     }
 }
 
 #[test]
-fn keeps_what_has_a_meaning() {
+fn round_trip_keeps_significant_zero_values() {
     let gvk = GroupVersionKind::new("apps/v1", "Deployment");
     let value = json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "d", "creationTimestamp": "2026-11-20T16:53:00Z"},
@@ -56,7 +57,7 @@ fn keeps_what_has_a_meaning() {
                 "volumes": [{"name": "e", "emptyDir": {}},
                     {"name": "c", "configMap": {"name": "x", "optional": false}}]}}}});
     let back = round_trip("apps.v1.Deployment", &gvk, &value);
-    assert!(holds(&back, &value), "{back}");
+    assert!(contains_all(&back, &value), "{back}");
 }
 
 /// Covers nulls and empty strings in lists and maps.
@@ -74,7 +75,7 @@ fn zero_values_within_lists_and_maps_are_sent() {
 
 /// An explicit zero in JSON, and what remains after protobuf, which cannot encode empty lists.
 #[test]
-fn an_explicit_zero_stays_where_go_can_tell_it_from_none() {
+fn explicit_zero_is_kept_where_go_distinguishes_it_from_unset() {
     let schema = builtin();
     for (name, field, zero, kept) in [
         ("admissionregistration.v1.MutatingAdmissionPolicySpec", "failurePolicy", json!(""), true),
@@ -203,7 +204,7 @@ fn lists_and_watches_carry_messages() {
     let bytes: Vec<u8> = pieces.unwrap().flatten().collect();
     let got = decode(schema, id("core.v1.PodList"), &bytes).unwrap().value;
     let sent = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": "7"}, "items": pods});
-    assert!(holds(&got, &sent), "{got}");
+    assert!(contains_all(&got, &sent), "{got}");
     let object = envelope(&GroupVersionKind::new("v1", "Pod"), &message);
     let frame = watch_frame("ADDED", &object);
     assert_eq!(frame.len() as u32 - 4, u32::from_be_bytes(frame[..4].try_into().unwrap()));
@@ -227,7 +228,7 @@ fn every_list_has_its_items_in_field_two() {
 }
 
 #[test]
-fn refuses_broken_and_hostile_bodies() {
+fn rejects_broken_and_hostile_bodies() {
     let schema = builtin();
     let gvk = GroupVersionKind::new("v1", "Pod");
     let mut any = b"{}".to_vec();
@@ -324,7 +325,7 @@ impl Random {
 
 /// JSON bytes, a value, a message, a value, JSON bytes: for each type of the table.
 #[test]
-fn every_type_goes_round() {
+fn every_type_round_trips() {
     let schema = builtin();
     let gvk = GroupVersionKind::new("", "");
     for (id, def) in schema.iter().filter(|(_, def)| def.has_protobuf) {
@@ -335,7 +336,7 @@ fn every_type_goes_round() {
             let value = decoded.unwrap_or_else(|e| panic!("{}: {e}: {sent}", def.name)).value;
             let bytes = encode(schema, &gvk, id, &value).unwrap();
             let back = decode(schema, id, &bytes).unwrap().value;
-            assert!(holds(&back, &value), "{}: {value} became {back}", def.name);
+            assert!(contains_all(&back, &value), "{}: {value} became {back}", def.name);
             assert_eq!(encode(schema, &gvk, id, &back).unwrap(), bytes, "{}", def.name);
         }
     }
@@ -376,7 +377,7 @@ proptest! {
         let gvk = GroupVersionKind { group: String::new(), version: String::new(), kind: String::new() };
         let bytes = encode(schema, &gvk, id, &value).unwrap();
         let back = decode(schema, id, &bytes).unwrap().value;
-        prop_assert!(holds(&back, &value), "{}: {} became {}", schema.get(id).name, value, back);
+        prop_assert!(contains_all(&back, &value), "{}: {} became {}", schema.get(id).name, value, back);
     }
 
     #[test]

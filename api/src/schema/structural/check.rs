@@ -10,30 +10,30 @@ pub const NOWHERE: &str = "<nil>";
 
 /// Validates an object. Parts that are unchanged from `old` are skipped (ratcheting), so a stricter schema does not
 /// block unrelated updates.
-pub(super) fn faults(node: &Node, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+pub(super) fn validate(node: &Node, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut found = Found::default();
     value(node, object, old, "", &mut found);
     embedded(node, object, "", &mut found);
-    found.faults
+    found.errors
 }
 
 /// The errors, and the number of checks that passed, which selects the best alternative to report.
 #[derive(Default)]
 struct Found {
-    faults: Vec<FieldError>,
-    held: usize,
+    errors: Vec<FieldError>,
+    passed: usize,
 }
 
 impl Found {
-    fn add(&mut self, fault: FieldError) {
-        if !self.faults.contains(&fault) {
-            self.faults.push(fault);
+    fn add(&mut self, error: FieldError) {
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
         }
     }
 
     fn merge(&mut self, other: Found) {
-        other.faults.into_iter().for_each(|fault| self.add(fault));
-        self.held += other.held;
+        other.errors.into_iter().for_each(|error| self.add(error));
+        self.passed += other.passed;
     }
 
     fn invalid(&mut self, path: &str, value: impl Into<Value>, what: String) {
@@ -69,10 +69,10 @@ fn value(node: &Node, value: &Value, old: Option<&Value>, path: &str, found: &mu
         return;
     }
     let checks = &node.checks;
-    if let Some(wanted) = unfit(node, value) {
+    if let Some(wanted) = type_mismatch(node, value) {
         found.wrong_type(path, type_name(value).into(), &wanted);
     } else {
-        found.held += 1;
+        found.passed += 1;
     }
     alternatives(checks, value, old, path, found);
     match value {
@@ -95,7 +95,7 @@ fn value(node: &Node, value: &Value, old: Option<&Value>, path: &str, found: &mu
 }
 
 /// The expected type, if the value has another one.
-fn unfit(node: &Node, value: &Value) -> Option<String> {
+fn type_mismatch(node: &Node, value: &Value) -> Option<String> {
     if value.is_null() && node.nullable {
         return None;
     }
@@ -165,7 +165,7 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
         for node in &checks.all_of {
             let mut inner = Found::default();
             value(node, v, old, path, &mut inner);
-            good += usize::from(inner.faults.is_empty());
+            good += usize::from(inner.errors.is_empty());
             found.merge(inner);
         }
         if good != checks.all_of.len() {
@@ -176,7 +176,7 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
     if let Some(node) = &checks.not {
         let mut inner = Found::default();
         value(node, v, None, path, &mut inner);
-        if inner.faults.is_empty() {
+        if inner.errors.is_empty() {
             found.composite(path, "not validate the schema (not)");
         }
     }
@@ -189,9 +189,9 @@ fn tried(nodes: &[Node], v: &Value, path: &str) -> (usize, Found) {
     for node in nodes {
         let mut inner = Found::default();
         value(node, v, None, path, &mut inner);
-        if inner.faults.is_empty() {
+        if inner.errors.is_empty() {
             good += 1;
-        } else if best.as_ref().is_none_or(|b| inner.held > b.held) {
+        } else if best.as_ref().is_none_or(|b| inner.passed > b.passed) {
             best = Some(inner);
         }
     }
@@ -207,11 +207,11 @@ fn string(checks: &Checks, text: &str, path: &str, found: &mut Found) {
         Bounds { min: Some(min), .. } if length < min => {
             found.invalid(path, text, format!("should be at least {min} chars long"));
         }
-        _ => found.held += 1,
+        _ => found.passed += 1,
     }
     if let Some(pattern) = &checks.pattern {
         match pattern.regex.is_match(text) {
-            true => found.held += 1,
+            true => found.passed += 1,
             false => found.invalid(path, text, format!("should match '{}'", pattern.text)),
         }
     }
@@ -313,8 +313,8 @@ fn embedded(node: &Node, value: &Value, path: &str, found: &mut Found) {
     match value {
         Value::Object(map) => {
             for key in ["apiVersion", "kind"] {
-                let said = map.get(key).and_then(Value::as_str).is_some_and(|t| !t.is_empty());
-                if node.embedded && !said {
+                let is_set = map.get(key).and_then(Value::as_str).is_some_and(|t| !t.is_empty());
+                if node.embedded && !is_set {
                     let detail = "must not be empty".into();
                     found.add(FieldError::Required { path: join(path, key), detail });
                 }

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_tell_good_from_bad() {
+    fn formats_accept_valid_and_reject_invalid_strings() {
         for (format, good, bad) in [
             ("byte", "aGk=", "a*"),
             ("ipv4", "10.0.0.1", "10.0.0"),

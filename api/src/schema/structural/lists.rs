@@ -11,9 +11,9 @@ pub(super) fn duplicates(
     node: &Node,
     object: &Value,
     old: Option<&Value>,
-    faults: &mut Vec<FieldError>,
+    errors: &mut Vec<FieldError>,
 ) {
-    walk(node, object, old, String::new(), faults);
+    walk(node, object, old, String::new(), errors);
 }
 
 fn walk(
@@ -21,7 +21,7 @@ fn walk(
     value: &Value,
     old: Option<&Value>,
     path: String,
-    faults: &mut Vec<FieldError>,
+    errors: &mut Vec<FieldError>,
 ) {
     if old == Some(value) {
         return;
@@ -32,24 +32,24 @@ fn walk(
                 let old = old.and_then(|o| o.get(key));
                 if let Some(field) = node.properties.get(key.as_str()) {
                     let dot = if path.is_empty() { "" } else { "." };
-                    walk(field, value, old, format!("{path}{dot}{key}"), faults);
+                    walk(field, value, old, format!("{path}{dot}{key}"), errors);
                 } else if let Some(inner) = node.additional.as_deref() {
-                    walk(inner, value, old, format!("{path}[{key}]"), faults);
+                    walk(inner, value, old, format!("{path}[{key}]"), errors);
                 }
             }
         }
         Value::Array(items) => {
-            list(node, items, &path, faults);
+            list(node, items, &path, errors);
             let Some(inner) = node.items.as_deref() else { return };
             for (index, value) in items.iter().enumerate() {
-                walk(inner, value, None, format!("{path}[{index}]"), faults);
+                walk(inner, value, None, format!("{path}[{index}]"), errors);
             }
         }
         _ => {}
     }
 }
 
-fn list(node: &Node, items: &[Value], path: &str, faults: &mut Vec<FieldError>) {
+fn list(node: &Node, items: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     let identity = |item: &Value| match node.list.kind() {
         ListKind::Atomic => None,
         ListKind::Set => Some(item.clone()),
@@ -65,7 +65,7 @@ fn list(node: &Node, items: &[Value], path: &str, faults: &mut Vec<FieldError>) 
         let Some(identity) = identity(item) else { continue };
         if !seen.insert(identity.to_string()) {
             let path = format!("{path}[{index}]");
-            faults.push(FieldError::Duplicate { path, value: identity });
+            errors.push(FieldError::Duplicate { path, value: identity });
         }
     }
 }

@@ -172,9 +172,9 @@ impl Node {
 
     /// Validates an object. Parts that are unchanged from `old` are skipped.
     pub fn validate(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut faults = check::faults(self, object, old);
-        lists::duplicates(self, object, old, &mut faults);
-        faults
+        let mut errors = check::validate(self, object, old);
+        lists::duplicates(self, object, old, &mut errors);
+        errors
     }
 }
 

@@ -38,14 +38,14 @@ fn object(spec: Value) -> Value {
     json!({"apiVersion": "a.b/v1", "kind": "Cron", "metadata": {"name": "x"}, "spec": spec})
 }
 
-fn faults(spec: Value, old: Option<Value>) -> Vec<String> {
+fn validation_errors(spec: Value, old: Option<Value>) -> Vec<String> {
     let old = old.map(object);
     let found = Node::parse(&cron()).validate(&object(spec), old.as_ref());
     found.iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn faults_are_worded_as_upstream() {
+fn errors_match_upstream() {
     for (spec, want) in [
         (json!({"cronSpec": "1"}), vec![]),
         (json!({}), vec!["spec.cronSpec: Required value"]),
@@ -107,20 +107,20 @@ fn faults_are_worded_as_upstream() {
             ],
         ),
     ] {
-        assert_eq!(faults(spec.clone(), None), want, "{spec}");
+        assert_eq!(validation_errors(spec.clone(), None), want, "{spec}");
     }
 }
 
 #[test]
-fn what_was_wrong_before_may_stay() {
+fn unchanged_invalid_values_are_tolerated() {
     let old = json!({"cronSpec": "x", "replicas": 99, "ports": [{"number": 1, "protocol": 5}]});
     let mut new = old.clone();
     new["image"] = "nginx".into();
-    assert_eq!(faults(new.clone(), Some(old.clone())), Vec::<String>::new());
+    assert_eq!(validation_errors(new.clone(), Some(old.clone())), Vec::<String>::new());
     new["replicas"] = 98.into();
     new["ports"] = json!([{"number": 2}, {"number": 1, "protocol": 5}]);
     assert_eq!(
-        faults(new, Some(old)),
+        validation_errors(new, Some(old)),
         [
             "spec.replicas: Invalid value: 98: spec.replicas in body should be less than or equal to 10"
         ]
@@ -128,7 +128,7 @@ fn what_was_wrong_before_may_stay() {
 }
 
 #[test]
-fn defaults_and_nulls() {
+fn defaults_are_applied_and_nulls_dropped() {
     let node = Node::parse(&cron());
     let mut value = object(json!({"cronSpec": null, "image": null, "maybe": null,
         "ports": [{"number": 1}], "free": {"n": null}}));
@@ -143,7 +143,7 @@ fn defaults_and_nulls() {
 }
 
 #[test]
-fn pruning_keeps_what_is_known() {
+fn pruning_keeps_declared_fields() {
     let node = Node::parse(&cron());
     let mut value = object(json!({"cronSpec": "1", "foo": 1, "free": {"a": {"b": 1}},
         "disks": [{"of": {"name": "a", "x": 1}, "more": {"y": 1}}],

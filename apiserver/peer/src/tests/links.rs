@@ -34,7 +34,7 @@ async fn frames_wait_for_the_first_link() {
     let ca = Ca::new();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.send(2, "no such member yet");
-    one.knows(&[(2, &two.address)]);
+    one.set_members(&[(2, &two.address)]);
     until(|| one.peers.metrics().contains_key(&2)).await;
     loop {
         // The attempt may not have begun.
@@ -73,7 +73,7 @@ async fn a_full_queue_drops_and_does_not_block() {
     let mut one = Node::with(member(1), ca.member(member(1)), small).await;
     let mut two = Node::start(&ca, 2).await;
     two.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
-    one.knows(&[(2, &two.address)]);
+    one.set_members(&[(2, &two.address)]);
     one.linked(2).await;
     // The receiver consumes nothing, so the flow control windows fill up, and then the queue.
     let mut sent: u64 = 0;
@@ -144,12 +144,12 @@ async fn a_killed_member_is_noticed_at_once_and_once() {
     let (started, two) = tokio::sync::oneshot::channel();
     process.spawn(async move {
         let mut two = Node::with(member(2), tls, |_| {}).await;
-        two.knows(&[(1, &address)]);
+        two.set_members(&[(1, &address)]);
         two.linked(1).await;
         let _ = started.send(two.address.clone());
         std::future::pending::<()>().await;
     });
-    one.knows(&[(2, &two.await.unwrap())]);
+    one.set_members(&[(2, &two.await.unwrap())]);
     one.linked(2).await;
     until(|| one.metrics(2).receiving).await;
     // All of its tasks and sockets go, as with a process.
@@ -162,8 +162,8 @@ async fn a_killed_member_is_noticed_at_once_and_once() {
 
     // It comes back, under the same address or another.
     let mut two = Node::start(&ca, 2).await;
-    two.knows(&[(1, &one.address)]);
-    one.knows(&[(2, &two.address)]);
+    two.set_members(&[(1, &one.address)]);
+    one.set_members(&[(2, &two.address)]);
     one.linked(2).await;
     one.send(2, "again");
     assert_eq!(two.frame(1).await, "again");
@@ -203,7 +203,7 @@ async fn a_silent_member_is_noticed() {
         // The sockets stay open, but no data passes.
         std::future::pending::<()>().await;
     }));
-    one.knows(&[(2, &through)]);
+    one.set_members(&[(2, &through)]);
     one.linked(2).await;
     until(|| two.metrics(1).receiving).await;
     silence.send(()).unwrap();
@@ -220,7 +220,7 @@ async fn a_member_that_moves_is_followed_and_not_taken_for_dead() {
     let (peers, stop) = (two.peers.clone(), two.stop.clone());
     let _serving =
         AbortOnDropHandle::new(tokio::spawn(async move { peers.serve(elsewhere, stop).await }));
-    one.knows(&[(2, &moved)]);
+    one.set_members(&[(2, &moved)]);
     until(|| one.metrics(2).links_made == 2).await;
     one.send(2, "moved");
     assert_eq!(two.frame(1).await, "moved");
@@ -228,12 +228,12 @@ async fn a_member_that_moves_is_followed_and_not_taken_for_dead() {
 }
 
 #[tokio::test]
-async fn who_is_no_member_any_more_is_let_go() {
+async fn removed_member_is_disconnected() {
     let (mut one, mut two) = pair(&Ca::new()).await;
-    one.fake.refused.lock().insert(2, Refusal::Removed);
-    one.knows(&[(1, "")]);
+    one.fake.rejected.lock().insert(2, Rejection::Removed);
+    one.set_members(&[(1, "")]);
     assert_eq!(two.event().await, Event::Lost(1));
-    assert_eq!(two.event().await, Event::ToldRemoved(1));
+    assert_eq!(two.event().await, Event::ReportedRemoved(1));
     until(|| !one.metrics(2).sending && !one.metrics(2).receiving).await;
     assert_eq!(one.metrics(2).breaks, 0);
 }
@@ -257,12 +257,12 @@ async fn links_end_with_their_transport() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_moved_is_found_where_it_says() {
+async fn moved_member_is_dialled_at_its_advertised_address() {
     let ca = Ca::new();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     // Nothing listens at the old address.
     let before = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    one.knows(&[(2, &before.to_string())]);
+    one.set_members(&[(2, &before.to_string())]);
     let moved = Hello { address: two.address.clone(), ..hello(2, 1, 1) };
     let _link = Raw::dial(&ca.member(member(2)), &one.address, moved).await.unwrap();
     one.linked(2).await;

@@ -172,7 +172,7 @@ fn quoted(words: &[&str]) -> String {
     words.iter().map(|w| format!("{w:?}")).collect::<Vec<_>>().join(", ")
 }
 
-fn those<'a>(all: &[&'a Value], bad: impl Fn(&Value) -> bool) -> Vec<&'a str> {
+fn names_where<'a>(all: &[&'a Value], bad: impl Fn(&Value) -> bool) -> Vec<&'a str> {
     all.iter().filter(|c| bad(c)).map(|c| name(c)).collect()
 }
 
@@ -195,7 +195,7 @@ fn unique(mut words: Vec<&str>) -> Vec<&str> {
 }
 
 /// `pod`, `container "a"`, or both.
-fn whom(pod: bool, names: &[&str]) -> Option<String> {
+fn offenders(pod: bool, names: &[&str]) -> Option<String> {
     match (pod, names) {
         (false, []) => None,
         (true, []) => Some("pod".into()),
@@ -208,7 +208,7 @@ fn app_armor(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let mut how = Vec::new();
     let unconfined = |of: &Value| context(of)["appArmorProfile"]["type"] == "Unconfined";
     let own = unconfined(&pod["spec"]);
-    if let Some(who) = whom(own, &those(all, unconfined)) {
+    if let Some(who) = offenders(own, &names_where(all, unconfined)) {
         how.push(format!("{who} must not set AppArmor profile type to \"Unconfined\""));
     }
     let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
@@ -238,7 +238,7 @@ fn capabilities(all: &[&Value], allowed: &[&str]) -> Option<String> {
         list.into_iter().flatten().filter_map(Value::as_str)
     }
     let bad = |c: &Value| added(c).any(|word| !allowed.contains(&word));
-    let names = those(all, bad);
+    let names = names_where(all, bad);
     if names.is_empty() {
         return None;
     }
@@ -274,7 +274,7 @@ fn host_ports(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
         let ports = container["ports"].as_array().into_iter().flatten();
         ports.filter_map(|p| p["hostPort"].as_i64()).filter(|port| *port != 0)
     }
-    let names = those(all, |c| used(c).next().is_some());
+    let names = names_where(all, |c| used(c).next().is_some());
     let mut ports: Vec<i64> = all.iter().flat_map(|c| used(c)).collect();
     ports.sort_unstable();
     ports.dedup();
@@ -295,7 +295,7 @@ fn probed_hosts(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
         let hosts = handlers.flat_map(|h| [&h["httpGet"]["host"], &h["tcpSocket"]["host"]]);
         hosts.filter_map(Value::as_str).filter(|host| !host.is_empty())
     }
-    let names = unique(those(all, |c| hosts(c).next().is_some()));
+    let names = unique(names_where(all, |c| hosts(c).next().is_some()));
     let found = unique(all.iter().flat_map(|c| hosts(c)).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     (!names.is_empty()).then(|| {
@@ -305,7 +305,7 @@ fn probed_hosts(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
 }
 
 fn privileged(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
-    let names = those(all, |c| context(c)["privileged"] == true);
+    let names = names_where(all, |c| context(c)["privileged"] == true);
     let how = || format!("{} must not set securityContext.privileged=true", containers(&names));
     (!names.is_empty()).then(|| ("privileged", how()))
 }
@@ -313,7 +313,7 @@ fn privileged(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
 fn proc_mount(_: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let mount = |c: &Value| context(c)["procMount"].as_str().map(str::to_owned);
     let bad = |c: &Value| mount(c).is_some_and(|m| m != "Default");
-    let names = those(all, bad);
+    let names = names_where(all, bad);
     let found: Vec<String> = all.iter().filter(|c| bad(c)).filter_map(|c| mount(c)).collect();
     let words = unique(found.iter().map(String::as_str).collect());
     (!names.is_empty()).then(|| {
@@ -334,7 +334,7 @@ fn se_linux(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violation> {
     let bad =
         |of: &Value| bad_type(of) || !text(of, "user").is_empty() || !text(of, "role").is_empty();
     let own = bad(&pod["spec"]);
-    let who = whom(own, &those(all, bad))?;
+    let who = offenders(own, &names_where(all, bad))?;
     let everyone = || std::iter::once(&pod["spec"]).chain(all.iter().copied());
     let found: Vec<String> =
         everyone().filter(|of| bad_type(of)).map(|of| text(of, "type")).collect();
@@ -376,7 +376,7 @@ fn baseline_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violati
 fn unconfined(pod: &Value, all: &[&Value]) -> Option<String> {
     let bad = |of: &Value| context(of)["seccompProfile"]["type"] == "Unconfined";
     let own = bad(&pod["spec"]);
-    let who = whom(own, &those(all, bad))?;
+    let who = offenders(own, &names_where(all, bad))?;
     Some(format!("{who} must not set securityContext.seccompProfile.type to \"Unconfined\""))
 }
 
@@ -390,7 +390,7 @@ fn sysctls(pod: &Value, _: &[&Value], minor: Minor) -> Option<Violation> {
 fn host_process(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let bad = |of: &Value| context(of)["windowsOptions"]["hostProcess"] == true;
     let own = bad(&pod["spec"]);
-    let who = whom(own, &those(all, bad))?;
+    let who = offenders(own, &names_where(all, bad))?;
     Some((
         "hostProcess",
         format!("{who} must not set securityContext.windowsOptions.hostProcess=true"),
@@ -398,7 +398,7 @@ fn host_process(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
 }
 
 fn privilege_escalation(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violation> {
-    let names = those(all, |c| context(c)["allowPrivilegeEscalation"] != Value::Bool(false));
+    let names = names_where(all, |c| context(c)["allowPrivilegeEscalation"] != Value::Bool(false));
     let how = || {
         format!("{} must set securityContext.allowPrivilegeEscalation=false", containers(&names))
     };
@@ -414,7 +414,7 @@ fn restricted_capabilities(pod: &Value, all: &[&Value], minor: Minor) -> Option<
         let list = context(c)["capabilities"]["drop"].as_array();
         list.is_some_and(|l| l.iter().any(|word| word == "ALL"))
     };
-    let names = those(all, |c| !drops(c));
+    let names = names_where(all, |c| !drops(c));
     let mut how = Vec::new();
     if !names.is_empty() {
         let who = containers(&names);
@@ -442,26 +442,26 @@ fn restricted_volumes(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> 
 fn run_as_non_root(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     const WHAT: &str = "runAsNonRoot != true";
     let own = &spec_context(pod)["runAsNonRoot"];
-    let said = |c: &Value| context(c)["runAsNonRoot"].clone();
-    let wrong = those(all, |c| said(c) == false);
+    let setting = |c: &Value| context(c)["runAsNonRoot"].clone();
+    let wrong = names_where(all, |c| setting(c) == false);
     if !wrong.is_empty() {
         let who = containers(&wrong);
         return Some((WHAT, format!("{who} must not set securityContext.runAsNonRoot=false")));
     }
-    let silent = those(all, |c| said(c).is_null());
-    if silent.is_empty() || *own == true {
+    let unset = names_where(all, |c| setting(c).is_null());
+    if unset.is_empty() || *own == true {
         return None;
     }
     if *own == false {
         return Some((WHAT, "pod must not set securityContext.runAsNonRoot=false".into()));
     }
-    let who = containers(&silent);
+    let who = containers(&unset);
     Some((WHAT, format!("pod or {who} must set securityContext.runAsNonRoot=true")))
 }
 
 fn run_as_user(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let root = |of: &Value| context(of)["runAsUser"] == 0;
-    let who = whom(root(&pod["spec"]), &those(all, root))?;
+    let who = offenders(root(&pod["spec"]), &names_where(all, root))?;
     Some(("runAsUser=0", format!("{who} must not set runAsUser=0")))
 }
 
@@ -471,19 +471,19 @@ fn restricted_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Viola
     }
     let kind = |of: &Value| context(of)["seccompProfile"]["type"].clone();
     let good = |kind: &Value| kind == "RuntimeDefault" || kind == "Localhost";
-    let wrong = those(all, |c| !kind(c).is_null() && !good(&kind(c)));
+    let wrong = names_where(all, |c| !kind(c).is_null() && !good(&kind(c)));
     if !wrong.is_empty() {
         return unconfined(pod, all).map(|how| ("seccompProfile", how));
     }
-    let silent = those(all, |c| kind(c).is_null());
+    let unset = names_where(all, |c| kind(c).is_null());
     let own = kind(&pod["spec"]);
-    if silent.is_empty() || good(&own) {
+    if unset.is_empty() || good(&own) {
         return None;
     }
     if !own.is_null() {
         return unconfined(pod, all).map(|how| ("seccompProfile", how));
     }
-    let who = containers(&silent);
+    let who = containers(&unset);
     let how = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
     Some(("seccompProfile", format!("pod or {who} {how}")))
 }
@@ -493,37 +493,37 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn said(level: Level, pod: Value) -> String {
-        said_as_of(LATEST, level, pod)
+    fn describe(level: Level, pod: Value) -> String {
+        describe_as_of(LATEST, level, pod)
     }
 
-    fn said_as_of(minor: Minor, level: Level, pod: Value) -> String {
+    fn describe_as_of(minor: Minor, level: Level, pod: Value) -> String {
         let found = violations(level, minor, &pod);
         found.iter().map(|(a, b)| format!("{a} ({b})")).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn a_plain_pod_is_fine_for_the_baseline_only() {
+    fn plain_pod_passes_baseline_but_not_restricted() {
         let pod = json!({"spec": {"containers": [{"name": "nginx"}]}});
-        assert_eq!(said(Level::Baseline, pod.clone()), "");
+        assert_eq!(describe(Level::Baseline, pod.clone()), "");
         assert_eq!(
-            said(Level::Restricted, pod),
+            describe(Level::Restricted, pod),
             "allowPrivilegeEscalation != false (container \"nginx\" must set securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (container \"nginx\" must set securityContext.capabilities.drop=[\"ALL\"]), runAsNonRoot != true (pod or container \"nginx\" must set securityContext.runAsNonRoot=true), seccompProfile (pod or container \"nginx\" must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\")"
         );
     }
 
     #[test]
-    fn a_hardened_pod_is_fine() {
+    fn hardened_pod_passes_restricted() {
         let pod = json!({"spec": {
             "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
             "volumes": [{"name": "v", "emptyDir": {}}],
             "containers": [{"name": "c", "securityContext": {"allowPrivilegeEscalation": false,
                 "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}]}});
-        assert_eq!(said(Level::Restricted, pod), "");
+        assert_eq!(describe(Level::Restricted, pod), "");
     }
 
     #[test]
-    fn the_baseline_refuses_ways_to_the_host() {
+    fn baseline_rejects_host_access() {
         let pod = json!({"spec": {"hostNetwork": true, "hostPID": true,
             "volumes": [{"name": "v", "hostPath": {"path": "/"}}],
             "securityContext": {"sysctls": [{"name": "kernel.msgmax"}], "seLinuxOptions": {"user": "u"}},
@@ -532,17 +532,17 @@ mod tests {
                 {"name": "b", "securityContext": {"privileged": true, "procMount": "Unmasked",
                     "capabilities": {"add": ["NET_ADMIN"]}}}]}});
         assert_eq!(
-            said(Level::Baseline, pod.clone()),
+            describe(Level::Baseline, pod.clone()),
             "non-default capabilities (container \"b\" must not include \"NET_ADMIN\" in securityContext.capabilities.add), host namespaces (hostNetwork=true, hostPID=true), hostPath volumes (volume \"v\"), hostPort (container \"a\" uses hostPort 80), privileged (containers \"a\", \"b\" must not set securityContext.privileged=true), procMount (container \"b\" must not set securityContext.procMount to \"Unmasked\"), seLinuxOptions (pod set forbidden securityContext.seLinuxOptions: user may not be set), forbidden sysctls (kernel.msgmax)"
         );
-        assert!(said(Level::Restricted, pod.clone()).contains(
+        assert!(describe(Level::Restricted, pod.clone()).contains(
             "restricted volume types (volume \"v\" uses restricted volume type \"hostPath\")"
         ));
-        assert_eq!(said(Level::Privileged, pod), "");
+        assert_eq!(describe(Level::Privileged, pod), "");
     }
 
     #[test]
-    fn each_version_asks_what_it_did() {
+    fn pinned_version_applies_only_its_own_checks() {
         let plain = json!({"spec": {"containers": [{"name": "c"}]}});
         for (minor, checks) in [(0, 1), (8, 2), (19, 3), (22, 4), (LATEST, 4)] {
             let found = violations(Level::Restricted, minor, &plain);
@@ -550,37 +550,37 @@ mod tests {
         }
         let sysctl =
             |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name}]}}});
-        let said = |minor, pod: &Value| said_as_of(minor, Level::Baseline, pod.clone());
+        let baseline = |minor, pod: &Value| describe_as_of(minor, Level::Baseline, pod.clone());
         let reserved = sysctl("net.ipv4.ip_local_reserved_ports");
-        assert_eq!(said(26, &reserved), "forbidden sysctls (net.ipv4.ip_local_reserved_ports)");
-        assert_eq!(said(27, &reserved), "");
+        assert_eq!(baseline(26, &reserved), "forbidden sysctls (net.ipv4.ip_local_reserved_ports)");
+        assert_eq!(baseline(27, &reserved), "");
         let probe = json!({"spec": {"containers": [
             {"name": "a", "livenessProbe": {"httpGet": {"host": "10.0.0.1"}}},
             {"name": "b", "lifecycle": {"preStop": {"tcpSocket": {"host": "10.0.0.2"}}}}]}});
-        assert_eq!(said(33, &probe), "");
+        assert_eq!(baseline(33, &probe), "");
         assert_eq!(
-            said(34, &probe),
+            baseline(34, &probe),
             "probe or lifecycle host (containers \"a\", \"b\" use probe or lifecycle hosts \"10.0.0.1\", \"10.0.0.2\")"
         );
         let unmasked = json!({"spec": {"hostUsers": false, "containers": [
             {"name": "c", "securityContext": {"procMount": "Unmasked"}}]}});
         let why =
             "procMount (container \"c\" must not set securityContext.procMount to \"Unmasked\")";
-        assert_eq!(said(34, &unmasked), why);
-        assert_eq!(said(35, &unmasked), "");
-        assert_eq!(said_as_of(35, Level::Restricted, unmasked).matches(why).count(), 1);
+        assert_eq!(baseline(34, &unmasked), why);
+        assert_eq!(baseline(35, &unmasked), "");
+        assert_eq!(describe_as_of(35, Level::Restricted, unmasked).matches(why).count(), 1);
     }
 
     #[test]
-    fn old_versions_look_at_annotations() {
+    fn versions_before_1_19_check_seccomp_annotations() {
         let pod = json!({"metadata": {"annotations": {SECCOMP_OF_POD: "unconfined"}},
             "spec": {"securityContext": {"seccompProfile": {"type": "Unconfined"}}}});
         assert_eq!(
-            said_as_of(18, Level::Baseline, pod.clone()),
+            describe_as_of(18, Level::Baseline, pod.clone()),
             "seccompProfile (forbidden annotation seccomp.security.alpha.kubernetes.io/pod=\"unconfined\")"
         );
         assert_eq!(
-            said_as_of(19, Level::Baseline, pod),
+            describe_as_of(19, Level::Baseline, pod),
             "seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")"
         );
     }

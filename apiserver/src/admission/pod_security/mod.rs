@@ -31,7 +31,7 @@ const TEMPLATES: [(&str, &str); 8] = [
 ];
 
 /// The maximum number of existing pods checked when a namespace's labels change, as in upstream.
-const MOST_PODS: usize = 3000;
+const MAX_PODS_CHECKED: usize = 3000;
 
 pub struct PodSecurity;
 
@@ -64,27 +64,27 @@ impl Plugin for PodSecurity {
             return Ok(());
         };
         let enforced = Policy::enforce(&labels);
-        let (pod, refusal) = match template(a) {
+        let (pod, violation) = match template(a) {
             Some(path) => (a.object.pointer(path), None),
             None if a.operation == Operation::Update && !is_significant(&a.object, a.old) => {
                 return Ok(());
             }
-            None => (Some(&a.object), enforced.fault(&a.object)),
+            None => (Some(&a.object), enforced.violation(&a.object)),
         };
-        if a.cx.audit.are_kept() {
+        if a.cx.audit.is_enabled() {
             let note =
                 |key: &str, text: String| a.cx.audit.annotate(&format!("{PREFIX}{key}"), &text);
             if template(a).is_none() {
                 note("enforce-policy", enforced.to_string());
             }
-            if let Some(why) = pod.and_then(|pod| Policy::audit(&labels).fault(pod)) {
+            if let Some(why) = pod.and_then(|pod| Policy::audit(&labels).violation(pod)) {
                 note("audit-violations", format!("would violate PodSecurity {why}"));
             }
         }
-        if let Some(why) = refusal {
+        if let Some(why) = violation {
             return Err(a.forbidden(format!("violates PodSecurity {why}")));
         }
-        let why = pod.and_then(|pod| Policy::warn(&labels).fault(pod));
+        let why = pod.and_then(|pod| Policy::warn(&labels).violation(pod));
         a.cx.warn(why.map(|why| format!("would violate PodSecurity {why}")));
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Policy {
     }
 
     /// Describes how a pod violates the policy: `"baseline:latest": host namespaces (hostNetwork=true)`.
-    fn fault(&self, pod: &Value) -> Option<String> {
+    fn violation(&self, pod: &Value) -> Option<String> {
         let found = violations(self.level, self.minor, pod);
         let parts: Vec<String> =
             found.iter().map(|(what, how)| format!("{what} ({how})")).collect();
@@ -212,7 +212,7 @@ fn stricter(a: &Attributes<'_>) -> Option<Policy> {
 fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
     let pods: Vec<_> = view.range(&Scope::namespace("pods", namespace), None).collect();
     let mut alike: BTreeMap<String, (String, usize)> = BTreeMap::new();
-    for object in pods.iter().take(MOST_PODS) {
+    for object in pods.iter().take(MAX_PODS_CHECKED) {
         let Ok(pod) = serde_json::from_slice::<Value>(&object.json()) else { continue };
         let found = violations(policy.level, policy.minor, &pod);
         if !found.is_empty() {
@@ -222,9 +222,9 @@ fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
         }
     }
     let mut warnings = Vec::new();
-    if pods.len() > MOST_PODS {
+    if pods.len() > MAX_PODS_CHECKED {
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {MOST_PODS} of {} existing pods",
+            "new PodSecurity enforce level only checked against the first {MAX_PODS_CHECKED} of {} existing pods",
             pods.len()
         ));
     }
@@ -248,20 +248,20 @@ fn existing_pods(view: &View, namespace: &str, policy: &Policy) -> Vec<String> {
 
 /// Validates a namespace's PodSecurity labels. An update that leaves the errors unchanged is allowed.
 fn check_labels(a: &Attributes<'_>) -> Result<(), ApiError> {
-    let faults = label_faults(&a.object);
-    if faults.is_empty() || a.operation == Operation::Update && faults == label_faults(a.old) {
+    let errors = label_errors(&a.object);
+    if errors.is_empty() || a.operation == Operation::Update && errors == label_errors(a.old) {
         return Ok(());
     }
-    Err(ApiError::invalid("", "Namespace", &a.name, &faults))
+    Err(ApiError::invalid("", "Namespace", &a.name, &errors))
 }
 
-fn label_faults(namespace: &Value) -> Vec<FieldError> {
-    let mut faults = Vec::new();
+fn label_errors(namespace: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
     for mode in ["enforce", "audit", "warn"] {
-        let mut hold = |name: String, fits: &dyn Fn(&str) -> bool, detail: &str| {
+        let mut check = |name: String, fits: &dyn Fn(&str) -> bool, detail: &str| {
             let value = label(&namespace["metadata"]["labels"], &name);
             if let Some(value) = value.filter(|value| !fits(value)) {
-                faults.push(FieldError::Invalid {
+                errors.push(FieldError::Invalid {
                     path: format!("metadata.labels[{PREFIX}{name}]"),
                     value: value.into(),
                     detail: detail.into(),
@@ -269,11 +269,11 @@ fn label_faults(namespace: &Value) -> Vec<FieldError> {
             }
         };
         let levels = "must be one of privileged, baseline, restricted";
-        hold(mode.to_owned(), &|v| Level::parse(v).is_some(), levels);
+        check(mode.to_owned(), &|v| Level::parse(v).is_some(), levels);
         let versions = "must be \"latest\" or \"v1.x\"";
-        hold(format!("{mode}-version"), &|v| parse_version(v).is_some(), versions);
+        check(format!("{mode}-version"), &|v| parse_version(v).is_some(), versions);
     }
-    faults
+    errors
 }
 
 #[cfg(test)]
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_are_as_strict_as_what_is_enforced() {
+    fn warn_level_defaults_to_the_enforce_level() {
         for (pairs, enforce, warn) in [
             (&[][..], "privileged:latest", "privileged:latest"),
             (&[("enforce", "baseline")], "baseline:latest", "baseline:latest"),
@@ -304,8 +304,8 @@ mod tests {
             (&[("warn", "nonsense")], "privileged:latest", "privileged:latest"),
         ] {
             let labels = labels(pairs);
-            let said = [Policy::enforce(&labels), Policy::warn(&labels)].map(|p| p.to_string());
-            assert_eq!(said, [enforce, warn], "{pairs:?}");
+            let actual = [Policy::enforce(&labels), Policy::warn(&labels)].map(|p| p.to_string());
+            assert_eq!(actual, [enforce, warn], "{pairs:?}");
         }
     }
 

@@ -50,7 +50,7 @@ impl Match {
     /// # Errors
     ///
     /// 500 for an invalid selector.
-    pub fn wants<'k>(
+    pub fn matching_kind<'k>(
         &self,
         a: &Attributes<'k>,
         others: &[&'k Kind],
@@ -208,7 +208,7 @@ impl Binding {
         let view = context.storage.view();
         if !text("name").is_empty() {
             let key = Key::new(&resource, namespace, text("name"));
-            return shown(context, kind, view.get(&key).into_iter().collect()).await;
+            return in_version(context, kind, view.get(&key).into_iter().collect()).await;
         }
         let selector = LabelSelector::from_value(&self.param["selector"]);
         let selector = selector.map_err(|e| e.to_string())?;
@@ -216,19 +216,20 @@ impl Binding {
             true => Scope::namespace(&resource, namespace),
             false => Scope::all(&resource),
         };
-        let mut all = shown(context, kind, view.range(&scope, None).collect()).await?;
+        let mut all = in_version(context, kind, view.range(&scope, None).collect()).await?;
         all.retain(|value| labelled(&selector, value));
         Ok(all)
     }
 }
 
 /// Converts stored parameter objects to the version of `kind`.
-async fn shown(
+async fn in_version(
     context: &PluginContext,
     kind: &Kind,
     objects: Vec<Arc<Object>>,
 ) -> Result<Vec<Value>, String> {
-    let objects = versions::shown(&context.webhooks, kind, objects).await.map_err(|e| e.message)?;
+    let objects =
+        versions::to_served(&context.webhooks, kind, objects).await.map_err(|e| e.message)?;
     let values = objects.iter().map(|object| json(object));
     Ok(match &kind.stored_as {
         Some(conversion) => values.map(conversion.from_stored).collect(),

@@ -10,29 +10,29 @@ use parking_lot::Mutex;
 use rkube_api::cel::policy;
 use rkube_api::registry::Kind;
 use rkube_cel::Value as Cel;
-use rkube_cel::authz::{Answer, Decide, Question};
+use rkube_cel::authz::{AccessChecker, AccessDecision, AccessRequest};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The maximum number of compiled condition sets in the cache.
-const MOST_KEPT: usize = 256;
+const MAX_CACHED: usize = 256;
 
 /// Implements the CEL `authorizer` variable for the requesting user.
-struct Rules {
+struct CelAuthorizer {
     authorizer: authz::Authorizer,
     identity: Identity,
 }
 
-impl Decide for Rules {
-    fn decide(&self, question: &Question) -> Answer {
+impl AccessChecker for CelAuthorizer {
+    fn decide(&self, question: &AccessRequest) -> AccessDecision {
         let account = question.service_account.as_ref().map(|(namespace, name)| {
             let user = service_account_user(namespace, name);
             let mut groups = service_account_groups(&user);
             groups.push("system:authenticated".into());
             Identity { user, groups, uid: String::new(), extra: BTreeMap::new() }
         });
-        let asked = authz::Attributes {
+        let attributes = authz::Attributes {
             is_resource: question.path.is_none(),
             path: question.path.as_deref().unwrap_or_default(),
             verb: &question.verb,
@@ -44,9 +44,9 @@ impl Decide for Rules {
             field_selector: question.field_selector.as_deref().unwrap_or_default(),
         };
         let identity = account.as_ref().unwrap_or(&self.identity);
-        match self.authorizer.decide(identity, &asked) {
-            Ok(reason) => Answer { allowed: true, reason, ..Answer::default() },
-            Err(reason) => Answer { reason, ..Answer::default() },
+        match self.authorizer.decide(identity, &attributes) {
+            Ok(reason) => AccessDecision { allowed: true, reason, ..AccessDecision::default() },
+            Err(reason) => AccessDecision { reason, ..AccessDecision::default() },
         }
     }
 }
@@ -70,13 +70,13 @@ pub fn input(
             fields.entry(text).or_insert_with(|| "".into());
         }
     }
-    let question = Question {
+    let question = AccessRequest {
         group: a.kind.group.clone(),
         resource: a.kind.plural.clone(),
         subresource: a.subresource.into(),
         namespace: a.namespace.clone(),
         name: a.name.clone(),
-        ..Question::default()
+        ..AccessRequest::default()
     };
     policy::Input {
         object: object.into(),
@@ -84,7 +84,7 @@ pub fn input(
         request: (&request).into(),
         params: Cel::Null,
         namespace: Cel::Null,
-        decide: Arc::new(Rules {
+        decide: Arc::new(CelAuthorizer {
             authorizer: context.authorizer.clone(),
             identity: a.identity().clone(),
         }),
@@ -98,20 +98,20 @@ type Compiled = HashMap<Vec<(String, String)>, Arc<policy::Conditions>>;
 /// Evaluates match conditions and caches their compiled form.
 #[derive(Default)]
 pub struct CelConditions {
-    known: Mutex<Compiled>,
+    cache: Mutex<Compiled>,
 }
 
 impl CelConditions {
     fn compiled(&self, conditions: &[(String, String)]) -> Arc<policy::Conditions> {
-        let mut known = self.known.lock();
-        if let Some(found) = known.get(conditions) {
+        let mut cache = self.cache.lock();
+        if let Some(found) = cache.get(conditions) {
             return Arc::clone(found);
         }
-        if known.len() >= MOST_KEPT {
-            known.clear();
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
         }
         let compiled = Arc::new(policy::Conditions::of_webhook(conditions));
-        known.insert(conditions.to_vec(), Arc::clone(&compiled));
+        cache.insert(conditions.to_vec(), Arc::clone(&compiled));
         compiled
     }
 }
@@ -125,6 +125,6 @@ impl Conditions for CelConditions {
     ) -> BoxFuture<'a, Result<bool, String>> {
         let objects = (a.plain_object(), a.plain_old());
         let input = input(context, a, a.kind, (&objects.0, &objects.1));
-        Box::pin(std::future::ready(self.compiled(conditions).hold(&input)))
+        Box::pin(std::future::ready(self.compiled(conditions).matches(&input)))
     }
 }

@@ -7,8 +7,8 @@ mod input;
 pub use input::CelConditions;
 
 use super::attributes::Attributes;
-use super::chain::{Answer, Plugin};
-use super::webhook::{Forms, convert, namespace_object, replace, shown};
+use super::chain::{Plugin, PluginFuture};
+use super::webhook::{EquivalentKinds, convert, converted_objects, namespace_object, replace};
 use crate::admission::PluginContext;
 use binding::{Binding, Expressions, Policy};
 use parking_lot::Mutex;
@@ -28,14 +28,14 @@ const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
 pub struct Policies {
     mutating: bool,
     /// The compiled policies and the revisions that they were compiled from.
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
 }
 
 /// Names and revisions of policies and bindings, and the policies compiled.
-type Known = (Vec<(String, u64)>, Arc<Vec<Policy>>);
+type Cache = (Vec<(String, u64)>, Arc<Vec<Policy>>);
 
 /// A denied request: the policy, the binding if it is involved, and the reason.
-struct Refusal {
+struct Rejection {
     policy: String,
     binding: Option<String>,
     denial: Denial,
@@ -44,7 +44,7 @@ struct Refusal {
 impl Policies {
     /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool) -> Self {
-        Policies { mutating, known: Mutex::default() }
+        Policies { mutating, cache: Mutex::default() }
     }
 
     /// All bound policies, ordered by name. They are recompiled when a policy or binding changes.
@@ -63,40 +63,51 @@ impl Policies {
             .chain(&bindings)
             .map(|o| (o.key.name.to_string(), o.revision))
             .collect();
-        let mut known = self.known.lock();
-        if known.0 != seen {
+        let mut cache = self.cache.lock();
+        if cache.0 != seen {
             let policies: Vec<_> = policies.iter().map(|o| &**o).collect();
             let bindings: Vec<_> = bindings.iter().map(|o| &**o).collect();
-            *known = (seen, Arc::new(Policy::all(&policies, &bindings, self.mutating)));
+            *cache = (seen, Arc::new(Policy::all(&policies, &bindings, self.mutating)));
         }
-        Arc::clone(&known.1)
+        Arc::clone(&cache.1)
     }
 
-    async fn hold(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
+    async fn run_validating(
+        &self,
+        context: &PluginContext,
+        a: &Attributes<'_>,
+    ) -> Result<(), ApiError> {
         let policies = self.policies(context);
         if policies.is_empty() {
             return Ok(());
         }
         let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
-        let forms = Forms::default();
+        let forms = EquivalentKinds::default();
         let others = forms.others(context, a.kind);
-        let (mut refusals, mut audited) = (Vec::new(), Vec::new());
+        let (mut rejections, mut audited) = (Vec::new(), Vec::new());
         for policy in policies.iter() {
-            let Some(kind) = policy.matches.wants(a, &others, labels)? else { continue };
+            let Some(kind) = policy.matches.matching_kind(a, &others, labels)? else { continue };
             let Expressions::Validating(expressions) = &policy.expressions else { continue };
-            let input = seen_as(context, a, kind, namespace.as_ref()).await?;
+            let input = input_for(context, a, kind, namespace.as_ref()).await?;
             for binding in &policy.bindings {
-                if binding.matches.wants(a, &others, labels)?.is_none() {
+                if binding.matches.matching_kind(a, &others, labels)?.is_none() {
                     continue;
                 }
                 match policy.params(context, binding, a).await {
-                    Err(why) => refusals.extend(Refusal::configuration(policy, binding, why)),
+                    Err(why) => rejections.extend(Rejection::configuration(policy, binding, why)),
                     Ok(params) => {
                         for param in params {
                             let input = Input { params: (&param).into(), ..input.clone() };
                             let denials = expressions.evaluate(&input);
-                            act(a, policy, binding, denials, &mut refusals, &mut audited);
+                            apply_actions(
+                                a,
+                                policy,
+                                binding,
+                                denials,
+                                &mut rejections,
+                                &mut audited,
+                            );
                         }
                     }
                 }
@@ -105,9 +116,9 @@ impl Policies {
         if !audited.is_empty() {
             a.cx.audit.annotate(FAILURES, &Value::from(audited).to_string());
         }
-        refusals.into_iter().next().map_or(Ok(()), |refusal| {
+        rejections.into_iter().next().map_or(Ok(()), |rejection| {
             let what = "ValidatingAdmissionPolicy";
-            Err(refusal.error(a, what))
+            Err(rejection.error(a, what))
         })
     }
 
@@ -120,23 +131,27 @@ impl Policies {
         if policies.is_empty() || a.object.is_null() {
             return Ok(());
         }
-        if a.rounds.second && a.rounds.left != a.object {
-            a.rounds.require();
+        if a.reinvocation.second && a.reinvocation.last_output != a.object {
+            a.reinvocation.require();
         }
         let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
-        let (forms, own) = (Forms::default(), a.kind);
+        let (forms, own) = (EquivalentKinds::default(), a.kind);
         let others = forms.others(context, own);
         for policy in policies.iter() {
-            let Some(kind) = policy.matches.wants(a, &others, labels)? else { continue };
+            let Some(kind) = policy.matches.matching_kind(a, &others, labels)? else { continue };
             for binding in &policy.bindings {
                 let id = format!("{}/{}", policy.name, binding.name);
-                if binding.matches.wants(a, &others, labels)?.is_none() || !a.rounds.is_due(&id) {
+                if binding.matches.matching_kind(a, &others, labels)?.is_none()
+                    || !a.reinvocation.is_due(&id)
+                {
                     continue;
                 }
                 let changed = match policy.params(context, binding, a).await {
-                    Err(why) => match Refusal::configuration(policy, binding, why) {
-                        Some(refusal) => return Err(refusal.error(a, "MutatingAdmissionPolicy")),
+                    Err(why) => match Rejection::configuration(policy, binding, why) {
+                        Some(rejection) => {
+                            return Err(rejection.error(a, "MutatingAdmissionPolicy"));
+                        }
                         None => false,
                     },
                     Ok(params) => {
@@ -150,14 +165,14 @@ impl Policies {
                     }
                 };
                 if changed {
-                    a.rounds.changed();
+                    a.reinvocation.changed();
                 }
                 if matches!(&policy.expressions, Expressions::Mutating(m) if m.reinvocable) {
-                    a.rounds.reinvocable.push(id);
+                    a.reinvocation.reinvocable.push(id);
                 }
             }
         }
-        a.rounds.left = a.object.clone();
+        a.reinvocation.last_output = a.object.clone();
         Ok(())
     }
 }
@@ -171,17 +186,25 @@ impl Plugin for Policies {
         a.kind.group != GROUP
     }
 
-    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a mut Attributes<'_>,
+    ) -> PluginFuture<'a> {
         match self.mutating {
             true => Box::pin(self.mutate(context, a)),
             false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 
-    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a Attributes<'_>,
+    ) -> PluginFuture<'a> {
         match self.mutating {
             true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.hold(context, a)),
+            false => Box::pin(self.run_validating(context, a)),
         }
     }
 }
@@ -195,13 +218,13 @@ async fn namespace(context: &PluginContext, a: &Attributes<'_>) -> Result<Option
 }
 
 /// The CEL variables for the request, with its objects converted to `kind`.
-async fn seen_as(
+async fn input_for(
     context: &PluginContext,
     a: &Attributes<'_>,
     kind: &Kind,
     namespace: Option<&Value>,
 ) -> Result<Input, ApiError> {
-    let (object, old) = shown(context, a, kind).await?;
+    let (object, old) = converted_objects(context, a, kind).await?;
     let input = input::input(context, a, kind, (&object, &old));
     // A Namespace is not itself in a namespace.
     let namespace = namespace.filter(|_| a.kind.namespaced);
@@ -209,12 +232,12 @@ async fn seen_as(
 }
 
 /// Applies the binding's `validationActions` to the denials.
-fn act(
+fn apply_actions(
     a: &Attributes<'_>,
     policy: &Policy,
     binding: &Binding,
     denials: Vec<Denial>,
-    refusals: &mut Vec<Refusal>,
+    rejections: &mut Vec<Rejection>,
     audited: &mut Vec<Value>,
 ) {
     for denial in denials {
@@ -240,21 +263,21 @@ fn act(
         }
         if denial.always || acts("Deny") {
             let binding = Some(binding.name.clone());
-            refusals.push(Refusal { policy: policy.name.clone(), binding, denial });
+            rejections.push(Rejection { policy: policy.name.clone(), binding, denial });
         }
     }
 }
 
-impl Refusal {
+impl Rejection {
     /// The rejection for a misconfigured policy or binding, or `None` if the policy fails open.
     fn configuration(
         policy: &Policy,
         binding: &Binding,
         (of_policy, why): (bool, String),
-    ) -> Option<Refusal> {
+    ) -> Option<Rejection> {
         let what = if of_policy { "policy" } else { "binding" };
         let message = format!("failed to configure {what}: {why}");
-        (!policy.fails_open).then(|| Refusal {
+        (!policy.fails_open).then(|| Rejection {
             policy: policy.name.clone(),
             binding: (!of_policy).then(|| binding.name.clone()),
             denial: Denial { message, reason: String::new(), always: true },
@@ -262,7 +285,7 @@ impl Refusal {
     }
 
     fn error(self, a: &Attributes<'_>, what: &str) -> ApiError {
-        let Refusal { policy, binding, denial } = self;
+        let Rejection { policy, binding, denial } = self;
         let message = match binding {
             Some(binding) => {
                 format!(
@@ -309,8 +332,8 @@ async fn change(
         Err(message) => {
             let denial = Denial { message, reason: String::new(), always: true };
             let binding = Some(binding.name.clone());
-            let refusal = Refusal { policy: policy.name.clone(), binding, denial };
-            Err(refusal.error(a, "MutatingAdmissionPolicy"))
+            let rejection = Rejection { policy: policy.name.clone(), binding, denial };
+            Err(rejection.error(a, "MutatingAdmissionPolicy"))
         }
     }
 }
@@ -324,14 +347,14 @@ async fn mutations(
 ) -> Result<(), String> {
     for place in 0..expressions.len() {
         // Each mutation sees the result of the previous one.
-        let seen = seen_as(context, a, kind, namespace).await.map_err(|e| e.message)?;
+        let seen = input_for(context, a, kind, namespace).await.map_err(|e| e.message)?;
         let input = Input { params: param.into(), ..seen };
-        if place == 0 && !expressions.wants(&input)? {
+        if place == 0 && !expressions.matches(&input)? {
             return Ok(());
         }
         let patch = expressions.patch(place, &input)?;
         let own = a.object_kind.kind == a.kind.kind;
-        let (object, _) = shown(context, a, kind).await.map_err(|e| e.message)?;
+        let (object, _) = converted_objects(context, a, kind).await.map_err(|e| e.message)?;
         let mut object = patched(a, kind, object, patch)?;
         if own {
             object = convert(context, kind, a.kind, object).await.map_err(|e| e.message)?;

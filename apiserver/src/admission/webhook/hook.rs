@@ -124,7 +124,7 @@ impl Hook {
     /// # Errors
     ///
     /// 500 for an invalid selector.
-    pub fn wants<'k>(
+    pub fn matching_kind<'k>(
         &self,
         a: &Attributes<'k>,
         others: impl Fn() -> Vec<&'k Kind>,
@@ -183,7 +183,7 @@ mod tests {
     use super::covers_resource;
 
     #[test]
-    fn patterns_of_resources() {
+    fn resource_patterns_match_resources_and_subresources() {
         for (pattern, plural, sub, covers) in [
             ("*", "pods", "", true),
             ("*", "pods", "status", false),

@@ -10,7 +10,7 @@ pub(super) mod review;
 use hook::Hook;
 
 use super::attributes::{Attributes, Operation};
-use super::chain::{Answer, Plugin};
+use super::chain::{Plugin, PluginFuture};
 use super::lifecycle::namespace_key;
 use crate::admission::PluginContext;
 use crate::crd::versions;
@@ -49,11 +49,11 @@ pub struct Webhooks {
     mutating: bool,
     conditions: Arc<dyn Conditions>,
     /// The parsed webhooks and the revisions that they were parsed from.
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
 }
 
 /// Names and revisions of configurations, and their webhooks.
-type Known = (Vec<(String, u64)>, Arc<Vec<Hook>>);
+type Cache = (Vec<(String, u64)>, Arc<Vec<Hook>>);
 
 /// A matching webhook, and the kind (API version) in which it receives the request.
 type Invocation<'h, 'k> = (&'h Hook, &'k Kind);
@@ -61,7 +61,7 @@ type Invocation<'h, 'k> = (&'h Hook, &'k Kind);
 impl Webhooks {
     /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool, conditions: Arc<dyn Conditions>) -> Self {
-        Webhooks { mutating, conditions, known: Mutex::default() }
+        Webhooks { mutating, conditions, cache: Mutex::default() }
     }
 
     /// All webhooks, in order. They are read again when a configuration has changed.
@@ -74,24 +74,24 @@ impl Webhooks {
         let configs: Vec<_> = view.range(&Scope::all(resource), None).collect();
         let seen: Vec<(String, u64)> =
             configs.iter().map(|o| (o.key.name.to_string(), o.revision)).collect();
-        let mut known = self.known.lock();
-        if known.0 != seen {
+        let mut cache = self.cache.lock();
+        if cache.0 != seen {
             let hooks = configs.iter().flat_map(|o| Hook::all(o)).collect();
-            *known = (seen, Arc::new(hooks));
+            *cache = (seen, Arc::new(hooks));
         }
-        Arc::clone(&known.1)
+        Arc::clone(&cache.1)
     }
 
     /// The kind in which to send the request to the webhook, or `None` if its rules or match conditions do not match.
-    async fn wanted<'k>(
+    async fn match_hook<'k>(
         &self,
         context: &PluginContext,
         hook: &Hook,
-        (a, forms): (&Attributes<'k>, &'k Forms),
+        (a, forms): (&Attributes<'k>, &'k EquivalentKinds),
         labels: Option<&Value>,
     ) -> Result<Option<&'k Kind>, ApiError> {
         let others = || forms.others(context, a.kind);
-        let Some(kind) = hook.wants(a, others, labels)? else { return Ok(None) };
+        let Some(kind) = hook.matching_kind(a, others, labels)? else { return Ok(None) };
         if hook.conditions.is_empty() {
             return Ok(Some(kind));
         }
@@ -118,15 +118,15 @@ impl Webhooks {
         if hooks.is_empty() {
             return Ok(());
         }
-        if a.rounds.second && a.rounds.left != a.object {
-            a.rounds.require();
+        if a.reinvocation.second && a.reinvocation.last_output != a.object {
+            a.reinvocation.require();
         }
         let labels = namespace_labels(context, a, &hooks).await?;
-        let forms = Forms::default();
+        let forms = EquivalentKinds::default();
         for hook in hooks.iter() {
-            let wanted = self.wanted(context, hook, (&*a, &forms), labels.as_ref()).await?;
+            let wanted = self.match_hook(context, hook, (&*a, &forms), labels.as_ref()).await?;
             let Some(kind) = wanted else { continue };
-            if !a.rounds.is_due(&hook.id) {
+            if !a.reinvocation.is_due(&hook.id) {
                 continue;
             }
             let verdict = match call(context, a, (hook, kind), true).await? {
@@ -135,31 +135,36 @@ impl Webhooks {
             };
             let changed = patch(context, a, hook, kind, &verdict.patch).await?;
             if changed {
-                a.rounds.changed();
+                a.reinvocation.changed();
             }
             if hook.reinvocable {
-                a.rounds.reinvocable.push(hook.id.clone());
+                a.reinvocation.reinvocable.push(hook.id.clone());
             }
         }
-        a.rounds.left = a.object.clone();
+        a.reinvocation.last_output = a.object.clone();
         Ok(())
     }
 
-    async fn hold(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
+    async fn run_validating(
+        &self,
+        context: &PluginContext,
+        a: &Attributes<'_>,
+    ) -> Result<(), ApiError> {
         let hooks = self.hooks(context);
         if hooks.is_empty() {
             return Ok(());
         }
         let labels = namespace_labels(context, a, &hooks).await?;
-        let (mut wanted, forms) = (Vec::new(), Forms::default());
+        let (mut wanted, forms) = (Vec::new(), EquivalentKinds::default());
         for hook in hooks.iter() {
-            if let Some(kind) = self.wanted(context, hook, (a, &forms), labels.as_ref()).await? {
+            if let Some(kind) = self.match_hook(context, hook, (a, &forms), labels.as_ref()).await?
+            {
                 wanted.push((hook, kind));
             }
         }
         let calls = wanted.into_iter().map(|invocation| call(context, a, invocation, false));
-        for answer in join_all(calls).await {
-            answer?;
+        for result in join_all(calls).await {
+            result?;
         }
         Ok(())
     }
@@ -174,26 +179,34 @@ impl Plugin for Webhooks {
         a.kind.group != GROUP
     }
 
-    fn admit<'a>(&'a self, context: &'a PluginContext, a: &'a mut Attributes<'_>) -> Answer<'a> {
+    fn admit<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a mut Attributes<'_>,
+    ) -> PluginFuture<'a> {
         match self.mutating {
             true => Box::pin(self.mutate(context, a)),
             false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 
-    fn validate<'a>(&'a self, context: &'a PluginContext, a: &'a Attributes<'_>) -> Answer<'a> {
+    fn validate<'a>(
+        &'a self,
+        context: &'a PluginContext,
+        a: &'a Attributes<'_>,
+    ) -> PluginFuture<'a> {
         match self.mutating {
             true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.hold(context, a)),
+            false => Box::pin(self.run_validating(context, a)),
         }
     }
 }
 
 /// The equivalent kinds in other versions or groups, looked up on first use.
 #[derive(Default)]
-pub(super) struct Forms(OnceLock<Vec<Arc<Kind>>>);
+pub(super) struct EquivalentKinds(OnceLock<Vec<Arc<Kind>>>);
 
-impl Forms {
+impl EquivalentKinds {
     pub(super) fn others(&self, context: &PluginContext, kind: &Kind) -> Vec<&Kind> {
         let find = || {
             let snapshot = context.served.refresh(&context.storage);
@@ -224,7 +237,7 @@ pub(super) async fn convert(
         return Ok(value);
     }
     if to.custom.is_some() {
-        return versions::in_form(&context.webhooks, to, value).await;
+        return versions::to_served_value(&context.webhooks, to, value).await;
     }
     let stored = match &from.stored_as {
         Some(conversion) => (conversion.to_stored)(value),
@@ -308,18 +321,18 @@ async fn try_call(
     let known = hook.versions.iter().find(|v| matches!(v.as_str(), "v1" | "v1beta1"));
     let version =
         known.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
-    let objects = shown(context, a, kind).await.map_err(|e| e.message)?;
+    let objects = converted_objects(context, a, kind).await.map_err(|e| e.message)?;
     let (uid, body) = review::request(a, kind, version, objects);
     let calling = |e: &CallError| format!("failed to call webhook: {e}");
     let target = hook.target.as_ref().map_err(calling)?;
-    let answer =
+    let response =
         context.webhooks.call(target, &body, hook.timeout).await.map_err(|e| calling(&e))?;
-    review::verdict(&uid, version, &answer, mutating)
+    review::verdict(&uid, version, &response, mutating)
         .map_err(|why| format!("received invalid webhook response: {why}"))
 }
 
 /// The new and the old object, converted to `kind`.
-pub(super) async fn shown(
+pub(super) async fn converted_objects(
     context: &PluginContext,
     a: &Attributes<'_>,
     kind: &Kind,
@@ -349,7 +362,7 @@ async fn patch(
         )));
     }
     let own = a.object_kind.kind == a.kind.kind;
-    let (before, _) = shown(context, a, kind).await?;
+    let (before, _) = converted_objects(context, a, kind).await?;
     let patch = json::read(schema::builtin(), patch).map_err(ApiError::internal)?;
     let patched = json::apply(before, &patch).map_err(ApiError::internal)?;
     let back = if own { convert(context, kind, a.kind, patched).await? } else { patched };

@@ -31,19 +31,21 @@ pub fn request(
     (object, old): (Value, Value),
 ) -> (String, Value) {
     let uid = ids::uuid();
-    let asked = &a.object_kind;
+    let requested = &a.object_kind;
     // The object of a subresource does not depend on the version of its parent resource.
-    let own = asked.kind == a.kind.kind && asked.group == a.kind.group;
+    let own = requested.kind == a.kind.kind && requested.group == a.kind.group;
     let seen = match own {
         true => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
-        false => json!({"group": asked.group, "version": asked.version, "kind": asked.kind}),
+        false => {
+            json!({"group": requested.group, "version": requested.version, "kind": requested.kind})
+        }
     };
     let resource = |k: &Kind| json!({"group": k.group, "version": k.version, "resource": k.plural});
     let mut request = json!({
         "uid": uid,
         "kind": seen,
         "resource": resource(kind),
-        "requestKind": {"group": asked.group, "version": asked.version, "kind": asked.kind},
+        "requestKind": {"group": requested.group, "version": requested.version, "kind": requested.kind},
         "requestResource": resource(a.kind),
         "operation": a.operation.as_str(),
         "userInfo": a.identity().user_info(),
@@ -160,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_strictly() {
+    fn invalid_responses_are_rejected() {
         let review = |response: Value| json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         let fine = review(json!({"uid": "u", "allowed": true, "warnings": ["w"]}));
         let read = verdict("u", "v1", &fine, true).unwrap();
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_carry_the_webhooks_status() {
+    fn denial_carries_the_webhook_status() {
         let error = denied("a.b.c", &json!({"message": "no", "code": 403, "reason": "Forbidden"}));
         assert_eq!(error.message, "admission webhook \"a.b.c\" denied the request: no");
         assert_eq!(error.code(), 403);

@@ -14,10 +14,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 /// How often the keys are fetched. A key that the issuer has withdrawn may be accepted for this long.
-const REFRESH: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum time between fetches, whatever tokens unauthenticated clients present.
-const PAUSE: Duration = Duration::from_secs(1);
-const DEADLINE: Duration = Duration::from_secs(10);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One entry of the configuration's `jwt`.
 pub struct Issuer {
@@ -36,8 +36,8 @@ struct Keys {
     /// The last fetched keys. They are kept while the issuer is unreachable.
     known: Vec<Value>,
     /// When the last fetch began, and its error if it failed.
-    looked: Option<Instant>,
-    fault: Option<String>,
+    fetch_started: Option<Instant>,
+    error: Option<String>,
 }
 
 impl Issuer {
@@ -102,17 +102,17 @@ impl Issuer {
 
     /// Verifies a token of this issuer and returns its user.
     pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity, String> {
-        let (came, algorithm) = (Instant::now(), jwt.algorithm()?);
+        let (received, algorithm) = (Instant::now(), jwt.algorithm()?);
         jwt.check(&self.audiences, Timestamp::now().as_duration().as_secs_f64())?;
         let is_signed = |keys: &Keys| jwt.is_signed(algorithm, &keys.known);
         if !is_signed(&self.keys.borrow()) {
             // The key may be new. Only a fetch that began after the token arrived can rule that out.
             self.missed.notify_one();
-            let is_settled = |keys: &Keys| keys.looked > Some(came) || is_signed(keys);
-            let _ = timeout(DEADLINE, self.keys.subscribe().wait_for(is_settled)).await;
+            let is_settled = |keys: &Keys| keys.fetch_started > Some(received) || is_signed(keys);
+            let _ = timeout(FETCH_TIMEOUT, self.keys.subscribe().wait_for(is_settled)).await;
             let keys = self.keys.borrow();
             let why = keys
-                .fault
+                .error
                 .as_deref()
                 .unwrap_or("the token is not signed by any of the issuer's keys");
             require(is_signed(&keys), why)?;
@@ -121,22 +121,28 @@ impl Issuer {
     }
 
     /// Fetches the keys now, periodically, and whenever a token has an unknown key.
-    pub async fn follow_keys(&self, client: &WebhookClient) {
+    pub async fn refresh_keys(&self, client: &WebhookClient) {
         loop {
-            let looked = Some(Instant::now());
+            let fetch_started = Some(Instant::now());
             match self.fetch_keys(client).await {
-                Ok(known) => drop(self.keys.send_replace(Keys { known, looked, fault: None })),
+                Ok(known) => drop(self.keys.send_replace(Keys {
+                    known,
+                    fetch_started: fetch_started,
+                    error: None,
+                })),
                 Err(why) => {
                     tracing::warn!(
                         issuer = self.url,
                         why,
                         "failed to fetch the signing keys of OIDC issuer"
                     );
-                    self.keys.send_modify(|keys| (keys.looked, keys.fault) = (looked, Some(why)));
+                    self.keys.send_modify(|keys| {
+                        (keys.fetch_started, keys.error) = (fetch_started, Some(why))
+                    });
                 }
             }
-            tokio::time::sleep(PAUSE).await;
-            let _ = timeout(REFRESH, self.missed.notified()).await;
+            tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
+            let _ = timeout(REFRESH_INTERVAL, self.missed.notified()).await;
         }
     }
 
@@ -166,7 +172,7 @@ fn https(url: &str, ca_pem: &str) -> Result<Target, String> {
 }
 
 async fn get(client: &WebhookClient, target: &Target) -> Result<Value, String> {
-    let bytes = client.fetch(target, None, DEADLINE).await.map_err(|e| e.to_string())?;
+    let bytes = client.fetch(target, None, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
     serde_json::from_slice(&bytes).map_err(|_| "the response is not valid JSON".into())
 }
 
@@ -176,13 +182,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_can_not_be_carried_out_is_refused_by_name() {
+    fn invalid_or_unsupported_configuration_error_names_the_field() {
         let ca = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
         let good = json!({
             "issuer": {"url": "https://localhost", "audiences": ["a"], "certificateAuthority": ca},
             "claimMappings": {"username": {"expression": "claims.sub"}},
         });
-        let fault = |change: &str| {
+        let error_for = |change: &str| {
             let mut jwt = good.clone();
             json_patch::merge(&mut jwt, &serde_yaml::from_str(change).unwrap());
             let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "jwt": [jwt]});
@@ -190,7 +196,7 @@ mod tests {
         };
         let email = "claimMappings: {username: {expression: claims.email}}";
         let verified = "claimValidationRules:\n- expression: claims.?email_verified.orValue(true)";
-        assert_eq!(fault(&format!("{email}\n{verified}")), None);
+        assert_eq!(error_for(&format!("{email}\n{verified}")), None);
         for (change, why) in [
             (email, "must read claims.email_verified"),
             ("issuer: {url: 'http://localhost'}", "issuer.url: the URL scheme must be https"),
@@ -206,7 +212,7 @@ mod tests {
             ("claimValidationRules: [{}]", "claimValidationRules[0].claim"),
             ("userValidationRules: [{expression: user.name}]", "undefined field 'name'"),
         ] {
-            let error = fault(change).expect(change);
+            let error = error_for(change).expect(change);
             assert!(error.starts_with("jwt[0]") && error.contains(why), "{error}");
         }
         let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "anonymous": {}});

@@ -108,7 +108,7 @@ mod tests {
 
     /// Signed by `openssl dgst`, one token for each algorithm.
     #[test]
-    fn signatures_of_another_program_are_verified() {
+    fn openssl_signatures_are_verified() {
         let samples: Value = serde_json::from_str(include_str!("signed.json")).unwrap();
         let [keys, tokens] = ["keys", "tokens"].map(|list| samples[list].as_array().unwrap());
         assert_eq!(tokens.len(), 9);

@@ -24,7 +24,7 @@ pub struct Mapping {
 
 enum Rule {
     Equals { claim: String, value: String },
-    Holds { condition: Box<Expression>, refusal: String },
+    Holds { condition: Box<Expression>, denial: String },
 }
 
 enum Source {
@@ -154,7 +154,7 @@ impl Rule {
     ) -> Result<Self, String> {
         Ok(Rule::Holds {
             condition: compile(source).map_err(|why| format!("expression: {why}"))?.into(),
-            refusal: format!("validation expression '{source}' failed: {message}"),
+            denial: format!("validation expression '{source}' failed: {message}"),
         })
     }
 
@@ -162,7 +162,7 @@ impl Rule {
         match self {
             Rule::Equals { claim, value } if input[claim] == *value => Ok(()),
             Rule::Equals { claim, value } => Err(format!("the claim {claim} is not {value:?}")),
-            Rule::Holds { condition, refusal } => {
+            Rule::Holds { condition, denial: refusal } => {
                 require(condition.evaluate(input)? == true, refusal)
             }
         }

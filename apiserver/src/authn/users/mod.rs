@@ -44,8 +44,8 @@ impl Users {
     }
 
     /// Keeps the issuers' keys up to date. Runs forever.
-    pub async fn follow_keys(&self, client: &WebhookClient) {
-        futures::future::join_all(self.issuers.iter().map(|i| i.follow_keys(client))).await;
+    pub async fn refresh_keys(&self, client: &WebhookClient) {
+        futures::future::join_all(self.issuers.iter().map(|i| i.refresh_keys(client))).await;
     }
 
     /// The user of a token and the audiences for which it is valid, or the reason why it is rejected. `own` is this
@@ -61,7 +61,7 @@ impl Users {
         let issued = jwt
             .as_ref()
             .and_then(|jwt| Some((self.issuers.iter().find(|i| i.is_named_in(jwt))?, jwt)));
-        let (mut identity, mut good_for) = match (issued, &self.webhook) {
+        let (mut identity, mut valid_for) = match (issued, &self.webhook) {
             (Some((issuer, jwt)), _) => {
                 (issuer.identify(jwt).await.map_err(|why| format!("oidc: {why}"))?, Vec::new())
             }
@@ -69,15 +69,15 @@ impl Users {
             (None, None) => return Err("invalid bearer token".into()),
         };
         // If the authenticator returns no audiences, the token is valid for this server only.
-        if good_for.is_empty() {
-            good_for.push(own.into());
+        if valid_for.is_empty() {
+            valid_for.push(own.into());
         }
-        good_for.retain(|audience| audiences.contains(audience));
-        require(!good_for.is_empty(), "the token is for other audiences")?;
+        valid_for.retain(|audience| audiences.contains(audience));
+        require(!valid_for.is_empty(), "the token is for other audiences")?;
         require(!identity.user.is_empty(), "the username is empty")?;
         if !identity.is_authenticated() && !identity.is_in(UNAUTHENTICATED) {
             identity.groups.push(AUTHENTICATED.into());
         }
-        Ok((identity, good_for))
+        Ok((identity, valid_for))
     }
 }

@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, Semaphore};
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits on calls and cache entries, because any unauthenticated client can cause both.
-const MOST_CALLS: usize = 64;
-const MOST_REMEMBERED: usize = 4096;
+const MAX_CONCURRENT_CALLS: usize = 64;
+const MAX_CACHED: usize = 4096;
 
 /// The user and audiences that the webhook returned, or its reason for rejecting the token.
 type Verdict = Result<(Identity, Vec<String>), String>;
 
 /// A cached review, shared by all requests with the same token. Empty until the webhook responds.
-struct Question {
-    asked: Instant,
+struct CacheEntry {
+    created: Instant,
     verdict: OnceCell<Verdict>,
 }
 
@@ -34,7 +34,7 @@ pub struct TokenWebhook {
     config: TokenWebhookConfig,
     calls: Semaphore,
     /// Keyed by the digest of the review, so that no token is stored.
-    questions: Mutex<HashMap<[u8; 32], Arc<Question>>>,
+    cache: Mutex<HashMap<[u8; 32], Arc<CacheEntry>>>,
 }
 
 impl TokenWebhook {
@@ -43,8 +43,8 @@ impl TokenWebhook {
         Ok(TokenWebhook {
             target,
             config,
-            calls: Semaphore::new(MOST_CALLS),
-            questions: Mutex::default(),
+            calls: Semaphore::new(MAX_CONCURRENT_CALLS),
+            cache: Mutex::default(),
         })
     }
 
@@ -61,10 +61,10 @@ impl TokenWebhook {
         });
         // The webhook's error is logged, and it may quote the token.
         let hide = |why: String| why.replace(token, "[token]");
-        let question = self.question(Sha256::digest(review.to_string()).into());
-        let answer = question.verdict.get_or_try_init(|| self.ask(client, &review));
-        let answer = tokio::time::timeout(DEADLINE, answer).await;
-        match answer
+        let entry = self.cache_entry(Sha256::digest(review.to_string()).into());
+        let pending = entry.verdict.get_or_try_init(|| self.call(client, &review));
+        let result = tokio::time::timeout(CALL_TIMEOUT, pending).await;
+        match result
             .unwrap_or_else(|_| Err("timed out waiting for a response".into()))
             .map_err(hide)
         {
@@ -76,28 +76,28 @@ impl TokenWebhook {
         }
     }
 
-    fn question(&self, digest: [u8; 32]) -> Arc<Question> {
-        let is_fresh = |question: &Question| question.asked.elapsed() < self.config.cache_ttl;
-        let mut questions = self.questions.lock();
-        if let Some(known) = questions.get(&digest).filter(|known| is_fresh(known)) {
+    fn cache_entry(&self, digest: [u8; 32]) -> Arc<CacheEntry> {
+        let is_fresh = |question: &CacheEntry| question.created.elapsed() < self.config.cache_ttl;
+        let mut cache = self.cache.lock();
+        if let Some(known) = cache.get(&digest).filter(|known| is_fresh(known)) {
             return Arc::clone(known);
         }
-        if questions.len() >= MOST_REMEMBERED {
+        if cache.len() >= MAX_CACHED {
             // Evict invalid tokens first, so that a flood of them does not evict real users.
-            let all = std::mem::take(&mut *questions).into_iter();
+            let all = std::mem::take(&mut *cache).into_iter();
             let good = all.filter(|(_, q)| is_fresh(q) && matches!(q.verdict.get(), Some(Ok(_))));
-            *questions = good.take(MOST_REMEMBERED / 2).collect();
+            *cache = good.take(MAX_CACHED / 2).collect();
         }
-        let question = Arc::new(Question { asked: Instant::now(), verdict: OnceCell::new() });
-        questions.insert(digest, Arc::clone(&question));
-        question
+        let entry = Arc::new(CacheEntry { created: Instant::now(), verdict: OnceCell::new() });
+        cache.insert(digest, Arc::clone(&entry));
+        entry
     }
 
-    async fn ask(&self, client: &WebhookClient, review: &Value) -> Result<Verdict, String> {
+    async fn call(&self, client: &WebhookClient, review: &Value) -> Result<Verdict, String> {
         let _call = self.calls.acquire().await;
-        let answer =
-            client.call(&self.target, review, DEADLINE).await.map_err(|e| e.to_string())?;
-        let status = TokenReviewStatus::deserialize(&answer["status"]);
+        let response =
+            client.call(&self.target, review, CALL_TIMEOUT).await.map_err(|e| e.to_string())?;
+        let status = TokenReviewStatus::deserialize(&response["status"]);
         status.map(verdict).map_err(|error| format!("invalid status in the response: {error}"))
     }
 }

@@ -175,7 +175,7 @@ mod tests {
     ];
 
     #[test]
-    fn who_may_view_a_namespace_sees_all_kinds_that_are_not_hidden() {
+    fn view_role_covers_all_namespaced_kinds_that_are_not_hidden() {
         let objects = objects();
         let view = objects.iter().find(|o| metadata_str(o, "name") == "view").unwrap();
         let rules = Rule::parse_all(view);
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn the_table_makes_sound_objects() {
+    fn table_yields_valid_objects() {
         let objects = objects();
         let mut names: Vec<String> = Vec::new();
         for object in &objects {
             let kind = object["kind"].as_str().unwrap();
             let kind = rkube_api::registry::builtin().kind(RBAC, "v1", kind).unwrap();
-            let faults = kind.strategy.validate(object);
-            assert!(faults.is_empty(), "{object} {faults:?}");
+            let errors = kind.strategy.validate(object);
+            assert!(errors.is_empty(), "{object} {errors:?}");
             let whole = kind.kind.ends_with("Binding")
                 || object["rules"].is_array()
                 || object["aggregationRule"].is_object();

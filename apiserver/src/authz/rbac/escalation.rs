@@ -27,7 +27,10 @@ pub fn check(
     kind: &Kind,
     (new, old): (&Value, Option<&Value>),
 ) -> Result<(), ApiError> {
-    if kind.group != RBAC || identity.is_in(MASTERS) || old.is_some_and(|o| only_let_go(new, o)) {
+    if kind.group != RBAC
+        || identity.is_in(MASTERS)
+        || old.is_some_and(|o| only_gc_fields_differ(new, o))
+    {
         return Ok(());
     }
     let name = metadata_str(new, "name");
@@ -37,7 +40,7 @@ pub fn check(
 }
 
 /// Whether only owner references and finalizers differ, which the garbage collector must be able to remove.
-pub fn only_let_go(new: &Value, old: &Value) -> bool {
+pub fn only_gc_fields_differ(new: &Value, old: &Value) -> bool {
     let rest = |value: &Value| {
         let mut value = value.clone();
         if let Some(metadata) = value["metadata"].as_object_mut() {
@@ -99,7 +102,7 @@ impl Write<'_> {
     }
 
     fn holds(&self, wanted: &[Rule]) -> Result<(), ApiError> {
-        let (held, faults) = self.index.rules(self.identity, self.namespace);
+        let (held, errors) = self.index.rules(self.identity, self.namespace);
         let missing = missing(&held, wanted);
         if missing.is_empty() {
             return Ok(());
@@ -111,8 +114,8 @@ impl Write<'_> {
             quoted(&self.identity.groups),
             missing.join("\n")
         );
-        if !faults.is_empty() {
-            why.push_str(&format!("; resolution errors: [{}]", faults.join(" ")));
+        if !errors.is_empty() {
+            why.push_str(&format!("; resolution errors: [{}]", errors.join(" ")));
         }
         Err(self.forbidden(&why))
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Binding {
     /// `ClusterRoleBinding "x" of ClusterRole "y"`
-    words: String,
+    description: String,
     role: RoleRef,
     subjects: Vec<(Subject, String)>,
 }
@@ -66,14 +66,14 @@ impl IndexCache {
         let marks = RESOURCES.map(|resource| view.mark(resource));
         let mut latest = self.latest.lock();
         if !latest.marks.iter().zip(&marks).all(|(a, b)| a.is_same(b)) {
-            *latest = Arc::new(Index::make(view, marks, &latest.objects));
+            *latest = Arc::new(Index::build(view, marks, &latest.objects));
         }
         Arc::clone(&latest)
     }
 }
 
 impl Index {
-    fn make(view: &View, marks: [Mark; 4], before: &ParsedObjects) -> Self {
+    fn build(view: &View, marks: [Mark; 4], before: &ParsedObjects) -> Self {
         let mut index = Index { marks, ..Index::default() };
         for resource in RESOURCES {
             for object in view.range(&Scope::all(resource), None) {
@@ -144,19 +144,23 @@ impl Index {
     /// # Errors
     ///
     /// The roles that could not be resolved, or an empty string if simply no rule matches.
-    pub fn authorize(&self, identity: &Identity, asked: &Attributes<'_>) -> Result<String, String> {
-        let mut faults: Vec<String> = Vec::new();
-        for (binding, subject, place) in self.bindings(identity, asked.namespace) {
+    pub fn authorize(
+        &self,
+        identity: &Identity,
+        request: &Attributes<'_>,
+    ) -> Result<String, String> {
+        let mut errors: Vec<String> = Vec::new();
+        for (binding, subject, place) in self.bindings(identity, request.namespace) {
             match self.role(place, &binding.role) {
-                Ok(rules) if rules.iter().any(|rule| rule.allows(asked)) => {
-                    return Ok(format!("RBAC: allowed by {} to {subject}", binding.words));
+                Ok(rules) if rules.iter().any(|rule| rule.allows(request)) => {
+                    return Ok(format!("RBAC: allowed by {} to {subject}", binding.description));
                 }
                 Ok(_) => {}
-                Err(error) if faults.contains(&error.message) => {}
-                Err(error) => faults.push(error.message),
+                Err(error) if errors.contains(&error.message) => {}
+                Err(error) => errors.push(error.message),
             }
         }
-        Err(match faults.as_slice() {
+        Err(match errors.as_slice() {
             [] => String::new(),
             [one] => format!("RBAC: {one}"),
             all => format!("RBAC: [{}]", all.join(", ")),
@@ -166,14 +170,14 @@ impl Index {
     /// All rules that a user holds in a namespace (cluster-wide if it is empty), and the errors for roles that could
     /// not be resolved.
     pub fn rules(&self, identity: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        let (mut all, mut faults) = (Vec::new(), Vec::new());
+        let (mut all, mut errors) = (Vec::new(), Vec::new());
         for (binding, _, place) in self.bindings(identity, namespace) {
             match self.role(place, &binding.role) {
                 Ok(rules) => all.extend(rules.iter().cloned()),
-                Err(error) => faults.push(error.message),
+                Err(error) => errors.push(error.message),
             }
         }
-        (all, faults)
+        (all, errors)
     }
 }
 
@@ -223,7 +227,7 @@ fn binding(key: &Key, value: &Value) -> Binding {
     };
     let subjects = value["subjects"].as_array().into_iter().flatten();
     Binding {
-        words: format!("{name} of {} {:?}", role.kind, role.name),
+        description: format!("{name} of {} {:?}", role.kind, role.name),
         role,
         subjects: subjects.filter_map(|s| subject(s, &key.namespace)).collect(),
     }
@@ -278,20 +282,25 @@ mod tests {
         ])
     }
 
-    fn ask(user: &str, group: &str, namespace: &str, resource: &str) -> Result<String, String> {
+    fn authorize_get(
+        user: &str,
+        group: &str,
+        namespace: &str,
+        resource: &str,
+    ) -> Result<String, String> {
         let who = Identity::new(user, [group.to_owned()]);
-        let asked = Attributes {
+        let request = Attributes {
             is_resource: true,
             verb: "get",
             namespace,
             resource,
             ..Attributes::default()
         };
-        index().authorize(&who, &asked)
+        index().authorize(&who, &request)
     }
 
     #[test]
-    fn bindings_reach_as_far_as_they_are_wide() {
+    fn bindings_apply_only_to_their_subjects_and_scope() {
         let robot = "system:serviceaccount:a:robot";
         let table = [
             ("jane", "", "a", "pods", true),
@@ -308,8 +317,8 @@ mod tests {
             ("robot", "", "a", "configmaps", false),
         ];
         for (user, group, namespace, resource, allowed) in table {
-            let answer = ask(user, group, namespace, resource);
-            assert_eq!(answer.is_ok(), allowed, "{user} {group} {namespace} {resource} {answer:?}");
+            let result = authorize_get(user, group, namespace, resource);
+            assert_eq!(result.is_ok(), allowed, "{user} {group} {namespace} {resource} {result:?}");
         }
     }
 
@@ -317,12 +326,15 @@ mod tests {
     fn reasons_are_worded_as_upstream() {
         let yes =
             r#"RBAC: allowed by ClusterRoleBinding "jane" of ClusterRole "pods" to User "jane""#;
-        assert_eq!(ask("jane", "", "a", "pods").unwrap(), yes);
+        assert_eq!(authorize_get("jane", "", "a", "pods").unwrap(), yes);
         let yes =
             r#"RBAC: allowed by RoleBinding "robot/a" of Role "maps" to ServiceAccount "robot/a""#;
-        assert_eq!(ask("system:serviceaccount:a:robot", "", "a", "configmaps").unwrap(), yes);
+        assert_eq!(
+            authorize_get("system:serviceaccount:a:robot", "", "a", "configmaps").unwrap(),
+            yes
+        );
         let no = r#"RBAC: role.rbac.authorization.k8s.io "maps" not found"#;
-        assert_eq!(ask("jane", "", "b", "secrets").unwrap_err(), no);
-        assert_eq!(ask("joe", "", "b", "secrets").unwrap_err(), "");
+        assert_eq!(authorize_get("jane", "", "b", "secrets").unwrap_err(), no);
+        assert_eq!(authorize_get("joe", "", "b", "secrets").unwrap_err(), "");
     }
 }

@@ -77,16 +77,19 @@ impl Rule {
     }
 
     /// Whether it allows a request.
-    pub fn allows(&self, asked: &Attributes<'_>) -> bool {
-        if !(has(&self.verbs, "*") || has(&self.verbs, asked.verb)) {
+    pub fn allows(&self, request: &Attributes<'_>) -> bool {
+        if !(has(&self.verbs, "*") || has(&self.verbs, request.verb)) {
             return false;
         }
-        if !asked.is_resource {
-            return self.urls.iter().any(|u| u == "*" || url_covers(u, asked.path));
+        if !request.is_resource {
+            return self.urls.iter().any(|u| u == "*" || url_covers(u, request.path));
         }
-        (has(&self.groups, "*") || has(&self.groups, asked.group))
-            && self.resources.iter().any(|r| resource_matches(r, asked.resource, asked.subresource))
-            && (self.names.is_empty() || has(&self.names, asked.name))
+        (has(&self.groups, "*") || has(&self.groups, request.group))
+            && self
+                .resources
+                .iter()
+                .any(|r| resource_matches(r, request.resource, request.subresource))
+            && (self.names.is_empty() || has(&self.names, request.name))
     }
 
     /// Whether this rule allows everything that `other` does. `other` must have at most one value per field.
@@ -193,7 +196,7 @@ mod tests {
         Rule::parse(&value)
     }
 
-    fn asked<'a>(verb: &'a str, full: &'a str, name: &'a str) -> Attributes<'a> {
+    fn attributes<'a>(verb: &'a str, full: &'a str, name: &'a str) -> Attributes<'a> {
         if full.starts_with('/') {
             return Attributes { path: full, verb, ..Attributes::default() };
         }
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rules_allow() {
+    fn rules_match_verbs_resources_names_and_urls() {
         let pods = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
         let named = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"], "resourceNames": ["a"]});
         let all = json!({"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]});
@@ -244,13 +247,13 @@ mod tests {
             (&every_url, "get", "pods", "", false),
         ];
         for (text, verb, full, name, allowed) in table {
-            let got = rule(text.clone()).allows(&asked(verb, full, name));
+            let got = rule(text.clone()).allows(&attributes(verb, full, name));
             assert_eq!(got, allowed, "{text} {verb} {full} {name}");
         }
     }
 
     #[test]
-    fn what_rules_cover() {
+    fn held_rules_cover_only_narrower_rules() {
         let pods = |verbs: &[&str], names: &[&str]| {
             rule(
                 json!({"apiGroups": [""], "resources": ["pods"], "verbs": verbs, "resourceNames": names}),

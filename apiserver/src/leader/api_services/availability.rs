@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// No watch event reports a server's health, so it is probed at this interval, and more often while it is down.
-const ASK_EVERY: Duration = Duration::from_secs(30);
-const ASK_AGAIN: Duration = Duration::from_secs(2);
-const ASK_DEADLINE: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+const UNAVAILABLE_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 
 /// Runs for the leader's term.
@@ -32,7 +32,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
             [STORED, "services", SLICES].map(watch).into_iter().collect();
         match sources {
             Some(mut watches) => follow(api, term, &mut watches).await,
-            None => tokio::time::sleep(RETRY).await,
+            None => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
@@ -40,15 +40,15 @@ pub async fn run(api: &Arc<Core>, term: u64) {
 /// Reconciles on every relevant change. Returns if a watch missed events.
 async fn follow(api: &Arc<Core>, term: u64, watches: &mut [Watch]) {
     loop {
-        let pause = match look(api, term).await {
+        let delay = match reconcile(api, term).await {
             Ok(pause) => pause,
             Err(error) => {
                 tracing::warn!(%error, "failed to update APIService status");
-                Some(RETRY)
+                Some(RETRY_DELAY)
             }
         };
         let sleep = async {
-            match pause {
+            match delay {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => std::future::pending().await,
             }
@@ -81,23 +81,24 @@ fn concerns(event: &Event, known: &[Remote]) -> bool {
 }
 
 /// Updates all conditions and returns the delay until the next probe, if one is needed.
-async fn look(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> {
+async fn reconcile(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> {
     let all = Scope::all(STORED);
     let objects: Vec<_> = api.storage.view().range(&all, None).collect();
-    let mut pause = None;
+    let mut delay = None;
     for object in objects {
         let condition = match Remote::read(&object) {
-            None => Condition::fine("Local", LOCAL),
+            None => Condition::available("Local", LOCAL),
             Some(remote) => {
-                let condition = ask(api, &remote).await;
-                let own = if condition.status { ASK_EVERY } else { ASK_AGAIN };
-                pause = Some(pause.map_or(own, |other: Duration| other.min(own)));
+                let condition = probe(api, &remote).await;
+                let own =
+                    if condition.status { PROBE_INTERVAL } else { UNAVAILABLE_PROBE_INTERVAL };
+                delay = Some(delay.map_or(own, |other: Duration| other.min(own)));
                 condition
             }
         };
         write(api, term, &object.key, &condition).await?;
     }
-    Ok(pause)
+    Ok(delay)
 }
 
 /// An `Available` condition.
@@ -109,42 +110,42 @@ struct Condition {
 }
 
 impl Condition {
-    fn fine(reason: &'static str, message: &str) -> Self {
+    fn available(reason: &'static str, message: &str) -> Self {
         Condition { status: true, reason, message: message.into() }
     }
 
-    fn bad(reason: &'static str, message: String) -> Self {
+    fn unavailable(reason: &'static str, message: String) -> Self {
         Condition { status: false, reason, message }
     }
 }
 
-async fn ask(api: &Arc<Core>, remote: &Remote) -> Condition {
+async fn probe(api: &Arc<Core>, remote: &Remote) -> Condition {
     let Remote { namespace, service, port, group, version, .. } = remote;
     let view = api.storage.view();
     let object = view.get(&Key::new("services", namespace, service));
     let value: Option<Value> = object.and_then(|o| serde_json::from_slice(&o.json()).ok());
     let Some(value) = value else {
         let why = format!("service/{service} in {namespace:?} is not present");
-        return Condition::bad("ServiceNotFound", why);
+        return Condition::unavailable("ServiceNotFound", why);
     };
     let ports = value["spec"]["ports"].as_array().into_iter().flatten();
     let external = value["spec"]["type"] == "ExternalName";
     let Some(entry) = ports.into_iter().find(|p| p["port"] == *port) else {
         let why = format!("service/{service} in {namespace:?} is not listening on port {port}");
-        return Condition::bad("ServicePortError", why);
+        return Condition::unavailable("ServicePortError", why);
     };
     if !external && dial::resolve(&view, namespace, service, *port).is_err() {
         let name = entry["name"].as_str().unwrap_or("");
         let why = format!(
             "endpoints for service/{service} in {namespace:?} have no addresses with port name {name:?}"
         );
-        return Condition::bad("MissingEndpoints", why);
+        return Condition::unavailable("MissingEndpoints", why);
     }
     let path = format!("/apis/{group}/{version}");
     let url = format!("https://{}:{port}{path}", remote.host());
-    let answer = tokio::time::timeout(ASK_DEADLINE, fetch(api, remote, &path, &[])).await;
-    let why = match answer {
-        Ok(Ok((StatusCode::OK, _))) => return Condition::fine("Passed", "all checks passed"),
+    let result = tokio::time::timeout(PROBE_TIMEOUT, fetch(api, remote, &path, &[])).await;
+    let why = match result {
+        Ok(Ok((StatusCode::OK, _))) => return Condition::available("Passed", "all checks passed"),
         Ok(Ok((code, _))) => format!("bad status from {url}: {}", code.as_u16()),
         Ok(Err(why)) => format!("failing or missing response from {url}: Get {url:?}: {why}"),
         Err(_) => {
@@ -153,7 +154,7 @@ async fn ask(api: &Arc<Core>, remote: &Remote) -> Condition {
             )
         }
     };
-    Condition::bad("FailedDiscoveryCheck", why)
+    Condition::unavailable("FailedDiscoveryCheck", why)
 }
 
 /// Writes the condition if it has changed.
@@ -214,10 +215,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transition_has_a_time_and_a_new_reason_keeps_it() {
+    fn transition_time_changes_only_with_the_status() {
         let at = |s: &str| s.parse::<Timestamp>().unwrap();
         let mut service = json!({});
-        let bad = |why: &str| Condition::bad("FailedDiscoveryCheck", why.into());
+        let bad = |why: &str| Condition::unavailable("FailedDiscoveryCheck", why.into());
         assert!(set(&mut service, &bad("a"), at("2026-01-01T00:00:00Z")));
         assert!(!set(&mut service, &bad("a"), at("2026-01-01T00:00:01Z")));
         assert!(set(&mut service, &bad("b"), at("2026-01-01T00:00:02Z")));
@@ -225,7 +226,11 @@ mod tests {
             service["status"]["conditions"][0]["lastTransitionTime"].as_str().unwrap().to_owned()
         };
         assert_eq!(time(&service), "2026-01-01T00:00:00Z");
-        assert!(set(&mut service, &Condition::fine("Passed", "x"), at("2026-01-01T00:00:03Z")));
+        assert!(set(
+            &mut service,
+            &Condition::available("Passed", "x"),
+            at("2026-01-01T00:00:03Z")
+        ));
         assert_eq!(time(&service), "2026-01-01T00:00:03Z");
         assert_eq!(service["status"]["conditions"].as_array().unwrap().len(), 1);
     }

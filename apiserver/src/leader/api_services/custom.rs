@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Upstream's priorities: custom groups come after all others, and their versions are ordered by name.
 const GROUP_PRIORITY: i64 = 1000;
 const VERSION_PRIORITY: i64 = 100;
@@ -29,20 +29,20 @@ const ALWAYS: &str = "true";
 pub(super) async fn run(api: &Arc<Core>, term: u64) {
     loop {
         let view = api.storage.view();
-        let done = settle(api, term, &view).await;
+        let done = reconcile(api, term, &view).await;
         if let Err(error) = &done {
             tracing::warn!(%error, "failed to sync the APIServices of custom resources");
         }
         let watch = |resource: &str| api.storage.watch(Scope::all(resource), view.revision());
         let (Ok(mut definitions), Ok(mut services)) = (watch(DEFINITIONS), watch(STORED)) else {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         tokio::select! {
             // The next pass reconciles everything, so missed events do not matter.
             _ = definitions.next_batch() => {}
             _ = services.next_batch() => {}
-            () = tokio::time::sleep(RETRY), if done.is_err() => {}
+            () = tokio::time::sleep(RETRY_DELAY), if done.is_err() => {}
         }
     }
 }
@@ -57,10 +57,10 @@ enum Step {
 }
 
 /// Compares the served group versions with the existing APIServices.
-fn steps(served: &BTreeSet<(String, String)>, there: Vec<Arc<Object>>) -> Vec<Step> {
+fn steps(served: &BTreeSet<(String, String)>, existing: Vec<Arc<Object>>) -> Vec<Step> {
     let mut missing = served.clone();
     let mut steps = Vec::new();
-    for object in there {
+    for object in existing {
         let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let (version, group) = object.key.name.split_once('.').unwrap_or(("", ""));
         let name = (group.to_owned(), version.to_owned());
@@ -82,12 +82,12 @@ fn spec(group: &str, version: &str) -> Value {
     local::spec(group, version, GROUP_PRIORITY, VERSION_PRIORITY)
 }
 
-async fn settle(api: &Arc<Core>, term: u64, view: &View) -> Result<(), ApiError> {
+async fn reconcile(api: &Arc<Core>, term: u64, view: &View) -> Result<(), ApiError> {
     let snapshot = api.served.refresh(&api.storage);
     let custom = snapshot.registry.kinds.iter().filter(|kind| kind.custom.is_some());
     let served = custom.map(|kind| (kind.group.clone(), kind.version.clone())).collect();
     for step in steps(&served, view.range(&Scope::all(STORED), None).collect()) {
-        match carry_out(api, term, step).await {
+        match execute(api, term, step).await {
             Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict) => {}
             done => done?,
         }
@@ -95,7 +95,7 @@ async fn settle(api: &Arc<Core>, term: u64, view: &View) -> Result<(), ApiError>
     Ok(())
 }
 
-async fn carry_out(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiError> {
+async fn execute(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiError> {
     let kind = api.kind(RESOURCE)?;
     let now = Timestamp::now();
     let (condition, write) = match step {
@@ -149,15 +149,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_bears_the_label_is_kept() {
+    fn only_labelled_api_services_are_managed() {
         let served = ["a.io", "b.io", "c.io"].map(|group| (group.to_owned(), "v1".to_owned()));
-        let there = vec![
+        let existing = vec![
             service("a.io", "v1", ALWAYS, 7),
             service("b.io", "v1", "", 7),
             service("d.io", "v1", ALWAYS, GROUP_PRIORITY),
             service("e.io", "v1", "onstart", 7),
         ];
-        let said: Vec<String> = steps(&served.into(), there)
+        let actions: Vec<String> = steps(&served.into(), existing)
             .iter()
             .map(|step| match step {
                 Step::Create(group, version) => format!("create {version}.{group}"),
@@ -165,6 +165,6 @@ mod tests {
                 Step::Remove(object) => format!("remove {}", object.key.name),
             })
             .collect();
-        assert_eq!(said, ["restore v1.a.io", "remove v1.d.io", "create v1.c.io"]);
+        assert_eq!(actions, ["restore v1.a.io", "remove v1.d.io", "create v1.c.io"]);
     }
 }

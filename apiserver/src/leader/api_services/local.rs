@@ -2,7 +2,7 @@
 
 use crate::aggregation::remote::RESOURCE;
 use crate::core::Core;
-use crate::storage::Settled;
+use crate::storage::Proposed;
 use crate::{ids, object};
 use jiff::Timestamp;
 use rkube_api::ApiError;
@@ -81,8 +81,8 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
         return Ok(());
     }
     match api.storage.propose(Some(term), preconditions, writes).await? {
-        Settled::Applied(_) => Ok(()),
-        Settled::Refused { .. } => Err(ApiError::internal(
+        Proposed::Applied(_) => Ok(()),
+        Proposed::PreconditionFailed { .. } => Err(ApiError::internal(
             "failed to create the built-in APIServices: they were modified concurrently",
         )),
     }

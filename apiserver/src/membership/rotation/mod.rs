@@ -15,7 +15,7 @@ use crate::http::negotiate::PLAIN;
 use crate::http::response;
 use crate::pki::shared_keys::{self, SharedKeys, Stage};
 use crate::pki::{self, PkiError};
-use crate::storage::Settled;
+use crate::storage::Proposed;
 use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// A GET returns the [`Status`], and a POST takes a [`Step`].
 pub const PATH: &str = "/rkube/v1/keys";
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A key that can be rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub struct Status {
 }
 
 /// Handles the request. The caller is already authorized.
-pub(crate) async fn answer(api: &Core, request: Request<RequestBody>) -> Response<Body> {
+pub(crate) async fn handle(api: &Core, request: Request<RequestBody>) -> Response<Body> {
     let work = async {
         match *request.method() {
             Method::GET => {
@@ -75,13 +75,13 @@ pub(crate) async fn answer(api: &Core, request: Request<RequestBody>) -> Respons
                     .map_err(|e| {
                         ApiError::bad_request(format!("failed to decode the rotation step: {e}"))
                     })?;
-                Ok(json!({"generation": take(api, &step).await?}))
+                Ok(json!({"generation": advance(api, &step).await?}))
             }
             _ => Err(response::method_not_allowed()),
         }
     };
     match work.await {
-        Ok(answer) => response::json(StatusCode::OK, &answer),
+        Ok(value) => response::json(StatusCode::OK, &value),
         Err(error) => response::error(&error, PLAIN),
     }
 }
@@ -99,7 +99,7 @@ fn status(api: &Core, view: &View, keys: &SharedKeys) -> Result<Status, ApiError
 }
 
 /// Advances a rotation by one step and returns the new generation.
-async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
+async fn advance(api: &Core, step: &Step) -> Result<u64, ApiError> {
     let conflict = |why: &str| Err(ApiError::new(Reason::Conflict, why));
     let changed = "the keys were changed concurrently";
     let view = api.storage.fresh_view().await?;
@@ -126,8 +126,8 @@ async fn take(api: &Core, step: &Step) -> Result<u64, ApiError> {
         writes.extend(tokens.map(|token| Write::Delete(token.key.clone())));
     }
     match api.storage.propose(None, vec![unchanged], writes).await? {
-        Settled::Applied(_) => Ok(next.rotation.generation),
-        Settled::Refused { .. } => conflict(changed),
+        Proposed::Applied(_) => Ok(next.rotation.generation),
+        Proposed::PreconditionFailed { .. } => conflict(changed),
     }
 }
 
@@ -163,7 +163,7 @@ pub(crate) async fn follow(api: &Core) {
             Ok(()) => api.storage.changed(records(), revision).await,
             Err(error) => {
                 tracing::warn!(%error, "failed to adopt the rotated cluster keys");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -185,7 +185,9 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
         tracing::info!(generation = newest.generation, "adopted the rotated cluster keys");
     }
     if record::held_by(&view, own) < newest.generation {
-        api.storage.propose(None, Vec::new(), vec![record::hold(own, newest.generation)?]).await?;
+        api.storage
+            .propose(None, Vec::new(), vec![record::acknowledge(own, newest.generation)?])
+            .await?;
     }
     Ok(())
 }
@@ -199,7 +201,7 @@ mod tests {
     use std::time::SystemTime;
 
     #[test]
-    fn each_generation_opens_the_next_and_is_whole_after_a_crash() {
+    fn each_generation_decrypts_the_next_and_survives_a_crash() {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path());
         let open = || Pki::open(&config, SystemTime::now()).unwrap().shared_keys();

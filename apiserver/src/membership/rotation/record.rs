@@ -96,6 +96,6 @@ pub(super) fn held_by(view: &View, member: u64) -> u64 {
 }
 
 /// The write that acknowledges that a member has saved a generation.
-pub(super) fn hold(member: u64, generation: u64) -> Result<Write, ApiError> {
+pub(super) fn acknowledge(member: u64, generation: u64) -> Result<Write, ApiError> {
     Record { generation, ..Record::default() }.put(&HexId(member).to_string())
 }

@@ -16,9 +16,9 @@ use std::io::Write;
 use std::sync::Arc;
 
 /// A tag larger than this is passed through unchanged, along with the rest of the page.
-const MOST_OF_A_TAG: usize = 1024 * 1024;
+const MAX_TAG_BYTES: usize = 1024 * 1024;
 /// How much input is processed at a time. Compressed input may expand a thousandfold.
-const PIECE: usize = 4096;
+const CHUNK_BYTES: usize = 4096;
 /// An unfinished tag of this length is parsed again only when it has doubled.
 const LONG_TAG: usize = 256;
 
@@ -103,7 +103,7 @@ impl Rewriter {
         let zips = coding == Coding::Gzip;
         let written = Written::default();
         let memory = MemorySettings::new()
-            .with_max_allowed_memory_usage(MOST_OF_A_TAG)
+            .with_max_allowed_memory_usage(MAX_TAG_BYTES)
             .with_graceful_bail_out_on_memory_limit_exceeded(true);
         let settings = Settings::new_send()
             .with_strict(false)
@@ -135,13 +135,13 @@ impl Rewriter {
             return Ok(());
         }
         let held = std::mem::take(&mut self.held);
-        self.look_at(&held)?;
+        self.parse(&held)?;
         let silent = self.written.0.lock().is_empty();
         self.begun = if silent { self.begun + held.len() } else { 0 };
         Ok(())
     }
 
-    fn look_at(&mut self, plain: &[u8]) -> Result<(), BoxError> {
+    fn parse(&mut self, plain: &[u8]) -> Result<(), BoxError> {
         let Some(html) = &mut self.html else {
             self.written.0.lock().extend_from_slice(plain);
             return Ok(());
@@ -179,7 +179,7 @@ impl Rewriter {
         if let Some(unpack) = self.unpack.take() {
             rest.extend(unpack.finish()?);
         }
-        self.look_at(&rest)?;
+        self.parse(&rest)?;
         match self.html.take().map_or(Ok(()), HtmlRewriter::end) {
             Ok(()) | Err(RewritingError::MemoryLimitExceeded(_)) => {}
             Err(error) => return Err(error.into()),
@@ -207,7 +207,7 @@ pub fn rewrite(
                 None => return Some((rewriter.end(), (pieces, rest, None))),
             }
         }
-        let piece = rest.split_to(rest.len().min(PIECE));
+        let piece = rest.split_to(rest.len().min(CHUNK_BYTES));
         let written = rewriter.piece(&piece);
         let next = written.is_ok().then_some(rewriter);
         Some((written, (pieces, rest, next)))
@@ -221,7 +221,7 @@ mod tests {
     use std::io::Read;
 
     fn links() -> Links {
-        Links { prefix: "/p".into(), backend: "10.0.0.1".into(), asked: "here".into() }
+        Links { prefix: "/p".into(), backend: "10.0.0.1".into(), request_host: "here".into() }
     }
 
     /// Rewrites a page that arrives in chunks of `size` bytes.
@@ -265,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_without_end_is_passed_on() {
-        let page = format!("<a href=/x><a title=\"{}", "y".repeat(2 * MOST_OF_A_TAG));
+    fn oversized_tag_is_passed_through() {
+        let page = format!("<a href=/x><a title=\"{}", "y".repeat(2 * MAX_TAG_BYTES));
         let passed = rewritten(page.as_bytes(), 100, Coding::Plain).unwrap();
         assert_eq!(passed.len(), page.len() + "\"/p\"".len());
     }
 
     #[test]
-    fn what_is_a_page() {
+    fn only_plain_and_gzipped_html_is_rewritten() {
         let page_of = |kind: &'static str, coding: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::CONTENT_TYPE, http::HeaderValue::from_static(kind));

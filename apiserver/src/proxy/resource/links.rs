@@ -9,7 +9,7 @@ pub struct Links {
     /// The backend's address, such as `10.42.0.5:8080`.
     pub backend: String,
     /// The `Host` header of the client's request.
-    pub asked: String,
+    pub request_host: String,
 }
 
 /// The parts of a URL reference; the path is followed by query and fragment in `rest`.
@@ -46,13 +46,15 @@ impl Links {
     pub fn rewrite(&self, link: &str) -> Option<String> {
         let parts = Parts::of(link);
         let host = parts.host.filter(|host| !host.is_empty());
-        let elsewhere = host.is_some_and(|host| host != self.backend && host != self.asked);
+        let elsewhere = host.is_some_and(|host| host != self.backend && host != self.request_host);
         if elsewhere || !parts.path.starts_with('/') {
             return None;
         }
         let origin = match host {
-            Some(host) if host == self.asked && parts.scheme.is_empty() => format!("//{host}"),
-            Some(host) if host == self.asked => format!("{}://{host}", parts.scheme),
+            Some(host) if host == self.request_host && parts.scheme.is_empty() => {
+                format!("//{host}")
+            }
+            Some(host) if host == self.request_host => format!("{}://{host}", parts.scheme),
             _ => String::new(),
         };
         let path = match parts.path.starts_with(&self.prefix) {
@@ -84,7 +86,7 @@ mod tests {
         let links = Links {
             prefix: prefix.into(),
             backend: "10.42.0.5:8080".into(),
-            asked: "localhost:8001".into(),
+            request_host: "localhost:8001".into(),
         };
         for (link, wanted) in [
             ("/", "P/"),

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_bring_schemes_and_ports_along() {
+    fn target_may_include_scheme_and_port() {
         let some = |tls, name, port| Some(Target { tls, name, port });
         for (text, wanted) in [
             ("web", some(false, "web", "")),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_may_be_gone_to() {
+    fn only_global_unicast_addresses_are_proxyable() {
         for (ip, wanted) in [
             ("10.42.0.5", true),
             ("fd00::1", true),

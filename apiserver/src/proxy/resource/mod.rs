@@ -11,8 +11,8 @@ mod location;
 use crate::context::Cx;
 use crate::core::Core;
 use crate::http::body::{Body, RequestBody};
-use crate::http::forward::{self, pieces, strip_hop_headers, switch};
-use crate::http::pretty::AsItIs;
+use crate::http::forward::{self, chunks, strip_hop_headers, switch};
+use crate::http::pretty::Verbatim;
 use crate::http::response;
 use crate::identity::Peer;
 use crate::outbound::dial::{self, Stream};
@@ -34,7 +34,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
-const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Sender = http1::SendRequest<RequestBody>;
 
@@ -67,13 +67,13 @@ pub async fn proxy(
     let reached = connect(api, location).await;
     let (mut sender, backend) = reached.map_err(|why| unreachable(upgrades, &why))?;
     let request = outgoing(cx, &parts, upgrades, body)?;
-    let answer = sender.send_request(request).await;
-    let answer = answer.map_err(|e| unreachable(upgrades, &said(&e)))?;
+    let sent = sender.send_request(request).await;
+    let reply = sent.map_err(|e| unreachable(upgrades, &with_cause(&e)))?;
     if upgrades {
-        return upgraded(api, on_upgrade, answer, sender);
+        return upgraded(api, on_upgrade, reply, sender);
     }
-    let links = Links { prefix: prefix(cx, &parts), backend, asked: asked(&parts) };
-    Ok(pass_back(&parts.method, answer, sender, links))
+    let links = Links { prefix: prefix(cx, &parts), backend, request_host: request_host(&parts) };
+    Ok(rewrite_response(&parts.method, reply, sender, links))
 }
 
 fn is_proxied(method: &Method) -> bool {
@@ -117,7 +117,7 @@ fn unreachable(upgrades: bool, why: &str) -> ApiError {
 }
 
 /// Formats a hyper error with its cause, without which it is uninformative.
-fn said(error: &hyper::Error) -> String {
+fn with_cause(error: &hyper::Error) -> String {
     match std::error::Error::source(error) {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
@@ -144,7 +144,7 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String), Str
         true => {
             let name = ServerName::from(address.ip());
             let attempt = TlsConnector::from(client_config()).connect(name, stream);
-            let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, attempt).await;
+            let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, attempt).await;
             let stream = stream.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
             handshake(Box::new(stream.map_err(|e| format!("tls: {e}"))?)).await?
         }
@@ -220,7 +220,7 @@ fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
             headers.insert(name, value);
         }
     };
-    set(header::HOST, &asked(parts));
+    set(header::HOST, &request_host(parts));
     if let Some(Peer(peer)) = parts.extensions.get::<Peer>() {
         let name = HeaderName::from_static("x-forwarded-for");
         let before = parts.headers.get_all(&name).iter().filter_map(|v| v.to_str().ok());
@@ -239,7 +239,7 @@ fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
 }
 
 /// The host that the client used for this server.
-fn asked(parts: &Parts) -> String {
+fn request_host(parts: &Parts) -> String {
     let host = parts.headers.get(header::HOST).and_then(|v| v.to_str().ok());
     let authority = || parts.uri.authority().map(|a| a.as_str());
     host.or_else(authority).unwrap_or("").to_owned()
@@ -257,12 +257,12 @@ fn prefix(cx: &Cx, parts: &Parts) -> String {
 fn upgraded(
     api: &Arc<Core>,
     on_upgrade: Option<OnUpgrade>,
-    answer: Response<Incoming>,
+    reply: Response<Incoming>,
     sender: Sender,
 ) -> Result<Response<Body>, ApiError> {
-    match answer.status() {
-        StatusCode::SWITCHING_PROTOCOLS => switch(&api.stopping, on_upgrade, answer),
-        status if status.as_u16() >= 400 => Ok(forward::pass_back(answer, sender)),
+    match reply.status() {
+        StatusCode::SWITCHING_PROTOCOLS => switch(&api.stopping, on_upgrade, reply),
+        status if status.as_u16() >= 400 => Ok(forward::stream_response(reply, sender)),
         status => Err(ApiError::new(
             Reason::Unknown,
             format!("invalid upgrade response: status code {}", status.as_u16()),
@@ -270,13 +270,13 @@ fn upgraded(
     }
 }
 
-fn pass_back(
+fn rewrite_response(
     method: &Method,
-    answer: Response<Incoming>,
+    reply: Response<Incoming>,
     sender: Sender,
     links: Links,
 ) -> Response<Body> {
-    let (mut head, incoming) = answer.into_parts();
+    let (mut head, incoming) = reply.into_parts();
     let headers = &mut head.headers;
     strip_hop_headers(headers);
     // This server sets the CORS policy, not the backend.
@@ -295,14 +295,14 @@ fn pass_back(
         headers.insert(header::LOCATION, target);
     }
     let page = html::page(headers).filter(|_| !redirects && method != Method::HEAD);
-    let pieces = Box::pin(pieces(incoming, sender));
+    let stream = Box::pin(chunks(incoming, sender));
     let body = match page {
-        None => Body::stream(pieces),
+        None => Body::stream(stream),
         Some(coding) => {
             headers.remove(header::CONTENT_LENGTH);
-            Body::stream(html::rewrite(pieces, links, coding))
+            Body::stream(html::rewrite(stream, links, coding))
         }
     };
-    head.extensions.insert(AsItIs);
+    head.extensions.insert(Verbatim);
     Response::from_parts(head, body)
 }

@@ -43,7 +43,7 @@ const OPEN_AFTER: Duration = Duration::from_secs(3);
 /// How long the thread pauses after events were skipped.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(5);
 /// How often `on_idle` is called when there are no events.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// The archive's directory in `history/`, named by its format. Whatever else is there is removed.
 const DIR: &str = "3";
 /// Bytes of an event beside its objects.
@@ -249,7 +249,7 @@ impl Worker {
         loop {
             let pause = self.paused_until.saturating_duration_since(Instant::now());
             let bytes = self.pending.lock().bytes;
-            let wait = if bytes == 0 { IDLE } else { pause.max(WRITE_AFTER) };
+            let wait = if bytes == 0 { IDLE_INTERVAL } else { pause.max(WRITE_AFTER) };
             let written = match tasks.recv_timeout(wait) {
                 Ok(Task::Events) if pause.is_zero() && self.pending.lock().bytes >= WRITE_BYTES => {
                     self.write()

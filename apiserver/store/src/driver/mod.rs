@@ -370,10 +370,10 @@ impl Driver {
             leader_contact: self.replica.leader_silence(),
             disk_full: self.replica.is_disk_full(),
         };
-        let refuses_clients = self.replica.refuses_clients();
+        let rejects_clients = self.replica.rejects_clients();
         shared
-            .refuses_clients
-            .send_if_modified(|was| std::mem::replace(was, refuses_clients) != refuses_clients);
+            .rejects_clients
+            .send_if_modified(|was| std::mem::replace(was, rejects_clients) != rejects_clients);
         let leadership = self.replica.leadership();
         shared
             .leadership

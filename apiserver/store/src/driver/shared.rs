@@ -27,7 +27,7 @@ pub(crate) struct Shared {
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) members: watch::Sender<Vec<Member>>,
     /// Clients should use another member, see [`crate::Store::rejects_clients`].
-    pub(crate) refuses_clients: watch::Sender<bool>,
+    pub(crate) rejects_clients: watch::Sender<bool>,
     /// The configured tick length.
     pub(crate) tick: Mutex<Duration>,
     /// The ids of removed members.
@@ -49,7 +49,7 @@ impl Shared {
             revision: watch::Sender::default(),
             leadership: watch::Sender::default(),
             members: watch::Sender::default(),
-            refuses_clients: watch::Sender::default(),
+            rejects_clients: watch::Sender::default(),
             tick: Mutex::new(crate::member::TICK),
             removed: RwLock::default(),
             progress: Mutex::default(),

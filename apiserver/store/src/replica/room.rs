@@ -26,13 +26,13 @@ pub(super) struct DiskState {
 impl<T> Replica<T> {
     /// The result of allocating log space, whether or not this replica requested it.
     pub(crate) fn prepared(&mut self, prepared: Result<Room, StoreError>) {
-        let asked = std::mem::take(&mut self.preparing);
+        let requested = std::mem::take(&mut self.preparing);
         match prepared {
             Ok(room) => self.set_room(room),
-            Err(error) if asked => {
+            Err(error) if requested => {
                 self.log_full();
                 if !self.yield_leadership() {
-                    self.refuse_queue(&error);
+                    self.reject_queue(&error);
                 }
             }
             Err(_) => {}
@@ -62,14 +62,14 @@ impl<T> Replica<T> {
 
     /// True if clients should use another member, since nothing new becomes durable here. A leader
     /// without a successor still serves reads.
-    pub(crate) fn refuses_clients(&self) -> bool {
+    pub(crate) fn rejects_clients(&self) -> bool {
         self.disk.full && !self.core.is_leader() && !self.core.is_only_voter()
     }
 
     /// The error for requests, if this member rejects clients.
     pub(super) fn disk_full_error(&self) -> Option<StoreError> {
         let dir = || PathBuf::from("this member's data directory");
-        self.refuses_clients().then(|| StoreError::DiskFull { dir: dir() })
+        self.rejects_clients().then(|| StoreError::DiskFull { dir: dir() })
     }
 
     /// Fails waiting reads, and periodically checks whether there is free space again.
@@ -99,7 +99,7 @@ impl<T> Replica<T> {
         true
     }
 
-    fn refuse_queue(&mut self, error: &StoreError) {
+    fn reject_queue(&mut self, error: &StoreError) {
         let items = std::mem::take(&mut self.queue.items);
         let ids: Vec<_> = items.iter().filter_map(|item| request_id(item)).collect();
         self.queue.known.retain(|id| !ids.contains(id));

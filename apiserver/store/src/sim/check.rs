@@ -115,9 +115,9 @@ impl Checker {
             }
             let value = (event.kind == EventKind::Put).then(|| number(&event.object));
             let before = self.at(&event.object.key, revision - 1);
-            let told = event.previous.as_ref().map(|o| (o.revision, number(o)));
-            if revision <= self.head() + 1 && before != told {
-                return Err(format!("revision {revision} has {told:?} before, not {before:?}"));
+            let reported = event.previous.as_ref().map(|o| (o.revision, number(o)));
+            if revision <= self.head() + 1 && before != reported {
+                return Err(format!("revision {revision} has {reported:?} before, not {before:?}"));
             }
             changes.push(Change { key: event.object.key.clone(), value });
         }
@@ -258,7 +258,7 @@ impl Checker {
     }
 
     /// Checks a response that a precondition failed.
-    pub(super) fn refused(&mut self, number: usize, place: usize) -> Checked {
+    pub(super) fn rejected(&mut self, number: usize, place: usize) -> Checked {
         let operation = &self.operations[number];
         if let Some(revision) = operation.revision {
             return Err(format!("{number} was refused and stands at {revision}"));
@@ -357,11 +357,11 @@ impl Checker {
     /// Checks at the end of a run that nothing happened that was not requested.
     pub(super) fn end(&self) -> Checked {
         for (key, open) in &self.deletions {
-            let asked = |o: &&Operation| {
+            let requested = |o: &&Operation| {
                 deleted(&o.command) == Some(key) && o.known == KnownOutcome::Unknown
             };
-            let asked = self.operations.iter().filter(asked).count();
-            if open.len() > asked + self.perhaps.get(key).copied().unwrap_or(0) {
+            let requested = self.operations.iter().filter(requested).count();
+            if open.len() > requested + self.perhaps.get(key).copied().unwrap_or(0) {
                 return Err(format!("{} was deleted more often than asked for", key.name));
             }
         }

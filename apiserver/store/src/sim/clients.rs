@@ -42,7 +42,7 @@ pub(super) enum Response {
 
 /// A request under way.
 pub(super) struct Call {
-    who: Who,
+    origin: Origin,
     /// The member and boot that received the request.
     at: Option<(u64, u64)>,
     keys: Vec<Key>,
@@ -54,8 +54,8 @@ pub(super) struct Call {
 }
 
 impl Call {
-    fn of(who: Who) -> Self {
-        Self { who, at: None, keys: Vec::new(), floor: 0, stale: false, applied: false }
+    fn of(origin: Origin) -> Self {
+        Self { origin: origin, at: None, keys: Vec::new(), floor: 0, stale: false, applied: false }
     }
 
     pub(super) fn sent_to(&self, id: u64, boot: u64) -> bool {
@@ -68,7 +68,7 @@ impl Call {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum Origin {
     Client(usize),
     /// A controller, by member and parent.
     Controller(u64, u64),
@@ -244,7 +244,7 @@ impl World {
         };
         let floor = self.check.head();
         let applied = operation.is_some_and(|o| self.check.operations[o].revision.is_some());
-        let call = Call { who: Who::Client(client), at: None, keys, floor, stale, applied };
+        let call = Call { origin: Origin::Client(client), at: None, keys, floor, stale, applied };
         self.calls.insert(token, call);
         let wait = self.random.around(self.plan.client);
         self.at(wait, SimEvent::Ask { to, token, request });
@@ -253,7 +253,7 @@ impl World {
     }
 
     /// A request arrives at a machine.
-    pub(super) fn asked(&mut self, to: u64, token: u64, request: Request) {
+    pub(super) fn receive_request(&mut self, to: u64, token: u64, request: Request) {
         let boot = self.machines.get(&to).and_then(|m| m.process.as_ref()).map(|p| p.boot);
         let Some(boot) = boot else {
             let wait = self.random.around(self.plan.client);
@@ -271,7 +271,7 @@ impl World {
         let controller = self
             .calls
             .get(&token)
-            .is_some_and(|c| matches!(c.who, Who::Controller(..) | Who::Lease(_)));
+            .is_some_and(|c| matches!(c.origin, Origin::Controller(..) | Origin::Lease(_)));
         let wait = if controller { 0 } else { self.random.around(self.plan.client) };
         self.at(wait, SimEvent::Response { token, response });
     }
@@ -298,7 +298,9 @@ impl World {
     }
 
     pub(super) fn timed_out(&mut self, token: u64) {
-        let Some(Call { who: Who::Client(client), .. }) = self.calls.get(&token) else { return };
+        let Some(Call { origin: Origin::Client(client), .. }) = self.calls.get(&token) else {
+            return;
+        };
         let client = *client;
         self.count("client timeout");
         self.outcome_unknown(client, token, true);
@@ -335,10 +337,10 @@ impl World {
 
     pub(super) fn responded(&mut self, token: u64, response: Response) {
         let Some(call) = self.calls.remove(&token) else { return };
-        match call.who {
-            Who::Client(client) => self.client_responded(client, token, &call, response),
-            Who::Controller(id, parent) => self.created(id, parent, &response),
-            Who::Lease(operation) => match response {
+        match call.origin {
+            Origin::Client(client) => self.client_responded(client, token, &call, response),
+            Origin::Controller(id, parent) => self.created(id, parent, &response),
+            Origin::Lease(operation) => match response {
                 Response::Written(Ok(WriteOutcome::Command(outcome))) => {
                     self.outcome(operation, &outcome)
                 }
@@ -348,7 +350,7 @@ impl World {
                 }
                 _ => {}
             },
-            Who::Operator => self.changed(response),
+            Origin::Operator => self.changed(response),
         }
     }
 
@@ -400,7 +402,7 @@ impl World {
                 let found = objects.first().and_then(|o| o.as_ref()).map(|o| o.revision);
                 self.check.acknowledged(operation, *revision, found == Some(*revision))
             }
-            Outcome::Refused { precondition, .. } => self.check.refused(operation, *precondition),
+            Outcome::Refused { precondition, .. } => self.check.rejected(operation, *precondition),
             Outcome::Fenced { .. } => {
                 self.count("fenced write");
                 self.check.failed(operation)
@@ -455,7 +457,7 @@ impl World {
         command.term = Some(term);
         let item = item(&command);
         self.check.begin(command);
-        self.propose_here(Who::Lease(number), id, p, item);
+        self.propose_here(Origin::Lease(number), id, p, item);
     }
 
     fn begin_creating(&mut self, id: u64, parent: u64, p: &mut Process, term: u64) {
@@ -474,12 +476,12 @@ impl World {
     }
 
     fn create(&mut self, id: u64, parent: u64, p: &mut Process, item: Vec<u8>) {
-        self.propose_here(Who::Controller(id, parent), id, p, item);
+        self.propose_here(Origin::Controller(id, parent), id, p, item);
     }
 
-    fn propose_here(&mut self, who: Who, id: u64, p: &mut Process, item: Vec<u8>) {
+    fn propose_here(&mut self, origin: Origin, id: u64, p: &mut Process, item: Vec<u8>) {
         self.tokens += 1;
-        let mut call = Call::of(who);
+        let mut call = Call::of(origin);
         call.at = Some((id, p.boot));
         self.calls.insert(self.tokens, call);
         p.replica.propose(item, self.tokens);
@@ -506,10 +508,10 @@ impl World {
     // The operator's calls.
 
     /// Requests a membership change at a member.
-    pub(super) fn ask_change(&mut self, to: u64, change: MemberChange) {
+    pub(super) fn request_change(&mut self, to: u64, change: MemberChange) {
         self.tokens += 1;
         let token = self.tokens;
-        self.calls.insert(token, Call::of(Who::Operator));
+        self.calls.insert(token, Call::of(Origin::Operator));
         self.at(MS, SimEvent::Ask { to, token, request: Request::Change(change) });
         self.operator.token = token;
         self.at(10 * SECOND, SimEvent::Timeout { token });

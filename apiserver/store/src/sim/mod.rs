@@ -293,7 +293,7 @@ impl World {
             SimEvent::Boot(id) => self.boot(id),
             SimEvent::Die { id, boot, power } => self.die(id, boot, power),
             SimEvent::Resume(id) => self.resume(id),
-            SimEvent::Ask { to, token, request } => self.asked(to, token, request),
+            SimEvent::Ask { to, token, request } => self.receive_request(to, token, request),
             SimEvent::Response { token, response } => self.responded(token, response),
             SimEvent::Timeout { token } => self.timed_out(token),
             SimEvent::Act(client) => self.act(client),

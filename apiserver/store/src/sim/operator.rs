@@ -84,7 +84,7 @@ impl World {
         let mut working = self.working();
         working.retain(|id| members.iter().any(|member| member.id == *id));
         if let Some(to) = self.random.pick(&working) {
-            self.ask_change(to, change);
+            self.request_change(to, change);
         }
     }
 

@@ -95,7 +95,7 @@ fn touches(message: &Message, id: u64) -> bool {
 }
 
 #[test]
-fn raft_answers_an_older_read_when_a_context_comes_back() {
+fn raft_confirms_a_stale_read_when_a_context_is_reused() {
     let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, Plain::new(id))).into();
     let first = nodes.get_mut(&1).unwrap();
     first.raw.campaign().unwrap();
@@ -211,7 +211,7 @@ impl Node for Quick {
 }
 
 #[test]
-fn a_member_does_not() {
+fn a_member_does_not_confirm_a_stale_read() {
     let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, Quick::new(id))).into();
     let first = nodes.get_mut(&1).unwrap();
     first.replica.core_mut().campaign().unwrap();

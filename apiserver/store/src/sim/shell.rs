@@ -212,7 +212,7 @@ impl World {
             Input::Frame { from, frame } => {
                 p.known.insert(from);
                 if p.replica.state().roster.is_removed(from) {
-                    self.tell_removed(id, from);
+                    self.notify_removed(id, from);
                 } else {
                     self.note(id, "frame", from & 0xffff, frame.len() as u64);
                     p.replica.receive_frame(from, &frame);
@@ -256,7 +256,7 @@ impl World {
     }
 
     /// Notifies a removed member of its removal when it contacts this one.
-    fn tell_removed(&mut self, id: u64, from: u64) {
+    fn notify_removed(&mut self, id: u64, from: u64) {
         if self.net.passes(id, from) {
             let wait = self.random.around(self.plan.net);
             self.at(wait, SimEvent::Input { to: from, boot: 0, input: Input::Removed });

@@ -63,8 +63,8 @@ impl Trace {
 
     /// The last notes about these members; about all if there are none.
     pub(super) fn last(&self, who: &[u64]) -> String {
-        let told = |note: &&Note| who.is_empty() || note.who == 0 || who.contains(&note.who);
-        let mut last: Vec<_> = self.notes.iter().rev().filter(told).take(PRINTED).collect();
+        let is_relevant = |note: &&Note| who.is_empty() || note.who == 0 || who.contains(&note.who);
+        let mut last: Vec<_> = self.notes.iter().rev().filter(is_relevant).take(PRINTED).collect();
         last.reverse();
         last.iter().map(|note| format!("{note}\n")).collect()
     }

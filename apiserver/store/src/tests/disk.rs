@@ -84,7 +84,7 @@ fn found(opened: &Opened) -> (u64, u64, Vec<u64>) {
 }
 
 #[test]
-fn every_flipped_byte_is_refused_or_harmless() {
+fn every_flipped_byte_is_rejected_or_harmless() {
     let disk = image();
     let expected = found(&open(&disk.copy(), 20 << 10).unwrap());
     let (mut refused, mut harmless) = (0, 0);
@@ -136,7 +136,7 @@ fn a_read_that_fails_is_an_error_and_changes_nothing() {
 }
 
 #[test]
-fn a_write_that_went_elsewhere_is_found() {
+fn a_misdirected_write_is_detected() {
     const SEGMENT: usize = 20 << 10;
     let disk = SimDisk::default();
     let mut opened = open(&disk, SEGMENT as u64).unwrap();
@@ -177,8 +177,8 @@ fn a_full_disk_still_takes_what_an_election_needs() {
         opened.wal.append(&one(index)).unwrap();
         index += 1;
     }
-    let refused = opened.wal.prepare().unwrap_err();
-    assert!(matches!(refused, StoreError::DiskFull { .. }), "{refused}");
+    let rejected = opened.wal.prepare().unwrap_err();
+    assert!(matches!(rejected, StoreError::DiskFull { .. }), "{rejected}");
     for term in 2..50 {
         let hard_state = HardState { term, vote: 1, commit: index - 1, ..HardState::default() };
         let empty = Entry { index, term, ..Entry::default() };
@@ -212,7 +212,7 @@ fn a_full_disk_still_takes_what_an_election_needs() {
 /// 40 nodes that renew their leases every 10 s for 30 days make 10 million updates; here are
 /// 300 000 of them, with the bounds that must hold for any number.
 #[test]
-fn a_month_of_leases_takes_no_more_room_than_a_day() {
+fn a_month_of_leases_takes_no_more_space_than_a_day() {
     const BATCHES: u64 = 1000;
     const BATCH: u64 = 300;
     const SEGMENT: u64 = 512 << 10;

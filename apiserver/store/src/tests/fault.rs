@@ -41,7 +41,7 @@ async fn put(store: &Store, n: usize) -> Result<u64, StoreError> {
 }
 
 #[tokio::test]
-async fn a_failed_sync_stops_the_store_and_every_call_says_so() {
+async fn a_failed_sync_stops_the_store_and_fails_every_call() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
     let store = open(dir.path(), &disk).unwrap();
     put(&store, 1).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_failed_sync_stops_the_store_and_every_call_says_so() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_until_there_is_room() {
+async fn a_full_disk_rejects_writes_until_space_is_freed() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
     let store = open(dir.path(), &disk).unwrap();
     disk.limit(Some(disk.used()));
@@ -88,7 +88,7 @@ async fn a_full_disk_refuses_writes_until_there_is_room() {
 
 /// A follower cannot reject the leader's entries: they wait, and are written once there is space.
 #[tokio::test]
-async fn a_followers_log_waits_for_room() {
+async fn a_followers_log_waits_for_free_space() {
     let disk = SimDisk::default();
     let config = OpenConfig {
         dir: Path::new("/store"),
@@ -134,7 +134,7 @@ async fn a_followers_log_waits_for_room() {
 }
 
 #[tokio::test]
-async fn a_failed_snapshot_harms_nobody() {
+async fn a_failed_snapshot_is_retried() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
     let small = StoreConfig { snapshot_every_bytes: 40_000, ..config(dir.path()) };
     let store = Store::open_on(small, Arc::new(disk.clone())).unwrap();

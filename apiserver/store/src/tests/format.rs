@@ -137,7 +137,7 @@ async fn a_directory_of_version_1_opens_and_gets_a_cluster() {
 }
 
 #[test]
-fn a_founder_begins_at_entry_1_and_is_known_at_once() {
+fn a_new_cluster_starts_at_entry_1_with_a_durable_identity() {
     let disk = SimDisk::default();
     assert_eq!(files::existing(&disk, Path::new(DIR)).unwrap(), None);
     let opened = open(&disk, Bootstrap::NewCluster).unwrap();
@@ -161,12 +161,12 @@ fn a_founder_begins_at_entry_1_and_is_known_at_once() {
 }
 
 #[test]
-fn nothing_is_opened_where_nothing_is() {
+fn opening_an_empty_directory_as_existing_fails() {
     assert!(matches!(open(&SimDisk::default(), Bootstrap::Existing), Err(StoreError::Io { .. })));
 }
 
 #[test]
-fn a_joiner_waits_for_a_snapshot_and_goes_on_behind_it() {
+fn a_joining_member_continues_after_its_first_snapshot() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, Bootstrap::Join(JOINER)).unwrap();
     assert!(opened.core.conf_state.voters.is_empty());
@@ -199,7 +199,7 @@ fn behind(index: u64, term: u64) -> (SimDisk, Identity) {
 }
 
 #[test]
-fn a_crash_between_snapshot_and_reset_is_made_good() {
+fn a_crash_between_snapshot_and_reset_is_recovered() {
     // The snapshot's index and term, the entries kept, and the resulting term, vote and commit.
     let cases = [
         (25, 2, 26..31, (2, 5, 25)), // the log has it
@@ -232,7 +232,7 @@ fn a_crash_between_snapshot_and_reset_is_made_good() {
 }
 
 #[test]
-fn a_log_that_begins_behind_the_newest_snapshot_is_refused() {
+fn a_gap_between_snapshot_and_log_is_rejected() {
     let (disk, _) = behind(50, 4);
     drop(open(&disk, Bootstrap::Existing).unwrap());
     let newest = snap_dir().join(format!("{:016x}.snap", 50));
@@ -300,8 +300,8 @@ fn a_damaged_stream_leaves_nothing() {
     for wrong in [swapped, twice, longer] {
         assert!(matches!(write(&wrong, 1 << 20), Err(StoreError::Corrupt { .. })));
     }
-    let stranger = Identity { cluster_id: 0xc2, member_id: 1 };
-    let foreign = Chunks::new(&snapshot_at(5, 3, stranger)).collect::<Vec<_>>().concat();
+    let other_cluster = Identity { cluster_id: 0xc2, member_id: 1 };
+    let foreign = Chunks::new(&snapshot_at(5, 3, other_cluster)).collect::<Vec<_>>().concat();
     assert!(matches!(write(&foreign, 1 << 20), Err(StoreError::OtherMember { .. })));
     assert!(disk.list(&snap_dir()).unwrap().is_empty());
     assert_eq!(write(&stream, 777).unwrap().state.hash, sent.state.hash);
@@ -343,7 +343,7 @@ fn a_fault_or_a_full_disk_while_receiving_leaves_nothing_that_counts() {
 }
 
 #[test]
-fn a_wrong_or_missing_key_is_refused_and_nothing_is_changed() {
+fn a_wrong_or_missing_key_is_rejected_and_nothing_is_changed() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, Bootstrap::NewCluster).unwrap();
     opened.wal.append(&entries(2..=30, 1)).unwrap();
@@ -353,7 +353,7 @@ fn a_wrong_or_missing_key_is_refused_and_nothing_is_changed() {
     let key = Path::new(DIR).join("key");
     let (without, other) = (disk.copy(), disk.copy());
     without.remove(&key).unwrap();
-    source(8).make(&other, Path::new(DIR)).unwrap();
+    source(8).create(&other, Path::new(DIR)).unwrap();
     for changed in [without, other] {
         let before = changed.all();
         let error = open(&changed, Bootstrap::NewCluster).err().unwrap();
@@ -384,7 +384,7 @@ fn files_below(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
 }
 
 #[tokio::test]
-async fn no_file_has_a_secret_in_plain() {
+async fn no_file_has_a_secret_in_plaintext() {
     const TEXT: &str = "correct horse battery staple";
     // Its base64.
     const BASE64: &str = "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5IHN0YXBsZQ";

@@ -64,7 +64,7 @@ fn outputs(core: &mut Core) -> Vec<Output> {
 }
 
 /// Checks that a heartbeat produces a response and nothing else.
-fn answers_heartbeats(core: &mut Core) {
+fn responds_to_heartbeats(core: &mut Core) {
     core.step(message(MessageType::MsgHeartbeat, 1));
     let output = outputs(core);
     assert!(output.len() == 1 && output[0].write.is_none() && output[0].messages_after.is_empty());
@@ -72,7 +72,7 @@ fn answers_heartbeats(core: &mut Core) {
 }
 
 /// Checks that all other inputs are ignored.
-fn is_deaf(core: &mut Core, last: u64) {
+fn ignores_other_inputs(core: &mut Core, last: u64) {
     for kind in [MessageType::MsgHeartbeat, MessageType::MsgRequestVote, MessageType::MsgAppend] {
         core.step(message(kind, 2));
     }
@@ -90,10 +90,10 @@ fn what_waits_for_a_full_disk_is_bounded_by_its_bytes() {
     for index in 1..=200 {
         core.step(append(index, MIB));
         last_write = outputs(&mut core).pop().map_or(last_write, |o| o.write.unwrap().number);
-        answers_heartbeats(&mut core);
+        responds_to_heartbeats(&mut core);
     }
     assert_eq!(core.last_index(), 1 + 64, "as many as make 64 MiB");
-    is_deaf(&mut core, 65);
+    ignores_other_inputs(&mut core, 65);
     // Once the writes are durable, the follower accepts messages again and reports which entries it lacks.
     core.persisted(last_write);
     core.step(append(200, MIB));
@@ -111,11 +111,11 @@ fn what_waits_for_a_full_disk_is_bounded_by_its_number() {
         outputs(&mut core).len()
     });
     assert_eq!(writes.sum::<usize>(), 4096);
-    answers_heartbeats(&mut core);
-    is_deaf(&mut core, 1 + 4096);
+    responds_to_heartbeats(&mut core);
+    ignores_other_inputs(&mut core, 1 + 4096);
 }
 
-fn hear(replica: &mut Replica<u8>, message: Message) {
+fn receive(replica: &mut Replica<u8>, message: Message) {
     replica.receive_frame(LEADER, &Frame::Raft(message).encode());
 }
 
@@ -141,27 +141,29 @@ fn a_read_does_not_wait_for_a_full_disk_for_ever() {
         room: Room { current: 0, spare: false },
     };
     let mut replica = Replica::new(core, config);
-    hear(&mut replica, append(1, MIB));
+    receive(&mut replica, append(1, MIB));
     assert!(reads(&mut replica).is_empty());
     replica.read(9);
     // The leader confirms the read at entry 2, which is waiting for disk space.
-    let asked = std::iter::from_fn(|| replica.step().unwrap()).find_map(|effect| match effect {
+    let request = std::iter::from_fn(|| replica.step().unwrap()).find_map(|effect| match effect {
         Effect::Send(LEADER, frame) => match Frame::decode(&frame).unwrap() {
-            Frame::Raft(asked) if asked.get_msg_type() == MessageType::MsgReadIndex => Some(asked),
+            Frame::Raft(request) if request.get_msg_type() == MessageType::MsgReadIndex => {
+                Some(request)
+            }
             _ => None,
         },
         _ => None,
     });
     let mut confirmed = message(MessageType::MsgReadIndexResp, 1);
-    (confirmed.index, confirmed.entries) = (2, asked.unwrap().entries);
-    hear(&mut replica, confirmed);
-    let answered = (1..1000).find_map(|tick| {
-        hear(&mut replica, message(MessageType::MsgHeartbeat, 1));
+    (confirmed.index, confirmed.entries) = (2, request.unwrap().entries);
+    receive(&mut replica, confirmed);
+    let responded = (1..1000).find_map(|tick| {
+        receive(&mut replica, message(MessageType::MsgHeartbeat, 1));
         replica.tick();
         let (caller, result) = reads(&mut replica).pop()?;
         Some((tick, caller, result.unwrap_err().to_string()))
     });
-    let (tick, caller, error) = answered.unwrap();
+    let (tick, caller, error) = responded.unwrap();
     assert!((caller, tick) == (9, 141) && error.contains("timed out"), "{tick}: {error}");
     assert!(replica.core().is_writing());
 }
@@ -264,7 +266,7 @@ async fn catches_up(store: &Store, leader: &Store, revision: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_on_a_full_disk_waits_and_the_others_go_on() {
+async fn a_follower_on_a_full_disk_waits_and_the_others_continue() {
     let cluster = cluster().await;
     let Cluster { leader, healthy, starved, revision, .. } = &cluster;
     catches_up(healthy, leader, *revision).await;
@@ -273,58 +275,58 @@ async fn a_follower_on_a_full_disk_waits_and_the_others_go_on() {
     assert!(has < 100, "{has}");
     assert!(starved.failure().is_none());
     // Clients are rejected immediately.
-    let mut refuses_clients = starved.refuses_clients();
-    in_time("clients are rejected", refuses_clients.wait_for(|away| *away)).await.unwrap();
+    let mut rejects_clients = starved.rejects_clients();
+    in_time("clients are rejected", rejects_clients.wait_for(|away| *away)).await.unwrap();
     assert!(starved.status().disk_full && !healthy.status().disk_full);
-    let refused = in_time("a rejection", try_put(starved, 1)).await.unwrap_err();
-    assert!(refused.is_disk_full(), "{refused}");
-    let refused = in_time("a rejection", starved.read_barrier()).await.unwrap_err();
-    assert!(refused.is_disk_full(), "{refused}");
+    let rejected = in_time("a rejection", try_put(starved, 1)).await.unwrap_err();
+    assert!(rejected.is_disk_full(), "{rejected}");
+    let rejected = in_time("a rejection", starved.read_barrier()).await.unwrap_err();
+    assert!(rejected.is_disk_full(), "{rejected}");
     let term = leader.leadership().borrow().term;
     cluster.disk.limit(None);
     catches_up(starved, leader, *revision).await;
-    in_time("clients are accepted", refuses_clients.wait_for(|away| !away)).await.unwrap();
+    in_time("clients are accepted", rejects_clients.wait_for(|away| !away)).await.unwrap();
     assert_eq!(put(starved, 1000).await, revision + 1);
     assert_eq!(leader.leadership().borrow().term, term, "there was no election");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_on_a_full_disk_gives_way_and_no_write_is_lost() {
+async fn a_leader_on_a_full_disk_hands_over_and_no_write_is_lost() {
     let (net, dir, disk) = (Net::default(), tempfile::tempdir().unwrap(), SimDisk::default());
     let (first, [(second, _), (third, _)]) = three(&net, dir.path(), &disk).await;
     disk.limit(Some(disk.used()));
     let mut revision = 0;
     for n in 0..300 {
         // Clients that a member rejects fail over to another.
-        let by = if *first.refuses_clients().borrow() { &second } else { &first };
+        let by = if *first.rejects_clients().borrow() { &second } else { &first };
         revision = match try_put(by, n).await {
             Err(error) if error.is_disk_full() => put(&second, n).await,
             done => done.unwrap(),
         };
     }
     assert!(!first.leadership().borrow().leads);
-    in_time("clients are rejected", first.refuses_clients().wait_for(|away| *away)).await.unwrap();
+    in_time("clients are rejected", first.rejects_clients().wait_for(|away| *away)).await.unwrap();
     catches_up(&third, &second, revision).await;
     disk.limit(None);
     catches_up(&first, &second, revision).await;
-    in_time("clients are accepted", first.refuses_clients().wait_for(|away| !away)).await.unwrap();
+    in_time("clients are accepted", first.rejects_clients().wait_for(|away| !away)).await.unwrap();
     assert_eq!(put(&first, 0).await, revision + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_alone_on_a_full_disk_answers_reads_and_finds_room_by_itself() {
+async fn a_single_member_on_a_full_disk_serves_reads_and_recovers() {
     let (net, dir, disk) = (Net::default(), tempfile::tempdir().unwrap(), SimDisk::default());
     let store = open(&net, &dir.path().join("1"), &disk, Bootstrap::NewCluster).unwrap();
     disk.limit(Some(disk.used()));
     let mut last = 0;
-    let refused = loop {
+    let rejected = loop {
         match in_time("a response", try_put(&store, 0)).await {
             Ok(revision) => last = revision,
             Err(error) => break error,
         }
     };
-    assert!(refused.is_disk_full(), "{refused}");
-    assert!(store.status().disk_full && !*store.refuses_clients().borrow());
+    assert!(rejected.is_disk_full(), "{rejected}");
+    assert!(store.status().disk_full && !*store.rejects_clients().borrow());
     assert_eq!(in_time("a read", store.read_barrier()).await.unwrap(), last);
     disk.limit(None);
     let set_room = async {
@@ -337,7 +339,7 @@ async fn a_member_alone_on_a_full_disk_answers_reads_and_finds_room_by_itself() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_closes_while_a_write_waits_for_room() {
+async fn a_member_closes_while_a_write_waits_for_space() {
     let Cluster { net, leader, healthy, starved, disk, dir, revision } = cluster().await;
     in_time("the end", starved.shutdown()).await.unwrap();
     drop(starved);

@@ -41,7 +41,7 @@ struct Member {
     cipher: Arc<Cipher>,
 }
 
-type Answered = Vec<(usize, Result<WriteOutcome, StoreError>)>;
+type Responses = Vec<(usize, Result<WriteOutcome, StoreError>)>;
 
 impl Member {
     fn open(disk: &SimDisk) -> Result<Self, StoreError> {
@@ -72,8 +72,8 @@ impl Member {
     }
 
     /// Executes all of the member's effects and returns the responses to its callers.
-    fn settle(&mut self) -> Result<Answered, StoreError> {
-        let mut answered = Vec::new();
+    fn settle(&mut self) -> Result<Responses, StoreError> {
+        let mut responses = Vec::new();
         while let Some(effect) = self.replica.step()? {
             match effect {
                 Effect::Write(write) => {
@@ -84,12 +84,12 @@ impl Member {
                     Err(error) if !error.is_disk_full() => return Err(error),
                     prepared => self.replica.prepared(prepared.map(|()| self.wal.room())),
                 },
-                Effect::Written(caller, result) => answered.push((caller, result)),
+                Effect::Written(caller, result) => responses.push((caller, result)),
                 Effect::Publish { .. } | Effect::Members => {}
                 _ => panic!("unexpected effect: there are no peers and no reads"),
             }
         }
-        Ok(answered)
+        Ok(responses)
     }
 
     /// Proposes a batch; false if it was rejected because the disk is full.
@@ -100,20 +100,20 @@ impl Member {
             write_command(&mut item, command);
             self.replica.propose(item, caller);
         }
-        let answered = self.settle()?;
-        let callers: Vec<_> = answered.iter().map(|(caller, _)| *caller).collect();
+        let responses = self.settle()?;
+        let callers: Vec<_> = responses.iter().map(|(caller, _)| *caller).collect();
         assert_eq!(callers, in_order(commands), "all callers get a response, in order");
         let full = |result: &Result<WriteOutcome, StoreError>| match result {
             Ok(WriteOutcome::Command(_)) => false,
             Err(StoreError::DiskFull { .. }) => true,
             other => panic!("{other:?}"),
         };
-        let refused = answered.iter().filter(|(_, result)| full(result)).count();
-        assert!(refused == 0 || refused == commands.len(), "{refused} of one entry");
+        let rejected = responses.iter().filter(|(_, result)| full(result)).count();
+        assert!(rejected == 0 || rejected == commands.len(), "{rejected} of one entry");
         let entries = self.replica.core().last_index() - before;
-        assert_eq!(entries, u64::from(refused == 0), "a batch is one entry");
+        assert_eq!(entries, u64::from(rejected == 0), "a batch is one entry");
         assert_eq!(self.replica.backlog(), 0, "nothing is left");
-        Ok(refused == 0)
+        Ok(rejected == 0)
     }
 
     fn snapshot(&mut self) -> Result<(), StoreError> {
@@ -137,7 +137,7 @@ struct Reference {
 impl Reference {
     /// The state of a new cluster's first member after it has published its info, which it does first.
     fn new() -> Self {
-        let state = tell(State::default());
+        let state = publish_info(State::default());
         Self { batches: vec![state.clone()], state }
     }
 
@@ -153,7 +153,7 @@ impl Reference {
         self.batches = vec![self.state.clone()];
     }
 
-    fn refuse(&mut self) {
+    fn reject(&mut self) {
         self.batches.pop();
         self.state = self.batches[self.batches.len() - 1].clone();
     }
@@ -168,10 +168,11 @@ impl Reference {
         };
         // A member that campaigns before it knows that its log is committed publishes its info again, and so may each
         // start that a crash interrupted.
-        let told_again = |state: &State| {
-            std::iter::successors(Some(state.clone()), |told| Some(tell(told.clone()))).take(STARTS)
+        let republished = |state: &State| {
+            std::iter::successors(Some(state.clone()), |last| Some(publish_info(last.clone())))
+                .take(STARTS)
         };
-        let Some(state) = self.batches.iter().flat_map(told_again).find(same) else {
+        let Some(state) = self.batches.iter().flat_map(republished).find(same) else {
             let allowed: Vec<_> = self.batches.iter().map(|s| s.root.revision).collect();
             panic!("{what}: found revision {}, allowed {allowed:?}", found.root.revision);
         };
@@ -181,13 +182,13 @@ impl Reference {
 }
 
 /// Applies the entry in which the first member publishes its info.
-fn tell(mut state: State) -> State {
+fn publish_info(mut state: State) -> State {
     let id = splitmix::derive_id(NONCE, 2);
-    let told = MemberChange::Update {
+    let change = MemberChange::Update {
         id,
         info: MemberInfo { level: ENTRY_VERSION, ..MemberInfo::default() },
     };
-    state.change_members(&told, &ConfState::from((vec![id], vec![]))).unwrap();
+    state.change_members(&change, &ConfState::from((vec![id], vec![]))).unwrap();
     state
 }
 
@@ -257,7 +258,7 @@ fn work(
         reference.propose(&commands);
         match member.propose(&commands)? {
             true => reference.acknowledge(),
-            false => reference.refuse(),
+            false => reference.reject(),
         }
         assert_eq!(member.replica.state().hash, reference.state.hash);
         if random.random_range(0..12) == 0 {
@@ -351,25 +352,25 @@ fn many_crashes_in_a_row_lose_nothing() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_recovers() {
+fn a_full_disk_rejects_writes_and_recovers() {
     let disk = SimDisk::default();
     let mut reference = Reference::new();
     let mut random = StdRng::seed_from_u64(5);
     let mut member = Member::open(&disk).unwrap();
     disk.limit(Some(disk.used() + 1000));
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..60 {
         let commands = random_batch(&mut random);
         reference.propose(&commands);
         match member.propose(&commands).unwrap() {
             true => reference.acknowledge(),
             false => {
-                reference.refuse();
-                refused += 1;
+                reference.reject();
+                rejected += 1;
             }
         }
     }
-    assert!(refused > 20, "{refused} refused");
+    assert!(rejected > 20, "{rejected} refused");
     assert_eq!(member.replica.state().hash, reference.state.hash);
     assert!(member.snapshot().is_err(), "there is no space for a snapshot either");
     disk.limit(None);
@@ -413,10 +414,10 @@ fn image() -> (SimDisk, State) {
 }
 
 #[test]
-fn a_flipped_bit_is_refused_or_harmless() {
+fn a_flipped_bit_is_rejected_or_harmless() {
     let (disk, state) = image();
     let dirs = Dirs::of(Path::new(DIR));
-    let mut refused = 0;
+    let mut rejected = 0;
     for dir in [dirs.wal, dirs.snap] {
         for name in disk.list(&dir).unwrap() {
             let path = dir.join(name);
@@ -431,18 +432,18 @@ fn a_flipped_bit_is_refused_or_harmless() {
                         "{path:?} byte {byte}"
                     ),
                     Err(StoreError::Corrupt { .. } | StoreError::NewerFormat { .. }) => {
-                        refused += 1;
+                        rejected += 1;
                     }
                     Err(other) => panic!("{path:?} byte {byte}: {other}"),
                 }
             }
         }
     }
-    assert!(refused > 100, "{refused} refused");
+    assert!(rejected > 100, "{rejected} refused");
 }
 
 #[test]
-fn a_missing_file_is_refused() {
+fn a_missing_file_is_rejected() {
     let (disk, _) = image();
     let dirs = Dirs::of(Path::new(DIR));
     for dir in [dirs.wal, dirs.snap] {
@@ -458,7 +459,7 @@ fn a_missing_file_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_refused_and_left_alone() {
+fn a_newer_format_is_rejected_and_left_alone() {
     let (disk, _) = image();
     let dirs = Dirs::of(Path::new(DIR));
     for dir in [dirs.wal, dirs.snap] {

@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_seen() {
         let disk = SimDisk::default();
-        let cipher = source(1).make(&disk, Path::new("/")).unwrap();
+        let cipher = source(1).create(&disk, Path::new("/")).unwrap();
         for cipher in [None, Some(&*cipher)] {
             every_flipped_bit_is_seen_in(cipher);
         }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_form_is_told_from_damage() {
+    fn a_newer_version_is_distinguished_from_damage() {
         let mut bytes = Vec::<u8>::new();
         write_record(&mut bytes, None, 3, (7, 0), |out| out.push(1));
         make_newer(&mut bytes);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn later_records_are_found_behind_damage() {
+    fn later_records_are_found_after_damage() {
         let mut bytes = vec![b'x'; 5000];
         bytes.extend_from_slice(&[0; 9000]);
         write_record(&mut bytes, None, 1, (7, 42), |_| ());
@@ -278,9 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_belongs_to_its_place() {
+    fn an_encrypted_record_is_bound_to_its_file() {
         let disk = SimDisk::default();
-        let cipher = source(1).make(&disk, Path::new("/")).unwrap();
+        let cipher = source(1).create(&disk, Path::new("/")).unwrap();
         let mut bytes = Vec::<u8>::new();
         write_record(&mut bytes, Some(&cipher), 3, (7, 0), |out| out.push(1));
         bytes[16] = 8;

@@ -296,8 +296,8 @@ impl Scanner<'_> {
             match self.recovered.record(&record, self.key.cipher.as_deref()) {
                 Ok(None) => {}
                 Ok(Some(head)) => self.head(&record, &head, previous)?,
-                Err(Refusal::Reason(reason)) => return Err(corrupt(self, reason)),
-                Err(Refusal::NoKey) => return Err(self.key.error()),
+                Err(Rejection::Reason(reason)) => return Err(corrupt(self, reason)),
+                Err(Rejection::NoKey) => return Err(self.key.error()),
             }
             if record.kind == KIND_ENTRY && !place.follows(self.last().index) {
                 return Err(corrupt(self, "the write is a duplicate of an earlier one".into()));
@@ -372,12 +372,12 @@ struct Head {
 }
 
 /// Why a record is not accepted.
-enum Refusal {
+enum Rejection {
     Reason(String),
     NoKey,
 }
 
-impl From<CodecError> for Refusal {
+impl From<CodecError> for Rejection {
     fn from(error: CodecError) -> Self {
         Self::Reason(error.to_string())
     }
@@ -409,10 +409,10 @@ impl Recovered {
         &mut self,
         record: &Record<'_>,
         cipher: Option<&Cipher>,
-    ) -> Result<Option<Head>, Refusal> {
+    ) -> Result<Option<Head>, Rejection> {
         let payload = record.open(cipher).map_err(|error| match error {
-            OpenError::NoKey => Refusal::NoKey,
-            OpenError::Forged => Refusal::Reason("the record can't be decrypted".into()),
+            OpenError::NoKey => Rejection::NoKey,
+            OpenError::Forged => Rejection::Reason("the record can't be decrypted".into()),
         })?;
         let mut reader = Reader::new(&payload);
         match record.kind {
@@ -421,12 +421,12 @@ impl Recovered {
             KIND_ENTRY => self.entry(read_entry(&mut reader)?)?,
             KIND_CONF_STATE => {
                 let read = ConfState::parse_from_bytes(&payload);
-                self.conf_state = read.map_err(|error| Refusal::Reason(error.to_string()))?;
+                self.conf_state = read.map_err(|error| Rejection::Reason(error.to_string()))?;
             }
             KIND_CLOSED => {}
             kind => {
                 let reason = format!("unknown record kind {kind}");
-                return Err(Refusal::Reason(reason));
+                return Err(Rejection::Reason(reason));
             }
         }
         Ok(None)
@@ -434,7 +434,7 @@ impl Recovered {
 
     /// Adds an entry. A new leader's entries replace those from their index on, even ones of
     /// earlier files.
-    fn entry(&mut self, entry: Entry) -> Result<(), Refusal> {
+    fn entry(&mut self, entry: Entry) -> Result<(), Rejection> {
         while self.entries.pop_back_if(|last| last.index >= entry.index).is_some() {}
         let before = Position { index: entry.index.saturating_sub(1), term: 0 };
         if self.entries.is_empty() && self.base.is_none_or(|base| base.index > before.index) {
@@ -442,7 +442,7 @@ impl Recovered {
         }
         match self.last().index {
             last if last != before.index => {
-                Err(Refusal::Reason(format!("entry {} follows entry {last}", entry.index)))
+                Err(Rejection::Reason(format!("entry {} follows entry {last}", entry.index)))
             }
             _ => {
                 self.entries.push_back(entry);

@@ -77,7 +77,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Checks that a restored or recovered store has the old objects, continues far above the old revisions, and applies
 /// request ids that the old store remembered as new ones.
-async fn goes_on(
+async fn check_new_cluster(
     store: &Store,
     expected: &[(Key, String, u64)],
     revision: u64,
@@ -103,7 +103,7 @@ async fn goes_on(
 const REQUEST: u128 = 77;
 
 #[tokio::test]
-async fn a_snapshot_file_says_what_it_holds_and_becomes_a_new_cluster() {
+async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     let known = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "known") };
@@ -130,7 +130,7 @@ async fn a_snapshot_file_says_what_it_holds_and_becomes_a_new_cluster() {
         let config = StoreConfig { bootstrap, info: named("new"), ..config(&dir) };
         let store = Store::open(config).unwrap();
         if bootstrap == Bootstrap::Existing {
-            goes_on(&store, &expected, info.revision, identity).await;
+            check_new_cluster(&store, &expected, info.revision, identity).await;
             assert!(store.was_removed(old.member_id), "the old member is none of this cluster");
             assert_eq!(store.members()[0].info.name, "new");
         }
@@ -139,13 +139,13 @@ async fn a_snapshot_file_says_what_it_holds_and_becomes_a_new_cluster() {
     }
     // A restore into a directory that has a member is rejected.
     let before = files(&dir);
-    let refused = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
-    assert!(matches!(refused, StoreError::Members(_)), "{refused}");
+    let rejected = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
+    assert!(matches!(rejected, StoreError::Members(_)), "{rejected}");
     assert!(files(&dir) == before);
 }
 
 #[tokio::test]
-async fn a_restored_cluster_does_without_what_it_is_told() {
+async fn restore_omits_the_given_scopes() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     apply(&store, put(&pod("y", "p1"), "stays")).await;
@@ -163,7 +163,7 @@ async fn a_restored_cluster_does_without_what_it_is_told() {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_keeps_its_key_where_it_is_told_to() {
+async fn restore_uses_the_given_key_file() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     let (file, dir, key) =
@@ -179,19 +179,19 @@ async fn a_restored_cluster_keeps_its_key_where_it_is_told_to() {
     assert_eq!((end.identity, end.commit), (identity, end.last_index));
     let config = StoreConfig { encryption_key: Some(key), ..config(&dir) };
     let restored = Store::open(config).unwrap();
-    goes_on(&restored, &expected, info.revision, identity).await;
+    check_new_cluster(&restored, &expected, info.revision, identity).await;
     store.shutdown().await.unwrap();
     restored.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_file_is_refused() {
+async fn a_damaged_snapshot_file_is_rejected() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     let (file, dir) = (temp.path().join("backup"), temp.path().join("new"));
     write_snapshot(&store, &file).await;
     let bytes = fs::read(&file).unwrap();
-    let refused = |bytes: &[u8], what: &str| {
+    let rejected = |bytes: &[u8], what: &str| {
         fs::write(&file, bytes).unwrap();
         let error = inspect_snapshot(&file).err();
         let damaged =
@@ -201,11 +201,11 @@ async fn a_damaged_snapshot_file_is_refused() {
     for place in (0..100).chain((100..bytes.len()).step_by(37)).chain([bytes.len() - 1]) {
         let mut flipped = bytes.clone();
         flipped[place] ^= 1 << (place % 8);
-        refused(&flipped, &format!("byte {place}"));
-        refused(&bytes[..place], &format!("cut off at {place}"));
+        rejected(&flipped, &format!("byte {place}"));
+        rejected(&bytes[..place], &format!("cut off at {place}"));
     }
-    refused(&[&bytes[..], &[0]].concat(), "longer");
-    refused(&[&bytes[..], &bytes[..]].concat(), "twice");
+    rejected(&[&bytes[..], &[0]].concat(), "longer");
+    rejected(&[&bytes[..], &bytes[..]].concat(), "twice");
     // A restore fails too, and creates nothing.
     let error = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
     assert!(matches!(error, StoreError::Corrupt { .. }) && !dir.exists(), "{error}");
@@ -215,7 +215,7 @@ async fn a_damaged_snapshot_file_is_refused() {
 }
 
 #[tokio::test]
-async fn who_runs_or_is_not_there_is_left_alone() {
+async fn recovery_rejects_running_missing_and_damaged_members() {
     let temp = TempDir::new().unwrap();
     let (dir, empty) = (temp.path().join("old"), temp.path().join("empty"));
     fs::create_dir(&empty).unwrap();
@@ -261,7 +261,7 @@ async fn survivor(dir: &Path) -> (Vec<(Key, String, u64)>, LogEnd) {
 }
 
 #[tokio::test]
-async fn a_member_that_is_left_becomes_a_cluster() {
+async fn a_surviving_member_becomes_a_new_cluster() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("old");
     let (expected, end) = survivor(&dir).await;
@@ -280,7 +280,7 @@ async fn a_member_that_is_left_becomes_a_cluster() {
     assert_eq!(log_end(&aside, None).unwrap(), end, "all of them");
     let revision = expected.iter().map(|(_, _, revision)| *revision).max().unwrap();
     let store = open(&dir);
-    goes_on(&store, &expected, revision, identity).await;
+    check_new_cluster(&store, &expected, revision, identity).await;
     assert!(store.was_removed(9) && store.was_removed(old.member_id));
     assert_eq!(store.members()[0].info.name, "old");
     store.shutdown().await.unwrap();
@@ -312,7 +312,7 @@ fn moves(dir: &Path, old: Identity) -> Vec<(PathBuf, PathBuf)> {
 }
 
 #[tokio::test]
-async fn a_recovery_cut_short_is_finished_by_whoever_comes_next() {
+async fn an_interrupted_recovery_is_finished_by_the_next_operation() {
     let temp = TempDir::new().unwrap();
     let whole = temp.path().join("whole");
     let (expected, end) = survivor(&whole).await;
@@ -341,7 +341,7 @@ async fn a_recovery_cut_short_is_finished_by_whoever_comes_next() {
         let (dir, aside) = half("open");
         assert!(existing(&dir).unwrap().is_some(), "{done}: a restore must not overwrite it");
         let store = open(&dir);
-        goes_on(&store, &expected, revision, identity).await;
+        check_new_cluster(&store, &expected, revision, identity).await;
         finished(&dir, &aside);
         store.shutdown().await.unwrap();
 
@@ -354,7 +354,7 @@ async fn a_recovery_cut_short_is_finished_by_whoever_comes_next() {
         finished(&dir, &aside);
         assert!(dir.join(format!("before-{:x}", identity.cluster_id)).exists(), "{done}");
         let store = open(&dir);
-        goes_on(&store, &expected, revision + REVISIONS_SKIPPED, again).await;
+        check_new_cluster(&store, &expected, revision + REVISIONS_SKIPPED, again).await;
         store.shutdown().await.unwrap();
     }
 }

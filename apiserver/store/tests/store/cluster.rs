@@ -64,8 +64,8 @@ async fn any_member_serves_and_reads_its_own_writes() {
         let key = pod("x", &format!("own-{number}"));
         apply(store, create(&key, "1")).await;
         assert_eq!(value_of(&store.view().get(&key).unwrap()), "1");
-        let refused = store.propose(create(&key, "2")).await.unwrap();
-        assert!(matches!(refused, Outcome::Refused { precondition: 0, .. }));
+        let rejected = store.propose(create(&key, "2")).await.unwrap();
+        assert!(matches!(rejected, Outcome::Refused { precondition: 0, .. }));
     }
     for store in &stores {
         store.read_barrier().await.unwrap();
@@ -95,8 +95,8 @@ async fn another_member_takes_over_from_a_dead_one() {
     let alone = tokio::join!(first.read_barrier(), first.propose(put(&pod("x", "lost"), "1")));
     assert!(matches!(alone.0, Err(StoreError::NoQuorum { .. })), "{alone:?}");
     assert!(matches!(alone.1, Err(StoreError::Unknown | StoreError::NoQuorum { .. })));
-    let said = alone.0.unwrap_err().to_string();
-    assert!(said.contains('b') && said.contains('c'), "{said}");
+    let message = alone.0.unwrap_err().to_string();
+    assert!(message.contains('b') && message.contains('c'), "{message}");
     net.connect(&first);
     eventually("a leader", || first.leader_contact() < Duration::from_secs(1)).await;
     first.read_barrier().await.unwrap();
@@ -123,7 +123,7 @@ async fn a_clean_stop_hands_the_leadership_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_stops_and_is_not_let_in_again() {
+async fn a_removed_member_stops_and_cannot_rejoin() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
     let [first, second, third] = three(&net, dir.path()).await;
     second.change_members(MemberChange::Remove(3)).await.unwrap();
@@ -146,7 +146,7 @@ async fn a_removed_member_stops_and_is_not_let_in_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_an_old_term_are_refused() {
+async fn commands_of_an_old_term_are_rejected() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
     let [first, second, third] = three(&net, dir.path()).await;
     let term = first.leadership().borrow().term;

@@ -33,7 +33,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn snapshots_cut_the_log_and_carry_the_state() {
+async fn snapshots_compact_the_log_and_preserve_the_state() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let text = "x".repeat(10_000);
@@ -63,7 +63,7 @@ async fn snapshots_cut_the_log_and_carry_the_state() {
 }
 
 #[tokio::test]
-async fn a_second_process_is_told_who_has_the_directory() {
+async fn a_locked_directory_is_reported_with_the_owners_pid() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let error = Store::open(config(dir.path())).err().unwrap();
@@ -76,23 +76,23 @@ async fn a_second_process_is_told_who_has_the_directory() {
 }
 
 #[tokio::test]
-async fn preconditions_refuse_and_take_no_revision() {
+async fn failed_preconditions_take_no_revision() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let a = pod("x", "a");
     apply(&store, create(&a, "n1")).await;
-    let refused = |outcome| match outcome {
+    let rejected = |outcome| match outcome {
         Ok(Outcome::Refused { precondition, current }) => (precondition, current),
         other => panic!("{other:?}"),
     };
-    let (place, current) = refused(store.propose(create(&a, "n2")).await);
+    let (place, current) = rejected(store.propose(create(&a, "n2")).await);
     assert_eq!((place, current.unwrap().revision), (0, 1));
 
     let stale = Command {
         preconditions: vec![Precondition::Live(a.clone()), Precondition::RevisionIs(a.clone(), 7)],
         ..put(&a, "n2")
     };
-    assert_eq!(refused(store.propose(stale).await).0, 1);
+    assert_eq!(rejected(store.propose(stale).await).0, 1);
     let taken = Command {
         preconditions: vec![Precondition::NoneIndexed {
             resource: "pods".into(),
@@ -100,7 +100,7 @@ async fn preconditions_refuse_and_take_no_revision() {
         }],
         ..put(&a, "n2")
     };
-    assert_eq!(refused(store.propose(taken).await).1.unwrap().key, a);
+    assert_eq!(rejected(store.propose(taken).await).1.unwrap().key, a);
     let fenced = Command { term: Some(99), ..put(&a, "n2") };
     assert!(matches!(store.propose(fenced).await, Ok(Outcome::Fenced { term: 2 })));
     let current = Command { term: Some(store.status().term), ..put(&a, "n2") };
@@ -223,7 +223,7 @@ async fn a_watch_waits_and_is_woken() {
 }
 
 #[tokio::test]
-async fn who_falls_behind_the_history_is_told() {
+async fn a_watcher_that_falls_behind_gets_lagged() {
     let dir = tempfile::tempdir().unwrap();
     let store =
         Store::open(StoreConfig { history_bytes: 20_000, archive: false, ..config(dir.path()) })
@@ -277,7 +277,7 @@ async fn the_past_can_be_read() {
 }
 
 #[tokio::test]
-async fn the_archive_reaches_behind_the_history() {
+async fn the_archive_serves_revisions_older_than_the_history() {
     let dir = tempfile::tempdir().unwrap();
     let small =
         || StoreConfig { history_bytes: 3_000, archive_revisions: 50, ..config(dir.path()) };
@@ -364,7 +364,7 @@ async fn check_current(store: &Store) {
 }
 
 #[tokio::test]
-async fn a_command_too_large_is_refused_and_one_at_the_limit_is_not() {
+async fn only_commands_over_the_size_limit_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let big = "x".repeat(200 << 10);

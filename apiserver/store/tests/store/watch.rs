@@ -108,7 +108,7 @@ async fn every_stream_replays_to_the_state() {
 }
 
 #[tokio::test]
-async fn the_watcher_of_a_term_sees_objects_come_and_leave_and_outlasts_the_noise_of_others() {
+async fn a_term_watch_tracks_its_objects_and_survives_unrelated_events() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig { history_bytes: 16 << 10, ..config(dir.path()) }).unwrap();
     let of_node = || Interest { scope: Scope::all("pods"), term: Some("node=a".into()) };

@@ -19,14 +19,14 @@ use tokio_rustls::TlsAcceptor;
 
 /// Starts a kubelet that responds with the request line, and echoes data on upgraded connections.
 pub async fn kubelet(h: &Harness, name: &str) -> u16 {
-    played(h, name, answer).await
+    fake_kubelet(h, name, respond).await
 }
 
 /// Starts a kubelet with a custom handler and returns its port.
-pub async fn played<F>(
+pub async fn fake_kubelet<F>(
     h: &Harness,
     name: &str,
-    answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> u16
 where
     F: Future<Output = Result<Response<Full<Bytes>>, Infallible>> + Send,
@@ -48,11 +48,11 @@ where
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, answer) = (acceptor.clone(), answer.clone());
+            let (acceptor, handler) = (acceptor.clone(), handler.clone());
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else { return };
                 let _ = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service_fn(answer))
+                    .serve_connection(TokioIo::new(stream), service_fn(handler))
                     .with_upgrades()
                     .await;
             });
@@ -76,16 +76,16 @@ async fn dial(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, I
     Ok(response)
 }
 
-async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     if request.uri().path().starts_with("/dial/") {
         return dial(request).await;
     }
-    let asked = format!("{} {}", request.method(), request.uri());
+    let request_line = format!("{} {}", request.method(), request.uri());
     let protocol = request.headers().get("upgrade").cloned();
-    let refuses = request.uri().path().starts_with("/attach");
-    let Some(protocol) = protocol.filter(|_| !refuses) else {
-        let mut response = Response::new(Full::from(asked));
-        if refuses {
+    let rejects = request.uri().path().starts_with("/attach");
+    let Some(protocol) = protocol.filter(|_| !rejects) else {
+        let mut response = Response::new(Full::from(request_line));
+        if rejects {
             *response.status_mut() = StatusCode::FORBIDDEN;
         }
         return Ok(response);
@@ -93,7 +93,7 @@ async fn answer(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>,
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let mut stream = TokioIo::new(upgraded.await.unwrap());
-        stream.write_all(asked.as_bytes()).await.unwrap();
+        stream.write_all(request_line.as_bytes()).await.unwrap();
         let (mut reader, mut writer) = tokio::io::split(stream);
         tokio::io::copy(&mut reader, &mut writer).await.unwrap();
         writer.shutdown().await.unwrap();

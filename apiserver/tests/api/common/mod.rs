@@ -112,13 +112,13 @@ pub struct Client {
 
 /// A response with its complete body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub bytes: Bytes,
 }
 
-impl Answer {
+impl ApiResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.bytes)
             .unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&self.bytes)))
@@ -136,7 +136,7 @@ impl Answer {
 
     /// Asserts that the response is a `Status` with this code and reason, and returns its message.
     #[track_caller]
-    pub fn refused(self, code: u16, reason: &str) -> String {
+    pub fn rejected(self, code: u16, reason: &str) -> String {
         let value = self.expect(code);
         assert_eq!(value["kind"], "Status", "{value}");
         assert_eq!(value["reason"], reason, "{value}");
@@ -203,32 +203,32 @@ impl Client {
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> Answer {
+    ) -> ApiResponse {
         let response = self.try_send(method, path, headers, body).await.unwrap();
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        Answer { status: head.status, headers: head.headers, bytes }
+        ApiResponse { status: head.status, headers: head.headers, bytes }
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> ApiResponse {
         self.send(Method::GET, path, &[], "").await
     }
 
-    pub async fn post(&self, path: &str, value: &Value) -> Answer {
+    pub async fn post(&self, path: &str, value: &Value) -> ApiResponse {
         self.send(Method::POST, path, &[("content-type", "application/json")], value.to_string())
             .await
     }
 
-    pub async fn put(&self, path: &str, value: &Value) -> Answer {
+    pub async fn put(&self, path: &str, value: &Value) -> ApiResponse {
         self.send(Method::PUT, path, &[("content-type", "application/json")], value.to_string())
             .await
     }
 
-    pub async fn patch(&self, path: &str, content_type: &str, body: &Value) -> Answer {
+    pub async fn patch(&self, path: &str, content_type: &str, body: &Value) -> ApiResponse {
         self.send(Method::PATCH, path, &[("content-type", content_type)], body.to_string()).await
     }
 
-    pub async fn delete(&self, path: &str) -> Answer {
+    pub async fn delete(&self, path: &str) -> ApiResponse {
         self.send(Method::DELETE, path, &[], "").await
     }
 

@@ -140,7 +140,7 @@ impl Caches {
 
     /// The store of a kind; its watch starts with the first call.
     pub fn store<K: Cached>(&self) -> Store<K> {
-        let (store, is_new) = self.known("");
+        let (store, is_new) = self.get_or_create("");
         if is_new {
             let kind = (K::group(&()).into_owned(), K::kind(&()).into_owned());
             let source = Source { objects: Arc::new(store.clone()), stop: None };
@@ -152,11 +152,11 @@ impl Caches {
     /// A store of the objects that match a field selector, with a dedicated watch. A component's writes appear in it
     /// only when the watch delivers them.
     pub fn selected<K: Cached>(&self, field_selector: &str) -> Store<K> {
-        self.known(field_selector).0
+        self.get_or_create(field_selector).0
     }
 
     /// Returns the store, creating it if needed, and whether it was created.
-    fn known<K: Cached>(&self, field_selector: &str) -> (Store<K>, bool) {
+    fn get_or_create<K: Cached>(&self, field_selector: &str) -> (Store<K>, bool) {
         let mut typed = self.shared.typed.lock();
         let key = (TypeId::of::<K>(), field_selector.to_owned());
         let known = typed.get(&key).and_then(|any| any.downcast_ref::<Store<K>>());

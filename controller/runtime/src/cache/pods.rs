@@ -135,11 +135,11 @@ fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|condition| !STEPS.contains(&condition.type_.as_str()));
     }
-    status.container_statuses.take_if(|all| all.iter().all(|one| runs_as_asked(one, spec)));
+    status.container_statuses.take_if(|all| all.iter().all(|one| runs_as_specified(one, spec)));
 }
 
 /// Whether a container is running, has never restarted, and has the resources it requests.
-fn runs_as_asked(status: &ContainerStatus, spec: &PodSpec) -> bool {
+fn runs_as_specified(status: &ContainerStatus, spec: &PodSpec) -> bool {
     let container = spec.containers.iter().find(|container| container.name == status.name);
     let asked = container.and_then(|container| container.resources.as_ref()?.requests.as_ref());
     let used = status.resources.as_ref().and_then(|resources| resources.requests.as_ref());
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_of_containers_stay_as_soon_as_there_is_something_to_tell() {
+    fn container_statuses_are_kept_unless_all_run_as_specified() {
         let stay = |of_pod: serde_json::Value, of_container: serde_json::Value| {
             let mut status =
                 json!({"name": "c", "state": {"running": {}}, "allocatedResources": {"cpu": "1"}});

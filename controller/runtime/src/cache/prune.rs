@@ -166,7 +166,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fields_go_where_they_are_named_and_nowhere_else() {
+    fn fields_are_omitted_only_at_the_given_path() {
         const OMIT: Omit = Omit::Within(&[("a", Omit::Within(&[("x", Omit::All)]))]);
         let rest = json!({"x": [1, -2, 0.5, null, true, "\"ä\n,", [], {}], "\"": ","});
         let whole = json!({"a": [{"x": 1}, {"w": rest, "x": {}, "y": 2}], "x": rest});
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn items_go_by_a_field_that_they_have() {
+    fn list_items_with_the_given_field_are_omitted() {
         const OMIT: Omit = Omit::Within(&[("x", Omit::Item)]);
         let rest = |list: serde_json::Value| OMIT.decode::<serde_json::Value, _>(list).unwrap();
         let goes = json!({"w": 1, "x": {}, "y": 2});

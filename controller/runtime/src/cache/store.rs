@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 /// How many deleted uids are remembered: far more than the writes that can be in flight, since a uid is needed only
 /// until the response to a write that raced with the deletion arrives.
-const BURIED: usize = 4096;
+const MAX_TOMBSTONES: usize = 4096;
 
 /// All objects of one kind; clones are the same store.
 pub struct Store<K> {
@@ -65,10 +65,10 @@ struct Shared<K> {
 struct State<K> {
     objects: Slab<Arc<K>>,
     /// Each key's slot in `objects`. Sorted, so that a namespace is a range.
-    places: BTreeMap<ObjectKey, usize>,
+    slots: BTreeMap<ObjectKey, usize>,
     index: BTreeMap<Index, HashMap<String, HashSet<usize>>>,
-    buried: HashSet<String>,
-    buried_order: VecDeque<String>,
+    tombstones: HashSet<String>,
+    tombstone_order: VecDeque<String>,
 }
 
 impl<K> Default for Store<K> {
@@ -76,10 +76,10 @@ impl<K> Default for Store<K> {
     fn default() -> Self {
         let state = State {
             objects: Slab::new(),
-            places: BTreeMap::new(),
+            slots: BTreeMap::new(),
             index: BTreeMap::new(),
-            buried: HashSet::new(),
-            buried_order: VecDeque::new(),
+            tombstones: HashSet::new(),
+            tombstone_order: VecDeque::new(),
         };
         let shared = Shared {
             state: RwLock::new(state),
@@ -107,8 +107,8 @@ impl<K: Stored> Store<K> {
     }
 
     /// Whether any object matches. `predicate` must not use a store.
-    pub fn any(&self, is_meant: impl Fn(&K) -> bool) -> bool {
-        self.shared.state.read().objects.iter().any(|(_, object)| is_meant(object))
+    pub fn any(&self, predicate: impl Fn(&K) -> bool) -> bool {
+        self.shared.state.read().objects.iter().any(|(_, object)| predicate(object))
     }
 
     /// The names in a namespace that begin with `prefix`.
@@ -231,26 +231,26 @@ fn dispatch<K>(handlers: &mut Vec<Handler<K>>, change: Option<Change<K>>) {
 
 impl<K: Stored> State<K> {
     fn get(&self, key: &ObjectKey) -> Option<&Arc<K>> {
-        self.places.get(key).map(|place| &self.objects[*place])
+        self.slots.get(key).map(|place| &self.objects[*place])
     }
 
     fn range(&self, namespace: &str, prefix: &str) -> impl Iterator<Item = (&ObjectKey, &usize)> {
-        let from = self.places.range(ObjectKey::new(namespace, prefix)..);
+        let from = self.slots.range(ObjectKey::new(namespace, prefix)..);
         from.take_while(move |(key, _)| key.namespace == namespace && key.name.starts_with(prefix))
     }
 
     fn apply(&mut self, new: Arc<K>) -> Option<Change<K>> {
         let meta = new.object_meta();
-        if self.buried.contains(meta.uid.as_deref().unwrap_or_default()) {
+        if self.tombstones.contains(meta.uid.as_deref().unwrap_or_default()) {
             return None;
         }
         let key = ObjectKey::of(meta);
-        let (place, old) = match self.places.get(&key).copied() {
+        let (place, old) = match self.slots.get(&key).copied() {
             Some(place) if !newer(meta, self.objects[place].object_meta()) => return None,
             Some(place) => (place, Some(std::mem::replace(&mut self.objects[place], new.clone()))),
             None => {
                 let place = self.objects.insert(new.clone());
-                self.places.insert(key.clone(), place);
+                self.slots.insert(key.clone(), place);
                 (place, None)
             }
         };
@@ -266,18 +266,18 @@ impl<K: Stored> State<K> {
 
     fn delete(&mut self, meta: &ObjectMeta) -> Option<Change<K>> {
         let key = ObjectKey::of(meta);
-        if let Some(uid) = meta.uid.clone().filter(|uid| self.buried.insert(uid.clone())) {
-            self.buried_order.push_back(uid);
-            if self.buried_order.len() > BURIED
-                && let Some(oldest) = self.buried_order.pop_front()
+        if let Some(uid) = meta.uid.clone().filter(|uid| self.tombstones.insert(uid.clone())) {
+            self.tombstone_order.push_back(uid);
+            if self.tombstone_order.len() > MAX_TOMBSTONES
+                && let Some(oldest) = self.tombstone_order.pop_front()
             {
-                self.buried.remove(&oldest);
+                self.tombstones.remove(&oldest);
             }
         }
         if self.get(&key)?.object_meta().uid != meta.uid {
             return None;
         }
-        let place = self.places.remove(&key)?;
+        let place = self.slots.remove(&key)?;
         let old = self.objects.remove(place);
         self.unindex(place, terms(old.as_ref()));
         Some(Change { key, old: Some(old), new: None })
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn older_news_changes_nothing() {
+    fn older_version_is_ignored() {
         let store = Store::default();
         store.apply(pod("a", "1", 5, Some("n1")));
         store.apply(pod("a", "1", 4, None));
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_does_not_raise_the_dead() {
+    fn late_write_response_does_not_restore_deleted_object() {
         let store = Store::default();
         store.delete(&pod("a", "1", 7, None));
         store.apply(pod("a", "1", 6, None));

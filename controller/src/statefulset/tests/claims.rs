@@ -23,18 +23,18 @@ fn with_claims(replicas: i32, when_deleted: &str, when_scaled: &str) -> Stateful
 fn claims_come_before_their_pod_and_stay_for_the_next() {
     let mut world = World::new(with_claims(1, "Retain", "Retain"));
     let first = ["revision 1 is nginx:1", "status", "create web-0 of nginx:1 with data-web-0"];
-    assert_eq!(world.look(), first);
+    assert_eq!(world.sync(), first);
     world.claims.remove("data-web-0");
-    assert_eq!(world.look(), ["status", "claims data-web-0 for web-0"]);
+    assert_eq!(world.sync(), ["status", "claims data-web-0 for web-0"]);
     world.settle();
     world.edit(|set| set.spec.replicas = Some(0));
     world.settle();
     world.edit(|set| set.spec.replicas = Some(1));
-    assert_eq!(world.look(), ["status", "create web-0 of nginx:1"]);
+    assert_eq!(world.sync(), ["status", "create web-0 of nginx:1"]);
 }
 
 #[test]
-fn claims_belong_to_whom_the_policy_names() {
+fn claim_owners_follow_the_retention_policy() {
     for (deleted, scaled, kept, taken) in [
         ("Retain", "Retain", "", None),
         ("Delete", "Retain", "StatefulSet web", None),
@@ -48,47 +48,47 @@ fn claims_belong_to_whom_the_policy_names() {
         world.edit(|set| set.spec.replicas = Some(1));
         let expected: Vec<_> =
             ["status"].into_iter().chain(taken).chain(["delete web-1"]).collect();
-        assert_eq!(world.look(), expected, "{deleted} {scaled}");
+        assert_eq!(world.sync(), expected, "{deleted} {scaled}");
         // Scaled up again before the pod has ended: the claim stays.
         world.edit(|set| set.spec.replicas = Some(2));
         let back = taken.map(|_| format!("data-web-1 belongs to [{kept}]"));
         let expected: Vec<_> = ["status".to_owned()].into_iter().chain(back).collect();
-        assert_eq!(world.look(), expected, "{deleted} {scaled}");
+        assert_eq!(world.sync(), expected, "{deleted} {scaled}");
     }
 }
 
 #[test]
-fn a_new_pod_waits_for_the_end_of_the_claim_that_its_predecessor_takes_along() {
+fn new_pod_waits_for_deletion_of_claim_owned_by_previous_pod() {
     let mut world = settled(with_claims(1, "Retain", "Delete"));
     world.edit(|set| set.spec.replicas = Some(0));
-    world.look();
+    world.sync();
     world.pods.remove("web-0");
     world.edit(|set| set.spec.replicas = Some(1));
-    assert_eq!(world.look(), ["status"]);
+    assert_eq!(world.sync(), ["status"]);
     let mut claim = world.claims.now["data-web-0"].clone();
     claim.metadata.deletion_timestamp = Some(seconds(at(1)));
     world.claims.put(claim);
     let message = "FailedCreate: create Pod web-0 in StatefulSet web failed error: pvc data-web-0 is being deleted";
-    assert_eq!(world.look(), [message]);
+    assert_eq!(world.sync(), [message]);
     world.collect();
-    assert_eq!(world.look(), ["create web-0 of nginx:1 with data-web-0"]);
+    assert_eq!(world.sync(), ["create web-0 of nginx:1 with data-web-0"]);
 }
 
 #[test]
-fn a_new_set_waits_for_the_end_of_the_claim_that_a_former_one_takes_along() {
+fn new_set_waits_for_deletion_of_claim_owned_by_former_set() {
     let mut world = World::new(with_claims(1, "Delete", "Retain"));
     let former = controlled_by(&world.set().metadata, "apps/v1", "StatefulSet");
     let mut claim = PersistentVolumeClaim::default();
     claim.metadata.name = Some("data-web-0".into());
     claim.metadata.owner_references = Some(vec![OwnerReference { uid: "former".into(), ..former }]);
     world.claims.put(claim);
-    assert_eq!(world.look(), ["revision 1 is nginx:1", "status"]);
+    assert_eq!(world.sync(), ["revision 1 is nginx:1", "status"]);
     world.claims.remove("data-web-0");
-    assert_eq!(world.look(), ["create web-0 of nginx:1 with data-web-0"]);
+    assert_eq!(world.sync(), ["create web-0 of nginx:1 with data-web-0"]);
 }
 
 #[test]
-fn another_controller_of_a_claim_decides_about_it() {
+fn claim_with_another_controller_ignores_retention_policy() {
     let mut world = World::new(with_claims(1, "Delete", "Delete"));
     let other = controlled_by(&world.set().metadata, "example.com/v1", "Backup");
     let other = OwnerReference { uid: "other".into(), ..other };
@@ -96,20 +96,20 @@ fn another_controller_of_a_claim_decides_about_it() {
     claim.metadata.name = Some("data-web-0".into());
     claim.metadata.owner_references = Some(vec![other]);
     world.claims.put(claim);
-    let look = world.look();
+    let look = world.sync();
     assert!(look[2].starts_with("ConflictingController: "), "{look:?}");
     assert_eq!(
         [&look[0], &look[1], &look[3]],
         ["revision 1 is nginx:1", "status", "create web-0 of nginx:1"]
     );
-    assert_eq!(world.look(), ["status"]);
+    assert_eq!(world.sync(), ["status"]);
 }
 
 #[test]
 fn a_missing_claim_does_not_keep_a_pod_from_being_replaced() {
     let mut world = World::new(with_claims(1, "Retain", "Retain"));
-    world.look();
+    world.sync();
     world.claims.remove("data-web-0");
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status", "delete web-0"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status", "delete web-0"]);
 }

@@ -26,7 +26,7 @@ fn names<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> String {
 }
 
 /// An action in a few words.
-fn say(action: &Action) -> String {
+fn describe(action: &Action) -> String {
     match action {
         Action::Adopt(pod) => format!("adopt {}", name(&pod.metadata)),
         Action::Release(pod) => format!("release {}", name(&pod.metadata)),
@@ -61,16 +61,16 @@ fn say(action: &Action) -> String {
 
 impl World {
     /// Syncs the caches, reconciles once and executes the plan; returns its actions.
-    fn look(&mut self) -> Vec<String> {
-        self.tell_all();
+    fn sync(&mut self) -> Vec<String> {
+        self.deliver_all();
         let Plan { actions, .. } = self.reconcile();
-        actions.iter().map(say).collect()
+        actions.iter().map(describe).collect()
     }
 
     /// Reconciles until nothing is left to do; created pods become ready and deleted ones are removed.
     fn settle(&mut self) {
         for _ in 0..100 {
-            let mut calm = self.look().is_empty();
+            let mut calm = self.sync().is_empty();
             let pods: Vec<Pod> = self.pods.now.values().cloned().collect();
             for pod in pods {
                 let name = name(&pod.metadata);
@@ -87,7 +87,7 @@ impl World {
                 return;
             }
         }
-        panic!("does not converge: {:?}", self.look());
+        panic!("does not converge: {:?}", self.sync());
     }
 
     fn set_image(&mut self, image: &str) {

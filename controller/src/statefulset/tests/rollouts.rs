@@ -5,19 +5,19 @@ use crate::testing::stateful_set;
 use serde_json::{from_value, json};
 
 #[test]
-fn a_new_template_comes_to_the_highest_first() {
+fn rolling_update_starts_at_highest_ordinal() {
     let mut world = settled(stateful_set(3));
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status", "delete web-2"]);
-    assert_eq!(world.look(), ["status"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status", "delete web-2"]);
+    assert_eq!(world.sync(), ["status"]);
     world.pods.remove("web-2");
-    assert_eq!(world.look(), ["status", "create web-2 of nginx:2"]);
-    world.look();
+    assert_eq!(world.sync(), ["status", "create web-2 of nginx:2"]);
+    world.sync();
     world.report("web-2", "Running", true);
-    assert_eq!(world.look(), ["status", "delete web-1"]);
+    assert_eq!(world.sync(), ["status", "delete web-1"]);
     world.settle();
     world.set_image("nginx:1");
-    assert_eq!(world.look(), ["revision 3 is nginx:1 again", "status", "delete web-2"]);
+    assert_eq!(world.sync(), ["revision 3 is nginx:1 again", "status", "delete web-2"]);
 }
 
 #[test]
@@ -30,15 +30,15 @@ fn the_partition_keeps_the_lower_ones_as_they_are() {
         set.spec.update_strategy = from_value(rolling).unwrap();
     });
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status", "delete web-7"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status", "delete web-7"]);
     world.settle();
     let status = world.set().status.unwrap();
     assert_eq!((status.current_replicas, status.updated_replicas), (Some(2), Some(1)));
     world.pods.remove("web-5");
-    assert_eq!(world.look(), ["status", "create web-5 of nginx:1"]);
+    assert_eq!(world.sync(), ["status", "create web-5 of nginx:1"]);
     world.settle();
     world.pods.remove("web-7");
-    assert_eq!(world.look(), ["status", "create web-7 of nginx:2"]);
+    assert_eq!(world.sync(), ["status", "create web-7 of nginx:2"]);
 }
 
 #[test]
@@ -47,13 +47,13 @@ fn on_delete_only_new_pods_have_the_new_template() {
     set.spec.update_strategy = from_value(json!({"type": "OnDelete"})).unwrap();
     let mut world = settled(set);
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status"]);
     world.pods.remove("web-0");
-    assert_eq!(world.look(), ["status", "create web-0 of nginx:2"]);
+    assert_eq!(world.sync(), ["status", "create web-0 of nginx:2"]);
 }
 
 #[test]
-fn as_many_are_replaced_at_once_as_may_be_away() {
+fn rolling_update_replaces_up_to_max_unavailable() {
     for (unavailable, gone) in [
         (json!(2), "delete web-4 web-3"),
         (json!("70%"), "delete web-4 web-3 web-2"),
@@ -64,8 +64,8 @@ fn as_many_are_replaced_at_once_as_may_be_away() {
         set.spec.update_strategy = from_value(rolling).unwrap();
         let mut world = settled(set);
         world.set_image("nginx:2");
-        assert_eq!(world.look(), ["revision 2 is nginx:2", "status", gone]);
-        assert_eq!(world.look(), ["status"]);
+        assert_eq!(world.sync(), ["revision 2 is nginx:2", "status", gone]);
+        assert_eq!(world.sync(), ["status"]);
     }
 }
 
@@ -76,13 +76,13 @@ fn a_corrected_template_ends_a_rollout_that_is_stuck() {
     {
         let mut world = settled(set);
         world.set_image("broken");
-        world.look();
+        world.sync();
         world.pods.remove("web-2");
-        world.look();
+        world.sync();
         world.report("web-2", "Pending", false);
-        assert_eq!(world.look(), ["status"]);
+        assert_eq!(world.sync(), ["status"]);
         world.set_image(fix);
-        let now = world.look();
+        let now = world.sync();
         assert_eq!(now[1..], ["status", "delete web-2"], "{now:?}");
         world.settle();
         let pods = world.pods.now.values();
@@ -93,12 +93,12 @@ fn a_corrected_template_ends_a_rollout_that_is_stuck() {
 }
 
 #[test]
-fn a_set_whose_first_template_never_worked_is_freed_too() {
+fn broken_first_template_is_replaced() {
     let mut world = World::new(stateful_set(3));
-    world.look();
+    world.sync();
     world.report("web-0", "Running", false);
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status", "delete web-0"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status", "delete web-0"]);
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn a_pod_that_fails_for_a_moment_does_not_upset_the_order() {
     let mut world = settled(stateful_set(3));
     world.report("web-1", "Running", false);
     world.set_image("nginx:2");
-    assert_eq!(world.look(), ["revision 2 is nginx:2", "status"]);
+    assert_eq!(world.sync(), ["revision 2 is nginx:2", "status"]);
     world.report("web-1", "Running", true);
-    assert_eq!(world.look(), ["status", "delete web-2"]);
+    assert_eq!(world.sync(), ["status", "delete web-2"]);
 }
 
 #[test]

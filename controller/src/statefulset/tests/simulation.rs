@@ -85,7 +85,7 @@ impl Cluster {
             }
             3 => self.world.collect(),
             4..=7 => self.run_nodes(),
-            8..=13 => self.hear(),
+            8..=13 => self.deliver_some(),
             _ => self.reconcile(),
         }
         self.world.time += 1;
@@ -104,18 +104,18 @@ impl Cluster {
     }
 
     /// Each cache receives some of its pending events.
-    fn hear(&mut self) {
+    fn deliver_some(&mut self) {
         for _ in 0..self.dice.roll(4) {
-            self.world.sets.tell();
+            self.world.sets.deliver();
         }
         for _ in 0..self.dice.roll(4) {
-            self.world.pods.tell();
+            self.world.pods.deliver();
         }
         for _ in 0..self.dice.roll(4) {
-            self.world.revisions.tell();
+            self.world.revisions.deliver();
         }
         for _ in 0..self.dice.roll(4) {
-            self.world.claims.tell();
+            self.world.claims.deliver();
         }
     }
 
@@ -200,7 +200,7 @@ impl Cluster {
     }
 
     /// With no more faults, a working template and current caches, the StatefulSet must converge.
-    fn calm(&mut self) {
+    fn converge(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.is_cut_off = false);
         self.world.edit(|set| {
             set.spec.replicas = Some(4);
@@ -208,20 +208,20 @@ impl Cluster {
             (spec.containers[0].image, spec.priority) = (Some("good".into()), Some(9));
         });
         for _ in 0..400 {
-            self.world.tell_all();
+            self.world.deliver_all();
             self.reconcile();
             self.run_nodes();
             self.world.collect();
             self.check();
             self.world.time += 1;
-            if self.has_arrived() {
+            if self.has_converged() {
                 return;
             }
         }
         panic!("{:?}\n{:?}", self.world.set(), self.world.pods.now);
     }
 
-    fn has_arrived(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let set = self.world.set();
         let status = set.status.unwrap_or_default();
         let pods: Vec<&str> = self.world.pods.now.keys().map(String::as_str).collect();
@@ -248,12 +248,12 @@ fn check_creation(view: &View, new: &[NewPod]) {
 }
 
 #[test]
-fn every_seed_keeps_identities_and_arrives() {
+fn every_seed_keeps_identities_and_converges() {
     for seed in 0..60 {
         let mut cluster = Cluster::new(seed);
         let run = std::panic::AssertUnwindSafe(|| {
             (0..300).for_each(|_| cluster.step());
-            cluster.calm();
+            cluster.converge();
         });
         assert!(std::panic::catch_unwind(run).is_ok(), "seed {seed}");
     }

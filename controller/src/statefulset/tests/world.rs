@@ -1,7 +1,7 @@
 //! A fake API server for tests: holds a StatefulSet and its objects, rejects what a real one rejects, and delivers
 //! watch events late.
 
-use crate::statefulset::{Action, NewPod, Rule, View};
+use crate::statefulset::{Action, NewPod, Reconciler, View};
 use crate::{
     common::{controlled_by, name, seconds, uid},
     history::Change,
@@ -21,15 +21,15 @@ use std::collections::{BTreeMap, VecDeque};
 /// The objects of a kind, and the cache that a controller has of them.
 pub struct Objects<K> {
     pub now: BTreeMap<String, K>,
-    news: VecDeque<(K, bool)>,
+    pending: VecDeque<(K, bool)>,
     cache: Store<K>,
     version: u64,
 }
 
 impl<K: Stored> Objects<K> {
     fn new() -> Self {
-        let (now, news) = (BTreeMap::new(), VecDeque::new());
-        Objects { now, news, cache: Store::default(), version: 0 }
+        let (now, pending) = (BTreeMap::new(), VecDeque::new());
+        Objects { now, pending: pending, cache: Store::default(), version: 0 }
     }
 
     /// Creates or changes an object; its uid stays.
@@ -39,7 +39,7 @@ impl<K: Stored> Objects<K> {
         let meta = object.object_meta_mut();
         meta.resource_version = Some(version.to_string());
         meta.uid.get_or_insert_with(|| format!("{key}/{version}"));
-        self.news.push_back((object.clone(), true));
+        self.pending.push_back((object.clone(), true));
         self.now.insert(key, object.clone());
         object
     }
@@ -51,12 +51,12 @@ impl<K: Stored> Objects<K> {
     }
 
     pub fn remove(&mut self, name: &str) {
-        self.news.extend(self.now.remove(name).map(|object| (object, false)));
+        self.pending.extend(self.now.remove(name).map(|object| (object, false)));
     }
 
     /// Delivers the next pending event to the cache, if there is one.
-    pub fn tell(&mut self) -> bool {
-        match self.news.pop_front() {
+    pub fn deliver(&mut self) -> bool {
+        match self.pending.pop_front() {
             Some((object, true)) => self.cache.apply(object),
             Some((object, false)) => self.cache.delete(&object),
             None => return false,
@@ -85,7 +85,7 @@ pub struct World {
 }
 
 /// An action that the API server rejects.
-pub struct Refused;
+pub struct Rejected;
 
 impl World {
     pub fn new(set: StatefulSet) -> Self {
@@ -137,8 +137,12 @@ impl World {
     }
 
     /// Delivers all pending events.
-    pub fn tell_all(&mut self) {
-        while self.sets.tell() || self.pods.tell() || self.revisions.tell() || self.claims.tell() {}
+    pub fn deliver_all(&mut self) {
+        while self.sets.deliver()
+            || self.pods.deliver()
+            || self.revisions.deliver()
+            || self.claims.deliver()
+        {}
     }
 
     /// The controller's view, from its possibly stale caches.
@@ -157,7 +161,7 @@ impl World {
     /// Reconciles once, and executes the plan until an action is rejected.
     pub fn reconcile(&mut self) -> Plan<Action> {
         let Some(view) = self.view() else { return Plan::none() };
-        let plan = Rule.reconcile(&view, at(self.time));
+        let plan = Reconciler.reconcile(&view, at(self.time));
         for action in &plan.actions {
             if self.act(&view, action).is_err() {
                 break;
@@ -166,13 +170,13 @@ impl World {
         plan
     }
 
-    fn act(&mut self, view: &View, action: &Action) -> Result<(), Refused> {
+    fn act(&mut self, view: &View, action: &Action) -> Result<(), Rejected> {
         let set = view.set.as_ref();
-        let live = self.sets.seen(&set.metadata).ok_or(Refused)?;
+        let live = self.sets.seen(&set.metadata).ok_or(Rejected)?;
         let is_unchanged = live.metadata.generation == set.metadata.generation;
         match action {
             Action::Adopt(pod) => {
-                let mut pod = self.pods.seen(&pod.metadata).ok_or(Refused)?;
+                let mut pod = self.pods.seen(&pod.metadata).ok_or(Rejected)?;
                 let owner = controlled_by(&set.metadata, "apps/v1", "StatefulSet");
                 pod.metadata.owner_references = Some(vec![owner]);
                 self.pods.write(pod);
@@ -192,7 +196,7 @@ impl World {
                 self.sets.write(set);
             }
             Action::Label(pod, labels) => {
-                let mut pod = self.pods.seen(&pod.metadata).ok_or(Refused)?;
+                let mut pod = self.pods.seen(&pod.metadata).ok_or(Rejected)?;
                 let labels = labels.as_object().unwrap().iter();
                 let labels = labels.map(|(k, v)| (k.clone(), v.as_str().unwrap().to_owned()));
                 pod.metadata.labels.get_or_insert_default().extend(labels);
@@ -200,7 +204,7 @@ impl World {
             }
             Action::OwnClaim { claim, owners } => {
                 if is_unchanged || owners.iter().all(|owner| owner.kind != "Pod") {
-                    let mut claim = self.claims.unchanged(&claim.metadata).ok_or(Refused)?;
+                    let mut claim = self.claims.unchanged(&claim.metadata).ok_or(Rejected)?;
                     claim.metadata.owner_references = Some(owners.clone());
                     self.claims.write(claim);
                 }
@@ -218,7 +222,7 @@ impl World {
                 for NewPod { pod, claims } in pods {
                     self.create_claims(claims);
                     if self.pods.now.contains_key(name(&pod.metadata)) {
-                        return Err(Refused);
+                        return Err(Rejected);
                     }
                     let pending =
                         PodStatus { phase: Some("Pending".into()), ..PodStatus::default() };
@@ -237,19 +241,19 @@ impl World {
         }
     }
 
-    fn remember(&mut self, change: &Change) -> Result<(), Refused> {
+    fn remember(&mut self, change: &Change) -> Result<(), Rejected> {
         match change {
             Change::Create(new) if self.revisions.now.contains_key(name(&new.metadata)) => {
-                return Err(Refused);
+                return Err(Rejected);
             }
             Change::Create(new) => self.revisions.write(new.as_ref().clone()),
             Change::Renumber(revision, number) => {
-                let mut revision = self.revisions.unchanged(&revision.metadata).ok_or(Refused)?;
+                let mut revision = self.revisions.unchanged(&revision.metadata).ok_or(Rejected)?;
                 revision.revision = Some(*number);
                 self.revisions.write(revision);
             }
             Change::Delete(revision) => {
-                self.revisions.unchanged(&revision.metadata).ok_or(Refused)?;
+                self.revisions.unchanged(&revision.metadata).ok_or(Rejected)?;
                 self.revisions.remove(name(&revision.metadata));
             }
             Change::Adopt(_) | Change::Release(_) => panic!("{change:?}"),

@@ -1,6 +1,6 @@
 //! The commands `create deployment`, `create job` and `create cronjob`.
 
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::resource;
@@ -23,7 +23,7 @@ pub struct DeploymentArgs {
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -40,7 +40,7 @@ pub struct JobArgs {
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -60,11 +60,11 @@ pub struct CronJobArgs {
     #[arg(last = true)]
     command: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 pub async fn deployment(ctx: &Context, args: &DeploymentArgs) -> Result<()> {
-    make(ctx, &args.flags, "deployment", deployment_object(args)?).await
+    create_from_flags(ctx, &args.flags, "deployment", deployment_object(args)?).await
 }
 
 fn deployment_object(args: &DeploymentArgs) -> Result<Value> {
@@ -116,7 +116,7 @@ pub async fn job(ctx: &Context, args: &JobArgs) -> Result<()> {
         }
         from => job_from(ctx, &args.name, from).await?,
     };
-    make(ctx, &args.flags, "job", object).await
+    create_from_flags(ctx, &args.flags, "job", object).await
 }
 
 fn pod(name: &str, image: &str, command: &[String], restart: &str) -> Value {
@@ -167,7 +167,7 @@ pub async fn cron_job(ctx: &Context, args: &CronJobArgs) -> Result<()> {
     let object = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": args.name},
         "spec": {"schedule": args.schedule, "jobTemplate": {"metadata": {"name": args.name},
             "spec": {"template": {"metadata": {}, "spec": pod}}}}, "status": {}});
-    make(ctx, &args.flags, "cronjob", object).await
+    create_from_flags(ctx, &args.flags, "cronjob", object).await
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `create configmap` and `create secret`: contents from literals, files and directories.
 
 use super::super::set_env::check_name;
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::cmd::values::key_value;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -15,8 +15,8 @@ use std::path::Path;
 const DOCKER_CONFIG: &str = ".dockerconfigjson";
 
 /// Appends a hash of the contents to the object's name, if `append` is set.
-pub fn hashed(mut object: Value, wished: bool) -> Value {
-    if wished {
+pub fn hashed(mut object: Value, append: bool) -> Value {
+    if append {
         let name = object["metadata"]["name"].as_str().unwrap_or("");
         object["metadata"]["name"] = format!("{name}-{}", hash::of(&object)).into();
     }
@@ -54,7 +54,7 @@ pub enum Secret {
         #[arg(long)]
         append_hash: bool,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
     /// Create a secret with the credentials of an image registry
     #[command(after_help = "Examples:
@@ -82,7 +82,7 @@ pub enum Secret {
         #[arg(long)]
         append_hash: bool,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
     /// Create a TLS secret from a certificate and its private key
     #[command(after_help = "Examples:
@@ -101,7 +101,7 @@ pub enum Secret {
         #[arg(long)]
         append_hash: bool,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
 }
 
@@ -258,7 +258,7 @@ pub async fn secret(ctx: &Context, secret: &Secret) -> Result<()> {
     match secret {
         Secret::Generic { name, data, kind, append_hash, flags } => {
             let object = secret_object(name, kind, &data.read()?);
-            make(ctx, flags, "secret", hashed(object, *append_hash)).await
+            create_from_flags(ctx, flags, "secret", hashed(object, *append_hash)).await
         }
         Secret::DockerRegistry {
             name,
@@ -280,7 +280,7 @@ pub async fn secret(ctx: &Context, secret: &Secret) -> Result<()> {
                     *key = DOCKER_CONFIG.into();
                 }
                 let object = secret_object(name, "kubernetes.io/dockerconfigjson", &data);
-                return make(ctx, flags, "secret", hashed(object, *append_hash)).await;
+                return create_from_flags(ctx, flags, "secret", hashed(object, *append_hash)).await;
             }
             if docker_username.is_empty() || docker_password.is_empty() {
                 return Err(Error::msg(
@@ -304,14 +304,14 @@ pub async fn secret(ctx: &Context, secret: &Secret) -> Result<()> {
                 format!("{{\"auths\":{{{}:{{{}}}}}}}", json!(docker_server), fields.join(","));
             let data = [(DOCKER_CONFIG.to_owned(), config.into_bytes())];
             let object = secret_object(name, "kubernetes.io/dockerconfigjson", &data);
-            make(ctx, flags, "secret", hashed(object, *append_hash)).await
+            create_from_flags(ctx, flags, "secret", hashed(object, *append_hash)).await
         }
         Secret::Tls { name, cert, key, append_hash, flags } => {
             let (cert, key) = (key_file(cert)?, key_file(key)?);
             check_pair(&cert, &key)?;
             let data = [("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)];
             let object = secret_object(name, "kubernetes.io/tls", &data);
-            make(ctx, flags, "secret", hashed(object, *append_hash)).await
+            create_from_flags(ctx, flags, "secret", hashed(object, *append_hash)).await
         }
     }
 }
@@ -339,8 +339,8 @@ mod tests {
             DataFlags { from_literal: vec!["a=1".into(), "a=2".into()], ..Default::default() };
         assert!(twice.read().unwrap_err().to_string().contains("another key by that name"));
         std::fs::write(&file, "x=1\n1=2\n").unwrap();
-        let refused = env.read().unwrap_err().to_string();
-        assert!(refused.starts_with("error: \"1\" is not a valid key name: a valid"), "{refused}");
+        let error = env.read().unwrap_err().to_string();
+        assert!(error.starts_with("error: \"1\" is not a valid key name: a valid"), "{error}");
     }
 
     #[test]
@@ -351,14 +351,14 @@ mod tests {
             check_pair(cert.as_bytes(), key.as_bytes()).map_err(|e| e.to_string())
         };
         assert_eq!(check(&cert, &key), Ok(()));
-        for (cert, key, told) in [
+        for (cert, key, expected) in [
             ("x", "x", "any PEM data in certificate input"),
             (&cert, "x", "any PEM data in key input"),
             (&cert, &cert, "found a certificate rather than a key"),
             (&key, &cert, "may have been switched"),
         ] {
-            let refused = check(cert, key).unwrap_err();
-            assert!(refused.contains(told), "{refused}");
+            let error = check(cert, key).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 /// The flags of what is made by flags.
 #[derive(clap::Args, Clone, Debug, Default)]
-pub struct MakeFlags {
+pub struct CreateFlags {
     #[command(flatten)]
     pub change: ChangeFlags,
     #[command(flatten)]
@@ -30,7 +30,12 @@ pub fn without_default_namespace(ctx: &Context, object: &mut Value) {
 }
 
 /// Creates an object that was built from flags. `what` names it in errors.
-pub async fn make(ctx: &Context, flags: &MakeFlags, what: &str, object: Value) -> Result<()> {
+pub async fn create_from_flags(
+    ctx: &Context,
+    flags: &CreateFlags,
+    what: &str,
+    object: Value,
+) -> Result<()> {
     let change = &flags.change;
     change.output.format(true)?;
     let mut info = resource::from_object(ctx, object, change.dry_run == DryRun::Client).await?;
@@ -58,13 +63,13 @@ pub async fn send(
     object: Value,
     pairs: &[(&str, String)],
 ) -> Result<()> {
-    let mut made = object;
+    let mut created = object;
     if change.dry_run != DryRun::Client {
         let path = format!("{}{}", info.collection(), query(pairs));
-        let response = ctx.http().await?.post(&path, &made).await;
-        made = response.map_err(|e| resource::no_such_type(e, &info.resource))?;
+        let response = ctx.http().await?.post(&path, &created).await;
+        created = response.map_err(|e| resource::no_such_type(e, &info.resource))?;
     }
     // A generated name is known only now.
-    info.name = rkube_api::meta::metadata_str(&made, "name").to_owned();
-    change.report(ctx, &info, &made, "created")
+    info.name = rkube_api::meta::metadata_str(&created, "name").to_owned();
+    change.report(ctx, &info, &created, "created")
 }

@@ -7,10 +7,10 @@ mod network;
 pub mod policy;
 pub mod rbac;
 
-use self::make::{make, send};
+use self::make::{create_from_flags, send};
 use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, ValidateFlag};
-use crate::cmd::create::make::MakeFlags;
+use crate::cmd::create::make::CreateFlags;
 use crate::cmd::error_places::with_places;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -73,7 +73,7 @@ enum Kind {
         #[arg(long)]
         append_hash: bool,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
     /// Create a cron job with the specified name
     #[command(alias = "cj")]
@@ -107,7 +107,7 @@ enum Kind {
         /// Name of the object to create
         name: String,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
     /// Create a pod disruption budget with the specified name
     #[command(alias = "pdb")]
@@ -152,7 +152,7 @@ enum Kind {
         /// Name of the object to create
         name: String,
         #[command(flatten)]
-        flags: MakeFlags,
+        flags: CreateFlags,
     },
     /// Request a service account token
     #[command(after_help = "Examples:
@@ -259,7 +259,7 @@ async fn by_flags(ctx: &Context, kind: &Kind) -> Result<()> {
         Kind::Clusterrolebinding(args) => rbac::cluster_role_binding(ctx, args).await,
         Kind::Configmap { name, data, append_hash, flags } => {
             let object = data::hashed(data::config_map(name, &data.read()?)?, *append_hash);
-            make(ctx, flags, "configmap", object).await
+            create_from_flags(ctx, flags, "configmap", object).await
         }
         Kind::Cronjob(args) => batch::cron_job(ctx, args).await,
         Kind::Deployment(args) => batch::deployment(ctx, args).await,

@@ -1,6 +1,6 @@
 //! The commands `create service` and `create ingress`.
 
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::cmd::values::key_value;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -59,7 +59,7 @@ pub struct ServiceArgs {
     #[arg(long, value_delimiter = ',')]
     tcp: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 pub async fn service(ctx: &Context, service: &Service) -> Result<()> {
@@ -97,7 +97,7 @@ pub async fn service(ctx: &Context, service: &Service) -> Result<()> {
         "metadata": {"name": args.name, "labels": {"app": args.name}}, "spec": spec,
         "status": {"loadBalancer": {}},
     });
-    make(ctx, &args.flags, "service", object).await
+    create_from_flags(ctx, &args.flags, "service", object).await
 }
 
 fn service_port(text: &str) -> Result<Value> {
@@ -129,11 +129,11 @@ pub struct IngressArgs {
     #[arg(long)]
     annotation: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 pub async fn ingress(ctx: &Context, args: &IngressArgs) -> Result<()> {
-    make(ctx, &args.flags, "ingress", ingress_object(args)?).await
+    create_from_flags(ctx, &args.flags, "ingress", ingress_object(args)?).await
 }
 
 fn ingress_object(args: &IngressArgs) -> Result<Value> {

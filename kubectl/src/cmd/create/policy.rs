@@ -1,6 +1,6 @@
 //! The commands `create poddisruptionbudget`, `priorityclass`, `quota` and `namespace`.
 
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use rkube_api::selector::{LabelSelector, Operator};
@@ -20,7 +20,7 @@ pub struct BudgetArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     max_unavailable: String,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -40,7 +40,7 @@ pub struct PriorityClassArgs {
     #[arg(long, default_value = "PreemptLowerPriority")]
     preemption_policy: String,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -54,11 +54,11 @@ pub struct QuotaArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     scopes: String,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 pub async fn budget(ctx: &Context, args: &BudgetArgs) -> Result<()> {
-    make(ctx, &args.flags, "poddisruptionbudgets", budget_object(args)?).await
+    create_from_flags(ctx, &args.flags, "poddisruptionbudgets", budget_object(args)?).await
 }
 
 fn budget_object(args: &BudgetArgs) -> Result<Value> {
@@ -139,7 +139,7 @@ pub async fn priority_class(ctx: &Context, args: &PriorityClassArgs) -> Result<(
     if !args.description.is_empty() {
         object["description"] = args.description.clone().into();
     }
-    make(ctx, &args.flags, "priorityclass", object).await
+    create_from_flags(ctx, &args.flags, "priorityclass", object).await
 }
 
 pub async fn quota(ctx: &Context, args: &QuotaArgs) -> Result<()> {
@@ -162,10 +162,10 @@ pub async fn quota(ctx: &Context, args: &QuotaArgs) -> Result<()> {
     }
     let object = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": args.name},
         "spec": spec, "status": {}});
-    make(ctx, &args.flags, "quota", object).await
+    create_from_flags(ctx, &args.flags, "quota", object).await
 }
 
-pub async fn namespace(ctx: &Context, name: &str, flags: &MakeFlags) -> Result<()> {
+pub async fn namespace(ctx: &Context, name: &str, flags: &CreateFlags) -> Result<()> {
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}, "spec": {}, "status": {}});
-    make(ctx, flags, "", object).await
+    create_from_flags(ctx, flags, "", object).await
 }

@@ -1,7 +1,7 @@
 //! The commands `create role`, `clusterrole`, `rolebinding`, `clusterrolebinding`, `serviceaccount` and `token`.
 
 use crate::client::escape;
-use crate::cmd::create::make::{MakeFlags, make};
+use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use crate::cmd::values::key_value;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -44,7 +44,7 @@ pub struct RoleArgs {
     #[arg(long)]
     resource_name: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -76,7 +76,7 @@ pub struct BindingArgs {
     #[arg(long, value_delimiter = ',')]
     serviceaccount: Vec<String>,
     #[command(flatten)]
-    flags: MakeFlags,
+    flags: CreateFlags,
 }
 
 #[derive(clap::Args, Debug)]
@@ -118,7 +118,7 @@ pub async fn role(ctx: &Context, args: &RoleArgs) -> Result<()> {
     }
     let rules = resource_rules(ctx, &verbs, args).await?;
     let object = json!({"apiVersion": RBAC, "kind": "Role", "metadata": {"name": args.name}, "rules": rules});
-    make(ctx, &args.flags, "role", object).await
+    create_from_flags(ctx, &args.flags, "role", object).await
 }
 
 pub async fn cluster_role(ctx: &Context, args: &ClusterRoleArgs) -> Result<()> {
@@ -143,7 +143,7 @@ pub async fn cluster_role(ctx: &Context, args: &ClusterRoleArgs) -> Result<()> {
         }
         object["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
         object["rules"] = Value::Null;
-        return make(ctx, &role.flags, "clusterrole", object).await;
+        return create_from_flags(ctx, &role.flags, "clusterrole", object).await;
     }
     let verbs = verbs(ctx, &role.verb)?;
     if role.resource.is_empty() && args.non_resource_url.is_empty() {
@@ -157,7 +157,7 @@ pub async fn cluster_role(ctx: &Context, args: &ClusterRoleArgs) -> Result<()> {
         rules.push(json!({"verbs": verbs, "nonResourceURLs": args.non_resource_url}));
     }
     object["rules"] = rules.into();
-    make(ctx, &role.flags, "clusterrole", object).await
+    create_from_flags(ctx, &role.flags, "clusterrole", object).await
 }
 
 /// The verbs, each once; `*` stands for all.
@@ -227,7 +227,7 @@ pub async fn role_binding(ctx: &Context, args: &RoleBindingArgs) -> Result<()> {
         false => ("ClusterRole", cluster),
     };
     let object = binding("RoleBinding", &args.binding, kind, name)?;
-    make(ctx, &args.binding.flags, "rolebinding", object).await
+    create_from_flags(ctx, &args.binding.flags, "rolebinding", object).await
 }
 
 pub async fn cluster_role_binding(ctx: &Context, args: &BindingArgs) -> Result<()> {
@@ -235,7 +235,7 @@ pub async fn cluster_role_binding(ctx: &Context, args: &BindingArgs) -> Result<(
         return Err(Error::msg("required flag(s) \"clusterrole\" not set"));
     }
     let object = binding("ClusterRoleBinding", args, "ClusterRole", &args.clusterrole)?;
-    make(ctx, &args.flags, "clusterrolebinding", object).await
+    create_from_flags(ctx, &args.flags, "clusterrolebinding", object).await
 }
 
 fn binding(kind: &str, args: &BindingArgs, role_kind: &str, role: &str) -> Result<Value> {
@@ -267,9 +267,9 @@ pub fn service_account_subject(text: &str) -> Result<Value> {
     }
 }
 
-pub async fn service_account(ctx: &Context, name: &str, flags: &MakeFlags) -> Result<()> {
+pub async fn service_account(ctx: &Context, name: &str, flags: &CreateFlags) -> Result<()> {
     let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-    make(ctx, flags, "serviceaccount", object).await
+    create_from_flags(ctx, flags, "serviceaccount", object).await
 }
 
 pub async fn token(ctx: &Context, args: &TokenArgs) -> Result<()> {

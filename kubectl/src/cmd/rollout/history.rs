@@ -19,7 +19,7 @@ const CAUSE: &str = "kubernetes.io/change-cause";
 pub struct Revision {
     pub number: i64,
     /// The ReplicaSet or ControllerRevision that stores the revision.
-    pub keeper: Value,
+    pub source: Value,
     pub template: Value,
     /// The object to print: the ReplicaSet, or the workload at this revision.
     object: Value,
@@ -27,7 +27,7 @@ pub struct Revision {
 
 impl Revision {
     fn cause(&self) -> &str {
-        text(&self.keeper["metadata"]["annotations"][CAUSE])
+        text(&self.source["metadata"]["annotations"][CAUSE])
     }
 }
 
@@ -55,7 +55,7 @@ pub async fn of(ctx: &Context, info: &Info) -> Result<Option<Vec<Revision>>> {
 
 fn of_set(set: Value) -> Revision {
     let template = set["spec"]["template"].clone();
-    Revision { number: revision(&set), template, object: set.clone(), keeper: set }
+    Revision { number: revision(&set), template, object: set.clone(), source: set }
 }
 
 fn of_revisions(items: &[Value], workload: &Value) -> Vec<Revision> {
@@ -64,14 +64,14 @@ fn of_revisions(items: &[Value], workload: &Value) -> Vec<Revision> {
         let owners = list(&r["metadata"]["ownerReferences"]);
         owners.iter().any(|o| o["controller"] == true && o["uid"] == *uid)
     };
-    let entry = |keeper: &Value| {
-        let mut template = keeper["data"]["spec"]["template"].clone();
+    let entry = |source: &Value| {
+        let mut template = source["data"]["spec"]["template"].clone();
         if let Some(fields) = template.as_object_mut() {
             fields.remove("$patch");
         }
         let mut object = workload.clone();
         object["spec"]["template"] = template.clone();
-        Revision { number: number(&keeper["revision"]), keeper: keeper.clone(), template, object }
+        Revision { number: number(&source["revision"]), source: source.clone(), template, object }
     };
     items.iter().filter(is_owned).map(entry).collect()
 }
@@ -92,13 +92,13 @@ pub async fn view(ctx: &Context, info: &Info, wanted: i64, output: &OutputFlags)
         return objects(ctx, info, shown, &format, output);
     }
     let which = if wanted > 0 { format!("with revision #{wanted}") } else { String::new() };
-    let told = match (wanted, found) {
+    let body = match (wanted, found) {
         _ if all.is_empty() => "No rollout history found.".into(),
         (0, _) => table(&all),
         (_, Some(entry)) => template(ctx, info, entry),
         (_, None) => return Err(missing()),
     };
-    ctx.io.print(format!("{} {which}\n{told}\n", info.shown()));
+    ctx.io.print(format!("{} {which}\n{body}\n", info.shown()));
     Ok(())
 }
 

@@ -197,12 +197,12 @@ async fn send_patch(
 }
 
 /// Rejects an action that the object's kind does not support.
-fn supported(info: &Info, kinds: &[&str], doing: &str) -> Result<()> {
+fn supported(info: &Info, kinds: &[&str], action: &str) -> Result<()> {
     if info.resource.group == "apps" && kinds.contains(&info.resource.kind.as_str()) {
         return Ok(());
     }
     Err(Error::msg(format!(
-        "{} {:?} {doing} is not supported",
+        "{} {:?} {action} is not supported",
         info.resource.qualified(),
         info.name
     )))

@@ -30,12 +30,12 @@ pub async fn status(
 /// Prints the rollout's progress on each change, until it is complete.
 async fn follow(ctx: &Context, info: &Info, watch: bool, revision: i64) -> Result<()> {
     let http = ctx.http().await?;
-    let mut said = String::new();
-    let mut tell = |object: &Value| -> Result<bool> {
+    let mut last_printed = String::new();
+    let mut report = |object: &Value| -> Result<bool> {
         let (text, done) = progress(info, object, revision)?;
-        if text != said {
+        if text != last_printed {
             ctx.io.line(&text);
-            said = text;
+            last_printed = text;
         }
         if !done {
             ctx.io.waiting(&crate::progress::until_ready(&info.shown(), object));
@@ -43,14 +43,14 @@ async fn follow(ctx: &Context, info: &Info, watch: bool, revision: i64) -> Resul
         Ok(done || !watch)
     };
     let mut object = info.object.clone();
-    while !tell(&object)? {
+    while !report(&object)? {
         if let Ok(events) = http.watch(&info.watch_path(&object), JSON).await {
             let mut events = std::pin::pin!(events);
             while let Some(Ok(event)) = events.next().await {
                 if event["type"] == "DELETED" {
                     return Err(Error::msg("object has been deleted"));
                 }
-                if tell(&event["object"])? {
+                if report(&event["object"])? {
                     return Ok(());
                 }
             }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_far_a_deployment_is() {
+    fn deployment_progress_messages() {
         let d = |generation: i64, updated: i64, all: i64, available: i64| {
             json!({"metadata": {"generation": generation}, "spec": {"replicas": 3}, "status": {
                 "observedGeneration": 2, "updatedReplicas": updated, "replicas": all, "availableReplicas": available}})
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_daemon_sets_are() {
+    fn daemon_set_progress_messages() {
         let d = |updated: i64, available: i64| {
             json!({"metadata": {"generation": 1},
             "spec": {"updateStrategy": {"type": "RollingUpdate"}},
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_stateful_sets_are() {
+    fn stateful_set_progress_messages() {
         let s = |ready: i64, updated: i64, partition: Value, new: &str| {
             json!({"metadata": {"generation": 1},
             "spec": {"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": partition}},

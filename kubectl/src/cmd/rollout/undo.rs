@@ -49,7 +49,7 @@ pub async fn undo(ctx: &Context, info: &Info, to: i64, change: &ChangeFlags) -> 
     }
     let (kind, patch) = match is_deployment {
         true => (PatchType::Json, deployment_patch(&info.object, back, &template)),
-        false => (PatchType::Strategic, back.keeper["data"].clone()),
+        false => (PatchType::Strategic, back.source["data"].clone()),
     };
     let path = format!("{}{}", info.path(), change.query_text(MANAGER));
     let done = ctx.http().await?.patch(&path, kind, &patch).await;
@@ -70,7 +70,7 @@ fn deployment_patch(deployment: &Value, back: &Revision, template: &Value) -> Va
         all.into_iter().filter(move |(key, _)| stays(key) == of_deployment)
     };
     let annotations: serde_json::Map<_, _> =
-        annotations(&back.keeper, false).chain(annotations(deployment, true)).collect();
+        annotations(&back.source, false).chain(annotations(deployment, true)).collect();
     json!([
         {"op": "replace", "path": "/spec/template", "value": template},
         {"op": "replace", "path": "/metadata/annotations", "value": annotations},

@@ -69,7 +69,7 @@ mod tests {
 
     /// The expected output is that of kubectl 1.33.
     #[test]
-    fn as_kubectl_prints_it() {
+    fn output_matches_kubectl() {
         for (template, want) in [
             ("{{.kind}} {{.n}} {{.big}} {{.half}} {{.m}}", "List 3 1e+06 0.5 map[a:[1 y] b:x]"),
             ("{{range .items}}{{.metadata.name}}{{\"\\n\"}}{{end}}", "a\nb\n"),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_use_go_wording() {
         assert!(render("{{.a").starts_with("error: template: output:1: unclosed action"));
         assert!(render("{{if .a}}").contains("unexpected EOF"));
         assert!(render("{{nope .a}}").contains("function \"nope\" not defined"));

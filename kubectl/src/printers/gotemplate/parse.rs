@@ -52,8 +52,8 @@ pub fn parse(text: &str, defined: &mut Vec<(String, Vec<Node>)>) -> Result<Vec<N
     let mut parser = Parser { pieces: pieces(text)?, at: 0, defined };
     match parser.nodes()? {
         (nodes, End::Eof) => Ok(nodes),
-        (_, End::Closed) => Err(parser.wrong("unexpected {{end}}")),
-        (_, End::Else(_)) => Err(parser.wrong("unexpected {{else}}")),
+        (_, End::Closed) => Err(parser.error("unexpected {{end}}")),
+        (_, End::Else(_)) => Err(parser.error("unexpected {{else}}")),
     }
 }
 
@@ -132,7 +132,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn wrong(&self, what: &str) -> String {
+    fn error(&self, what: &str) -> String {
         let line = self.pieces[..self.at.min(self.pieces.len())]
             .iter()
             .rev()
@@ -164,7 +164,7 @@ impl Parser<'_> {
                     let mut tokens = Tokens { rest };
                     let name = tokens
                         .string()
-                        .ok_or_else(|| self.wrong("missing name of the template"))?;
+                        .ok_or_else(|| self.error("missing name of the template"))?;
                     let pipeline = tokens.rest.trim().to_owned();
                     let body = self.body()?.0;
                     self.defined.push((name.clone(), body));
@@ -177,7 +177,7 @@ impl Parser<'_> {
                     let mut tokens = Tokens { rest };
                     let name = tokens
                         .string()
-                        .ok_or_else(|| self.wrong("missing name of the template"))?;
+                        .ok_or_else(|| self.error("missing name of the template"))?;
                     let rest = tokens.rest.trim().to_owned();
                     let pipeline = if rest.is_empty() { None } else { Some(self.pipeline(&rest)?) };
                     nodes.push(Node::Template(name, pipeline));
@@ -211,21 +211,21 @@ impl Parser<'_> {
                 }
                 _ => match self.nodes()? {
                     (otherwise, End::Closed) => Ok((then, otherwise)),
-                    _ => Err(self.wrong("unexpected EOF")),
+                    _ => Err(self.error("unexpected EOF")),
                 },
             },
-            (_, End::Eof) => Err(self.wrong("unexpected EOF")),
+            (_, End::Eof) => Err(self.error("unexpected EOF")),
         }
     }
 
     fn pipeline(&self, text: &str) -> Result<Pipeline, String> {
         let mut tokens = Tokens { rest: text };
-        let pipeline = tokens.pipeline().map_err(|e| self.wrong(&e))?;
+        let pipeline = tokens.pipeline().map_err(|e| self.error(&e))?;
         if !tokens.rest.trim().is_empty() {
-            return Err(self.wrong(&format!("unexpected {:?} in operand", tokens.rest.trim())));
+            return Err(self.error(&format!("unexpected {:?} in operand", tokens.rest.trim())));
         }
         if pipeline.commands.is_empty() {
-            return Err(self.wrong("missing value for command"));
+            return Err(self.error("missing value for command"));
         }
         Ok(pipeline)
     }

@@ -39,9 +39,9 @@ impl Exchange<'_> {
             Some(page) => redirect(StatusCode::FOUND, &page.expand(&self.variables, &[])),
             None => reject(StatusCode::BAD_REQUEST, why),
         };
-        let chain = match &self.visitor.client_chain {
+        let chain = match &self.connection.client_chain {
             Some(chain) => &chain[..],
-            None if self.visitor.socket.is_secure => {
+            None if self.connection.socket.is_secure => {
                 return Err(reject(
                     StatusCode::MISDIRECTED_REQUEST,
                     "this host needs a separate connection",

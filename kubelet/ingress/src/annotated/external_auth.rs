@@ -81,7 +81,7 @@ impl Exchange<'_> {
         let (mut head, ()) = Request::new(()).into_parts();
         (head.method, head.headers) = (auth.method.clone(), original.headers.clone());
         head.uri = url.path.expand(&self.variables, &[]).parse()?;
-        headers::send_on(&mut head, self.client, None);
+        headers::prepare_request(&mut head, self.client, None);
         let host = url.host.as_deref().unwrap_or(self.variables.host);
         let request_uri = self.variables.request_uri;
         let redirect = auth.request_redirect.as_ref().map(|t| t.expand(&self.variables, &[]));
@@ -111,7 +111,7 @@ impl Exchange<'_> {
                 .0);
         };
         let mut delivery = Delivery::new(self.client.ip);
-        let response = forward(&self.visitor.core.pool, running, &mut delivery, request).await;
+        let response = forward(&self.connection.core.pool, running, &mut delivery, request).await;
         Ok(response.map_err(|failure| format!("{failure:?}"))?.into_parts().0)
     }
 

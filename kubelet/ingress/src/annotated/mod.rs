@@ -19,7 +19,7 @@ use crate::forward::Delivery;
 use crate::headers;
 use crate::routing::{Routing, Running};
 use crate::rules::AnnotatedRule;
-use crate::service::{Reply, Visitor, blocked, empty, own, set_target};
+use crate::service::{ClientConnection, Reply, blocked, empty, set_target, text_reply};
 use crate::table::Route;
 use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
@@ -37,7 +37,7 @@ type Step<T = ()> = Result<T, Box<Reply>>;
 
 /// One request with its rule.
 struct Exchange<'a> {
-    visitor: &'a Visitor,
+    connection: &'a ClientConnection,
     routing: &'a Routing,
     route: Route,
     rule: &'a AnnotatedRule,
@@ -57,7 +57,7 @@ struct Edits {
 
 /// Responds to a request whose route has this annotated rule.
 pub async fn serve(
-    visitor: &Visitor,
+    connection: &ClientConnection,
     routing: &Routing,
     (route, rule): (Route, &AnnotatedRule),
     client: &Client,
@@ -72,7 +72,8 @@ pub async fn serve(
         client: client.ip,
     };
     let options = &*routing.table.options[route.ingress];
-    let exchange = Exchange { visitor, routing, route, rule, options, client, variables };
+    let exchange =
+        Exchange { connection: connection, routing, route, rule, options, client, variables };
     let cors = cors::headers(&options.cors, request.headers());
     let is_preflight = cors.is_some() && request.method() == Method::OPTIONS;
     let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);
@@ -90,7 +91,7 @@ impl Exchange<'_> {
             return Ok(empty(StatusCode::NO_CONTENT));
         }
         let name = &self.routing.table.ingresses[self.route.ingress];
-        let permit = self.visitor.core.limiter.admit(name, self.client.ip, &self.options.limits);
+        let permit = self.connection.core.limiter.admit(name, self.client.ip, &self.options.limits);
         let permit =
             permit.ok_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, "rate limit exceeded"))?;
         self.check_size(&head.headers)?;
@@ -127,7 +128,7 @@ impl Exchange<'_> {
             progress.observe(body, self.options.max_body_size);
             Ok(())
         };
-        let reply = self.visitor.pass(running, self.client, &mut delivery, request, edit);
+        let reply = self.connection.pass(running, self.client, &mut delivery, request, edit);
         let mut reply = progress.limit(reply, self.options.timeouts).await?;
 
         let is_error = reply.status().as_u16() >= 400;
@@ -197,7 +198,7 @@ impl Exchange<'_> {
     fn redirect_to_https(&self) -> Box<Reply> {
         // The node's HTTPS port applies only if the client addressed the node's HTTP port, without NAT.
         let is_direct =
-            self.variables.authority.ends_with(&format!(":{}", self.visitor.socket.port));
+            self.variables.authority.ends_with(&format!(":{}", self.connection.socket.port));
         let port = self.routing.https_port().filter(|port| is_direct && *port != 443);
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         let Variables { host, request_uri, .. } = self.variables;
@@ -244,7 +245,7 @@ impl Exchange<'_> {
 }
 
 fn reject(status: StatusCode, text: &str) -> Box<Reply> {
-    Box::new(own(status, text))
+    Box::new(text_reply(status, text))
 }
 
 fn redirect(status: StatusCode, location: &str) -> Box<Reply> {

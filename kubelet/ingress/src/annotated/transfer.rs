@@ -2,7 +2,7 @@
 
 use super::limits::Permit;
 use super::{Step, reject};
-use crate::body::{Answer, AnyError, Upload};
+use crate::body::{AnyError, ResponseBody, Upload};
 use crate::service::Reply;
 use bytes::Bytes;
 use http::StatusCode;
@@ -117,12 +117,12 @@ impl Body for Observed {
 }
 
 /// A response body that holds the request's permit and fails if the backend sends nothing for `timeout`.
-pub fn download(body: Answer, timeout: Option<Duration>, permit: Permit) -> Answer {
-    Answer::Boxed(Download { body, timeout, timer: None, _permit: permit }.boxed_unsync())
+pub fn download(body: ResponseBody, timeout: Option<Duration>, permit: Permit) -> ResponseBody {
+    ResponseBody::Boxed(Download { body, timeout, timer: None, _permit: permit }.boxed_unsync())
 }
 
 struct Download {
-    body: Answer,
+    body: ResponseBody,
     timeout: Option<Duration>,
     /// Runs only while the proxy waits for the backend, so a slow client causes no timeout.
     timer: Option<Pin<Box<Sleep>>>,

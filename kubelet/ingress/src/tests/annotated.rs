@@ -1,6 +1,6 @@
 //! Annotations of ingress-nginx, and proxies in front of the node.
 
-use super::ground::{Ground, PATIENCE, application, get, named, raw, say};
+use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
 use crate::table::Backend;
 use crate::{Certificates, Credentials, Settings, Table, Upstream};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub fn secret(keys: &[(&str, &str)]) -> Certificates {
 
 /// Makes a proxy serve these Ingresses, with these endpoints by Service.
 pub fn serve(
-    ground: &Ground,
+    ground: &Harness,
     ingresses: &[Ingress],
     services: &[(&str, SocketAddr)],
     secrets: Certificates,
@@ -55,7 +55,7 @@ pub fn serve(
         Upstream { exists: !endpoints.is_empty(), endpoints, ..Upstream::default() }
     };
     let upstreams = table.backends.iter().map(upstream).collect();
-    ground.proxy.show(Arc::new(table), upstreams, secrets);
+    ground.proxy.update(Arc::new(table), upstreams, secrets);
 }
 
 /// An application that responds with the request's URI and headers, each after `> `.
@@ -77,16 +77,16 @@ pub async fn echo() -> SocketAddr {
 }
 
 /// A proxy with one Ingress in front of [`echo`].
-async fn proxy(path: &str, annotations: &[(&str, &str)]) -> Ground {
+async fn proxy(path: &str, annotations: &[(&str, &str)]) -> Harness {
     let (ground, users) =
-        (Ground::new(), [("auth", "\u{feff}ann:{PLAIN}secret\r\n"), ("bob", "{PLAIN}secret")]);
+        (Harness::new(), [("auth", "\u{feff}ann:{PLAIN}secret\r\n"), ("bob", "{PLAIN}secret")]);
     serve(&ground, &[ingress("app", path, annotations)], &[("app", echo().await)], secret(&users));
     ground
 }
 
 /// The response to a request such as `GET /`, whose further header lines end with `\r\n`.
-async fn send(ground: &Ground, request: &str, headers: &str) -> String {
-    say(
+async fn send(ground: &Harness, request: &str, headers: &str) -> String {
+    send_raw(
         ground.http,
         &format!("{request} HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\n{headers}\r\n"),
     )
@@ -153,7 +153,7 @@ async fn requests_are_redirected() {
         let ground = proxy(path, annotations).await;
         check(&send(&ground, &format!("GET {request}"), "").await, status, &[line]);
     }
-    let (ground, mut with_tls) = (Ground::new(), ingress("app", "/", &[("ssl-redirect", "true")]));
+    let (ground, mut with_tls) = (Harness::new(), ingress("app", "/", &[("ssl-redirect", "true")]));
     with_tls.spec.as_mut().unwrap().tls =
         serde_json::from_value(json!([{"hosts": ["*.example"], "secretName": "t"}])).unwrap();
     serve(&ground, &[with_tls], &[], Certificates::default());
@@ -214,7 +214,7 @@ async fn an_authentication_service_decides() {
         let response = Response::builder().status(header("x-status")).header("x-user", seen);
         response.header("set-cookie", "s=1").body(Full::new(Bytes::new())).unwrap()
     });
-    let (ground, services) = (Ground::new(), [("auth", service.await), ("app", echo().await)]);
+    let (ground, services) = (Harness::new(), [("auth", service.await), ("app", echo().await)]);
     let protect = |url: &str, others: &[Ingress]| {
         let signin = ("auth-signin", "https://$host/start");
         let annotations = [("auth-url", url), signin, ("auth-response-headers", "X-User, X-Group")];
@@ -241,7 +241,7 @@ async fn an_authentication_service_decides() {
         &["location: https://app.example/start?rd=http%3A%2F%2Fapp.example%2Fa%3Fb"],
     );
     check(&request(403).await, 403, &["!> "]);
-    check(&say(ground.http, &get("app.example:1/public?", "/")).await, 400, &[]);
+    check(&send_raw(ground.http, &get("app.example:1/public?", "/")).await, 400, &[]);
     check(&request(302).await, 500, &["!> "]);
 
     protect("https://$host/auth/check", &[ingress("auth", "/auth", &[])]);
@@ -315,7 +315,7 @@ async fn sizes_rates_and_timeouts_are_limited() {
 #[tokio::test]
 async fn a_cookie_keeps_a_client_at_its_endpoint() {
     let (ground, services) =
-        (Ground::new(), [("app", named("one").await), ("app", named("two").await)]);
+        (Harness::new(), [("app", named("one").await), ("app", named("two").await)]);
     let sticky = [ingress("app", "/", &[("affinity", "cookie"), ("session-cookie-max-age", "60")])];
     serve(&ground, &sticky, &services, Certificates::default());
     let first = send(&ground, "GET /", "").await;
@@ -333,7 +333,7 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
 #[tokio::test]
 async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
     let (ground, services) =
-        (Ground::new(), [("app", named("main").await), ("a", named("canary").await)]);
+        (Harness::new(), [("app", named("main").await), ("a", named("canary").await)]);
     let with_canary = |more: &[(&str, &str)]| {
         let canary = ingress("a", "/", &[&[("canary", "true")], more].concat());
         serve(
@@ -371,7 +371,7 @@ async fn a_trusted_proxy_reports_the_client() {
     let (app, services) = ([ingress("app", "/", &annotations)], [("app", echo().await)]);
     let settings =
         Settings { trusted_proxies: vec!["127.0.0.1/32".parse().unwrap()], ..Settings::default() };
-    let ground = Ground::with_settings(settings.clone());
+    let ground = Harness::with_settings(settings.clone());
     serve(&ground, &app, &services, Certificates::default());
     let response =
         send(&ground, "GET /", "x-forwarded-for: 198.51.100.7\r\nx-forwarded-proto: https\r\n")
@@ -383,7 +383,7 @@ async fn a_trusted_proxy_reports_the_client() {
     ];
     check(&response, 200, &lines);
 
-    let ground = Ground::with_settings(Settings { proxy_protocol: true, ..settings });
+    let ground = Harness::with_settings(Settings { proxy_protocol: true, ..settings });
     serve(&ground, &[ingress("app", "/", &annotations[..1])], &services, Certificates::default());
     let claim = "x-forwarded-for: 198.51.100.7\r\n";
     check(
@@ -401,7 +401,7 @@ async fn a_response_may_have_many_headers() {
         "HTTP/1.1 200 OK\r\n{}content-length: 0\r\n\r\n",
         "set-cookie: a=b\r\n".repeat(500)
     );
-    let (ground, (app, _)) = (Ground::new(), raw(vec![response.leak()]).await);
+    let (ground, (app, _)) = (Harness::new(), raw(vec![response.leak()]).await);
     serve(&ground, &[ingress("app", "/", &[])], &[("app", app)], Certificates::default());
     assert_eq!(send(&ground, "GET /", "").await.matches("set-cookie").count(), 500);
 }
@@ -415,7 +415,7 @@ async fn an_upload_survives_an_application_that_pauses() {
         let size = request.into_body().collect().await.unwrap().to_bytes().len();
         Response::new(Full::new(Bytes::from(size.to_string())))
     });
-    let ground = Ground::new();
+    let ground = Harness::new();
     serve(&ground, &[ingress("app", "/", &[])], &[("app", app.await)], Certificates::default());
     let (mut stream, mut response) =
         (TcpStream::connect(ground.http).await.unwrap(), String::new());
@@ -426,6 +426,6 @@ async fn an_upload_survives_an_application_that_pauses() {
         stream.write_all(&[head.as_bytes(), &vec![0; SIZE]].concat()).await.unwrap();
         stream.read_to_string(&mut response).await.unwrap();
     };
-    tokio::time::timeout(2 * PATIENCE, exchange).await.unwrap();
+    tokio::time::timeout(2 * TIMEOUT, exchange).await.unwrap();
     check(&response, 200, &[&SIZE.to_string()]);
 }

@@ -1,8 +1,8 @@
 //! Client certificates.
 
 use super::annotated::{check, echo, ingress, secret, serve};
-use super::ground::{Ground, get, say};
-use super::tls::greet;
+use super::harness::{Harness, get, send_raw};
+use super::tls::connect_tls;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rkube_transport::tls::{self, Insecure};
 use rustls::ClientConfig;
@@ -36,9 +36,9 @@ fn client(name: &str, issuer: &CertifiedIssuer<'_, KeyPair>) -> Arc<ClientConfig
 }
 
 /// The response to a request for `app.example`, on a connection with this server name.
-async fn request(ground: &Ground, server: &str, client: &Arc<ClientConfig>) -> String {
+async fn request(ground: &Harness, server: &str, client: &Arc<ClientConfig>) -> String {
     let (mut stream, mut response) =
-        (greet(ground.https, server, client).await.unwrap(), String::new());
+        (connect_tls(ground.https, server, client).await.unwrap(), String::new());
     let request =
         get("app.example", "/").replace("\r\n\r\n", "\r\nssl-client-subject-dn: CN=root\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -48,7 +48,7 @@ async fn request(ground: &Ground, server: &str, client: &Arc<ClientConfig>) -> S
 
 #[tokio::test]
 async fn a_certificate_of_the_authority_is_required_for_the_whole_host() {
-    let (ground, ca, services) = (Ground::new(), authority(), [("app", echo().await)]);
+    let (ground, ca, services) = (Harness::new(), authority(), [("app", echo().await)]);
     let (ann, bob, forged) =
         (client("ann", &ca), client("bob,CN=ann", &ca), client("ann", &authority()));
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
@@ -86,7 +86,7 @@ async fn a_certificate_of_the_authority_is_required_for_the_whole_host() {
         check(&request(&ground, "app.example", client).await, status, &[line, "!CN=root"]);
     }
     check(&request(&ground, "other.example", &ann).await, 421, &[]);
-    check(&say(ground.http, &get("app.example", "/")).await, 308, &[]);
+    check(&send_raw(ground.http, &get("app.example", "/")).await, 308, &[]);
     for unusable in [&[][..], &[("ca.crt", "x")], &[("ca.crt", &bundle), ("ca.crl", "x")]] {
         protect(&[], unusable);
         check(&request(&ground, "app.example", &ann).await, 503, &[]);

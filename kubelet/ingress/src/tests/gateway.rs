@@ -1,7 +1,7 @@
 //! Gateways and their routes, beside an Ingress.
 
-use super::ground::{Ground, PATIENCE, application, get, ingress, named, raw, say};
-use super::tls::{certificate, greet};
+use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
+use super::tls::{certificate, connect_tls};
 use super::{http1, http2};
 use crate::table::Backend;
 use crate::{Certificates, Table, Upstream};
@@ -11,7 +11,7 @@ use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use rkube_api::yaml::parse_value;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use rustls::ClientConfig;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -40,12 +40,14 @@ fn table(listeners: &str, routes: &str) -> Table {
 
 /// Services that are not in `given` respond with their names, except that `none` does not exist and `idle` has no
 /// endpoint.
-async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certificates) -> Ground {
+async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certificates) -> Harness {
     let mut upstreams = Vec::new();
     for backend in &table.backends {
-        let (name, speech) = match backend {
-            Backend::Service((_, name), _) if name != "h2c" => (name, Speech::Plain),
-            Backend::Service((_, name), _) | Backend::Grpc((_, name), _) => (name, Speech::Http2),
+        let (name, app_protocol) = match backend {
+            Backend::Service((_, name), _) if name != "h2c" => (name, AppProtocol::Plain),
+            Backend::Service((_, name), _) | Backend::Grpc((_, name), _) => {
+                (name, AppProtocol::Http2)
+            }
             _ => unreachable!("all are Services"),
         };
         let endpoints = match given.iter().find(|(service, _)| service == name) {
@@ -55,37 +57,37 @@ async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certifi
         };
         upstreams.push(Upstream {
             endpoints,
-            speech,
+            app_protocol: app_protocol,
             exists: name != "none",
             ..Upstream::default()
         });
     }
-    let ground = Ground::new();
-    ground.proxy.show(Arc::new(table), upstreams, certificates);
+    let ground = Harness::new();
+    ground.proxy.update(Arc::new(table), upstreams, certificates);
     ground
 }
 
-async fn plain(routes: &str, given: &[(&str, SocketAddr)]) -> Ground {
+async fn plain(routes: &str, given: &[(&str, SocketAddr)]) -> Harness {
     serve(table(PLAIN, routes), given, Certificates::default()).await
 }
 
 /// The body of a 200 response, or the status of any other.
-fn gist(answer: &str) -> &str {
-    match &answer[9..12] {
-        "200" => answer.split_once("\r\n\r\n").unwrap().1,
+fn gist(response: &str) -> &str {
+    match &response[9..12] {
+        "200" => response.split_once("\r\n\r\n").unwrap().1,
         status => status,
     }
 }
 
-async fn assert_answers(ground: &Ground, table: &[(&str, &str)]) {
+async fn assert_responses(ground: &Harness, table: &[(&str, &str)]) {
     for (url, wanted) in table {
         let (host, path) = url.split_at(url.find('/').unwrap());
-        assert_eq!(gist(&say(ground.http, &get(host, path)).await), *wanted, "{url}");
+        assert_eq!(gist(&send_raw(ground.http, &get(host, path)).await), *wanted, "{url}");
     }
 }
 
-async fn by_tls(ground: &Ground, server: &str, host: &str, trust: &Arc<ClientConfig>) -> String {
-    let mut stream = greet(ground.https, server, trust).await.unwrap();
+async fn by_tls(ground: &Harness, server: &str, host: &str, trust: &Arc<ClientConfig>) -> String {
+    let mut stream = connect_tls(ground.https, server, trust).await.unwrap();
     stream.write_all(get(host, "/").as_bytes()).await.unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.unwrap();
@@ -116,7 +118,7 @@ async fn the_closest_listener_counts_then_hostname_then_match_then_age() {
         ("app.example/", "app"),
         ("app.example/x", "named"),
     ];
-    assert_answers(&ground, &wanted).await;
+    assert_responses(&ground, &wanted).await;
     let line = r#"{namespace="shop",ingress="httproute/r2",code="2xx"} 3"#;
     assert!(ground.counted().contains(line), "{}", ground.counted());
 }
@@ -134,11 +136,11 @@ async fn requests_of_a_broken_rule_fail_and_go_to_no_other() {
             backendRefs: [{name: web, port: 80}]";
     let wanted =
         [("a/", "web"), ("a/none", "500"), ("a/idle", "503"), ("a/far", "500"), ("a/admin", "500")];
-    assert_answers(&plain(routes, &[]).await, &wanted).await;
+    assert_responses(&plain(routes, &[]).await, &wanted).await;
 }
 
 #[tokio::test]
-async fn filters_change_requests_and_answers() {
+async fn filters_change_requests_and_responses() {
     let routes = "
         - rules:
           - matches: [{path: {value: /api}}]
@@ -155,26 +157,26 @@ async fn filters_change_requests_and_answers() {
               filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: d, value: own}]}}]
           - filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]";
     let ground = plain(routes, &[("echo", application(http1::echo).await)]).await;
-    let asked =
+    let request =
         "GET /api/x?y HTTP/1.1\r\nhost: h\r\nconnection: close, d\r\na: 1\r\nb: 2\r\nc: 3\r\n\r\n";
-    let answer = say(ground.http, asked).await;
+    let answer = send_raw(ground.http, request).await;
     assert!(answer.contains("GET /v1/x?y [a=set|b=2|b=more|d=own|host=inner|"), "{answer}");
     assert!(answer.contains("\r\nvia: us\r\n"), "{answer}");
-    let answer = say(ground.http, &get("h:80", "/x?y")).await;
+    let answer = send_raw(ground.http, &get("h:80", "/x?y")).await;
     assert!(gist(&answer) == "302" && answer.contains("location: https://h/x?y\r"), "{answer}");
     let preflight = "OPTIONS /api HTTP/1.1\r\nhost: h\r\nconnection: close\r\norigin: http://o\r\n\
         access-control-request-method: PUT\r\n\r\n";
-    let answer = say(ground.http, preflight).await;
+    let answer = send_raw(ground.http, preflight).await;
     assert!(gist(&answer) == "204" && answer.contains("allow-origin: http://o\r"), "{answer}");
 }
 
 #[tokio::test]
-async fn mirrors_get_copies_and_nobody_waits_for_their_answers() {
-    let (tell, mut copies) = tokio::sync::mpsc::channel(2);
+async fn mirrors_get_copies_and_do_not_delay_the_client() {
+    let (copy_tx, mut copies) = tokio::sync::mpsc::channel(2);
     let mute = application(move |request| {
-        let tell = tell.clone();
+        let sender = copy_tx.clone();
         async move {
-            tell.send(http1::echo(request).await).await.unwrap();
+            sender.send(http1::echo(request).await).await.unwrap();
             std::future::pending::<Response<Full<Bytes>>>().await
         }
     });
@@ -191,17 +193,17 @@ async fn mirrors_get_copies_and_nobody_waits_for_their_answers() {
     for rest in
         ["content-length: 2\r\n\r\nhi", "transfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n"]
     {
-        let answer = say(ground.http, &format!("{head}{rest}")).await;
+        let answer = send_raw(ground.http, &format!("{head}{rest}")).await;
         assert!(answer.ends_with("] hi"), "{answer}");
         for _ in 0..2 {
-            let copy = tokio::time::timeout(PATIENCE, copies.recv()).await.unwrap().unwrap();
+            let copy = tokio::time::timeout(TIMEOUT, copies.recv()).await.unwrap().unwrap();
             assert_eq!(copy.into_body().collect().await.unwrap().to_bytes(), gist(&answer));
         }
     }
 }
 
 #[tokio::test]
-async fn an_answer_has_to_begin_and_to_end_in_time() {
+async fn response_must_begin_and_end_within_the_timeout() {
     let mute = application(|_| std::future::pending::<Response<Full<Bytes>>>()).await;
     let endless = application(|_| async {
         let first = stream::iter([Ok(Frame::data(Bytes::from("first")))]);
@@ -211,7 +213,7 @@ async fn an_answer_has_to_begin_and_to_end_in_time() {
         - {hostnames: [a], rules: [{timeouts: {request: 10ms}, backendRefs: [{name: mute, port: 80}]}]}
         - {hostnames: [b], rules: [{timeouts: {backendRequest: 2s}, backendRefs: [{name: endless, port: 80}]}]}";
     let ground = plain(routes, &[("mute", mute), ("endless", endless.await)]).await;
-    assert_answers(&ground, &[("a/", "504"), ("b/", "5\r\nfirst\r\n")]).await;
+    assert_responses(&ground, &[("a/", "504"), ("b/", "5\r\nfirst\r\n")]).await;
 }
 
 #[tokio::test]
@@ -227,23 +229,28 @@ async fn grpc_http2_and_websockets_share_a_host() {
           - {backendRefs: [{name: h2c, port: 80}]}
           - {matches: [{path: {value: /ws}}], backendRefs: [{name: chat, port: 80}]}";
     let changed = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nframe";
-    let given = [("calls", application(http2::answer).await), ("chat", raw(vec![changed]).await.0)];
+    let given =
+        [("calls", application(http2::grpc_echo).await), ("chat", raw(vec![changed]).await.0)];
     let ground = plain(routes, &given).await;
     let mut client = http2::client(ground.http).await;
     let answer = client.send_request(http2::call("/p.S/M")).await.unwrap().into_body();
     assert_eq!(answer.collect().await.unwrap().trailers().unwrap()["grpc-status"], "0");
     assert_eq!(client.send_request(http2::call("/p.T/M")).await.unwrap().status(), 503);
-    assert_answers(&ground, &[("app.example/p.S/M", "h2c")]).await;
-    let asked = get("app.example", "/ws").replace("close", "upgrade\r\nupgrade: websocket");
-    let answer = say(ground.http, &asked).await;
+    assert_responses(&ground, &[("app.example/p.S/M", "h2c")]).await;
+    let request = get("app.example", "/ws").replace("close", "upgrade\r\nupgrade: websocket");
+    let answer = send_raw(ground.http, &request).await;
     assert!(gist(&answer) == "101" && answer.ends_with("frame"), "{answer}");
 }
 
 #[tokio::test]
-async fn one_port_ends_tls_for_listeners_and_ingresses_and_passes_it_on_for_others() {
+async fn one_port_serves_tls_termination_and_passthrough() {
     let [a, b, inner, app] = ["a.web", "b.web", "db.web", "app.example"].map(certificate);
-    let behind = Ground::new();
-    behind.show(&[named("behind").await], Speech::Plain, [(String::new(), inner.0)].into());
+    let behind = Harness::new();
+    behind.configure(
+        &[named("behind").await],
+        AppProtocol::Plain,
+        [(String::new(), inner.0)].into(),
+    );
     let listeners = "
         - {name: web, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: a}, {name: b}]}}
         - {name: own, port: 443, protocol: HTTPS, hostname: c.web, tls: {certificateRefs: [{name: a}]}}
@@ -268,5 +275,5 @@ async fn one_port_ends_tls_for_listeners_and_ingresses_and_passes_it_on_for_othe
     ] {
         assert_eq!(by_tls(&ground, server, host, trust).await, wanted, "{server} {host}");
     }
-    assert_eq!(say(ground.https, &get("db.web", "/")).await, "", "no TLS at all");
+    assert_eq!(send_raw(ground.https, &get("db.web", "/")).await, "", "no TLS at all");
 }

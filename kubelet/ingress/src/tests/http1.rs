@@ -1,11 +1,11 @@
 //! HTTP/1.1.
 
-use super::ground::{Ground, PATIENCE, application, get, named, raw, say};
+use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,11 +24,11 @@ pub async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a_request_reaches_its_application_and_is_told_whose_it_is() {
-    let ground = Ground::with(&[application(echo).await], Speech::Plain);
-    let asked = "POST /a?b=c HTTP/1.1\r\nHost: App.example:80\r\nX-Forwarded-For: 1.2.3.4\r\n\
+async fn request_reaches_the_application_with_forwarding_headers() {
+    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
+    let request = "POST /a?b=c HTTP/1.1\r\nHost: App.example:80\r\nX-Forwarded-For: 1.2.3.4\r\n\
         Connection: close\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\nhello";
-    let answer = say(ground.http, asked).await;
+    let answer = send_raw(ground.http, request).await;
     assert!(answer.contains("HTTP/1.1 200 OK"), "{answer}");
     let wanted = "POST /a?b=c [content-length=5|host=App.example:80|x-forwarded-for=127.0.0.1|\
         x-forwarded-host=App.example:80|x-forwarded-port=80|x-forwarded-proto=http|\
@@ -41,20 +41,20 @@ async fn a_request_reaches_its_application_and_is_told_whose_it_is() {
 
 #[tokio::test]
 async fn the_application_gets_the_path_that_was_matched() {
-    let ground = Ground::with(&[application(echo).await], Speech::Plain);
+    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
     for (requested, forwarded) in [
         ("/admin/..%2fpublic?next=/a/../b", "/public?next=/a/../b"),
         ("http://app.example/admin/%2e%2e/public", "/public"),
         ("/queues/%2f/a//b", "/queues/%2f/a//b"),
     ] {
-        let response = say(ground.http, &get("app.example", requested)).await;
+        let response = send_raw(ground.http, &get("app.example", requested)).await;
         assert!(response.contains(&format!("GET {forwarded} [")), "{requested}: {response}");
     }
 }
 
 #[tokio::test]
-async fn who_asks_for_nothing_that_is_there_is_told_so() {
-    let ground = Ground::with(&[], Speech::Plain);
+async fn unroutable_requests_get_an_error_status() {
+    let ground = Harness::with(&[], AppProtocol::Plain);
     for (request, status) in [
         (get("other.example", "/"), "404"),
         (get("app.example", "/"), "503"),
@@ -69,15 +69,15 @@ async fn who_asks_for_nothing_that_is_there_is_told_so() {
             "405",
         ),
     ] {
-        let answer = say(ground.http, &request).await;
+        let answer = send_raw(ground.http, &request).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{request}{answer}");
     }
 }
 
 /// Request smuggling: what one side treats as a body, the other must not treat as a request.
 #[tokio::test]
-async fn no_request_hides_in_another() {
-    let ground = Ground::with(&[application(echo).await], Speech::Plain);
+async fn requests_cannot_be_smuggled() {
+    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
     let hidden = "GET /hidden HTTP/1.1\r\nhost: app.example\r\n\r\n";
     let chunked = format!("{:x}\r\n{hidden}\r\n0\r\n\r\n", hidden.len());
     let head = "POST / HTTP/1.1\r\nhost: app.example\r\n";
@@ -85,7 +85,7 @@ async fn no_request_hides_in_another() {
         "content-length: 4\r\ntransfer-encoding: chunked",
         "transfer-encoding: chunked\r\ncontent-length: 4",
     ] {
-        let answer = say(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
+        let answer = send_raw(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
         assert_eq!(answer.matches("HTTP/1.1 200").count(), 1, "{answer}");
         assert!(
             answer.contains("transfer-encoding=chunked") && answer.ends_with(hidden),
@@ -99,7 +99,7 @@ async fn no_request_hides_in_another() {
         "transfer-encoding : chunked",
         "transfer-encoding: xchunked",
     ] {
-        let answer = say(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
+        let answer = send_raw(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
         assert!(
             answer.starts_with("HTTP/1.1 400 ") && !answer.contains("POST"),
             "{lines}: {answer}"
@@ -107,45 +107,45 @@ async fn no_request_hides_in_another() {
     }
     // A GET with a body of unknown length keeps it.
     let get = "GET / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
-    assert!(say(ground.http, &format!("{get}{chunked}")).await.ends_with(hidden));
+    assert!(send_raw(ground.http, &format!("{get}{chunked}")).await.ends_with(hidden));
 }
 
 #[tokio::test]
-async fn a_request_that_nobody_can_have_heard_of_goes_to_another_endpoint() {
+async fn unsent_request_is_retried_on_another_endpoint() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let ground = Ground::with(&[closed, named("alive").await], Speech::Plain);
+    let ground = Harness::with(&[closed, named("alive").await], AppProtocol::Plain);
     for _ in 0..6 {
         let post = "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: 2\r\n\r\nhi";
-        assert!(say(ground.http, post).await.ends_with("alive"));
+        assert!(send_raw(ground.http, post).await.ends_with("alive"));
     }
 }
 
 #[tokio::test]
-async fn only_what_does_no_harm_twice_is_sent_twice() {
-    let (silent, heard) = raw(vec![""; 1]).await;
-    let ground = Ground::with(&[silent], Speech::Plain);
+async fn only_idempotent_requests_are_retried() {
+    let (silent, first_requests) = raw(vec![""; 1]).await;
+    let ground = Harness::with(&[silent], AppProtocol::Plain);
     let post =
         "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    assert!(say(ground.http, post).await.starts_with("HTTP/1.1 502 "));
-    assert_eq!(heard.await.unwrap().len(), 1);
+    assert!(send_raw(ground.http, post).await.starts_with("HTTP/1.1 502 "));
+    assert_eq!(first_requests.await.unwrap().len(), 1);
 
-    let (silent, heard) = raw(vec![""; 1]).await;
-    let ground = Ground::with(&[silent, named("alive").await], Speech::Plain);
+    let (silent, second_requests) = raw(vec![""; 1]).await;
+    let ground = Harness::with(&[silent, named("alive").await], AppProtocol::Plain);
     for _ in 0..2 {
-        assert!(say(ground.http, &get("app.example", "/")).await.ends_with("alive"));
+        assert!(send_raw(ground.http, &get("app.example", "/")).await.ends_with("alive"));
     }
-    assert!(heard.await.unwrap()[0].starts_with("GET / "));
+    assert!(second_requests.await.unwrap()[0].starts_with("GET / "));
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_asked_for_again() {
+async fn truncated_short_response_is_retried() {
     let half = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nal";
-    let (dying, heard) = raw(vec![half]).await;
-    let ground = Ground::with(&[dying, named("alive").await], Speech::Plain);
+    let (dying, requests) = raw(vec![half]).await;
+    let ground = Harness::with(&[dying, named("alive").await], AppProtocol::Plain);
     for _ in 0..2 {
-        assert!(say(ground.http, &get("app.example", "/")).await.ends_with("\r\n\r\nalive"));
+        assert!(send_raw(ground.http, &get("app.example", "/")).await.ends_with("\r\n\r\nalive"));
     }
-    assert_eq!(heard.await.unwrap().len(), 1);
+    assert_eq!(requests.await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn connections_to_endpoints_are_used_again() {
             });
         }
     });
-    let ground = Ground::with(&[address], Speech::Plain);
+    let ground = Harness::with(&[address], AppProtocol::Plain);
     let mut client = TcpStream::connect(ground.http).await.unwrap();
     let mut bytes = [0; 4096];
     for _ in 0..50 {
@@ -186,10 +186,10 @@ async fn a_websocket_is_passed_on_both_ways() {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut bytes = [0; 4096];
         let count = stream.read(&mut bytes).await.unwrap();
-        let asked = String::from_utf8_lossy(&bytes[..count]).to_lowercase();
+        let received = String::from_utf8_lossy(&bytes[..count]).to_lowercase();
         assert!(
-            asked.contains("upgrade: websocket") && asked.contains("connection: upgrade"),
-            "{asked}"
+            received.contains("upgrade: websocket") && received.contains("connection: upgrade"),
+            "{received}"
         );
         let answer = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\
             sec-websocket-accept: x\r\n\r\nfirst";
@@ -198,22 +198,25 @@ async fn a_websocket_is_passed_on_both_ways() {
             stream.write_all(&bytes[..count]).await.unwrap();
         }
     });
-    let mut ground = Ground::with(&[address], Speech::Plain);
+    let mut ground = Harness::with(&[address], AppProtocol::Plain);
     let mut client = TcpStream::connect(ground.http).await.unwrap();
-    let asked = "GET /ws HTTP/1.1\r\nhost: app.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
-    client.write_all(asked.as_bytes()).await.unwrap();
-    let mut said = String::new();
+    let request = "GET /ws HTTP/1.1\r\nhost: app.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
     let mut bytes = [0; 4096];
-    while !said.ends_with("first") {
+    while !response.ends_with("first") {
         let count = client.read(&mut bytes).await.unwrap();
-        assert_ne!(count, 0, "{said}");
-        said.push_str(&String::from_utf8_lossy(&bytes[..count]));
+        assert_ne!(count, 0, "{response}");
+        response.push_str(&String::from_utf8_lossy(&bytes[..count]));
     }
     assert!(
-        said.starts_with("HTTP/1.1 101 ") && said.contains("sec-websocket-accept: x"),
-        "{said}"
+        response.starts_with("HTTP/1.1 101 ") && response.contains("sec-websocket-accept: x"),
+        "{response}"
     );
-    assert!(said.contains("connection: upgrade") && said.contains("upgrade: websocket"), "{said}");
+    assert!(
+        response.contains("connection: upgrade") && response.contains("upgrade: websocket"),
+        "{response}"
+    );
     // Closing the port does not end an upgraded connection.
     ground.ports.clear();
     client.write_all(b"hello").await.unwrap();
@@ -223,7 +226,7 @@ async fn a_websocket_is_passed_on_both_ways() {
 }
 
 #[tokio::test]
-async fn answers_come_as_they_are_made_and_end_though_the_port_closes() {
+async fn responses_are_streamed_and_finish_after_the_port_closes() {
     let (step, steps) = tokio::sync::mpsc::unbounded_channel::<&'static str>();
     let steps = Arc::new(tokio::sync::Mutex::new(steps));
     let slow = application(move |_| {
@@ -234,18 +237,18 @@ async fn answers_come_as_they_are_made_and_end_though_the_port_closes() {
         });
         async { Response::new(http_body_util::StreamBody::new(Box::pin(parts))) }
     });
-    let mut ground = Ground::with(&[slow.await], Speech::Plain);
+    let mut ground = Harness::with(&[slow.await], AppProtocol::Plain);
     let mut client = TcpStream::connect(ground.http).await.unwrap();
     client.write_all(get("app.example", "/").as_bytes()).await.unwrap();
-    let mut said = String::new();
+    let mut response = String::new();
     for part in ["one", "two"] {
         step.send(part).unwrap();
-        while !said.contains(part) {
+        while !response.contains(part) {
             let mut bytes = [0; 4096];
-            let read = tokio::time::timeout(PATIENCE, client.read(&mut bytes));
+            let read = tokio::time::timeout(TIMEOUT, client.read(&mut bytes));
             let count = read.await.expect("a part").unwrap();
-            assert_ne!(count, 0, "{said}");
-            said.push_str(&String::from_utf8_lossy(&bytes[..count]));
+            assert_ne!(count, 0, "{response}");
+            response.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
         ground.ports.clear();
     }

@@ -1,6 +1,6 @@
 //! HTTP/2 and gRPC.
 
-use super::ground::{Ground, application, named};
+use super::harness::{Harness, application, named};
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::Frame;
@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
@@ -28,7 +28,7 @@ pub fn call(path: &str) -> Request<Full<Bytes>> {
 }
 
 /// Responds like a gRPC server: the status comes after the body.
-pub async fn answer(
+pub async fn grpc_echo(
     request: Request<Incoming>,
 ) -> Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>> {
     assert_eq!(
@@ -36,15 +36,15 @@ pub async fn answer(
         (http::Version::HTTP_2, &"trailers".parse().unwrap())
     );
     assert_eq!(request.uri().authority().unwrap(), "app.example");
-    let asked = request.into_body().collect().await.unwrap().to_bytes();
+    let payload = request.into_body().collect().await.unwrap().to_bytes();
     let status = HeaderMap::from_iter([("grpc-status".parse().unwrap(), "0".parse().unwrap())]);
-    let frames = [Ok(Frame::data(asked)), Ok(Frame::trailers(status))];
+    let frames = [Ok(Frame::data(payload)), Ok(Frame::trailers(status))];
     Response::new(StreamBody::new(futures::stream::iter(frames)))
 }
 
 #[tokio::test]
 async fn a_call_of_grpc_goes_through_with_its_trailers() {
-    let ground = Ground::with(&[application(answer).await], Speech::Http2);
+    let ground = Harness::with(&[application(grpc_echo).await], AppProtocol::Http2);
     let client = client(ground.http).await;
     let calls = (0..100).map(|n| {
         let mut client = client.clone();
@@ -60,7 +60,7 @@ async fn a_call_of_grpc_goes_through_with_its_trailers() {
 
 #[tokio::test]
 async fn clients_speak_http2_to_applications_that_do_not() {
-    let ground = Ground::with(&[named("old").await], Speech::Plain);
+    let ground = Harness::with(&[named("old").await], AppProtocol::Plain);
     let answer = client(ground.http).await.send_request(call("/")).await.unwrap();
     assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), "old");
 }

@@ -3,7 +3,7 @@
 mod annotated;
 mod client_auth;
 mod gateway;
-mod ground;
+mod harness;
 mod http1;
 mod http2;
 mod tls;

@@ -1,9 +1,9 @@
 //! Certificates.
 
-use super::ground::{Ground, get, named};
+use super::harness::{Harness, get, named};
 use crate::Certificate;
 use k8s_openapi::api::core::v1::Secret;
-use rkube_net::services::Speech;
+use rkube_net::services::AppProtocol;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
@@ -37,7 +37,7 @@ fn secret(certificate: &str, key: &str) -> Secret {
     Secret { data: Some(encoded.collect()), ..Secret::default() }
 }
 
-pub async fn greet(
+pub async fn connect_tls(
     to: SocketAddr,
     host: &str,
     config: &Arc<ClientConfig>,
@@ -50,23 +50,23 @@ pub async fn greet(
 #[tokio::test]
 async fn each_host_has_its_certificate_and_a_new_one_ends_no_connection() {
     let app = named("app").await;
-    let ground = Ground::new();
-    let (old, believes_old) = certificate("app.example");
-    let (new, believes_new) = certificate("app.example");
-    let (wild, believes_wild) = certificate("*.b.example");
+    let ground = Harness::new();
+    let (old, trusts_old) = certificate("app.example");
+    let (new, trusts_new) = certificate("app.example");
+    let (wild, trusts_wild) = certificate("*.b.example");
     let show = |one: Certificate| {
         let all = [("app.example", one), ("*.b.example", wild.clone())];
         let all = all.map(|(host, certificate)| (host.to_owned(), certificate));
-        ground.show(&[app], Speech::Plain, HashMap::from(all));
+        ground.configure(&[app], AppProtocol::Plain, HashMap::from(all));
     };
     show(old);
-    let mut open = greet(ground.https, "app.example", &believes_old).await.unwrap();
-    greet(ground.https, "a.b.example", &believes_wild).await.unwrap();
-    assert!(greet(ground.https, "app.example", &believes_wild).await.is_err());
+    let mut open = connect_tls(ground.https, "app.example", &trusts_old).await.unwrap();
+    connect_tls(ground.https, "a.b.example", &trusts_wild).await.unwrap();
+    assert!(connect_tls(ground.https, "app.example", &trusts_wild).await.is_err());
     // A host without a certificate gets the untrusted fallback.
-    assert!(greet(ground.https, "c.example", &believes_old).await.is_err());
+    assert!(connect_tls(ground.https, "c.example", &trusts_old).await.is_err());
     show(new);
-    greet(ground.https, "app.example", &believes_new).await.unwrap();
+    connect_tls(ground.https, "app.example", &trusts_new).await.unwrap();
     open.write_all(get("app.example", "/").as_bytes()).await.unwrap();
     let mut answer = String::new();
     let _ = open.read_to_string(&mut answer).await;
@@ -74,7 +74,7 @@ async fn each_host_has_its_certificate_and_a_new_one_ends_no_connection() {
 }
 
 #[test]
-fn a_secret_that_is_no_certificate_says_why() {
+fn invalid_tls_secret_reports_the_cause() {
     let made = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap());
     let (certificate, key) = (made[0].cert.pem(), made[1].signing_key.serialize_pem());
     for (secret, why) in [

@@ -1,11 +1,11 @@
 //! Builds and parses ARP frames (RFC 826, RFC 5227).
 
-use super::message::{Heard, Mac, Message, Word};
+use super::message::{Mac, Message, MessageKind, Received};
 use std::net::Ipv4Addr;
 
 pub const ETHERTYPE: u16 = 0x0806;
-const EVERYBODY: Mac = [0xff; 6];
-const NOBODY: Mac = [0; 6];
+const BROADCAST: Mac = [0xff; 6];
+const ZERO_MAC: Mac = [0; 6];
 /// The hardware and protocol types (Ethernet, IPv4) and their address lengths.
 const KIND: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
@@ -14,16 +14,16 @@ const REPLY: [u8; 2] = [0, 2];
 const LENGTH: usize = 14 + 28;
 
 /// Builds a broadcast probe or announcement.
-pub fn say(from: Mac, word: Word, ip: Ipv4Addr) -> Vec<u8> {
-    let own = if word == Word::Asks { Ipv4Addr::UNSPECIFIED } else { ip };
-    frame(EVERYBODY, REQUEST, (from, own), (NOBODY, ip))
+pub fn build(from: Mac, kind: MessageKind, ip: Ipv4Addr) -> Vec<u8> {
+    let own = if kind == MessageKind::Probe { Ipv4Addr::UNSPECIFIED } else { ip };
+    frame(BROADCAST, REQUEST, (from, own), (ZERO_MAC, ip))
 }
 
 /// Parses a frame received on the interface `own`; `None` if it is not ARP for IPv4.
-pub fn hear(frame: &[u8], own: Mac) -> Option<Heard> {
+pub fn parse(frame: &[u8], own: Mac) -> Option<Received> {
     let packet = Packet::read(frame)?;
-    let question = packet.wanted().map(|ip| (ip.into(), packet.answer(own)));
-    Some(Heard { message: packet.message(), question })
+    let question = packet.wanted().map(|ip| (ip.into(), packet.reply(own)));
+    Some(Received { message: packet.message(), request: question })
 }
 
 /// An ARP packet.
@@ -48,13 +48,13 @@ impl Packet {
     /// What the sender claims or probes about an address.
     fn message(&self) -> Option<Message> {
         let (from, own) = self.from;
-        let (word, ip) = match (own.is_unspecified(), self.is_request) {
-            (true, true) => (Word::Asks, self.about),
+        let (kind, ip) = match (own.is_unspecified(), self.is_request) {
+            (true, true) => (MessageKind::Probe, self.about),
             (true, false) => return None,
-            (false, _) if own == self.about => (Word::Tells, own),
-            (false, _) => (Word::Has, own),
+            (false, _) if own == self.about => (MessageKind::Announce, own),
+            (false, _) => (MessageKind::Reply, own),
         };
-        Some(Message { from, word, ip: ip.into() })
+        Some(Message { from, kind: kind, ip: ip.into() })
     }
 
     /// The address that the sender wants to resolve.
@@ -63,7 +63,7 @@ impl Packet {
     }
 
     /// The reply that this interface has the requested address.
-    fn answer(&self, own: Mac) -> Vec<u8> {
+    fn reply(&self, own: Mac) -> Vec<u8> {
         frame(self.from.0, REPLY, (own, self.about), self.from)
     }
 }
@@ -84,40 +84,43 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_read_as_it_was_written() {
+    fn messages_round_trip() {
         let (from, ip) = ([2, 0, 0, 0, 0, 1], Ipv4Addr::new(192, 0, 2, 7));
-        for word in [Word::Asks, Word::Tells] {
-            let message = Message { from, word, ip: ip.into() };
-            let frame = say(from, word, ip);
+        for kind in [MessageKind::Probe, MessageKind::Announce] {
+            let message = Message { from, kind: kind, ip: ip.into() };
+            let frame = build(from, kind, ip);
             assert_eq!(self::message(&frame), Some(message));
             assert!((0..LENGTH).all(|end| self::message(&frame[..end]).is_none()));
         }
     }
 
     #[test]
-    fn who_asks_is_answered() {
+    fn request_gets_a_reply() {
         let (client, own) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
         let [from, ip] = [1, 7].map(|last| Ipv4Addr::new(192, 0, 2, last));
-        let question = frame(EVERYBODY, REQUEST, (client, from), (NOBODY, ip));
-        let asked = Packet::read(&question).unwrap();
-        assert_eq!(asked.wanted(), Some(ip));
-        let answer = asked.answer(own);
-        assert_eq!(answer[..6], client);
-        assert_eq!(message(&answer), Some(Message { from: own, word: Word::Has, ip: ip.into() }));
+        let question = frame(BROADCAST, REQUEST, (client, from), (ZERO_MAC, ip));
+        let request = Packet::read(&question).unwrap();
+        assert_eq!(request.wanted(), Some(ip));
+        let reply = request.reply(own);
+        assert_eq!(reply[..6], client);
+        assert_eq!(
+            message(&reply),
+            Some(Message { from: own, kind: MessageKind::Reply, ip: ip.into() })
+        );
         let wanted = |frame: &[u8]| Packet::read(frame).unwrap().wanted();
-        assert_eq!(wanted(&answer), None);
-        assert_eq!(wanted(&say(own, Word::Tells, ip)), None);
+        assert_eq!(wanted(&reply), None);
+        assert_eq!(wanted(&build(own, MessageKind::Announce, ip)), None);
     }
 
     #[test]
-    fn an_answer_tells_who_has_the_address() {
+    fn reply_identifies_the_address_owner() {
         // A kernel's reply to a probe.
         let text =
             "ee0675899c05fe0f28534d8308060001080006040002fe0f28534d830a0900c8ee0675899c0500000000";
         let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
         let frame: Vec<u8> = (0..text.len()).step_by(2).map(byte).collect();
         let from = [0xfe, 0x0f, 0x28, 0x53, 0x4d, 0x83];
-        let wanted = Message { from, word: Word::Has, ip: [10, 9, 0, 200].into() };
+        let wanted = Message { from, kind: MessageKind::Reply, ip: [10, 9, 0, 200].into() };
         assert_eq!(self::message(&frame), Some(wanted));
     }
 }

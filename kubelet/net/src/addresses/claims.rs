@@ -4,7 +4,7 @@
 //! address and announces it; a node that sees another node's probe skips its own. An address therefore fails over
 //! within 1.5 seconds, even while no API server is reachable.
 
-use super::message::{Mac, Message, Word};
+use super::message::{Mac, Message, MessageKind};
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -12,41 +12,41 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// How long a reply stays valid before the next probe.
-const REST: Duration = Duration::from_millis(400);
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// The maximum per-node jitter, so that one node probes and the others observe the probe.
-const SPREAD: Duration = Duration::from_millis(200);
+const MAX_JITTER: Duration = Duration::from_millis(200);
 /// How long to wait for a reply.
-const STEP: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// After this many unanswered probes the address is considered free.
-const TRIES: u32 = 3;
+const MAX_PROBES: u32 = 3;
 /// How often the holder announces an address: neighbor caches expire, and frames get lost.
-const REPEAT: Duration = Duration::from_secs(5);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// A holder that has not announced its address for this long is not a running node.
-const SILENCE: Duration = Duration::from_secs(16);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// An action for the caller to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Action {
     /// Broadcast this message on the link.
-    Say(Word, IpAddr),
+    Send(MessageKind, IpAddr),
     /// Report this to the user.
-    Tell(News),
+    Report(ClaimEvent),
 }
 
 /// A change that is reported to the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum ClaimEvent {
     /// This node has claimed the address, and no other node has contested it. Two may claim it at the same moment.
-    Took(IpAddr),
+    Claimed(IpAddr),
     /// The address is in use by a machine that is not a node, or whose agent is not running.
-    Strange(IpAddr, Mac),
+    Conflict(IpAddr, Mac),
 }
 
-impl std::fmt::Display for News {
+impl std::fmt::Display for ClaimEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            News::Took(ip) => write!(f, "this machine now announces {ip}"),
-            News::Strange(ip, mac) => {
+            ClaimEvent::Claimed(ip) => write!(f, "this machine now announces {ip}"),
+            ClaimEvent::Conflict(ip, mac) => {
                 let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
                 write!(
                     f,
@@ -63,16 +63,16 @@ struct Claim {
     /// When the next action is due.
     at: Instant,
     /// The number of consecutive unanswered probes, or of announcements.
-    said: u32,
+    sent: u32,
     is_held: bool,
     /// Whether the claim has been reported.
-    is_known: bool,
+    is_reported: bool,
     /// The current holder, and when it was last seen.
     holder: Option<Mac>,
-    heard: Instant,
+    last_seen: Instant,
     /// When the holder last announced the address, or when this node began to listen. `None` once a conflict has been
     /// reported.
-    told: Option<Instant>,
+    last_announced: Option<Instant>,
 }
 
 /// The addresses that this node may claim on one link.
@@ -83,10 +83,10 @@ pub struct Claims {
 }
 
 /// This node's jitter for an address.
-fn wait(own: Mac, ip: IpAddr) -> Duration {
+fn jitter(own: Mac, ip: IpAddr) -> Duration {
     let mut hasher = DefaultHasher::new();
     (own, ip).hash(&mut hasher);
-    SPREAD.mul_f64(f64::from(hasher.finish() as u16) / f64::from(u16::MAX))
+    MAX_JITTER.mul_f64(f64::from(hasher.finish() as u16) / f64::from(u16::MAX))
 }
 
 impl Claims {
@@ -108,9 +108,17 @@ impl Claims {
         self.all.retain(|ip, _| wanted.contains(ip));
         for ip in wanted {
             let is_held = held.contains(ip);
-            let at = if is_held { now } else { now + wait(self.own, *ip) };
-            let (said, is_known, holder) = (0, is_held, None);
-            let claim = Claim { at, said, is_held, is_known, holder, heard: now, told: Some(now) };
+            let at = if is_held { now } else { now + jitter(self.own, *ip) };
+            let (probes_sent, is_known, holder) = (0, is_held, None);
+            let claim = Claim {
+                at,
+                sent: probes_sent,
+                is_held,
+                is_reported: is_known,
+                holder,
+                last_seen: now,
+                last_announced: Some(now),
+            };
             self.all.entry(*ip).or_insert(claim);
         }
         left
@@ -127,46 +135,48 @@ impl Claims {
     }
 
     /// Processes a message from another machine.
-    pub fn hear(&mut self, message: &Message, now: Instant) -> Option<Deed> {
-        let (Message { from, word, ip }, own) = (*message, self.own);
+    pub fn receive(&mut self, message: &Message, now: Instant) -> Option<Action> {
+        let (Message { from, kind, ip }, own) = (*message, self.own);
         let claim = self.all.get_mut(&ip).filter(|_| from != own)?;
-        let later = now + REST + wait(own, ip);
-        match (word, claim.is_held) {
-            (Word::Asks, true) => None,
+        let later = now + PROBE_INTERVAL + jitter(own, ip);
+        match (kind, claim.is_held) {
+            (MessageKind::Probe, true) => None,
             // A probe from the holder means that it has released the address.
-            (Word::Asks, false) if claim.holder == Some(from) => {
-                (claim.holder, claim.said, claim.at) = (None, TRIES - 1, now + wait(own, ip));
+            (MessageKind::Probe, false) if claim.holder == Some(from) => {
+                (claim.holder, claim.sent, claim.at) =
+                    (None, MAX_PROBES - 1, now + jitter(own, ip));
                 None
             }
-            (Word::Asks, false) => {
-                if claim.said == 0 || from < own {
-                    (claim.said, claim.at) = (0, later);
+            (MessageKind::Probe, false) => {
+                if claim.sent == 0 || from < own {
+                    (claim.sent, claim.at) = (0, later);
                     let holder = claim.holder;
-                    self.rest(holder, now);
+                    self.postpone(holder, now);
                 }
                 None
             }
             // Two nodes hold the address after a network partition. The one with the lower MAC keeps it and announces
             // it again.
             (_, true) if own < from => {
-                (claim.is_known, claim.said, claim.at) = (false, 0, now);
+                (claim.is_reported, claim.sent, claim.at) = (false, 0, now);
                 None
             }
             (_, was_held) => {
-                if word == Word::Tells || was_held {
-                    claim.told = Some(now);
+                if kind == MessageKind::Announce || was_held {
+                    claim.last_announced = Some(now);
                 }
-                (claim.is_held, claim.holder, claim.heard) = (false, Some(from), now);
-                (claim.said, claim.at) = (0, later);
-                let is_strange = claim.told.is_some_and(|told| now > told + SILENCE);
-                if is_strange {
-                    claim.told = None;
+                (claim.is_held, claim.holder, claim.last_seen) = (false, Some(from), now);
+                (claim.sent, claim.at) = (0, later);
+                let is_conflict =
+                    claim.last_announced.is_some_and(|told| now > told + CONFLICT_TIMEOUT);
+                if is_conflict {
+                    claim.last_announced = None;
                 }
-                self.rest(Some(from), now);
+                self.postpone(Some(from), now);
                 match was_held {
                     // Notify the other holder, so that it announces the address again.
-                    true => Some(Deed::Say(Word::Tells, ip)),
-                    false => is_strange.then_some(Deed::Tell(News::Strange(ip, from))),
+                    true => Some(Action::Send(MessageKind::Announce, ip)),
+                    false => is_conflict.then_some(Action::Report(ClaimEvent::Conflict(ip, from))),
                 }
             }
         }
@@ -174,37 +184,40 @@ impl Claims {
 
     /// A holder that replies for one address is alive, so this postpones the probes for its other addresses, up to a
     /// limit.
-    fn rest(&mut self, holder: Option<Mac>, now: Instant) {
+    fn postpone(&mut self, holder: Option<Mac>, now: Instant) {
         if holder.is_none() {
             return;
         }
-        let theirs = |claim: &Claim| !claim.is_held && claim.said == 0 && claim.holder == holder;
+        let theirs = |claim: &Claim| !claim.is_held && claim.sent == 0 && claim.holder == holder;
         for (ip, claim) in self.all.iter_mut().filter(|(_, claim)| theirs(claim)) {
-            let later = now + REST + wait(self.own, *ip);
-            claim.at = claim.at.max(later.min(claim.heard + REPEAT + REST));
+            let later = now + PROBE_INTERVAL + jitter(self.own, *ip);
+            claim.at =
+                claim.at.max(later.min(claim.last_seen + ANNOUNCE_INTERVAL + PROBE_INTERVAL));
         }
     }
 
     /// Returns the actions that are due.
-    pub fn due(&mut self, now: Instant) -> Vec<Deed> {
-        let mut deeds = Vec::new();
+    pub fn due(&mut self, now: Instant) -> Vec<Action> {
+        let mut actions = Vec::new();
         for (ip, claim) in self.all.iter_mut().filter(|(_, claim)| claim.at <= now) {
-            if !claim.is_held && claim.said < TRIES {
-                deeds.push(Deed::Say(Word::Asks, *ip));
-                (claim.said, claim.at) = (claim.said + 1, now + STEP);
+            if !claim.is_held && claim.sent < MAX_PROBES {
+                actions.push(Action::Send(MessageKind::Probe, *ip));
+                (claim.sent, claim.at) = (claim.sent + 1, now + PROBE_TIMEOUT);
                 continue;
             }
             if !claim.is_held {
-                (claim.is_held, claim.is_known, claim.holder, claim.said) = (true, false, None, 0);
+                (claim.is_held, claim.is_reported, claim.holder, claim.sent) =
+                    (true, false, None, 0);
             }
-            deeds.push(Deed::Say(Word::Tells, *ip));
-            claim.said = (claim.said + 1).min(TRIES);
-            claim.at = now + if claim.said < TRIES { STEP } else { REPEAT };
-            if claim.said == TRIES && !std::mem::replace(&mut claim.is_known, true) {
-                deeds.push(Deed::Tell(News::Took(*ip)));
+            actions.push(Action::Send(MessageKind::Announce, *ip));
+            claim.sent = (claim.sent + 1).min(MAX_PROBES);
+            claim.at =
+                now + if claim.sent < MAX_PROBES { PROBE_TIMEOUT } else { ANNOUNCE_INTERVAL };
+            if claim.sent == MAX_PROBES && !std::mem::replace(&mut claim.is_reported, true) {
+                actions.push(Action::Report(ClaimEvent::Claimed(*ip)));
             }
         }
-        deeds
+        actions
     }
 }
 
@@ -223,11 +236,11 @@ mod tests {
         /// The nodes that are partitioned from the others.
         cut: BTreeSet<usize>,
         /// The addresses of a machine that is not a node.
-        stranger: BTreeSet<IpAddr>,
-        questions: usize,
+        foreign: BTreeSet<IpAddr>,
+        probes: usize,
         /// The reported claims, each with its node.
-        took: Vec<(IpAddr, usize)>,
-        strange: Vec<IpAddr>,
+        claimed: Vec<(IpAddr, usize)>,
+        conflicts: Vec<IpAddr>,
     }
 
     fn mac(node: usize) -> Mac {
@@ -245,10 +258,10 @@ mod tests {
                 now: Instant::now(),
                 nodes: all.collect(),
                 cut: BTreeSet::new(),
-                stranger: BTreeSet::new(),
-                questions: 0,
-                took: Vec::new(),
-                strange: Vec::new(),
+                foreign: BTreeSet::new(),
+                probes: 0,
+                claimed: Vec::new(),
+                conflicts: Vec::new(),
             };
             (0..link.nodes.len()).for_each(|node| link.want(node, addresses));
             link
@@ -257,39 +270,39 @@ mod tests {
         fn want(&mut self, node: usize, addresses: u8) {
             let wanted = (1..=addresses).map(ip).collect();
             let left = self.nodes[node].set(&wanted, &BTreeSet::new(), self.now);
-            left.into_iter().for_each(|ip| self.say(node, Word::Asks, ip));
+            left.into_iter().for_each(|ip| self.broadcast(node, MessageKind::Probe, ip));
         }
 
-        fn carry_out(&mut self, node: usize, deeds: Vec<Deed>) {
-            for deed in deeds {
-                match deed {
-                    Deed::Say(word, ip) => self.say(node, word, ip),
-                    Deed::Tell(News::Took(ip)) => self.took.push((ip, node)),
-                    Deed::Tell(News::Strange(ip, _)) => self.strange.push(ip),
+        fn execute(&mut self, node: usize, actions: Vec<Action>) {
+            for action in actions {
+                match action {
+                    Action::Send(kind, ip) => self.broadcast(node, kind, ip),
+                    Action::Report(ClaimEvent::Claimed(ip)) => self.claimed.push((ip, node)),
+                    Action::Report(ClaimEvent::Conflict(ip, _)) => self.conflicts.push(ip),
                 }
             }
         }
 
-        fn say(&mut self, node: usize, word: Word, ip: IpAddr) {
-            self.questions += usize::from(word == Word::Asks);
-            if word == Word::Asks && self.stranger.contains(&ip) {
-                self.tell(node, Message { from: mac(99), word: Word::Has, ip });
+        fn broadcast(&mut self, node: usize, kind: MessageKind, ip: IpAddr) {
+            self.probes += usize::from(kind == MessageKind::Probe);
+            if kind == MessageKind::Probe && self.foreign.contains(&ip) {
+                self.deliver(node, Message { from: mac(99), kind: MessageKind::Reply, ip });
             }
             for other in 0..self.nodes.len() {
                 if other == node || self.cut.contains(&node) || self.cut.contains(&other) {
                     continue;
                 }
                 let has_it = self.nodes[other].held().any(|held| held == ip);
-                self.tell(other, Message { from: mac(node), word, ip });
-                if has_it && word == Word::Asks {
-                    self.tell(node, Message { from: mac(other), word: Word::Has, ip });
+                self.deliver(other, Message { from: mac(node), kind: kind, ip });
+                if has_it && kind == MessageKind::Probe {
+                    self.deliver(node, Message { from: mac(other), kind: MessageKind::Reply, ip });
                 }
             }
         }
 
-        fn tell(&mut self, node: usize, message: Message) {
-            let answer = self.nodes[node].hear(&message, self.now);
-            self.carry_out(node, answer.into_iter().collect());
+        fn deliver(&mut self, node: usize, message: Message) {
+            let action = self.nodes[node].receive(&message, self.now);
+            self.execute(node, action.into_iter().collect());
         }
 
         fn pass(&mut self, time: Duration) {
@@ -297,16 +310,16 @@ mod tests {
             while self.now < end {
                 self.now += TICK;
                 for node in 0..self.nodes.len() {
-                    let deeds = self.nodes[node].due(self.now);
-                    self.carry_out(node, deeds);
+                    let actions = self.nodes[node].due(self.now);
+                    self.execute(node, actions);
                 }
             }
         }
 
         /// The reachable nodes that hold an address.
         fn holders(&self, ip: IpAddr) -> Vec<usize> {
-            let heard = (0..self.nodes.len()).filter(|node| !self.cut.contains(node));
-            heard.filter(|node| self.nodes[*node].held().any(|held| held == ip)).collect()
+            let reachable = (0..self.nodes.len()).filter(|node| !self.cut.contains(node));
+            reachable.filter(|node| self.nodes[*node].held().any(|held| held == ip)).collect()
         }
 
         fn holder(&self, ip: IpAddr) -> usize {
@@ -321,15 +334,18 @@ mod tests {
             let mut link = Link::with(nodes, 20);
             link.pass(2 * SECOND);
             let first: Vec<usize> = (1..=20).map(|n| link.holder(ip(n))).collect();
-            link.took.sort_unstable();
+            link.claimed.sort_unstable();
             assert!(
-                link.took.iter().copied().eq((1..=20).map(|n| (ip(n), first[usize::from(n) - 1])))
+                link.claimed
+                    .iter()
+                    .copied()
+                    .eq((1..=20).map(|n| (ip(n), first[usize::from(n) - 1])))
             );
             let used: BTreeSet<_> = first.iter().collect();
             assert!(used.len() > nodes / 2, "{first:?}");
             link.pass(60 * SECOND);
             assert_eq!((1..=20).map(|n| link.holder(ip(n))).collect::<Vec<_>>(), first);
-            assert!(link.strange.is_empty());
+            assert!(link.conflicts.is_empty());
         }
     }
 
@@ -346,14 +362,14 @@ mod tests {
             link.cut.clear();
             link.pass(6 * SECOND);
             for ip in (1..=20).map(ip) {
-                let last = link.took.iter().rfind(|(took, _)| *took == ip);
+                let last = link.claimed.iter().rfind(|(took, _)| *took == ip);
                 assert_eq!(last, Some(&(ip, link.holder(ip))));
             }
         }
     }
 
     #[test]
-    fn who_may_no_longer_have_an_address_hands_it_over() {
+    fn released_address_moves_to_another_node() {
         let mut link = Link::with(3, 1);
         link.pass(2 * SECOND);
         let first = link.holder(ip(1));
@@ -363,27 +379,27 @@ mod tests {
     }
 
     #[test]
-    fn the_network_hears_few_questions() {
+    fn probe_rate_stays_low() {
         let mut link = Link::with(10, 20);
         link.pass(5 * SECOND);
-        link.questions = 0;
+        link.probes = 0;
         link.pass(60 * SECOND);
         let holders: BTreeSet<_> = (1..=20).map(|n| link.holder(ip(n))).collect();
-        let a_second = link.questions as f64 / 60.0;
+        let a_second = link.probes as f64 / 60.0;
         assert!(a_second < 5.0 * holders.len() as f64, "{a_second} probes per second");
         assert!(a_second > 0.5, "no node probes");
     }
 
     #[test]
-    fn a_strangers_address_is_left_alone_and_told() {
+    fn foreign_address_is_not_claimed_and_is_reported() {
         let mut link = Link::with(3, 2);
-        link.stranger.insert(ip(2));
+        link.foreign.insert(ip(2));
         link.pass(SECOND);
         assert_eq!((link.holders(ip(1)).len(), link.holders(ip(2)).len()), (1, 0));
-        assert!(link.strange.is_empty());
+        assert!(link.conflicts.is_empty());
         link.pass(60 * SECOND);
-        assert!(link.strange.contains(&ip(2)) && !link.strange.contains(&ip(1)));
-        assert!(link.strange.len() <= 3, "reported repeatedly");
+        assert!(link.conflicts.contains(&ip(2)) && !link.conflicts.contains(&ip(1)));
+        assert!(link.conflicts.len() <= 3, "reported repeatedly");
         assert_eq!(link.holders(ip(2)).len(), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! The networks that this machine shares with others, and the packet sockets that send and receive ARP and NDP on them.
 
-use super::message::{Heard, Mac, Word};
+use super::message::{Mac, MessageKind, Received};
 use super::{arp, ndp};
 use crate::devices::is_inner;
 use ipnet::IpNet;
@@ -50,14 +50,14 @@ fn ip(address: SockaddrStorage) -> Option<IpAddr> {
 }
 
 /// Sends and receives ARP or NDP messages on a link.
-pub struct Ear {
+pub struct NeighborSocket {
     socket: AsyncFd<Socket>,
     link: Link,
     /// Holds the memberships of the IPv6 solicited-node multicast groups.
     member: Option<Socket>,
 }
 
-impl Ear {
+impl NeighborSocket {
     /// Opens a packet socket on the link.
     pub fn open(link: &Link) -> io::Result<Self> {
         let is_v6 = link.net.addr().is_ipv6();
@@ -72,7 +72,7 @@ impl Ear {
         // The replacement is unsafe. A socket owns its descriptor and always returns the same one.
         #[expect(deprecated)]
         let socket = AsyncFd::new(socket)?;
-        Ok(Ear { socket, link: link.clone(), member: None })
+        Ok(NeighborSocket { socket, link: link.clone(), member: None })
     }
 
     /// Joins the multicast groups for these addresses, because IPv6 solicitations are not broadcast.
@@ -97,16 +97,16 @@ impl Ear {
     /// # Errors
     ///
     /// Fails if the socket does, for example because the interface is gone.
-    pub async fn next(&self) -> io::Result<Heard> {
+    pub async fn next(&self) -> io::Result<Received> {
         loop {
             let mut frame = [0; 128];
             let mut ready = self.socket.readable().await?;
             let Ok(read) = ready.try_io(|socket| socket.get_ref().read(&mut frame)) else {
                 continue;
             };
-            let hear = if self.link.net.addr().is_ipv6() { ndp::hear } else { arp::hear };
-            if let Some(heard) = hear(&frame[..read?], self.link.mac) {
-                return Ok(heard);
+            let parse = if self.link.net.addr().is_ipv6() { ndp::parse } else { arp::parse };
+            if let Some(received) = parse(&frame[..read?], self.link.mac) {
+                return Ok(received);
             }
         }
     }
@@ -119,10 +119,10 @@ impl Ear {
     }
 
     /// Broadcasts a message.
-    pub fn say(&self, word: Word, ip: IpAddr) {
+    pub fn broadcast(&self, kind: MessageKind, ip: IpAddr) {
         self.send(&match ip {
-            IpAddr::V4(ip) => arp::say(self.link.mac, word, ip),
-            IpAddr::V6(ip) => ndp::say(self.link.mac, word, ip),
+            IpAddr::V4(ip) => arp::build(self.link.mac, kind, ip),
+            IpAddr::V6(ip) => ndp::build(self.link.mac, kind, ip),
         });
     }
 

@@ -7,29 +7,29 @@ pub type Mac = [u8; 6];
 
 /// What a message states about an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum MessageKind {
     /// The sender does not have the address and checks whether any machine does.
-    Asks,
+    Probe,
     /// The sender has the address: a reply, or a request that it sends from that address.
-    Has,
+    Reply,
     /// The sender announces to all machines that it has the address.
-    Tells,
+    Announce,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The sender.
     pub from: Mac,
-    pub word: Word,
+    pub kind: MessageKind,
     /// The address that the message is about.
     pub ip: IpAddr,
 }
 
 /// A parsed frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct Received {
     /// What the sender claims or probes.
     pub message: Option<Message>,
     /// The address that the sender wants to resolve, and the reply to send if this node holds it.
-    pub question: Option<(IpAddr, Vec<u8>)>,
+    pub request: Option<(IpAddr, Vec<u8>)>,
 }

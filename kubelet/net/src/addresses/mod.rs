@@ -12,15 +12,15 @@ pub(crate) mod message;
 pub(crate) mod ndp;
 mod redirect;
 
-pub use claims::News;
+pub use claims::ClaimEvent;
 pub use redirect::Redirect;
 
 use crate::command::{NetError, ip_batch};
 use crate::route_notices::RouteNotices;
-use claims::{Claims, Deed};
+use claims::{Action, Claims};
 use futures::future::select_all;
-use link::{Ear, Link};
-use message::{Heard, Word};
+use link::{Link, NeighborSocket};
+use message::{MessageKind, Received};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -29,7 +29,7 @@ use std::time::Instant;
 /// The result of [`Addresses::wait`].
 pub enum Event {
     /// A frame or an error was received on the link with this index.
-    Heard(usize, io::Result<Heard>),
+    Received(usize, io::Result<Received>),
     /// A probe or an announcement is due.
     Due,
     /// This machine's routes or interfaces have changed.
@@ -37,8 +37,8 @@ pub enum Event {
 }
 
 /// A link with addresses that this node may claim.
-struct Place {
-    ear: Ear,
+struct LinkState {
+    socket: NeighborSocket,
     claims: Claims,
 }
 
@@ -46,18 +46,18 @@ struct Place {
 #[derive(Default)]
 pub struct Addresses {
     wanted: BTreeSet<IpAddr>,
-    places: Vec<Place>,
+    places: Vec<LinkState>,
     /// The addresses that are configured in the kernel, with their interfaces; `None` if they must be read again.
     there: Option<BTreeMap<IpAddr, String>>,
     notices: Option<RouteNotices>,
     /// The addresses are not configured in the kernel; this process responds for them.
-    are_of_process: bool,
+    is_in_process: bool,
 }
 
 impl Addresses {
     /// Creates a set for which this process responds itself, so that the addresses disappear with it.
     pub fn of_process() -> Self {
-        Addresses { are_of_process: true, ..Addresses::default() }
+        Addresses { is_in_process: true, ..Addresses::default() }
     }
 
     /// Sets the addresses that this node may claim. Those outside its networks are ignored.
@@ -74,7 +74,7 @@ impl Addresses {
             true => None,
             false => self.notices.take().or_else(|| Some(RouteNotices::open())),
         };
-        self.look().await
+        self.refresh_links().await
     }
 
     /// Waits for the next event for [`Addresses::act`]. Cancel-safe.
@@ -87,12 +87,13 @@ impl Addresses {
             }
         };
         let places = &self.places;
-        let heard = async {
+        let receiving = async {
             if places.is_empty() {
                 return std::future::pending().await;
             }
-            let (heard, at, _) = select_all(places.iter().map(|p| Box::pin(p.ear.next()))).await;
-            Event::Heard(at, heard)
+            let (received, at, _) =
+                select_all(places.iter().map(|p| Box::pin(p.socket.next()))).await;
+            Event::Received(at, received)
         };
         let notices = &mut self.notices;
         let changed = async {
@@ -102,7 +103,7 @@ impl Addresses {
             }
         };
         tokio::select! {
-            event = heard => event,
+            event = receiving => event,
             () = due => Event::Due,
             () = changed => Event::Changed,
         }
@@ -113,39 +114,40 @@ impl Addresses {
     /// # Errors
     ///
     /// The same as for [`Addresses::set`].
-    pub async fn act(&mut self, event: Event) -> Result<Vec<News>, NetError> {
+    pub async fn act(&mut self, event: Event) -> Result<Vec<ClaimEvent>, NetError> {
         let now = Instant::now();
-        let deeds: Vec<(usize, Deed)> = match event {
-            Event::Heard(at, Ok(heard)) => {
+        let actions: Vec<(usize, Action)> = match event {
+            Event::Received(at, Ok(received)) => {
                 let Some(place) = self.places.get_mut(at) else { return Ok(Vec::new()) };
-                if self.are_of_process {
-                    place.answer(&heard);
+                if self.is_in_process {
+                    place.reply(&received);
                 }
-                let deed = heard.message.and_then(|message| place.claims.hear(&message, now));
-                deed.into_iter().map(|deed| (at, deed)).collect()
+                let action =
+                    received.message.and_then(|message| place.claims.receive(&message, now));
+                action.into_iter().map(|deed| (at, deed)).collect()
             }
             Event::Due => {
                 let all = self.places.iter_mut().enumerate();
                 all.flat_map(|(at, p)| p.claims.due(now).into_iter().map(move |d| (at, d)))
                     .collect()
             }
-            Event::Changed | Event::Heard(_, Err(_)) => {
-                return self.look().await.map(|()| Vec::new());
+            Event::Changed | Event::Received(_, Err(_)) => {
+                return self.refresh_links().await.map(|()| Vec::new());
             }
         };
         self.sync().await?;
-        let mut news = Vec::new();
-        for (at, deed) in deeds {
+        let mut events = Vec::new();
+        for (at, deed) in actions {
             match deed {
-                Deed::Say(word, ip) => self.places[at].ear.say(word, ip),
-                Deed::Tell(told) => news.push(told),
+                Action::Send(word, ip) => self.places[at].socket.broadcast(word, ip),
+                Action::Report(claim_event) => events.push(claim_event),
             }
         }
-        Ok(news)
+        Ok(events)
     }
 
     /// Finds the links of the wanted addresses.
-    async fn look(&mut self) -> Result<(), NetError> {
+    async fn refresh_links(&mut self) -> Result<(), NetError> {
         self.there = None;
         let there = self.read().await?;
         let links = match self.wanted.is_empty() {
@@ -163,12 +165,12 @@ impl Addresses {
                 continue;
             }
             left.retain(|ip| !here.contains(ip));
-            let mut place = match old.iter().position(|place| *place.ear.link() == link) {
+            let mut place = match old.iter().position(|place| *place.socket.link() == link) {
                 Some(at) => old.swap_remove(at),
-                None => Place::open(&link)?,
+                None => LinkState::open(&link)?,
             };
-            place.ear.listen_for(&here).map_err(NetError::Socket)?;
-            let held = there.iter().filter(|(_, device)| **device == place.ear.link().name);
+            place.socket.listen_for(&here).map_err(NetError::Socket)?;
+            let held = there.iter().filter(|(_, device)| **device == place.socket.link().name);
             let held = held.map(|(ip, _)| *ip).collect();
             left_here.push(place.claims.set(&here, &held, now));
             self.places.push(place);
@@ -178,20 +180,20 @@ impl Addresses {
         self.there = Some(there);
         self.sync().await?;
         for (place, left) in self.places.iter().chain(&old).zip(left_here) {
-            left.into_iter().for_each(|ip| place.ear.say(Word::Asks, ip));
+            left.into_iter().for_each(|ip| place.socket.broadcast(MessageKind::Probe, ip));
         }
         Ok(())
     }
 
     /// Configures exactly the addresses that this node holds in the kernel.
     async fn sync(&mut self) -> Result<(), NetError> {
-        if self.are_of_process {
+        if self.is_in_process {
             return Ok(());
         }
         let held = self
             .places
             .iter()
-            .flat_map(|place| place.claims.held().map(|ip| (ip, place.ear.link().name.clone())));
+            .flat_map(|place| place.claims.held().map(|ip| (ip, place.socket.link().name.clone())));
         let held: BTreeMap<IpAddr, String> = held.collect();
         let there = match self.there.take() {
             Some(there) => there,
@@ -206,26 +208,26 @@ impl Addresses {
     }
 
     async fn read(&self) -> Result<BTreeMap<IpAddr, String>, NetError> {
-        if self.are_of_process {
+        if self.is_in_process {
             return Ok(BTreeMap::new());
         }
         kernel::read().await
     }
 }
 
-impl Place {
+impl LinkState {
     fn open(link: &Link) -> Result<Self, NetError> {
-        let ear = Ear::open(link).map_err(NetError::Socket)?;
+        let socket = NeighborSocket::open(link).map_err(NetError::Socket)?;
         let claims = Claims::new(link.mac);
-        Ok(Place { ear, claims })
+        Ok(LinkState { socket: socket, claims })
     }
 
     /// Replies to a request for an address that this node holds.
-    fn answer(&self, heard: &Heard) {
-        if let Some((wanted, answer)) = &heard.question
+    fn reply(&self, received: &Received) {
+        if let Some((wanted, answer)) = &received.request
             && self.claims.held().any(|ip| ip == *wanted)
         {
-            self.ear.send(answer);
+            self.socket.send(answer);
         }
     }
 }

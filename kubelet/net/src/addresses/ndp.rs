@@ -1,6 +1,6 @@
 //! Builds and parses IPv6 neighbor solicitations and advertisements (RFC 4861, RFC 4862).
 
-use super::message::{Heard, Mac, Message, Word};
+use super::message::{Mac, Message, MessageKind, Received};
 use socket2::SockFilter;
 use std::net::Ipv6Addr;
 
@@ -18,8 +18,8 @@ const OVERRIDE: u8 = 0x20;
 const DEVICE: [u8; 2] = [2, 1];
 /// A nonce option (RFC 3971), which other hosts ignore. It distinguishes a node's announcement from a kernel's reply,
 /// which is multicast as well.
-const OF_NODE: [u8; 8] = *b"\x0e\x01rkube\0";
-const EVERYBODY: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+const NODE_NONCE: [u8; 8] = *b"\x0e\x01rkube\0";
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// Frame offsets of the next header, the source address, the ICMP type, the target address and the options.
 const AT_PROTOCOL: usize = 20;
@@ -58,40 +58,42 @@ fn members(group: Ipv6Addr) -> End {
 }
 
 /// Builds a multicast frame of the given kind.
-pub fn say(from: Mac, word: Word, ip: Ipv6Addr) -> Vec<u8> {
-    match word {
-        Word::Asks => {
-            let nobody = (from, Ipv6Addr::UNSPECIFIED);
-            frame(nobody, members(group_of(ip)), [SOLICITATION, 0], &ip.octets())
+pub fn build(from: Mac, kind: MessageKind, ip: Ipv6Addr) -> Vec<u8> {
+    match kind {
+        MessageKind::Probe => {
+            let unspecified = (from, Ipv6Addr::UNSPECIFIED);
+            frame(unspecified, members(group_of(ip)), [SOLICITATION, 0], &ip.octets())
         }
-        Word::Has => advertisement((from, ip), members(EVERYBODY), OVERRIDE, &[]),
-        Word::Tells => advertisement((from, ip), members(EVERYBODY), OVERRIDE, &OF_NODE),
+        MessageKind::Reply => advertisement((from, ip), members(ALL_NODES), OVERRIDE, &[]),
+        MessageKind::Announce => {
+            advertisement((from, ip), members(ALL_NODES), OVERRIDE, &NODE_NONCE)
+        }
     }
 }
 
 /// Parses a frame received on the interface `own`; `None` if it is not neighbor discovery.
-pub fn hear(frame: &[u8], own: Mac) -> Option<Heard> {
+pub fn parse(frame: &[u8], own: Mac) -> Option<Received> {
     let options = frame.get(AT_OPTIONS..)?;
     if frame[AT_PROTOCOL..AT_SOURCE] != [ICMP, UNROUTED] {
         return None;
     }
     let address = |at: usize| Some(Ipv6Addr::from(*frame[at..].first_chunk::<16>()?));
     let (from, source, ip) = (*frame[6..].first_chunk()?, address(AT_SOURCE)?, address(AT_TARGET)?);
-    let (word, answer) = match frame[AT_KIND] {
+    let (kind, reply) = match frame[AT_KIND] {
         SOLICITATION if source.is_unspecified() => {
-            (Some(Word::Asks), Some(say(own, Word::Has, ip)))
+            (Some(MessageKind::Probe), Some(build(own, MessageKind::Reply, ip)))
         }
         SOLICITATION => {
             (None, Some(advertisement((own, ip), (from, source), SOLICITED | OVERRIDE, &[])))
         }
-        ADVERTISEMENT if options.chunks(8).any(|option| option == OF_NODE) => {
-            (Some(Word::Tells), None)
+        ADVERTISEMENT if options.chunks(8).any(|option| option == NODE_NONCE) => {
+            (Some(MessageKind::Announce), None)
         }
-        ADVERTISEMENT => (Some(Word::Has), None),
+        ADVERTISEMENT => (Some(MessageKind::Reply), None),
         _ => return None,
     };
-    let message = word.map(|word| Message { from, word, ip: ip.into() });
-    Some(Heard { message, question: answer.map(|answer| (ip.into(), answer)) })
+    let message = kind.map(|word| Message { from, kind: word, ip: ip.into() });
+    Some(Received { message, request: reply.map(|answer| (ip.into(), answer)) })
 }
 
 fn advertisement(from: End, to: End, flags: u8, options: &[u8]) -> Vec<u8> {
@@ -127,31 +129,31 @@ mod tests {
     const IP: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0x1234, 0x5678);
 
     #[test]
-    fn a_word_is_heard_as_it_was_said_and_on_its_link_alone() {
-        for word in [Word::Asks, Word::Has, Word::Tells] {
-            let mut frame = say(OTHER, word, IP);
+    fn messages_round_trip_and_routed_ones_are_ignored() {
+        for kind in [MessageKind::Probe, MessageKind::Reply, MessageKind::Announce] {
+            let mut frame = build(OTHER, kind, IP);
             assert_eq!(
-                hear(&frame, OWN).unwrap().message,
-                Some(Message { from: OTHER, word, ip: IP.into() })
+                parse(&frame, OWN).unwrap().message,
+                Some(Message { from: OTHER, kind, ip: IP.into() })
             );
-            assert!((0..AT_OPTIONS).all(|end| hear(&frame[..end], OWN).is_none()));
+            assert!((0..AT_OPTIONS).all(|end| parse(&frame[..end], OWN).is_none()));
             frame[AT_SOURCE - 1] -= 1;
-            assert_eq!(hear(&frame, OWN), None);
+            assert_eq!(parse(&frame, OWN), None);
         }
     }
 
     #[test]
-    fn a_client_is_answered_and_is_no_rival() {
+    fn client_solicitation_gets_a_reply_and_is_not_a_claim() {
         assert_eq!(group_of(IP).to_string(), "ff02::1:ff34:5678");
         let client = (OTHER, "fe80::2".parse().unwrap());
-        let heard =
-            hear(&frame(client, members(group_of(IP)), [SOLICITATION, 0], &IP.octets()), OWN)
+        let received =
+            parse(&frame(client, members(group_of(IP)), [SOLICITATION, 0], &IP.octets()), OWN)
                 .unwrap();
-        let (wanted, answer) = heard.question.unwrap();
-        assert_eq!((heard.message, wanted, &answer[..6]), (None, IP.into(), &OTHER[..]));
+        let (wanted, reply) = received.request.unwrap();
+        assert_eq!((received.message, wanted, &reply[..6]), (None, IP.into(), &OTHER[..]));
         assert_eq!(
-            hear(&answer, OTHER).unwrap().message,
-            Some(Message { from: OWN, word: Word::Has, ip: wanted })
+            parse(&reply, OTHER).unwrap().message,
+            Some(Message { from: OWN, kind: MessageKind::Reply, ip: wanted })
         );
     }
 }

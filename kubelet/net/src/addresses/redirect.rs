@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 /// How many times, and at what interval, to check whether the table exists.
-const LOOKS: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+const MAX_POLLS: u32 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The redirect is removed on drop and when this process exits for any reason: the table is owned by an `nft` process
 /// that exits when its stdin closes.
@@ -39,14 +39,14 @@ impl Redirect {
         if let Some(input) = &mut child.stdin {
             input.write_all(script.as_bytes()).await.map_err(start)?;
         }
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_POLLS {
             if tables().await?.contains(&table) {
                 return Ok(Redirect(child));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let message = "cannot create a table with the owner flag (requires Linux 5.12)".into();
-        Err(NetError::Refused { tool: "nft", message, script })
+        Err(NetError::Failed { tool: "nft", message, script })
     }
 }
 

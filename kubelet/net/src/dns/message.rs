@@ -7,9 +7,9 @@ use std::ops::Range;
 /// The length of the header.
 const HEADER: usize = 12;
 /// The UDP payload size of a client without EDNS (RFC 1035, section 2.3.4).
-const SMALLEST: u16 = 512;
+const MIN_UDP_SIZE: u16 = 512;
 /// The UDP payload size that avoids fragmentation on all networks (DNS flag day 2020).
-const LARGEST: u16 = 1232;
+const MAX_UDP_SIZE: u16 = 1232;
 
 /// Record types.
 pub mod kind {
@@ -95,7 +95,7 @@ impl<'a> Reader<'a> {
 /// A client's EDNS parameters (RFC 6891).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Extension {
-    room: u16,
+    udp_size: u16,
     version: u8,
 }
 
@@ -159,19 +159,19 @@ impl Question {
         self.place = HEADER..reader.at;
         for _ in 0..records {
             reader.skip_name()?;
-            let (kind, room) = (reader.word()?, reader.word()?);
+            let (kind, udp_size) = (reader.word()?, reader.word()?);
             let [_, version, ..] = reader.long()?.to_be_bytes();
             let length = reader.word()?;
             reader.take(length.into())?;
             if kind == kind::OPT {
-                self.extension = Some(Extension { room, version });
+                self.extension = Some(Extension { udp_size: udp_size, version });
             }
         }
         Some(self)
     }
 
     /// Builds a query for the records of this type at a name.
-    pub fn about(name: &str, kind: u16) -> Vec<u8> {
+    pub fn build(name: &str, kind: u16) -> Vec<u8> {
         let mut out = Vec::new();
         for word in [rand::random(), RECURSION_DESIRED, 1, 0, 0, 0] {
             out.extend(word.to_be_bytes());
@@ -183,7 +183,7 @@ impl Question {
     }
 
     /// The error code for a query that cannot be served, whatever its name.
-    pub fn fault(&self) -> Option<Code> {
+    pub fn error_code(&self) -> Option<Code> {
         match self.extension {
             Some(Extension { version: 1.., .. }) => Some(Code::BadVersion),
             _ if ![IN, ANY_CLASS].contains(&self.class) => Some(Code::Refused),
@@ -192,51 +192,54 @@ impl Question {
     }
 
     /// The largest UDP response that the client accepts.
-    pub fn room(&self) -> usize {
-        self.extension.map_or(SMALLEST, |e| e.room).clamp(SMALLEST, LARGEST).into()
+    pub fn max_udp_size(&self) -> usize {
+        self.extension.map_or(MIN_UDP_SIZE, |e| e.udp_size).clamp(MIN_UDP_SIZE, MAX_UDP_SIZE).into()
     }
 
     /// The query without its ID and with the name in lower case. Queries with the same key get the same response.
-    pub fn essence(&self, message: &[u8]) -> Vec<u8> {
-        let mut essence = message[2..].to_vec();
+    pub fn cache_key(&self, message: &[u8]) -> Vec<u8> {
+        let mut key = message[2..].to_vec();
         // The name is followed by type and class, whose bytes may look like letters.
-        essence[HEADER - 2..self.place.end - 2 - 4].make_ascii_lowercase();
-        essence
+        key[HEADER - 2..self.place.end - 2 - 4].make_ascii_lowercase();
+        key
     }
 
     /// Adapts the response to a query with the same cache key, so that it matches this query, which is `message`.
-    pub fn put_into(&self, message: &[u8], answer: &mut [u8]) {
-        answer[..2].copy_from_slice(&message[..2]);
-        if let Some(place) = answer.get_mut(self.place.clone()) {
+    pub fn put_into(&self, message: &[u8], response: &mut [u8]) {
+        response[..2].copy_from_slice(&message[..2]);
+        if let Some(place) = response.get_mut(self.place.clone()) {
             place.copy_from_slice(&message[self.place.clone()]);
         }
     }
 
     /// Whether `response` belongs to this query, which is `message`. An error response need not repeat the question.
-    pub fn is_answered_by(&self, message: &[u8], answer: &[u8]) -> bool {
-        let Some(flags) = answer.get(3).filter(|_| answer.len() >= HEADER) else { return false };
-        let says_what_is = [Code::NoError as u8, Code::NameError as u8].contains(&(flags & 0b1111));
-        let place = if says_what_is { self.place.clone() } else { 0..0 };
-        let repeated = answer.get(place.clone());
-        answer[..2] == message[..2]
+    pub fn is_answered_by(&self, message: &[u8], response: &[u8]) -> bool {
+        let Some(flags) = response.get(3).filter(|_| response.len() >= HEADER) else {
+            return false;
+        };
+        let is_definitive =
+            [Code::NoError as u8, Code::NameError as u8].contains(&(flags & 0b1111));
+        let place = if is_definitive { self.place.clone() } else { 0..0 };
+        let repeated = response.get(place.clone());
+        response[..2] == message[..2]
             && repeated.is_some_and(|theirs| theirs.eq_ignore_ascii_case(&message[place]))
     }
 
     /// Builds the cluster's response to this query, which is `message`. A response without records includes the
     /// negative caching TTL (RFC 2308). Records that do not fit are omitted and the TC bit is set: some clients use
     /// what they got, others retry over TCP.
-    pub fn answer(&self, message: &[u8], code: Code, reply: &Reply) -> Vec<u8> {
+    pub fn respond(&self, message: &[u8], code: Code, reply: &Reply) -> Vec<u8> {
         let end = self.extension.map_or(0, |_| OPT_LENGTH);
         let mut out = header(self.id, self.flags, code, 1, [0; 3]);
         out.extend_from_slice(&message[self.place.clone()]);
-        let (mut answers, mut is_cut) = (0u16, false);
+        let (mut answers, mut is_truncated) = (0u16, false);
         for (name, data) in reply.records {
             let before = out.len();
             self.write_name(&mut out, name);
             write_record(&mut out, data, reply.ttl);
-            if out.len() + end > reply.room || answers == u16::MAX {
+            if out.len() + end > reply.max_size || answers == u16::MAX {
                 out.truncate(before);
-                is_cut = true;
+                is_truncated = true;
                 break;
             }
             answers += 1;
@@ -247,7 +250,7 @@ impl Question {
         }
         if self.extension.is_some() {
             out.extend([0, 0, kind::OPT as u8]);
-            out.extend(LARGEST.to_be_bytes());
+            out.extend(MAX_UDP_SIZE.to_be_bytes());
             out.extend([(code as u16 >> 4) as u8, 0, 0, 0, 0, 0]);
         }
         for (place, count) in
@@ -256,7 +259,7 @@ impl Question {
             out[place..place + 2].copy_from_slice(&count.to_be_bytes());
         }
         let authoritative = if reply.domain.is_empty() { 0 } else { AUTHORITATIVE };
-        let cut = if is_cut { TRUNCATED } else { 0 };
+        let cut = if is_truncated { TRUNCATED } else { 0 };
         let flags = u16::from_be_bytes([out[2], out[3]]) | authoritative | cut;
         out[2..4].copy_from_slice(&flags.to_be_bytes());
         out
@@ -281,16 +284,16 @@ pub struct Reply<'a> {
     /// The TTL in seconds.
     pub ttl: u32,
     /// The maximum length of the message.
-    pub room: usize,
+    pub max_size: usize,
 }
 
 /// The length of an OPT record without options.
 const OPT_LENGTH: usize = 11;
 
-fn header(id: u16, asked: u16, code: Code, questions: u16, others: [u16; 3]) -> Vec<u8> {
-    let kept = asked & (OPCODE | RECURSION_DESIRED);
+fn header(id: u16, query_flags: u16, code: Code, questions: u16, others: [u16; 3]) -> Vec<u8> {
+    let kept = query_flags & (OPCODE | RECURSION_DESIRED);
     let flags = RESPONSE | kept | RECURSION_AVAILABLE | (code as u16 & 0b1111);
-    let mut out = Vec::with_capacity(SMALLEST.into());
+    let mut out = Vec::with_capacity(MIN_UDP_SIZE.into());
     for word in [id, flags, questions].into_iter().chain(others) {
         out.extend(word.to_be_bytes());
     }
@@ -353,23 +356,23 @@ fn write_authority(out: &mut Vec<u8>, domain: &str, ttl: u32) {
 
 /// A parsed upstream response.
 #[derive(Debug)]
-pub struct Foreign {
+pub struct UpstreamResponse {
     /// The response code.
     pub code: u16,
     /// Whether the TC bit is set.
-    pub is_cut: bool,
+    pub is_truncated: bool,
     /// The offsets of the records' TTL fields.
-    pub times: Vec<usize>,
+    pub ttl_offsets: Vec<usize>,
     /// The smallest TTL, in seconds; `None` if there is no record.
     pub ttl: Option<u32>,
     /// The address and CNAME records of the answer section.
     pub records: Vec<Record>,
 }
 
-impl Foreign {
+impl UpstreamResponse {
     /// Parses a response; `None` if it is malformed.
-    pub fn read(answer: &[u8]) -> Option<Foreign> {
-        let mut reader = Reader { message: answer, at: 2 };
+    pub fn read(response: &[u8]) -> Option<UpstreamResponse> {
+        let mut reader = Reader { message: response, at: 2 };
         let flags = reader.word()?;
         let [questions, answers, authorities, more] =
             [reader.word()?, reader.word()?, reader.word()?, reader.word()?].map(u32::from);
@@ -396,14 +399,20 @@ impl Foreign {
                 let data = match (kind, data) {
                     (kind::A, &[a, b, c, d]) => Data::Address([a, b, c, d].into()),
                     (kind::AAAA, bytes) => Data::Address(<[u8; 16]>::try_from(bytes).ok()?.into()),
-                    (kind::CNAME, _) => Data::Cname(full_name(answer, data_at)?),
+                    (kind::CNAME, _) => Data::Cname(full_name(response, data_at)?),
                     _ => continue,
                 };
-                records.push((full_name(answer, name)?, data));
+                records.push((full_name(response, name)?, data));
             }
         }
         let is_cut = flags & TRUNCATED != 0;
-        Some(Foreign { code: flags & 0b1111, is_cut, times, ttl, records })
+        Some(UpstreamResponse {
+            code: flags & 0b1111,
+            is_truncated: is_cut,
+            ttl_offsets: times,
+            ttl,
+            records,
+        })
     }
 }
 

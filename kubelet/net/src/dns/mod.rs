@@ -3,14 +3,14 @@
 //! [`names`] looks up cluster names, [`resolver`] resolves a query, and [`upstream`] forwards names outside the
 //! cluster. [`message`] parses and writes messages, and [`server`] owns the sockets.
 
-pub mod answer;
 mod cache;
 pub(crate) mod message;
 mod names;
-pub mod others;
+pub mod resolver;
 pub mod server;
 #[cfg(test)]
 mod tests;
+pub mod upstream;
 
-pub use answer::Resolver;
-pub use others::Forwarding;
+pub use resolver::Resolver;
+pub use upstream::Forwarding;

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn names_lead_to_what_the_specification_says() {
+    fn names_resolve_as_the_specification_requires() {
         assert_eq!(data("web.shop.svc.cluster.local"), a("10.43.0.7"));
         assert_eq!(data("peers.shop.svc.cluster.local"), a("10.42.1.5"));
         assert_eq!(data("10-42-1-5.peers.shop.svc.cluster.local"), a("10.42.1.5"));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_only_has_others_below_it_exists() {
+    fn name_with_only_subdomains_exists() {
         for name in ["cluster.local", "svc.cluster.local", "shop.svc.cluster.local"] {
             assert_eq!(data(name), [], "{name}");
         }
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_told_from_what_others_know() {
+    fn missing_names_are_distinguished_from_external_ones() {
         for name in [
             "missing.shop.svc.cluster.local",
             "web.stall.svc.cluster.local",
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_ipv6_have_names_too() {
+    fn ipv6_names_resolve_in_both_directions() {
         assert_eq!(data("both.shop.svc.cluster.local"), [a("fd00::a7"), a("10.43.0.8")].concat());
         for name in ["six.shop.svc", "fd42--5.six.shop.svc", "fd42--5.shop.pod"] {
             assert_eq!(data(&format!("{name}.cluster.local")), a("fd42::5"));

@@ -4,12 +4,12 @@
 //! The sockets are bound to [`LISTEN_PORT`], so that a DNS server of the host can bind port 53 on all addresses.
 //! nftables rules translate the port ([`chains`]).
 
-use super::answer::{Answer, Resolver};
-use super::others::{MESSAGE, PORT, Transport, read_message, write_message};
+use super::resolver::{Outcome, Resolver};
+use super::upstream::{MAX_MESSAGE, PORT, Transport, read_message, write_message};
 use crate::command::{NetError, add_address, ip_batch};
 use crate::family::Spelling;
 use rkube_api::family::Family;
-use rkube_process::door::{Door, Room};
+use rkube_process::listener::{ConnectionLimits, LimitedListener};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use tokio::time::timeout;
 /// The port that the server binds.
 const LISTEN_PORT: u16 = 10253;
 /// The limit for queries in flight. Further ones are dropped, and clients retry.
-const AT_ONCE: usize = 1024;
+const MAX_IN_FLIGHT: usize = 1024;
 /// How long a TCP client may take to send its next query.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The nftables chains that deliver port 53 of `own` to the server. `services` is the chain for Service addresses.
 ///
@@ -82,43 +82,44 @@ pub async fn datagrams(
     socket: Arc<UdpSocket>,
     resolver: Arc<Resolver>,
 ) -> std::convert::Infallible {
-    let mut under_way = JoinSet::new();
-    let mut buffer = vec![0; MESSAGE];
+    let mut in_flight = JoinSet::new();
+    let mut buffer = vec![0; MAX_MESSAGE];
     loop {
         // An error here stems from an earlier response whose client is gone.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         let message = &buffer[..length];
-        let later = match resolver.answer(message, Transport::Udp) {
-            Answer::Now(Some(answer)) => {
+        let later = match resolver.resolve(message, Transport::Udp) {
+            Outcome::Now(Some(answer)) => {
                 let _ = socket.send_to(&answer, from).await;
                 continue;
             }
-            Answer::Now(None) => continue,
-            Answer::Later(later) => later,
+            Outcome::Now(None) => continue,
+            Outcome::Later(later) => later,
         };
-        while under_way.try_join_next().is_some() {}
-        if under_way.len() >= AT_ONCE {
+        while in_flight.try_join_next().is_some() {}
+        if in_flight.len() >= MAX_IN_FLIGHT {
             continue;
         }
         let (message, resolver, socket) = (message.to_vec(), resolver.clone(), socket.clone());
-        under_way.spawn(async move {
-            let answer = resolver.ask(later, &message, Transport::Udp).await;
+        in_flight.spawn(async move {
+            let answer = resolver.resolve_upstream(later, &message, Transport::Udp).await;
             let _ = socket.send_to(&answer, from).await;
         });
     }
 }
 
 async fn connections(listener: TcpListener, resolver: Arc<Resolver>) -> std::convert::Infallible {
-    let door = Door::new(listener, Room::part(8, AT_ONCE));
-    let mut under_way = JoinSet::new();
+    let limited =
+        LimitedListener::new(listener, ConnectionLimits::share_of_descriptors(8, MAX_IN_FLIGHT));
+    let mut in_flight = JoinSet::new();
     loop {
-        let (stream, _, visit) = door.next().await;
-        while under_way.try_join_next().is_some() {}
+        let (stream, _, permit) = limited.next().await;
+        while in_flight.try_join_next().is_some() {}
         let resolver = resolver.clone();
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             tokio::select! {
                 _ = connection(stream, &resolver) => {}
-                () = visit.is_over() => {}
+                () = permit.should_close() => {}
             }
         });
     }
@@ -126,12 +127,14 @@ async fn connections(listener: TcpListener, resolver: Arc<Resolver>) -> std::con
 
 async fn connection(mut stream: TcpStream, resolver: &Resolver) -> io::Result<()> {
     loop {
-        let message = timeout(IDLE, read_message(&mut stream)).await??;
-        let answer = match resolver.answer(&message, Transport::Tcp) {
-            Answer::Now(Some(answer)) => answer,
-            Answer::Now(None) => return Ok(()),
-            Answer::Later(later) => resolver.ask(later, &message, Transport::Tcp).await,
+        let message = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await??;
+        let response = match resolver.resolve(&message, Transport::Tcp) {
+            Outcome::Now(Some(answer)) => answer,
+            Outcome::Now(None) => return Ok(()),
+            Outcome::Later(later) => {
+                resolver.resolve_upstream(later, &message, Transport::Tcp).await
+            }
         };
-        write_message(&mut stream, &answer).await?;
+        write_message(&mut stream, &response).await?;
     }
 }

@@ -1,7 +1,7 @@
 //! Checks responses with an independent DNS implementation.
 
-use super::answer::{Answer, Resolver};
-use super::others::{Forwarding, Transport};
+use super::resolver::{Outcome, Resolver};
+use super::upstream::{Forwarding, Transport};
 use crate::services::Services;
 use crate::services::testing::{services, spec};
 use parking_lot::RwLock;
@@ -42,10 +42,10 @@ fn query(name: &str, kind: TYPE, udp_size: Option<u16>) -> Vec<u8> {
     query.build_bytes_vec().unwrap()
 }
 
-async fn answer(resolver: &Resolver, message: &[u8], by: Transport) -> Option<Vec<u8>> {
-    match resolver.answer(message, by) {
-        Answer::Now(answer) => answer,
-        Answer::Later(later) => Some(resolver.ask(later, message, by).await),
+async fn response_to(resolver: &Resolver, message: &[u8], by: Transport) -> Option<Vec<u8>> {
+    match resolver.resolve(message, by) {
+        Outcome::Now(answer) => answer,
+        Outcome::Later(later) => Some(resolver.resolve_upstream(later, message, by).await),
     }
 }
 
@@ -58,10 +58,11 @@ fn summary(answer: &[u8]) -> (RCODE, usize, usize) {
 }
 
 #[tokio::test]
-async fn answers_say_what_they_are() {
+async fn responses_have_the_right_code_and_record_counts() {
     let resolver = resolver(2);
     let ask = async |name: &str, kind| {
-        let answer = answer(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
+        let answer =
+            response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
         assert!(Packet::parse(&answer).unwrap().has_flags(PacketFlag::AUTHORITATIVE_ANSWER));
         summary(&answer)
     };
@@ -81,10 +82,11 @@ async fn answers_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn records_are_written_as_others_read_them() {
+async fn records_are_readable_by_another_implementation() {
     let resolver = resolver(1);
     let ask = async |name: &str, kind| {
-        let answer = answer(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
+        let answer =
+            response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
         let answer = Packet::parse(&answer).unwrap().answers[0].clone().into_owned();
         assert_eq!((answer.name.to_string().to_lowercase(), answer.ttl), (name.to_owned(), 5));
         format!("{:?}", answer.rdata)
@@ -96,35 +98,35 @@ async fn records_are_written_as_others_read_them() {
 }
 
 #[tokio::test]
-async fn a_type_that_nobody_here_knows_is_answered() {
+async fn unknown_record_type_gets_nodata() {
     let mut question = query("web.shop.svc.cluster.local", TYPE::A, None);
     let at = question.len() - 4;
     question[at..at + 2].copy_from_slice(&300u16.to_be_bytes());
-    let answer = answer(&resolver(0), &question, Transport::Udp).await.unwrap();
+    let answer = response_to(&resolver(0), &question, Transport::Udp).await.unwrap();
     assert_eq!(answer[3] & 0b1111, 0);
     assert_eq!(answer[6..10], [0, 0, 0, 1], "no answer, one authority");
 }
 
 #[tokio::test]
-async fn what_has_no_room_is_left_out_and_whole_by_tcp() {
+async fn large_response_is_truncated_over_udp_and_complete_over_tcp() {
     let resolver = resolver(200);
     for (size, room, at_least) in [(None, 512, 25), (Some(4096), 1232, 70)] {
         let question = query("peers.shop.svc.cluster.local", TYPE::A, size);
-        let cut = answer(&resolver, &question, Transport::Udp).await.unwrap();
+        let cut = response_to(&resolver, &question, Transport::Udp).await.unwrap();
         assert!(cut.len() <= room);
         let cut = Packet::parse(&cut).unwrap();
         assert!(cut.has_flags(PacketFlag::TRUNCATION));
         // Some clients never retry over TCP.
         assert!(cut.answers.len() >= at_least, "{}", cut.answers.len());
-        let whole = answer(&resolver, &question, Transport::Tcp).await.unwrap();
+        let whole = response_to(&resolver, &question, Transport::Tcp).await.unwrap();
         assert_eq!(summary(&whole), (RCODE::NoError, 200, 0));
     }
 }
 
 #[tokio::test]
-async fn damaged_questions_get_what_they_deserve() {
+async fn malformed_queries_get_an_error_or_no_response() {
     let resolver = resolver(0);
-    let ask = async |message: &[u8]| answer(&resolver, message, Transport::Udp).await;
+    let ask = async |message: &[u8]| response_to(&resolver, message, Transport::Udp).await;
     assert_eq!(ask(b"garbage").await, None);
     let reply = Packet::new_reply(7).build_bytes_vec().unwrap();
     assert_eq!(ask(&reply).await, None);
@@ -150,18 +152,18 @@ async fn damaged_questions_get_what_they_deserve() {
 }
 
 #[tokio::test]
-async fn before_all_is_known_nothing_is_denied() {
+async fn unsynced_resolver_returns_servfail() {
     let resolver = of(Services::default());
     let question = query("web.shop.svc.cluster.local", TYPE::A, None);
-    let answer = answer(&resolver, &question, Transport::Udp).await.unwrap();
+    let answer = response_to(&resolver, &question, Transport::Udp).await.unwrap();
     assert_eq!(summary(&answer), (RCODE::ServerFailure, 0, 0));
 }
 
 /// An upstream server that knows `db.corp.example` and counts the queries.
-async fn other(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
+async fn upstream_server(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (at, asked) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
-    let count = asked.clone();
+    let (at, queries) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let count = queries.clone();
     tokio::spawn(async move {
         let mut buffer = [0; 1500];
         loop {
@@ -187,13 +189,13 @@ async fn other(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
             socket.send_to(&reply.build_bytes_vec().unwrap(), from).await.unwrap();
         }
     });
-    (at, asked)
+    (at, queries)
 }
 
 #[tokio::test]
-async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
-    let ((broken, refusals), (able, asked)) =
-        (other(RCODE::ServerFailure).await, other(RCODE::NoError).await);
+async fn positive_and_negative_upstream_responses_are_cached() {
+    let ((broken, failures), (able, queries)) =
+        (upstream_server(RCODE::ServerFailure).await, upstream_server(RCODE::NoError).await);
     let resolver = resolver(0);
     let servers = vec![broken, able];
     resolver.forward(Forwarding {
@@ -202,7 +204,7 @@ async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
     });
     let ask = async |name: &str| {
         let message = query(name, TYPE::A, None);
-        summary(&answer(&resolver, &message, Transport::Udp).await.unwrap())
+        summary(&response_to(&resolver, &message, Transport::Udp).await.unwrap())
     };
     for name in ["db.corp.example", "DB.Corp.example", "db.corp.example"] {
         assert_eq!(ask(name).await, (RCODE::NoError, 1, 0));
@@ -210,15 +212,15 @@ async fn others_are_asked_once_for_what_they_know_and_for_what_they_do_not() {
     for _ in 0..3 {
         assert_eq!(ask("no.corp.example").await, (RCODE::NameError, 0, 1));
     }
-    assert_eq!(asked.load(Ordering::Relaxed), 2);
-    assert_eq!(refusals.load(Ordering::Relaxed), 1, "a failing server is tried last");
+    assert_eq!(queries.load(Ordering::Relaxed), 2);
+    assert_eq!(failures.load(Ordering::Relaxed), 1, "a failing server is tried last");
     // A cluster name that is a CNAME for an external one includes its address.
     assert_eq!(ask("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
 }
 
 #[tokio::test]
 async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
-    let (server, _) = other(RCODE::NoError).await;
+    let (server, _) = upstream_server(RCODE::NoError).await;
     let servers = "home.test {\n hosts {\n 192.0.2.9 nas.home.test\n }\n}\nloop.test {\n forward . 127.0.0.1\n}";
     let plugins = format!(
         "rewrite name web.loop.test web.shop.svc.cluster.local
@@ -229,7 +231,7 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
     let resolver = resolver(0);
     resolver.customize(rkube_api::coredns::Custom::parse(&files.into()));
     let ask = async |name: &str, kind| {
-        answer(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap()
+        response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap()
     };
     for (name, ip) in [
         ("nas.home.test", [192, 0, 2, 9]),
@@ -257,7 +259,7 @@ fn damaged_messages_do_no_harm() {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
     for (name, kind) in names.iter().zip([TYPE::A, TYPE::SRV]) {
         let question = query(name, kind, Some(1232));
-        let Answer::Now(Some(answer)) = resolver.answer(&question, Transport::Udp) else {
+        let Outcome::Now(Some(answer)) = resolver.resolve(&question, Transport::Udp) else {
             panic!()
         };
         seeds.extend([question, answer]);
@@ -273,7 +275,7 @@ fn damaged_messages_do_no_harm() {
                 _ => message.truncate(place.max(1)),
             }
         }
-        if let Answer::Now(Some(answer)) = resolver.answer(&message, Transport::Udp) {
+        if let Outcome::Now(Some(answer)) = resolver.resolve(&message, Transport::Udp) {
             assert!(answer.len() <= 1232, "{message:?}");
         }
         let whole = query(names[0], TYPE::A, None);

@@ -22,13 +22,13 @@ impl Pass {
     }
 }
 
-async fn is_there() -> Result<bool, NetError> {
+async fn is_running() -> Result<bool, NetError> {
     Ok(tables().await?.iter().any(|table| table == TABLE))
 }
 
 /// Adds these to the zone.
-pub async fn let_pass(wanted: &[Pass]) -> Result<(), NetError> {
-    if !is_there().await? {
+pub async fn allow(wanted: &[Pass]) -> Result<(), NetError> {
+    if !is_running().await? {
         return Ok(());
     }
     for (kind, member) in wanted.iter().filter_map(Pass::member) {
@@ -38,15 +38,15 @@ pub async fn let_pass(wanted: &[Pass]) -> Result<(), NetError> {
 }
 
 /// Removes these from the zone, unless they are in the permanent configuration.
-pub async fn take_back(given: &[Pass]) -> Result<bool, NetError> {
+pub async fn revoke(given: &[Pass]) -> Result<bool, NetError> {
     let mut changed = false;
-    if !is_there().await? {
+    if !is_running().await? {
         return Ok(changed);
     }
     for (kind, member) in given.iter().filter_map(Pass::member) {
-        let ask = format!("--query-{kind}={member}");
+        let query = format!("--query-{kind}={member}");
         let holds =
-            async |when: &[&str]| run(COMMAND, &[when, &[ZONE, &ask]].concat(), "").await.is_ok();
+            async |when: &[&str]| run(COMMAND, &[when, &[ZONE, &query]].concat(), "").await.is_ok();
         if holds(&[]).await && !holds(&["--permanent"]).await {
             run(COMMAND, &["-q", ZONE, &format!("--remove-{kind}={member}")], "").await?;
             changed = true;
@@ -73,7 +73,7 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "needs a dedicated machine with firewalld: make vm"]
-    async fn pods_are_trusted_until_the_cluster_goes() {
+    async fn pods_are_trusted_until_revoked() {
         run("mkdir", &["-p", "/run/dbus"], "").await.unwrap();
         run("dbus-daemon", &["--system", "--fork", "--nopidfile"], "").await.unwrap();
         let daemon = std::process::Command::new("firewalld").args(["--nofork", "--nopid"]).spawn();
@@ -84,15 +84,15 @@ mod tests {
         let pass = [Pass::Through("10.42.0.0/16".parse().unwrap()), Pass::ByService(Family::V4)];
         let is_trusted =
             async || run(COMMAND, &[ZONE, "--query-source=10.42.0.0/16"], "").await.is_ok();
-        firewall::let_pass("rkube", &pass).await.unwrap();
-        firewall::let_pass("rkube", &pass).await.unwrap();
+        firewall::allow("rkube", &pass).await.unwrap();
+        firewall::allow("rkube", &pass).await.unwrap();
         assert!(is_trusted().await);
-        assert!(firewall::take_back("rkube", &pass).await.unwrap());
+        assert!(firewall::revoke("rkube", &pass).await.unwrap());
         assert!(!is_trusted().await);
         let always = ["--permanent", ZONE, "--add-source=10.42.0.0/16"];
         run(COMMAND, &always, "").await.unwrap();
         run(COMMAND, &["--reload"], "").await.unwrap();
-        assert!(!firewall::take_back("rkube", &pass).await.unwrap());
+        assert!(!firewall::revoke("rkube", &pass).await.unwrap());
         assert!(is_trusted().await, "the permanent configuration is kept");
     }
 }

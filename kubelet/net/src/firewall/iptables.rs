@@ -56,12 +56,12 @@ fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
 }
 
 /// See [`super::allow`].
-pub async fn let_pass(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
-    let v4 = let_family_pass(Family::V4, mark, wanted).await?;
-    Ok(let_family_pass(Family::V6, mark, wanted).await? || v4)
+pub async fn allow(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+    let v4 = allow_family(Family::V4, mark, wanted).await?;
+    Ok(allow_family(Family::V6, mark, wanted).await? || v4)
 }
 
-async fn let_family_pass(family: Family, mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+async fn allow_family(family: Family, mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
     let (save, restore) = match family {
         Family::V4 => ("iptables-save", "iptables-restore"),
         Family::V6 => ("ip6tables-save", "ip6tables-restore"),
@@ -114,14 +114,14 @@ mod tests {
     }
 
     #[test]
-    fn where_all_may_pass_nothing_is_touched() {
+    fn open_firewall_is_not_changed() {
         let open = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\nCOMMIT\n";
         assert_eq!(plan(open, "rkube", &wanted()), "");
         assert_eq!(plan("", "rkube", &wanted()), "");
     }
 
     #[test]
-    fn a_machine_that_takes_nothing_takes_what_goes_to_services() {
+    fn closed_input_chain_accepts_service_traffic() {
         let closed = "*filter\n:INPUT DROP [0:0]\n:FORWARD ACCEPT [0:0]\nCOMMIT\n";
         let script = plan(closed, "rkube", &wanted());
         assert!(

@@ -15,10 +15,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// The comment that identifies a node's rules.
-pub const OF_NODE: &str = "rkube";
+pub const NODE_MARK: &str = "rkube";
 /// The delays before the firewall is checked after a change, and after a failure.
-const SETTLED: Duration = Duration::from_millis(200);
-const RETRY: Duration = Duration::from_secs(10);
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Traffic to allow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,16 +45,16 @@ impl Pass {
 
 /// Allows this traffic. `mark` identifies the owner of the rules; its other rules are removed. Returns whether the
 /// iptables rules changed.
-pub async fn let_pass(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
-    let changed = iptables::let_pass(mark, wanted).await?;
-    firewalld::let_pass(wanted).await?;
+pub async fn allow(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+    let changed = iptables::allow(mark, wanted).await?;
+    firewalld::allow(wanted).await?;
     Ok(changed)
 }
 
 /// Removes the rules for this traffic. Returns whether anything changed.
-pub async fn take_back(mark: &str, given: &[Pass]) -> Result<bool, NetError> {
-    let changed = iptables::let_pass(mark, &[]).await?;
-    Ok(firewalld::take_back(given).await? || changed)
+pub async fn revoke(mark: &str, given: &[Pass]) -> Result<bool, NetError> {
+    let changed = iptables::allow(mark, &[]).await?;
+    Ok(firewalld::revoke(given).await? || changed)
 }
 
 /// Keeps this traffic allowed for as long as it is polled, even if another process rewrites the firewall.
@@ -62,15 +62,15 @@ pub async fn keep(mark: &str, wanted: &[Pass]) -> Infallible {
     loop {
         let Err(error) = keep_once(mark, wanted).await;
         tracing::warn!(%error, "failed to configure the host firewall, which may block cluster traffic; will retry");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> {
-    let told = |source| NetError::File { path: "nftables notifications".into(), source };
-    let mut notices = Notices::open().map_err(told)?;
+    let to_error = |source| NetError::File { path: "nftables notifications".into(), source };
+    let mut notices = Notices::open().map_err(to_error)?;
     loop {
-        if let_pass(mark, wanted).await? {
+        if allow(mark, wanted).await? {
             tracing::info!(
                 "the host firewall drops traffic by default; added rules that allow cluster traffic"
             );
@@ -81,8 +81,8 @@ async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> 
             }
             Notice::Missed => true,
         };
-        while !notices.next().await.map_err(told)?.iter().any(concerns) {}
+        while !notices.next().await.map_err(to_error)?.iter().any(concerns) {}
         // Firewalls are written in many steps.
-        tokio::time::sleep(SETTLED).await;
+        tokio::time::sleep(SETTLE_DELAY).await;
     }
 }

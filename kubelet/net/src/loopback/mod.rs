@@ -14,7 +14,7 @@ mod udp;
 
 use crate::command::{NetError, nft};
 use crate::family::Spelling;
-use crate::nft::{Led, Protocol};
+use crate::nft::{HostPortList, Protocol};
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
 use rkube_api::family::Family;
@@ -29,15 +29,15 @@ pub const TABLE: &str = "inet rkube-loopback";
 /// Marks the packets that our sockets send, so that they are never redirected back.
 const MARK: u32 = 0x524b_0000;
 /// The limit for concurrent TCP connections and UDP clients.
-const MOST: usize = 4096;
+const MAX_CONNECTIONS: usize = 4096;
 /// How long connecting to an endpoint may take before the next one is tried.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after a failed accept or receive.
-const PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A forwarding rule for a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct Forward {
     /// Matches only this destination address, if set.
     pub at: Option<IpAddr>,
     /// The endpoints.
@@ -47,21 +47,23 @@ pub struct Way {
 }
 
 /// The forwarding rules of each port. The first matching rule wins.
-pub type Ways = BTreeMap<(Protocol, u16), Vec<Way>>;
+pub type Forwards = BTreeMap<(Protocol, u16), Vec<Forward>>;
 
 /// The rules for pods' host ports. Host ports on non-loopback addresses are handled by nftables.
-pub fn to_pods(led: &Led) -> Ways {
-    let mut ways = Ways::new();
-    for (pod, port) in led.iter().filter(|(_, p)| p.host_ip.is_none_or(|ip| ip.is_loopback())) {
+pub fn to_pods(host_ports: &HostPortList) -> Forwards {
+    let mut forwards = Forwards::new();
+    for (pod, port) in
+        host_ports.iter().filter(|(_, p)| p.host_ip.is_none_or(|ip| ip.is_loopback()))
+    {
         let to = vec![(*pod, port.container_port).into()];
-        let way = Way { at: port.host_ip, to, is_sticky: false };
-        ways.entry((port.protocol, port.host_port)).or_default().push(way);
+        let forward = Forward { at: port.host_ip, to, is_sticky: false };
+        forwards.entry((port.protocol, port.host_port)).or_default().push(forward);
     }
-    ways
+    forwards
 }
 
 /// The current rules, shared with the serving tasks.
-type Known = Arc<RwLock<Ways>>;
+type SharedForwards = Arc<RwLock<Forwards>>;
 /// The running connections, which are aborted when their owner is dropped.
 type Running = Arc<Mutex<JoinSet<()>>>;
 
@@ -70,7 +72,7 @@ type Running = Arc<Mutex<JoinSet<()>>>;
 pub struct Loopback {
     /// The address of cluster DNS, whose port 53 is never forwarded to a pod.
     dns: Option<IpAddr>,
-    ways: Known,
+    forwards: SharedForwards,
     running: Running,
     /// Whether a table from a previous agent has been checked for.
     has_begun: bool,
@@ -105,14 +107,14 @@ impl Loopback {
     /// # Errors
     ///
     /// Fails if a socket cannot be opened or `nft` fails. The next call starts over.
-    pub async fn set(&mut self, ways: Ways) -> Result<(), NetError> {
-        let is_kept = *self.ways.read() == ways && self.has_table != ways.is_empty();
+    pub async fn set(&mut self, forwards: Forwards) -> Result<(), NetError> {
+        let is_kept = *self.forwards.read() == forwards && self.has_table != forwards.is_empty();
         if is_kept && std::mem::replace(&mut self.has_begun, true) {
             return Ok(());
         }
-        let is_same = self.ways.read().keys().eq(ways.keys());
-        let keys: Vec<_> = ways.keys().copied().collect();
-        *self.ways.write() = ways;
+        let is_same = self.forwards.read().keys().eq(forwards.keys());
+        let keys: Vec<_> = forwards.keys().copied().collect();
+        *self.forwards.write() = forwards;
         if keys.is_empty() {
             (self.open, self.has_table) = (None, false);
             return nft(&format!("table {TABLE} {{ }}\ndelete table {TABLE}\n")).await;
@@ -153,16 +155,16 @@ impl Loopback {
     fn listen_at(&self, ip: IpAddr, listening: &mut JoinSet<()>) -> std::io::Result<Pair> {
         let (tcp, udp) = (tcp::listen(ip)?, udp::listen(ip)?);
         let pair = Pair { tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() };
-        listening.spawn(tcp::serve(tcp, self.ways.clone(), self.running.clone()));
-        listening.spawn(udp::serve(udp, self.ways.clone(), self.running.clone()));
+        listening.spawn(tcp::serve(tcp, self.forwards.clone(), self.running.clone()));
+        listening.spawn(udp::serve(udp, self.forwards.clone(), self.running.clone()));
         Ok(pair)
     }
 }
 
 /// The endpoints for a connection to `requested`, in the order in which to try them.
-fn find(ways: &Ways, protocol: Protocol, asked: SocketAddr) -> Vec<SocketAddr> {
-    let ways = ways.get(&(protocol, asked.port())).into_iter().flatten();
-    let Some(way) = { ways }.find(|way| way.at.is_none_or(|at| at == asked.ip())) else {
+fn find(forwards: &Forwards, protocol: Protocol, requested: SocketAddr) -> Vec<SocketAddr> {
+    let ways = forwards.get(&(protocol, requested.port())).into_iter().flatten();
+    let Some(way) = { ways }.find(|way| way.at.is_none_or(|at| at == requested.ip())) else {
         return Vec::new();
     };
     let mut to = way.to.clone();
@@ -174,8 +176,13 @@ fn find(ways: &Ways, protocol: Protocol, asked: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// Whether `to` is still an endpoint for `requested`.
-fn leads(ways: &Ways, protocol: Protocol, asked: SocketAddr, to: SocketAddr) -> bool {
-    find(ways, protocol, asked).contains(&to)
+fn is_endpoint(
+    forwards: &Forwards,
+    protocol: Protocol,
+    requested: SocketAddr,
+    to: SocketAddr,
+) -> bool {
+    find(forwards, protocol, requested).contains(&to)
 }
 
 /// The whole table. Only packets on the loopback interface get past its first rule.
@@ -221,15 +228,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_way_for_the_address_counts() {
-        let way = |at: Option<&str>, to: &[&str]| Way {
+    fn first_matching_forward_wins() {
+        let way = |at: Option<&str>, to: &[&str]| Forward {
             at: at.map(|at| at.parse().unwrap()),
             to: to.iter().map(|to| to.parse().unwrap()).collect(),
             is_sticky: true,
         };
         let only = way(Some("127.0.0.1"), &["10.42.0.5:80"]);
         let any = way(None, &["10.42.0.6:80", "10.42.0.7:80"]);
-        let ways = Ways::from([((Protocol::Tcp, 8080), vec![only.clone(), any.clone()])]);
+        let ways = Forwards::from([((Protocol::Tcp, 8080), vec![only.clone(), any.clone()])]);
         let find = |protocol, asked: &str| find(&ways, protocol, asked.parse().unwrap());
         assert_eq!(find(Protocol::Tcp, "127.0.0.1:8080"), only.to);
         assert_eq!(find(Protocol::Tcp, "[::1]:8080"), any.to);

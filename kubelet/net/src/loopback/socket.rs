@@ -50,15 +50,15 @@ pub async fn udp_to(to: SocketAddr) -> Result<UdpSocket> {
 
 /// Receives a datagram, and returns its length, source and original destination.
 pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Result<(usize, SocketAddr, SocketAddr)> {
-    use nix::sys::socket::{ControlMessageOwned as Told, MsgFlags, recvmsg};
+    use nix::sys::socket::{ControlMessageOwned as Control, MsgFlags, recvmsg};
     let mut space = nix::cmsg_space!(nix::libc::sockaddr_in6, nix::libc::sockaddr_in);
     let mut parts = [std::io::IoSliceMut::new(buffer)];
     let fd = std::os::fd::AsRawFd::as_raw_fd(socket);
     let got = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut space), MsgFlags::empty())?;
     let from = got.address.as_ref().and_then(address);
-    let to = got.cmsgs()?.find_map(|told| match told {
-        Told::Ipv4OrigDstAddr(to) => Some(SocketAddr::V4(SockaddrIn::from(to).into())),
-        Told::Ipv6OrigDstAddr(to) => Some(SocketAddr::V6(SockaddrIn6::from(to).into())),
+    let to = got.cmsgs()?.find_map(|control| match control {
+        Control::Ipv4OrigDstAddr(to) => Some(SocketAddr::V4(SockaddrIn::from(to).into())),
+        Control::Ipv6OrigDstAddr(to) => Some(SocketAddr::V6(SockaddrIn6::from(to).into())),
         _ => None,
     });
     let missing =

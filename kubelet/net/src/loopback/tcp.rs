@@ -1,40 +1,43 @@
 //! Proxies TCP connections from local processes to endpoints.
 
-use super::{Known, MOST, PATIENCE, PAUSE, Running, find, socket};
+use super::{
+    ACCEPT_RETRY_DELAY, CONNECT_TIMEOUT, MAX_CONNECTIONS, Running, SharedForwards, find, socket,
+};
 use crate::nft::Protocol;
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-const WAITING: u32 = 1024;
+const BACKLOG: u32 = 1024;
 
 pub fn listen(ip: IpAddr) -> std::io::Result<TcpListener> {
     let socket = socket::tcp(ip)?;
     socket.bind(SocketAddr::new(ip, 0))?;
-    socket.listen(WAITING)
+    socket.listen(BACKLOG)
 }
 
 /// Proxies connections for as long as it is polled.
-pub async fn serve(listener: TcpListener, ways: Known, running: Running) {
+pub async fn serve(listener: TcpListener, forwards: SharedForwards, running: Running) {
     loop {
         let Ok((near, _)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let mut running = running.lock();
         while running.try_join_next().is_some() {}
-        if running.len() < MOST {
-            running.spawn(pass_on(near, ways.clone()));
+        if running.len() < MAX_CONNECTIONS {
+            running.spawn(proxy(near, forwards.clone()));
         }
     }
 }
 
-async fn pass_on(mut near: TcpStream, ways: Known) {
+async fn proxy(mut near: TcpStream, forwards: SharedForwards) {
     // On a transparent socket this is the original destination, not the listening address.
-    let Ok(asked) = near.local_addr() else { return };
-    let to = find(&ways.read(), Protocol::Tcp, asked);
+    let Ok(requested) = near.local_addr() else { return };
+    let to = find(&forwards.read(), Protocol::Tcp, requested);
     for place in to {
-        let Ok(Ok(mut far)) = tokio::time::timeout(PATIENCE, socket::connect(place)).await else {
+        let Ok(Ok(mut far)) = tokio::time::timeout(CONNECT_TIMEOUT, socket::connect(place)).await
+        else {
             continue;
         };
         let (_, _) = (near.set_nodelay(true), far.set_nodelay(true));

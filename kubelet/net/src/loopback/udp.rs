@@ -1,7 +1,9 @@
 //! Proxies UDP datagrams from local processes to endpoints. A client's first datagram arrives on the listening socket;
 //! after that, a dedicated socket for the client handles the requested port.
 
-use super::{Known, MOST, PAUSE, Running, find, leads, socket};
+use super::{
+    ACCEPT_RETRY_DELAY, MAX_CONNECTIONS, Running, SharedForwards, find, is_endpoint, socket,
+};
 use crate::nft::Protocol;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,8 +13,8 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 /// A client's session expires after this long without a datagram.
-const SILENCE: Duration = Duration::from_secs(60);
-const LONGEST: usize = 65_535;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_DATAGRAM: usize = 65_535;
 
 pub fn listen(ip: IpAddr) -> std::io::Result<UdpSocket> {
     socket::udp(SocketAddr::new(ip, 0))
@@ -22,21 +24,21 @@ pub fn listen(ip: IpAddr) -> std::io::Result<UdpSocket> {
 type Clients = HashMap<(SocketAddr, SocketAddr), Weak<UdpSocket>>;
 
 /// Proxies datagrams for as long as it is polled.
-pub async fn serve(listener: UdpSocket, ways: Known, running: Running) {
+pub async fn serve(listener: UdpSocket, forwards: SharedForwards, running: Running) {
     let mut clients = Clients::new();
-    let mut buffer = vec![0; LONGEST];
+    let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let receive = || socket::receive(&listener, &mut buffer);
-        let Ok((length, client, asked)) = listener.async_io(Interest::READABLE, receive).await
+        let Ok((length, client, requested)) = listener.async_io(Interest::READABLE, receive).await
         else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         // More datagrams may have arrived before the client's dedicated socket existed.
-        let known = clients.get(&(client, asked)).and_then(Weak::upgrade);
+        let known = clients.get(&(client, requested)).and_then(Weak::upgrade);
         let far = match known {
             Some(far) => Some(far),
-            None => begin(client, asked, &ways, &running, &mut clients).await,
+            None => begin(client, requested, &forwards, &running, &mut clients).await,
         };
         if let Some(far) = far {
             // UDP tolerates the loss of a datagram.
@@ -47,40 +49,40 @@ pub async fn serve(listener: UdpSocket, ways: Known, running: Running) {
 
 async fn begin(
     client: SocketAddr,
-    asked: SocketAddr,
-    ways: &Known,
+    requested: SocketAddr,
+    forwards: &SharedForwards,
     running: &Running,
     clients: &mut Clients,
 ) -> Option<Arc<UdpSocket>> {
-    let to = find(&ways.read(), Protocol::Udp, asked);
+    let to = find(&forwards.read(), Protocol::Udp, requested);
     let to = *to.first()?;
     let far = Arc::new(socket::udp_to(to).await.ok()?);
-    let near = socket::udp(asked).ok()?;
+    let near = socket::udp(requested).ok()?;
     near.connect(client).await.ok()?;
     clients.retain(|_, far| far.strong_count() > 0);
     let mut running = running.lock();
     while running.try_join_next().is_some() {}
-    if running.len() >= MOST {
+    if running.len() >= MAX_CONNECTIONS {
         return None;
     }
-    clients.insert((client, asked), Arc::downgrade(&far));
-    let ways = ways.clone();
-    let is_open = move || leads(&ways.read(), Protocol::Udp, asked, to);
-    running.spawn(pass_on(near, far.clone(), is_open));
+    clients.insert((client, requested), Arc::downgrade(&far));
+    let ways = forwards.clone();
+    let is_open = move || is_endpoint(&ways.read(), Protocol::Udp, requested, to);
+    running.spawn(proxy(near, far.clone(), is_open));
     Some(far)
 }
 
-async fn pass_on(near: UdpSocket, far: Arc<UdpSocket>, is_open: impl Fn() -> bool) {
-    let (mut asked, mut answered) = (vec![0; LONGEST], vec![0; LONGEST]);
+async fn proxy(near: UdpSocket, far: Arc<UdpSocket>, is_open: impl Fn() -> bool) {
+    let (mut request, mut response) = (vec![0; MAX_DATAGRAM], vec![0; MAX_DATAGRAM]);
     loop {
         let passed = async {
             tokio::select! {
-                length = near.recv(&mut asked) => far.send(&asked[..length?]).await,
-                length = far.recv(&mut answered) => near.send(&answered[..length?]).await,
+                length = near.recv(&mut request) => far.send(&request[..length?]).await,
+                length = far.recv(&mut response) => near.send(&response[..length?]).await,
             }
         };
         // On an error, a timeout or a removed endpoint, the client's next datagram starts a new session.
-        if !matches!(tokio::time::timeout(SILENCE, passed).await, Ok(Ok(_))) || !is_open() {
+        if !matches!(tokio::time::timeout(IDLE_TIMEOUT, passed).await, Ok(Ok(_))) || !is_open() {
             return;
         }
     }

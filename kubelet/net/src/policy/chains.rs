@@ -1,6 +1,6 @@
 //! The chains of this node's pods, and of the policies that isolate them.
 
-use super::kernel::{Way, map};
+use super::kernel::{Direction, map};
 use super::known::{Known, Name};
 use super::objects::Policy;
 use super::rules;
@@ -13,12 +13,12 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 /// The maximum length of a chain name that is derived from a policy's name. nftables allows 127 bytes.
-const LONGEST: usize = 100;
+const MAX_NAME: usize = 100;
 
 /// The chains of policies that isolate pods of this node.
 #[derive(Debug, Default)]
 pub struct Chains {
-    made: BTreeMap<(Way, Name), Chain>,
+    cache: BTreeMap<(Direction, Name), Chain>,
 }
 
 #[derive(Debug)]
@@ -32,8 +32,8 @@ struct Chain {
 impl Chains {
     /// Drops the cached chains of a policy that has changed.
     pub fn forget(&mut self, policy: &Name) {
-        for way in Way::ALL {
-            self.made.remove(&(way, policy.clone()));
+        for way in Direction::ALL {
+            self.cache.remove(&(way, policy.clone()));
         }
     }
 
@@ -46,27 +46,27 @@ impl Chains {
             known.pods.iter().partition(|(name, _)| !known.started.contains_key(*name));
         for (name, pod) in old.into_iter().chain(new) {
             for ip in pod.ips.iter().filter(|ip| known.place.has(**ip)) {
-                for way in Way::ALL {
+                for way in Direction::ALL {
                     let isolating: Vec<_> = known.isolating(name, pod, way).collect();
                     add_pod(&mut all, way, *ip, &isolating);
                     used.extend(isolating.into_iter().map(|(policy, _)| (way, policy.clone())));
                 }
             }
         }
-        self.made.retain(|of, _| used.contains(of));
+        self.cache.retain(|of, _| used.contains(of));
         for (way, name) in used {
             let Some(policy) = known.policies.get(&name) else { continue };
             let make = || Chain::of(way, &name, policy, known, sets);
-            let chain = self.made.entry((way, name.clone())).or_insert_with(make);
+            let chain = self.cache.entry((way, name.clone())).or_insert_with(make);
             all.chains.insert(chain.name.clone(), chain.rules.clone());
         }
-        sets.keep(&self.made.values().flat_map(|chain| chain.sets.iter().copied()).collect());
+        sets.keep(&self.cache.values().flat_map(|chain| chain.sets.iter().copied()).collect());
         all
     }
 }
 
 impl Chain {
-    fn of(way: Way, name: &Name, policy: &Policy, known: &Known, sets: &mut Sets) -> Self {
+    fn of(way: Direction, name: &Name, policy: &Policy, known: &Known, sets: &mut Sets) -> Self {
         let (mut rules, mut named) = (String::new(), Vec::new());
         let mut set = |key: Key| {
             let number = sets.number(key, known);
@@ -81,14 +81,14 @@ impl Chain {
 }
 
 /// The name of the chain for a policy's rules in one direction.
-fn chain_of(way: Way, (namespace, name): &Name, policy: &Policy) -> String {
+fn chain_of(way: Direction, (namespace, name): &Name, policy: &Policy) -> String {
     let whole = format!("{}/{namespace}/{name}", way.word());
-    if whole.len() <= LONGEST { whole } else { format!("{}/{}", way.word(), policy.uid) }
+    if whole.len() <= MAX_NAME { whole } else { format!("{}/{}", way.word(), policy.uid) }
 }
 
 /// Adds the verdict for a local pod IP in one direction: accept all, or what one of these policies allows. A pod can
 /// always reach itself.
-fn add_pod(rules: &mut Ruleset, way: Way, ip: IpAddr, isolating: &[(&Name, &Policy)]) {
+fn add_pod(rules: &mut Ruleset, way: Direction, ip: IpAddr, isolating: &[(&Name, &Policy)]) {
     let family = Family::of(ip);
     let key = (map(way, family), ip.to_string());
     // Chain names must not contain the colons of IPv6 addresses.

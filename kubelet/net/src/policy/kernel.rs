@@ -18,7 +18,7 @@ pub const PROXY_MARK: u32 = 0x72;
 
 /// The properties of this node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct LocalNode {
     /// The pod CIDRs.
     pub pods: Vec<IpNet>,
     /// The addresses on which the node serves cluster DNS.
@@ -27,7 +27,7 @@ pub struct Place {
     pub node: Vec<IpAddr>,
 }
 
-impl Place {
+impl LocalNode {
     /// The IP families of the node's pods.
     pub fn families(&self) -> Vec<Family> {
         let families: BTreeSet<Family> =
@@ -42,54 +42,54 @@ impl Place {
 }
 
 /// The name of the verdict map from pod IPs to their chains.
-pub(super) fn map(way: Way, family: Family) -> &'static str {
+pub(super) fn map(way: Direction, family: Family) -> &'static str {
     match (way, family) {
-        (Way::Egress, Family::V4) => "egress-ip",
-        (Way::Egress, Family::V6) => "egress-ip6",
-        (Way::Ingress, Family::V4) => "ingress-ip",
-        (Way::Ingress, Family::V6) => "ingress-ip6",
+        (Direction::Egress, Family::V4) => "egress-ip",
+        (Direction::Egress, Family::V6) => "egress-ip6",
+        (Direction::Ingress, Family::V4) => "ingress-ip",
+        (Direction::Ingress, Family::V6) => "ingress-ip6",
     }
 }
 
 /// A traffic direction, from the pod's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum Direction {
     Ingress,
     Egress,
 }
 
-impl Way {
-    pub const ALL: [Way; 2] = [Way::Ingress, Way::Egress];
+impl Direction {
+    pub const ALL: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 
     /// The name that policies use.
     pub fn word(self) -> &'static str {
         match self {
-            Way::Ingress => "ingress",
-            Way::Egress => "egress",
+            Direction::Ingress => "ingress",
+            Direction::Egress => "egress",
         }
     }
 
     /// The conntrack direction whose source is the pod being evaluated: the client before NAT, or the server after NAT.
     pub fn own(self) -> &'static str {
         match self {
-            Way::Ingress => "reply",
-            Way::Egress => "original",
+            Direction::Ingress => "reply",
+            Direction::Egress => "original",
         }
     }
 
     /// The conntrack direction whose source is the peer.
     pub fn other(self) -> &'static str {
         match self {
-            Way::Ingress => "original",
-            Way::Egress => "reply",
+            Direction::Ingress => "original",
+            Direction::Egress => "reply",
         }
     }
 
     /// The field with the pod's IP, for packets without a tracked connection.
     fn field(self) -> &'static str {
         match self {
-            Way::Ingress => "daddr",
-            Way::Egress => "saddr",
+            Direction::Ingress => "daddr",
+            Direction::Egress => "saddr",
         }
     }
 }
@@ -97,21 +97,21 @@ impl Way {
 /// The static part of the table. A local pod that is not in the maps is not known yet, so its traffic is dropped.
 /// Traffic between the node and its pods always passes, because it is not forwarded. The exceptions are cluster DNS,
 /// which is treated like any other server, and the Ingress proxy, which is treated like any other client.
-fn base(place: &Place) -> String {
+fn base(place: &LocalNode) -> String {
     let mut out = format!("table {TABLE} {{ }}\ndelete table {TABLE}\ntable {TABLE} {{\n");
     let mut line = |text: std::fmt::Arguments| {
         // Writing to a string can't fail.
         let _ = writeln!(out, "{text}");
     };
     let families = place.families();
-    for way in Way::ALL {
+    for way in Direction::ALL {
         for family in families.iter().copied() {
             let (map, addresses) = (map(way, family), family.addresses());
             line(format_args!("map {map} {{ type {addresses} : verdict; }}"));
         }
     }
     line(format_args!("chain open {{ accept; }}"));
-    for way in Way::ALL {
+    for way in Direction::ALL {
         let (word, own, field) = (way.word(), way.own(), way.field());
         line(format_args!("chain {word} {{"));
         // Allow ICMP errors (packet too big, port unreachable) that relate to an evaluated connection.
@@ -148,14 +148,14 @@ fn base(place: &Place) -> String {
 #[derive(Debug, Default)]
 pub struct Kernel {
     /// The last written state; `None` if the kernel's state is unknown.
-    made: Option<(Place, Table)>,
+    applied: Option<(LocalNode, Table)>,
 }
 
 impl Kernel {
     /// Syncs the kernel's table in one transaction. A table that another process has flushed or deleted is rewritten in
     /// full.
-    pub async fn sync(&mut self, place: &Place, wanted: Table) -> Result<(), NetError> {
-        let known = self.made.take().filter(|(of, _)| of == place);
+    pub async fn sync(&mut self, place: &LocalNode, wanted: Table) -> Result<(), NetError> {
+        let known = self.applied.take().filter(|(of, _)| of == place);
         let script = known.map(|(_, made)| wanted.script(&made, TABLE));
         let is_done = match script {
             Some(script) => script.is_empty() || nft(&script).await.is_ok(),
@@ -164,18 +164,18 @@ impl Kernel {
         if !is_done {
             nft(&(base(place) + &wanted.script(&Table::default(), TABLE))).await?;
         }
-        self.made = Some((place.clone(), wanted));
+        self.applied = Some((place.clone(), wanted));
         Ok(())
     }
 
     /// Records that the table was removed. The next [`Kernel::sync`] recreates it.
     pub fn forget(&mut self) {
-        self.made = None;
+        self.applied = None;
     }
 
     /// Removes the table if it exists.
     pub async fn remove(&mut self) -> Result<(), NetError> {
-        self.made = None;
+        self.applied = None;
         match tables().await?.iter().any(|table| table == TABLE) {
             true => nft(&format!("delete table {TABLE}\n")).await,
             false => Ok(()),

@@ -1,7 +1,7 @@
 //! The cluster state that a node needs to evaluate NetworkPolicies.
 
-use super::kernel::Place;
-use super::kernel::Way;
+use super::kernel::Direction;
+use super::kernel::LocalNode;
 use super::objects::{Labels, Peer, Pod, Policy};
 use crate::links::own_address;
 use rkube_api::ingress::identity;
@@ -15,7 +15,7 @@ pub type Name = (String, String);
 #[derive(Debug, Default)]
 pub struct Known {
     /// This node.
-    pub place: Place,
+    pub place: LocalNode,
     /// All policies.
     pub policies: BTreeMap<Name, Policy>,
     /// The labels of all namespaces.
@@ -40,7 +40,7 @@ pub struct Started {
 impl Started {
     /// Merges both versions: the IPs are known locally before the API has them, but the labels may have changed in the
     /// API.
-    pub fn shown(&self) -> Pod {
+    pub fn merged(&self) -> Pod {
         match &self.seen {
             Some(seen) if seen.uid == self.here.uid => {
                 Pod { ips: self.here.ips.clone(), ..seen.clone() }
@@ -57,7 +57,7 @@ impl Known {
         match peer {
             Peer::Pods(selector) => {
                 let selects =
-                    |name: &str, labels: &Labels| selector.place.matches(name, Some(labels));
+                    |name: &str, labels: &Labels| selector.namespaces.matches(name, Some(labels));
                 identity::is_selected(&selector.pods, selects, &self.namespaces)
             }
             Peer::Block(block, except) => {
@@ -77,7 +77,7 @@ impl Known {
         &'a self,
         name: &'a Name,
         pod: &'a Pod,
-        way: Way,
+        way: Direction,
     ) -> impl Iterator<Item = (&'a Name, &'a Policy)> {
         let isolates =
             move |policy: &Policy| policy.rules(way).is_some() && policy.pods.matches(&pod.labels);

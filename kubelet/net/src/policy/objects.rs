@@ -1,6 +1,6 @@
 //! Pods and NetworkPolicies, reduced to the fields that the rules need.
 
-use super::kernel::Way;
+use super::kernel::Direction;
 use crate::nft::Protocol;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1 as networking;
@@ -58,13 +58,13 @@ pub enum Peer {
 /// Selects pods by their labels and by their namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Selector {
-    pub place: Place,
+    pub namespaces: Namespaces,
     pub pods: LabelSelector,
 }
 
 /// Selects namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Place {
+pub enum Namespaces {
     /// The policy's own namespace.
     Own(String),
     /// The namespaces with matching labels.
@@ -91,16 +91,16 @@ pub enum Number {
 impl Selector {
     /// Whether a pod in this namespace matches.
     pub fn matches(&self, namespace: &str, of_namespace: Option<&Labels>, labels: &Labels) -> bool {
-        self.place.matches(namespace, of_namespace) && self.pods.matches(labels)
+        self.namespaces.matches(namespace, of_namespace) && self.pods.matches(labels)
     }
 }
 
-impl Place {
+impl Namespaces {
     /// Whether a namespace matches. `labels` is `None` if the namespace is unknown.
     pub fn matches(&self, namespace: &str, labels: Option<&Labels>) -> bool {
         match self {
-            Place::Own(own) => own == namespace,
-            Place::Labelled(selector) => labels.is_some_and(|l| selector.matches(l)),
+            Namespaces::Own(own) => own == namespace,
+            Namespaces::Labelled(selector) => labels.is_some_and(|l| selector.matches(l)),
         }
     }
 }
@@ -112,10 +112,10 @@ fn selector(typed: &meta::LabelSelector) -> LabelSelector {
 
 impl Policy {
     /// The rules for a direction; `None` if the policy does not apply to it.
-    pub fn rules(&self, way: Way) -> Option<&[Rule]> {
+    pub fn rules(&self, way: Direction) -> Option<&[Rule]> {
         match way {
-            Way::Ingress => self.ingress.as_deref(),
-            Way::Egress => self.egress.as_deref(),
+            Direction::Ingress => self.ingress.as_deref(),
+            Direction::Egress => self.egress.as_deref(),
         }
     }
 
@@ -132,16 +132,16 @@ impl Policy {
             ports: ports(rule.ports.as_deref()),
         });
         let types = spec.policy_types.as_deref().unwrap_or_default();
-        let says = |way: &str| types.iter().any(|one| one == way);
+        let has_type = |way: &str| types.iter().any(|one| one == way);
         // Without types: ingress always, egress if there are rules for it.
-        let unsaid = types.is_empty();
-        let says_egress =
-            says("Egress") || unsaid && spec.egress.as_ref().is_some_and(|e| !e.is_empty());
+        let is_untyped = types.is_empty();
+        let has_egress =
+            has_type("Egress") || is_untyped && spec.egress.as_ref().is_some_and(|e| !e.is_empty());
         Some(Policy {
             uid: object.metadata.uid.clone().unwrap_or_default(),
             pods: spec.pod_selector.as_ref().map_or_else(LabelSelector::everything, selector),
-            ingress: (says("Ingress") || unsaid).then(|| ingress.collect()),
-            egress: says_egress.then(|| egress.collect()),
+            ingress: (has_type("Ingress") || is_untyped).then(|| ingress.collect()),
+            egress: has_egress.then(|| egress.collect()),
         })
     }
 }
@@ -154,21 +154,21 @@ fn peers(namespace: &str, all: Option<&[networking::NetworkPolicyPeer]>) -> Opti
             // An invalid CIDR allows nothing.
             return match block.cidr.parse::<IpNet>() {
                 Ok(net) => Peer::Block(net.trunc(), IpNet::aggregate(&except.collect())),
-                Err(_) => Peer::Pods(nobody()),
+                Err(_) => Peer::Pods(no_pods()),
             };
         }
         let place = match &peer.namespace_selector {
-            Some(labels) => Place::Labelled(selector(labels)),
-            None => Place::Own(namespace.to_owned()),
+            Some(labels) => Namespaces::Labelled(selector(labels)),
+            None => Namespaces::Own(namespace.to_owned()),
         };
         let pods = peer.pod_selector.as_ref().map_or_else(LabelSelector::everything, selector);
-        Peer::Pods(Selector { place, pods })
+        Peer::Pods(Selector { namespaces: place, pods })
     });
     Some(peers.collect())
 }
 
-fn nobody() -> Selector {
-    Selector { place: Place::Own(String::new()), pods: LabelSelector::nothing() }
+fn no_pods() -> Selector {
+    Selector { namespaces: Namespaces::Own(String::new()), pods: LabelSelector::nothing() }
 }
 
 fn ports(all: Option<&[networking::NetworkPolicyPort]>) -> Option<Vec<Port>> {

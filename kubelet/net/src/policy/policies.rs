@@ -1,7 +1,7 @@
 //! Maintains the state from which the policy table is built, as the cluster changes.
 
 use super::chains::Chains;
-use super::kernel::Place;
+use super::kernel::LocalNode;
 use super::known::{Known, Name, Started};
 use super::objects::{Labels, Pod, Policy};
 use super::sets::Sets;
@@ -29,7 +29,7 @@ pub struct Policies {
 
 impl Policies {
     /// Creates an empty state for this node.
-    pub fn new(place: Place) -> Self {
+    pub fn new(place: LocalNode) -> Self {
         let (namespace, label, value) = DNS;
         // Cluster DNS is not a pod here, so add a synthetic one that matches the usual manifests.
         let ports = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")];
@@ -123,7 +123,7 @@ impl Policies {
         let shown = match self.known.started.get_mut(&name) {
             Some(started) => {
                 started.seen = seen;
-                Some(started.shown())
+                Some(started.merged())
             }
             None => seen,
         };
@@ -147,7 +147,7 @@ impl Policies {
                 None => self.known.pods.get(name).cloned(),
             };
             let started = Started { here: here.clone(), seen };
-            let shown = started.shown();
+            let shown = started.merged();
             self.known.started.insert(name.clone(), started);
             // The pod that owns an IP may have changed.
             self.rules = None;

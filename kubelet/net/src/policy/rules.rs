@@ -1,6 +1,6 @@
 //! Translates a policy's rules to nftables rules.
 
-use super::kernel::Way;
+use super::kernel::Direction;
 use super::known::Known;
 use super::objects::{Number, Peer, Port, Rule};
 use super::sets::Key;
@@ -18,7 +18,7 @@ type Condition = (Option<Family>, String);
 /// Appends the rules that accept what `rule` allows in a direction. `name` gives the name of a set.
 pub fn write(
     out: &mut String,
-    way: Way,
+    way: Direction,
     rule: &Rule,
     known: &Known,
     name: &mut impl FnMut(Key) -> String,
@@ -28,7 +28,9 @@ pub fn write(
     let mut peers = rule.peers.as_ref().map_or_else(any, |peers| {
         peers.iter().flat_map(|peer| of_peer(peer, way, families, name)).collect()
     });
-    if way == Way::Ingress && rule.peers.iter().flatten().any(|peer| known.admits_proxies(peer)) {
+    if way == Direction::Ingress
+        && rule.peers.iter().flatten().any(|peer| known.admits_proxies(peer))
+    {
         peers.extend(in_set(&name(Key::Proxies), way, families));
     }
     let ports = rule.ports.as_ref().map_or_else(any, |ports| of_ports(ports, families, name));
@@ -45,7 +47,7 @@ pub fn write(
 /// The conditions that the other end is this peer.
 fn of_peer(
     peer: &Peer,
-    way: Way,
+    way: Direction,
     families: &[Family],
     name: &mut impl FnMut(Key) -> String,
 ) -> Vec<Condition> {
@@ -68,12 +70,12 @@ fn of_peer(
     }
 }
 
-fn other_end(way: Way, family: Family) -> String {
+fn other_end(way: Direction, family: Family) -> String {
     format!("ct {} {} saddr", way.other(), family.word())
 }
 
 /// The conditions that the other end's address is in a set.
-fn in_set(set: &str, way: Way, families: &[Family]) -> Vec<Condition> {
+fn in_set(set: &str, way: Direction, families: &[Family]) -> Vec<Condition> {
     let of = |family: Family| format!("{} @{} ", other_end(way, family), part(set, family));
     families.iter().map(|family| (Some(*family), of(*family))).collect()
 }

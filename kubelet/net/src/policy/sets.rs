@@ -1,7 +1,7 @@
 //! The address sets that the rules reference. Policies that select the same pods share a set.
 
 use super::known::{Known, in_namespace};
-use super::objects::{Labels, Place, Pod, Selector};
+use super::objects::{Labels, Namespaces, Pod, Selector};
 use super::table::{Element, Elements, Set};
 use crate::nft::Protocol;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,7 +23,7 @@ pub enum Key {
 pub struct Sets {
     all: HashMap<Key, Members>,
     /// The number of sets created so far.
-    made: u32,
+    created: u32,
 }
 
 #[derive(Debug)]
@@ -43,10 +43,10 @@ impl Sets {
         if let Some(members) = self.all.get(&key) {
             return members.number;
         }
-        self.made += 1;
+        self.created += 1;
         let elements = Arc::new(fill(&key, known));
-        self.all.insert(key, Members { number: self.made, elements });
-        self.made
+        self.all.insert(key, Members { number: self.created, elements });
+        self.created
     }
 
     /// Drops all sets except these.
@@ -79,7 +79,8 @@ impl Sets {
         pods: &BTreeMap<(String, String), Pod>,
     ) {
         for (key, members) in &mut self.all {
-            let is_meant = |labels| matches!(key, Key::Pods(s) if s.place.matches(name, labels));
+            let is_meant =
+                |labels| matches!(key, Key::Pods(s) if s.namespaces.matches(name, labels));
             if is_meant(old) == is_meant(new) {
                 continue;
             }
@@ -146,13 +147,13 @@ fn fill(key: &Key, known: &Known) -> Elements {
         }
     };
     match key {
-        Key::Pods(Selector { place: Place::Own(own), .. }) => {
+        Key::Pods(Selector { namespaces: Namespaces::Own(own), .. }) => {
             in_namespace(&known.pods, own).for_each(|(_, pod)| add(own, pod));
         }
         Key::Pods(selector) => {
             let meant = known.namespaces.iter();
             for (name, _) in
-                meant.filter(|(name, labels)| selector.place.matches(name, Some(labels)))
+                meant.filter(|(name, labels)| selector.namespaces.matches(name, Some(labels)))
             {
                 in_namespace(&known.pods, name).for_each(|(_, pod)| add(name, pod));
             }

@@ -3,7 +3,7 @@
 
 use super::objects::{Pod, Policy};
 use super::table::Table;
-use super::{Name, Policies, kernel::Place};
+use super::{Name, Policies, kernel::LocalNode};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -308,8 +308,8 @@ impl Chance {
     }
 }
 
-fn place() -> Place {
-    Place {
+fn place() -> LocalNode {
+    LocalNode {
         pods: vec!["10.42.0.0/24".parse().unwrap()],
         dns: vec!["10.43.0.10".parse().unwrap()],
         node: Vec::new(),
@@ -384,7 +384,7 @@ fn compare(seed: u64) {
 }
 
 #[test]
-fn the_rules_say_what_the_definition_does() {
+fn rules_match_the_reference_model() {
     (0..60).for_each(compare);
 }
 
@@ -419,7 +419,7 @@ fn web() -> Policies {
 }
 
 #[test]
-fn a_pod_more_is_an_element_more() {
+fn new_pod_adds_only_a_set_element() {
     let mut policies = web();
     let before = policies.table();
     assert_eq!(

@@ -75,7 +75,7 @@ fn wanted(local: &Local, peers: &[Peer], encrypted: Hop) -> BTreeSet<Route> {
 ///
 /// Only the destination and next hop of a route can be read back, and a tunnel's next hop does not identify the node. A
 /// tunnel route therefore counts as present only if it is in `applied`.
-fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], made: &BTreeSet<Route>) -> Vec<Action> {
+fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], applied: &BTreeSet<Route>) -> Vec<Action> {
     let mut actions = Vec::new();
     for (to, _) in have {
         if !wanted.iter().any(|w| w.to == *to) {
@@ -83,7 +83,7 @@ fn plan(wanted: &BTreeSet<Route>, have: &[(IpNet, Hop)], made: &BTreeSet<Route>)
         }
     }
     let is_there =
-        |w: &Route| have.contains(&(w.to, w.hop)) && (w.tunnel_to.is_none() || made.contains(w));
+        |w: &Route| have.contains(&(w.to, w.hop)) && (w.tunnel_to.is_none() || applied.contains(w));
     let new: Vec<&Route> = wanted.iter().filter(|w| !is_there(w)).collect();
     if new.iter().any(|r| r.tunnel_to.is_some()) {
         actions.push(Action::AddTunnel);
@@ -184,7 +184,7 @@ pub async fn remove_all() -> Result<usize, NetError> {
 /// rewritten.
 #[derive(Debug, Default)]
 pub struct Routes {
-    made: BTreeSet<Route>,
+    applied: BTreeSet<Route>,
     /// This node's public key, or why it has none; `None` if no node requests WireGuard.
     pub wireguard: Option<Result<String, NetError>>,
 }
@@ -203,7 +203,7 @@ impl Routes {
             if matches!(self.wireguard, Some(Ok(_))) { Hop::Wireguard } else { Hop::Prohibited };
         let wanted = wanted(local, peers, hop);
         let have: Vec<_> = existing().await?.iter().filter_map(to_pods).collect();
-        let actions = plan(&wanted, &have, &self.made);
+        let actions = plan(&wanted, &have, &self.applied);
         if actions.is_empty() {
             return Ok(());
         }
@@ -217,7 +217,7 @@ impl Routes {
             run("bridge", &["-batch", "-"], &forwarding).await?;
         }
         actions.iter().for_each(|action| tracing::info!(?action, "changed a route to pods"));
-        self.made = wanted;
+        self.applied = wanted;
         Ok(())
     }
 }

@@ -136,7 +136,7 @@ impl Local {
 
     /// The MTU that remains after the tunnel's headers.
     pub fn mtu(&self, transport: Transport) -> u32 {
-        let heads = match transport {
+        let overhead = match transport {
             Transport::Direct => 0,
             // The IP, UDP, VXLAN and Ethernet headers.
             Transport::Vxlan if self.node_ip.is_ipv4() => 50,
@@ -144,7 +144,7 @@ impl Local {
             // WireGuard peers may have addresses of either IP family.
             Transport::Wireguard => 80,
         };
-        self.links.mtu.saturating_sub(heads)
+        self.links.mtu.saturating_sub(overhead)
     }
 
     /// The MTU of pod interfaces.

@@ -27,7 +27,7 @@ fn peer(ip: &str, cidr: &str) -> Peer {
 }
 
 #[test]
-fn who_needs_a_tunnel_decides_for_both() {
+fn stricter_mode_decides_for_both_nodes() {
     let peers = [peer("10.0.0.2", "10.42.1.0/24"), peer("10.9.0.3", "10.42.2.0/24")];
     // The transports to the neighbor and to the node behind a router.
     let ways = |own: Mode, theirs: Mode| {
@@ -48,7 +48,7 @@ fn who_needs_a_tunnel_decides_for_both() {
 }
 
 #[test]
-fn packets_are_as_large_as_the_nodes_device_and_the_tunnel_allow() {
+fn pod_mtu_is_the_interface_mtu_minus_tunnel_overhead() {
     let links = Links { nets: Vec::new(), mtu: 9001 };
     let mtu = |mode: Mode| Local { mode, links: links.clone(), ..local() }.pod_mtu();
     assert_eq!([Mode::Auto, Mode::Vxlan, Mode::Routes].map(mtu), [8951, 8951, 9001]);
@@ -86,7 +86,7 @@ fn a_plan_changes_only_what_differs() {
 }
 
 #[test]
-fn a_tunnel_is_made_with_its_first_route() {
+fn tunnel_is_created_with_its_first_route() {
     let wanted = wanted(&local(), &[peer("10.9.0.3", "10.42.2.0/24")]);
     let actions = plan(&wanted, &[], &BTreeSet::new());
     assert_eq!(actions[0], Action::AddTunnel);
@@ -100,8 +100,8 @@ fn a_tunnel_is_made_with_its_first_route() {
         "fdb replace 0a:52:0a:09:00:03 dev rkube.vxlan dst 10.9.0.3\n"
     );
     assert!(!script(&local(), &actions, Device::Ours).contains("link add"));
-    let anew = script(&local(), &actions, Device::Outdated);
-    assert!(anew.starts_with("link del rkube.vxlan\nlink add rkube.vxlan "), "{anew}");
+    let recreated = script(&local(), &actions, Device::Outdated);
+    assert!(recreated.starts_with("link del rkube.vxlan\nlink add rkube.vxlan "), "{recreated}");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_neighbour_in_one_family_alone_is_reached_through_the_tunnel() {
 }
 
 #[test]
-fn what_cant_be_encrypted_does_not_leave() {
+fn traffic_that_cannot_be_encrypted_is_prohibited() {
     let careful = [Peer { mode: Mode::Wireguard, ..peer("10.0.0.2", "10.42.1.0/24") }];
     let have = [("10.42.1.0/24".parse().unwrap(), via("10.0.0.2"))];
     let actions =
@@ -138,7 +138,7 @@ fn what_cant_be_encrypted_does_not_leave() {
 }
 
 #[test]
-fn a_peer_stays_where_it_is_heard_from() {
+fn active_wireguard_peer_keeps_its_observed_endpoint() {
     let key = "A".repeat(43) + "=";
     assert_eq!(WireguardEnd::read("a b@10.0.0.2:1"), None);
     let wireguard = WireguardEnd::read(&format!("{key}@10.0.0.2:1"));
@@ -146,8 +146,8 @@ fn a_peer_stays_where_it_is_heard_from() {
     let dump = format!("a\tb\t1\toff\n{key}\t(none)\t192.0.2.9:7\t10.42.1.0/24\t1000\t0\t0\t25\n");
     let state = wireguard::State::of(&dump);
     assert!(state.changes(&[&peer], 1100).is_empty());
-    let anew =
+    let reset =
         format!("peer {key} endpoint 10.0.0.2:1 persistent-keepalive 25 allowed-ips 10.42.1.0/24");
-    assert_eq!(state.changes(&[&peer], 1200), [anew]);
+    assert_eq!(state.changes(&[&peer], 1200), [reset]);
     assert_eq!(state.changes(&[], 1100), [format!("peer {key} remove")]);
 }

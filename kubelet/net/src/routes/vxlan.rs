@@ -24,11 +24,11 @@ pub(super) enum Device {
 impl Device {
     pub async fn read(local: &Local) -> Self {
         // Not /sys/class/net: a node's namespace may see another network's /sys.
-        let Ok(answer) = ip_json(&["-details", "link", "show", "dev", VXLAN]).await else {
+        let Ok(output) = ip_json(&["-details", "link", "show", "dev", VXLAN]).await else {
             return Device::Missing;
         };
         let key = if local.node_ip.is_ipv4() { "local" } else { "local6" };
-        match answer[0]["linkinfo"]["info_data"][key] == local.node_ip.to_string() {
+        match output[0]["linkinfo"]["info_data"][key] == local.node_ip.to_string() {
             true => Device::Ours,
             false => Device::Outdated,
         }

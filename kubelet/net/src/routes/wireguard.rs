@@ -24,7 +24,7 @@ pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetEr
     set_up(local).await?;
     let mut state = State::read().await?;
     if state.key.is_none() || state.port != PORT {
-        give_key().await?;
+        generate_key().await?;
         state = State::read().await?;
     }
     let changes =
@@ -33,7 +33,10 @@ pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetEr
         let words: Vec<&str> = ["set", WIREGUARD].into_iter().chain(changes.split(' ')).collect();
         run("wg", &words, "").await?;
     }
-    state.key.ok_or_else(|| NetError::Answer { tool: "wg", message: "no public key found".into() })
+    state.key.ok_or_else(|| NetError::InvalidOutput {
+        tool: "wg",
+        message: "no public key found".into(),
+    })
 }
 
 async fn set_up(local: &Local) -> Result<(), NetError> {
@@ -55,23 +58,23 @@ async fn set_up(local: &Local) -> Result<(), NetError> {
 
 /// Creates a kernel interface, or else starts `wireguard-go`, which exits with its interface.
 async fn add_device() -> Result<(), NetError> {
-    let Err(refusal) = ip_batch(&format!("link add {WIREGUARD} type wireguard")).await else {
+    let Err(kernel_error) = ip_batch(&format!("link add {WIREGUARD} type wireguard")).await else {
         return Ok(());
     };
     // Use a new session, so that Ctrl-C for the agent does not stop it. With a log level set it would keep our pipes
     // open. It writes its errors to standard output.
     let start = format!("LOG_LEVEL= setsid --wait wireguard-go {WIREGUARD} >&2");
     let started = run("sh", &[], &start).await;
-    started.map(drop).map_err(|error| NetError::NoWireguard(format!("{refusal}; {error}")))
+    started.map(drop).map_err(|error| NetError::NoWireguard(format!("{kernel_error}; {error}")))
 }
 
-async fn give_key() -> Result<(), NetError> {
+async fn generate_key() -> Result<(), NetError> {
     run("wg", &["set", WIREGUARD, "listen-port", &PORT.to_string()], "").await?;
     let key = run("wg", &["genkey"], "").await?;
     match run("wg", &["set", WIREGUARD, "private-key", "/dev/stdin"], &key).await {
         // Errors are logged, so remove the private key from them.
-        Err(NetError::Refused { tool, message, .. }) => {
-            Err(NetError::Refused { tool, message, script: "a key".into() })
+        Err(NetError::Failed { tool, message, .. }) => {
+            Err(NetError::Failed { tool, message, script: "a key".into() })
         }
         outcome => outcome.map(drop),
     }
@@ -84,11 +87,11 @@ pub(super) struct State {
     key: Option<String>,
     port: u16,
     /// The peers by public key.
-    peers: BTreeMap<String, Known>,
+    peers: BTreeMap<String, PeerState>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct PeerState {
     endpoint: Option<SocketAddr>,
     ranges: BTreeSet<IpNet>,
     /// The Unix time of the last handshake.
@@ -110,7 +113,7 @@ impl State {
                     state.port = port.parse().unwrap_or(0);
                 }
                 [key, _, endpoint, ranges, handshake, ..] => {
-                    let known = Known {
+                    let known = PeerState {
                         endpoint: endpoint.parse().ok(),
                         ranges: ranges.split(',').filter_map(|range| range.parse().ok()).collect(),
                         handshake: handshake.parse().unwrap_or(0),

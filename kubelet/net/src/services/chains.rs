@@ -1,8 +1,8 @@
 //! Builds the nftables chains for each Service port, and the map elements that jump to them.
 
-use super::places::{Place, places};
 use super::ruleset::Ruleset;
-use super::{Here, Name, Port, Service, Services, Target};
+use super::selection::{EndpointAddr, select_endpoints};
+use super::{Name, NodeInfo, Port, Service, Services, Target};
 use crate::family::Spelling;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
@@ -20,52 +20,54 @@ pub(super) const UNLESS_TAKEN: &str = "socket wildcard <= 1 return";
 
 /// Up to this many endpoints get one rule each. A map selects an endpoint in a single step, but the kernel creates maps
 /// more slowly the more it has: with one for each of 10,000 Services, loading a table takes ten times as long.
-const FEW: usize = 16;
+const MAX_INLINE_ENDPOINTS: usize = 16;
 
 /// The rules that execute one of these actions, each with the same probability.
-fn one_of(deeds: impl ExactSizeIterator<Item = String>) -> String {
-    let rules = (1..=deeds.len()).rev().zip(deeds).map(|(left, deed)| match left {
-        1 => format!("{deed}\n"),
-        _ => format!("numgen random mod {left} 0 {deed}\n"),
+fn one_of(actions: impl ExactSizeIterator<Item = String>) -> String {
+    let rules = (1..=actions.len()).rev().zip(actions).map(|(left, action)| match left {
+        1 => format!("{action}\n"),
+        _ => format!("numgen random mod {left} 0 {action}\n"),
     });
     rules.collect()
 }
 
 /// Builds the rules for one Service port.
-struct Leading<'a> {
+struct PortBuilder<'a> {
     services: &'a Services,
-    here: &'a Here,
+    here: &'a NodeInfo,
     name: &'a Name,
     service: &'a Service,
     port: &'a Port,
     family: Family,
 }
 
-impl Leading<'_> {
-    fn chain(&self, whose: &str) -> String {
+impl PortBuilder<'_> {
+    fn chain(&self, prefix: &str) -> String {
         let (namespace, name) = self.name;
-        format!("{whose}/{namespace}/{name}/{}/{}", self.port.protocol.name(), self.port.port)
+        format!("{prefix}/{namespace}/{name}/{}/{}", self.port.protocol.name(), self.port.port)
     }
 
-    fn places(&self, local: bool) -> Vec<Place> {
-        places(self.services, self.name, self.port, self.family, self.here, local)
+    fn endpoints(&self, local: bool) -> Vec<EndpointAddr> {
+        select_endpoints(self.services, self.name, self.port, self.family, self.here, local)
     }
 
     /// Adds a chain that selects one of these endpoints, after the rules in `first`.
-    fn add(&self, rules: &mut Ruleset, chain: &str, first: String, places: &[Place]) {
+    fn add(&self, rules: &mut Ruleset, chain: &str, first: String, places: &[EndpointAddr]) {
         let choice = match self.service.affinity {
             Some(seconds) => self.sticky(rules, chain, places, seconds),
-            None if places.len() <= FEW => one_of(places.iter().map(|place| self.lead(*place))),
+            None if places.len() <= MAX_INLINE_ENDPOINTS => {
+                one_of(places.iter().map(|place| self.dnat(*place)))
+            }
             None => self.by_map(places),
         };
         rules.chains.insert(chain.into(), first + &choice);
     }
 
-    fn lead(&self, place: Place) -> String {
+    fn dnat(&self, place: EndpointAddr) -> String {
         format!("meta l4proto {} dnat to {}", self.port.protocol.name(), SocketAddr::from(place))
     }
 
-    fn by_map(&self, places: &[Place]) -> String {
+    fn by_map(&self, places: &[EndpointAddr]) -> String {
         let (protocol, ip, count) = (self.port.protocol.name(), self.family.word(), places.len());
         let places =
             places.iter().enumerate().map(|(i, (ip, port))| format!("{i} : {ip} . {port}"));
@@ -76,7 +78,13 @@ impl Leading<'_> {
     }
 
     /// The rules for session affinity. Each endpoint gets a chain and a set of its clients.
-    fn sticky(&self, rules: &mut Ruleset, chain: &str, places: &[Place], seconds: u32) -> String {
+    fn sticky(
+        &self,
+        rules: &mut Ruleset,
+        chain: &str,
+        places: &[EndpointAddr],
+        seconds: u32,
+    ) -> String {
         let ip = self.family.word();
         let (mut known, mut choices) = (String::new(), Vec::new());
         for place @ (address, port) in places {
@@ -85,7 +93,7 @@ impl Leading<'_> {
             let clients = format!("clients-{own}");
             let _ = writeln!(known, "{ip} saddr @{clients} goto {own}");
             choices.push(format!("goto {own}"));
-            let lead = format!("update @{clients} {{ {ip} saddr }}\n{}\n", self.lead(*place));
+            let lead = format!("update @{clients} {{ {ip} saddr }}\n{}\n", self.dnat(*place));
             rules.chains.insert(own, lead);
             rules.sets.insert(clients, (self.family, seconds));
         }
@@ -102,7 +110,7 @@ impl Leading<'_> {
 
     /// The chain for external traffic. Traffic from pods and from the node itself counts as internal at any address, so
     /// `externalTrafficPolicy: Local` does not apply to it.
-    fn outside(&self, rules: &mut Ruleset, all: &[Place]) -> String {
+    fn outside(&self, rules: &mut Ruleset, all: &[EndpointAddr]) -> String {
         let Service { internal_local, external_local, .. } = self.service;
         if !external_local && !internal_local {
             return self.chain("service");
@@ -122,7 +130,7 @@ impl Leading<'_> {
         let ip = self.family.word();
         let inside =
             format!("{ip} saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n");
-        self.add(rules, &external, inside, &self.places(true));
+        self.add(rules, &external, inside, &self.endpoints(true));
         external
     }
 
@@ -149,24 +157,24 @@ impl Leading<'_> {
     }
 }
 
-fn add_port(rules: &mut Ruleset, leading: &Leading) {
-    let Leading { service, port, family, .. } = leading;
+fn add_port(rules: &mut Ruleset, builder: &PortBuilder) {
+    let PortBuilder { service, port, family, .. } = builder;
     let Target::Address(own) = service.target else { return };
     let Some(address) = own.get(*family) else { return };
     let is_ours = |address: &&IpAddr| address.family() == *family;
     let protocol = port.protocol.name();
-    let all = leading.places(false);
-    let inside = if service.internal_local { leading.places(true) } else { all.clone() };
+    let all = builder.endpoints(false);
+    let inside = if service.internal_local { builder.endpoints(true) } else { all.clone() };
     let at = |address: IpAddr| (ADDRESSES, format!("{address} . {protocol} . {}", port.port));
     if !inside.is_empty() {
-        let chain = leading.chain("service");
-        leading.add(rules, &chain, String::new(), &inside);
+        let chain = builder.chain("service");
+        builder.add(rules, &chain, String::new(), &inside);
         rules.elements.insert(at(address), chain);
     }
-    if all.is_empty() || !leading.is_exposed() {
+    if all.is_empty() || !builder.is_exposed() {
         return;
     }
-    let outside = leading.outside(rules, &all);
+    let outside = builder.outside(rules, &all);
     if let Some(node_port) = port.node_port {
         let key = format!("{protocol} . {node_port}");
         rules.elements.insert((NODE_PORTS, key), outside.clone());
@@ -174,16 +182,16 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
     for address in service.external.iter().filter(is_ours) {
         rules.elements.entry(at(*address)).or_insert_with(|| outside.clone());
     }
-    let is_balanced = service.is_balanced_by(leading.here);
+    let is_balanced = service.is_balanced_by(builder.here);
     if service.balancer.is_empty() && !is_balanced {
         return;
     }
-    let balanced = leading.balanced(rules, outside);
+    let balanced = builder.balanced(rules, outside);
     for address in service.balancer.iter().filter(is_ours) {
         rules.elements.entry(at(*address)).or_insert_with(|| balanced.clone());
     }
     if is_balanced {
-        let chain = leading.chain("balancer");
+        let chain = builder.chain("balancer");
         let text = format!("{UNLESS_TAKEN}\ngoto {balanced}\n");
         rules.chains.insert(chain.clone(), text);
         rules.elements.insert((BALANCERS, format!("{protocol} . {}", port.port)), chain);
@@ -191,11 +199,11 @@ fn add_port(rules: &mut Ruleset, leading: &Leading) {
 }
 
 /// The rules that these Services need on this node, for one IP family.
-pub fn rules(services: &Services, here: &Here, family: Family) -> Ruleset {
+pub fn rules(services: &Services, here: &NodeInfo, family: Family) -> Ruleset {
     let mut rules = Ruleset::default();
     for (name, service) in services.iter().filter(|(_, service)| !service.foreign_proxy) {
         for port in &service.ports {
-            add_port(&mut rules, &Leading { services, here, name, service, port, family });
+            add_port(&mut rules, &PortBuilder { services, here, name, service, port, family });
         }
     }
     rules
@@ -211,12 +219,16 @@ mod tests {
         rules(&services(&[("web", spec, endpoints)]), &here(), Family::V4)
     }
 
-    fn here() -> Here {
-        Here { name: "n1".into(), addresses: vec!["10.0.0.1".parse().unwrap()], ..Here::default() }
+    fn here() -> NodeInfo {
+        NodeInfo {
+            name: "n1".into(),
+            addresses: vec!["10.0.0.1".parse().unwrap()],
+            ..NodeInfo::default()
+        }
     }
 
     #[test]
-    fn a_connection_is_led_to_an_endpoint_drawn_at_random() {
+    fn connection_goes_to_a_random_endpoint() {
         let rules = of(
             spec(json!({"clusterIP": "10.43.0.7", "nodePort": 30080})),
             &[("ready", "10.42.1.5"), ("local", "10.42.0.5"), ("ending", "10.42.1.6")],
@@ -233,13 +245,13 @@ mod tests {
     }
 
     #[test]
-    fn without_endpoints_nothing_leads_anywhere() {
+    fn service_without_endpoints_has_no_rules() {
         let spec = spec(json!({"clusterIP": "10.43.0.7", "nodePort": 30080}));
         assert_eq!(of(spec, &[]), Ruleset::default());
     }
 
     #[test]
-    fn who_is_ending_serves_if_nobody_else_does() {
+    fn terminating_endpoint_is_used_if_none_is_ready() {
         let rules = of(spec(json!({"clusterIP": "10.43.0.7"})), &[("ending", "10.42.1.6")]);
         assert!(rules.chains["service/shop/web/tcp/80"].contains("10.42.1.6:8080"));
     }
@@ -277,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn external_addresses_lead_to_it_too_and_foreign_ones_are_left_alone() {
+    fn external_ips_get_rules_and_headless_services_do_not() {
         let fields = json!({"clusterIP": "10.43.0.7", "externalIPs": ["192.0.2.1"]});
         let rules = of(spec(fields), &[("ready", "10.42.1.5")]);
         assert!(rules.elements.contains_key(&(ADDRESSES, "192.0.2.1 . tcp . 80".into())));
@@ -303,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_balanced_port_leads_to_the_service_unless_a_program_has_it() {
+    fn balancer_port_is_forwarded_unless_a_process_listens() {
         let rules = balanced(json!({}), json!({"ip": "10.0.0.1", "ipMode": "Proxy"}));
         let chain = &rules.elements[&(BALANCERS, "tcp . 80".into())];
         assert_eq!(
@@ -317,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_balancer_takes_only_whom_it_may() {
+    fn balancer_enforces_source_ranges() {
         let ranges =
             json!({"loadBalancerSourceRanges": ["192.0.2.0/25", "192.0.2.0/24", "2001:db8::/32"]});
         let rules = balanced(ranges, json!({"ip": "198.51.100.1"}));
@@ -335,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn each_family_leads_to_its_own_endpoints() {
+    fn each_ip_family_uses_its_own_endpoints() {
         let fields = json!({"clusterIPs": ["10.43.0.7", "fd43::7"], "externalIPs": ["192.0.2.1"]});
         let all =
             services(&[("web", spec(fields), &[("ready", "10.42.1.5"), ("ready", "fd42::5")])]);

@@ -4,12 +4,12 @@
 //! Services and EndpointSlices are reduced to the fields that these need.
 
 mod chains;
-pub mod fronts;
+pub mod frontends;
+pub mod node_ports;
 mod object;
-mod places;
 pub mod proxy;
 pub mod ruleset;
-pub mod ways;
+mod selection;
 
 pub use chains::rules;
 
@@ -31,7 +31,7 @@ pub type Name = (String, String);
 
 /// The properties of this Node that Services depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Here {
+pub struct NodeInfo {
     pub name: String,
     pub zone: Option<String>,
     /// The node's internal and external addresses.
@@ -99,7 +99,7 @@ pub struct Service {
 
 impl Service {
     /// Whether this node is one of the Service's load balancers.
-    pub fn is_balanced_by(&self, here: &Here) -> bool {
+    pub fn is_balanced_by(&self, here: &NodeInfo) -> bool {
         self.nodes.iter().any(|address| here.addresses.contains(address))
     }
 }
@@ -124,7 +124,7 @@ pub struct Endpoint {
 
 /// The application protocol of a port, as far as it matters to a proxy (KEP-3726).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Speech {
+pub enum AppProtocol {
     /// HTTP/1.1, or an unknown protocol.
     #[default]
     Plain,
@@ -136,13 +136,13 @@ pub enum Speech {
     TlsHttp1,
 }
 
-impl Speech {
+impl AppProtocol {
     /// Parses a port's `appProtocol`.
     pub fn of(app_protocol: Option<&str>) -> Self {
         match app_protocol.map(str::to_ascii_lowercase).as_deref() {
-            Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => Speech::Http2,
-            Some("https" | "kubernetes.io/wss" | "wss") => Speech::Tls,
-            _ => Speech::Plain,
+            Some("kubernetes.io/h2c" | "h2c" | "http2" | "grpc") => AppProtocol::Http2,
+            Some("https" | "kubernetes.io/wss" | "wss") => AppProtocol::Tls,
+            _ => AppProtocol::Plain,
         }
     }
 }
@@ -156,7 +156,7 @@ pub struct EndpointPort {
     pub protocol: Protocol,
     /// The endpoints' port.
     pub port: u16,
-    pub speech: Speech,
+    pub app_protocol: AppProtocol,
 }
 
 /// An EndpointSlice.
@@ -298,10 +298,10 @@ pub(crate) mod testing {
     use serde_json::{Value, json};
 
     /// Name and spec of a Service, and its endpoints: `ready`, `ending` or `local`, and an address.
-    type Told<'a> = (&'a str, Value, &'a [(&'a str, &'a str)]);
+    type Fixture<'a> = (&'a str, Value, &'a [(&'a str, &'a str)]);
 
     /// These Services in the namespace `shop`, each with a slice of its endpoints.
-    pub fn services(all: &[Told]) -> Services {
+    pub fn services(all: &[Fixture]) -> Services {
         let mut services = Services::default();
         services.set_services(&[], |_| false);
         services.set_slices(&[], "n1", |_| false);

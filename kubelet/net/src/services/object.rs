@@ -1,6 +1,6 @@
 //! Converts Services and EndpointSlices from the API to the reduced form that nodes keep.
 
-use super::{Endpoint, EndpointPort, Port, Service, Slice, Speech, Target};
+use super::{AppProtocol, Endpoint, EndpointPort, Port, Service, Slice, Target};
 use crate::nft::Protocol;
 use k8s_openapi::api::core::v1::{self as core, LoadBalancerIngress as Ingress};
 use k8s_openapi::api::discovery::v1 as discovery;
@@ -12,7 +12,7 @@ use std::str::FromStr;
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The default session affinity timeout, in seconds.
-const AFFINITY: u32 = 10_800;
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// Parses the valid values and skips the rest.
 fn parsed<'a, T: FromStr>(texts: impl IntoIterator<Item = &'a String>) -> Vec<T> {
@@ -43,7 +43,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
     };
     let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
         let config = spec.session_affinity_config.as_ref().and_then(|c| c.client_ip.as_ref());
-        config.and_then(|c| c.timeout_seconds?.try_into().ok()).unwrap_or(AFFINITY)
+        config.and_then(|c| c.timeout_seconds?.try_into().ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS)
     });
     let labels = object.metadata.labels.as_ref();
     Some(Service {
@@ -76,7 +76,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
             name: port.name.clone().unwrap_or_default(),
             protocol: Protocol::of(port.protocol.as_deref())?,
             port: port.port?.try_into().ok()?,
-            speech: Speech::of(port.app_protocol.as_deref()),
+            app_protocol: AppProtocol::of(port.app_protocol.as_deref()),
         })
     };
     let endpoint = |endpoint: &discovery::Endpoint| {

@@ -84,7 +84,7 @@ pub struct Ranges {
 pub struct Proxy {
     ranges: Ranges,
     /// The last written rules; `None` if the kernel's state is unknown.
-    made: Option<Ruleset>,
+    applied: Option<Ruleset>,
     /// The elements of the set `further`: addresses of Services outside the primary range.
     further: BTreeSet<IpAddr>,
     /// Whether the kernel supports the `socket` expression; `None` until that is first needed.
@@ -94,7 +94,7 @@ pub struct Proxy {
 impl Proxy {
     /// A proxy for Services with addresses in these ranges.
     pub fn new(ranges: Ranges) -> Self {
-        Proxy { ranges, made: None, further: BTreeSet::new(), sees_listeners: None }
+        Proxy { ranges, applied: None, further: BTreeSet::new(), sees_listeners: None }
     }
 
     /// The IP family of this proxy's Services.
@@ -118,7 +118,7 @@ impl Proxy {
             wanted.chains.retain(|_, rules| !rules.starts_with(UNLESS_TAKEN));
         }
         let table = self.family().table(NAME);
-        let mut script = match self.made.take() {
+        let mut script = match self.applied.take() {
             Some(made) => wanted.script(&made, &table),
             None => {
                 self.further.clear();
@@ -133,13 +133,13 @@ impl Proxy {
         if !script.is_empty() {
             nft(&script).await?;
         }
-        self.made = Some(wanted);
+        self.applied = Some(wanted);
         Ok(())
     }
 
     /// Records that the table was removed. The next [`Proxy::sync`] recreates it.
     pub fn forget(&mut self) {
-        self.made = None;
+        self.applied = None;
     }
 
     /// Whether the kernel can match local listeners. Without that, no load balancer port is forwarded, because it might

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_with_another_time_is_made_anew_with_what_names_it() {
+    fn changed_timeout_recreates_the_set_and_its_chains() {
         let script = ruleset(20, "drop").script(&ruleset(10, "drop"), "ip t");
         assert_eq!(
             script,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_is_let_go_before_it_is_deleted() {
+    fn references_are_removed_before_chains_and_sets_are_deleted() {
         let script = Ruleset::default().script(&ruleset(10, "goto a"), "ip t");
         assert_eq!(
             script,

@@ -14,18 +14,18 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The capacity of the update channel. A watch blocks when it is full.
-const WAITING: usize = 16;
+const CHANNEL_CAPACITY: usize = 16;
 
 /// A Secret's name and current content.
-type News = (Name, Option<Secret>);
+type Update = (Name, Option<Secret>);
 
 /// The Secrets that are watched.
 pub struct Secrets {
     client: Client,
     tasks: Tasks,
     watched: BTreeMap<Name, Watched>,
-    tell: mpsc::Sender<News>,
-    news: mpsc::Receiver<News>,
+    sender: mpsc::Sender<Update>,
+    updates: mpsc::Receiver<Update>,
     /// Incremented on each change.
     pub changes: u64,
 }
@@ -43,8 +43,15 @@ struct Watched {
 
 impl Secrets {
     pub fn new(client: Client, tasks: Tasks) -> Self {
-        let (tell, news) = mpsc::channel(WAITING);
-        Secrets { client, tasks, watched: BTreeMap::new(), tell, news, changes: 0 }
+        let (update_tx, update_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        Secrets {
+            client,
+            tasks,
+            watched: BTreeMap::new(),
+            sender: update_tx,
+            updates: update_rx,
+            changes: 0,
+        }
     }
 
     /// Watches the Secrets that a table names, and no others.
@@ -59,8 +66,9 @@ impl Secrets {
                 watched.is_for_tls = is_for_tls;
                 continue;
             }
-            let (client, tell, secret) = (self.client.clone(), self.tell.clone(), name.clone());
-            let watch = move || watch(client.clone(), secret.clone(), tell.clone());
+            let (client, update_tx, secret) =
+                (self.client.clone(), self.sender.clone(), name.clone());
+            let watch = move || watch(client.clone(), secret.clone(), update_tx.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
             let watched = Watched {
                 is_read: false,
@@ -76,7 +84,7 @@ impl Secrets {
 
     /// Waits until a Secret is first read or changes.
     pub async fn next(&mut self) {
-        let Some((name, secret)) = self.news.recv().await else { return };
+        let Some((name, secret)) = self.updates.recv().await else { return };
         let Some(watched) = self.watched.get_mut(&name) else { return };
         watched.is_read = true;
         watched.is_typed =
@@ -124,7 +132,7 @@ impl Secrets {
     }
 }
 
-async fn watch(client: Client, (namespace, name): Name, tell: mpsc::Sender<News>) {
+async fn watch(client: Client, (namespace, name): Name, sender: mpsc::Sender<Update>) {
     let api = Api::<Secret>::namespaced(client, &namespace);
     let mut secrets = ListWatch::new(api).fields(&format!("metadata.name={name}"));
     loop {
@@ -135,7 +143,7 @@ async fn watch(client: Client, (namespace, name): Name, tell: mpsc::Sender<News>
                 continue;
             }
         };
-        if tell.send(((namespace.clone(), name.clone()), secret)).await.is_err() {
+        if sender.send(((namespace.clone(), name.clone()), secret)).await.is_err() {
             return std::future::pending().await;
         }
     }

@@ -5,11 +5,10 @@
 //! endpoints come from the node's existing watches.
 
 mod certificates;
-mod door;
+mod runner;
 
 use certificates::Secrets;
 use clap::Args;
-use door::{Around, Door};
 use futures::FutureExt;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -22,10 +21,11 @@ use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::nginx::range;
 use rkube_api::ingress::{Classes, name_of};
 use rkube_ingress::{Metrics, Table};
-use rkube_net::services::{Here, Name, Services};
+use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
+use runner::{ClusterView, ProxyRunner};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -35,9 +35,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How long the proxy's start waits for certificates, so that a restarted node does not serve the wrong ones.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before binding a port again that another process is using.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The flags of the node's Ingress proxy.
 #[derive(Clone, Debug, Args)]
@@ -70,9 +70,9 @@ pub struct Known<'a> {
     /// All Services, with their endpoints.
     pub services: &'a RwLock<Services>,
     /// This node as the cluster sees it.
-    pub here: watch::Receiver<Here>,
+    pub here: watch::Receiver<NodeInfo>,
     /// Signals a change of `services` or `here`.
-    pub news: watch::Receiver<()>,
+    pub updates: watch::Receiver<()>,
     /// Receives the virtual IP of the Ingresses.
     pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
 }
@@ -95,9 +95,9 @@ pub async fn follow(
             watches.next(&mut wanted).await;
         }
         let shown = metrics.clone();
-        tasks.show("ingress", move |registry| shown.register(registry));
-        let door = Door::new(args, client.clone(), node, metrics.clone(), tasks);
-        serve(&client, &mut watches, &mut wanted, &mut known, door, tasks).await;
+        tasks.add_metrics("ingress", move |registry| shown.register(registry));
+        let runner = ProxyRunner::new(args, client.clone(), node, metrics.clone(), tasks);
+        serve(&client, &mut watches, &mut wanted, &mut known, runner, tasks).await;
     }
 }
 
@@ -122,7 +122,7 @@ async fn serve(
     watches: &mut Watches,
     wanted: &mut Wanted,
     known: &mut Known<'_>,
-    mut door: Door,
+    mut runner: ProxyRunner,
     tasks: &Tasks,
 ) {
     let mut classes = ListWatch::new(Api::<IngressClass>::all(client.clone()));
@@ -130,7 +130,7 @@ async fn serve(
     let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
     let mut settings = ListWatch::new(maps).fields(&format!("metadata.name={name}"));
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
-    let (begun, mut retry_delay) = (Instant::now(), PATIENCE);
+    let (begun, mut retry_delay) = (Instant::now(), CERTIFICATE_TIMEOUT);
     while !wanted.is_empty() {
         tokio::select! {
             () = watches.next(wanted) => {}
@@ -138,7 +138,7 @@ async fn serve(
             event = settings.next() => wanted.take_settings(event),
             () = secrets.next() => {}
             // The sender outlives this function.
-            _ = known.news.changed() => {}
+            _ = known.updates.changed() => {}
             () = tokio::time::sleep(retry_delay) => {}
         }
         // Batch the events that have arrived meanwhile.
@@ -147,25 +147,26 @@ async fn serve(
         let Some(table) = wanted.table() else { continue };
         secrets.follow(&table);
         let is_read = secrets.are_read() && wanted.are_listed && wanted.gateways.is_some();
-        let waits = !known.services.read().are_complete() || !is_read && begun.elapsed() < PATIENCE;
-        if waits && !door.is_open() {
+        let waits = !known.services.read().are_complete()
+            || !is_read && begun.elapsed() < CERTIFICATE_TIMEOUT;
+        if waits && !runner.is_open() {
             continue;
         }
-        let is_well = {
+        let is_ok = {
             let (services, here) = (known.services.read(), known.here.borrow());
-            door.serve(
+            runner.serve(
                 &table,
                 &secrets,
-                &Around { ingresses: &wanted.ingresses, services: &services, here: &here },
+                &ClusterView { ingresses: &wanted.ingresses, services: &services, here: &here },
             )
         };
-        show(known.address, wanted.address.filter(|_| door.is_open()));
-        retry_delay = if door.publish().await && is_well { Duration::MAX } else { RETRY };
+        publish_address(known.address, wanted.address.filter(|_| runner.is_open()));
+        retry_delay = if runner.publish().await && is_ok { Duration::MAX } else { RETRY_DELAY };
     }
-    show(known.address, None);
+    publish_address(known.address, None);
 }
 
-fn show(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dual<IpAddr>>) {
+fn publish_address(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dual<IpAddr>>) {
     at.send_if_modified(|old| std::mem::replace(old, address) != address);
 }
 
@@ -193,7 +194,7 @@ impl Wanted {
     }
 
     fn take_gateways(&mut self, objects: Objects) {
-        if !self.gateways.as_ref().is_some_and(|known| known.ask_the_same(&objects)) {
+        if !self.gateways.as_ref().is_some_and(|known| known.has_same_specs(&objects)) {
             self.table = None;
         }
         self.gateways = Some(objects);
@@ -242,7 +243,7 @@ impl Wanted {
         }
     }
 
-    fn take_here(&mut self, here: &Here) {
+    fn take_here(&mut self, here: &NodeInfo) {
         let is_entrance = (!here.name.is_empty()).then_some(!here.is_excluded);
         if std::mem::replace(&mut self.is_entrance, is_entrance) != is_entrance {
             self.table = None;
@@ -288,8 +289,8 @@ mod tests {
     }
 
     #[test]
-    fn ingresses_of_our_classes_are_served_where_traffic_comes_in() {
-        let here = |is_excluded| Here { name: "n1".into(), is_excluded, ..Here::default() };
+    fn only_our_classes_are_served_and_only_on_included_nodes() {
+        let here = |is_excluded| NodeInfo { name: "n1".into(), is_excluded, ..NodeInfo::default() };
         let listed =
             |items| Event::Listed { items, skipped: Default::default(), revision: String::new() };
         let mut wanted = Wanted::default();

@@ -1,7 +1,7 @@
 //! Probes connectivity to other nodes' pods when this node joins, and reports what blocks it. If the network drops
 //! packets with pod IPs, the node falls back to VXLAN, unless the administrator chose a mode.
 
-use super::{Path, Paths, told};
+use super::{Path, Paths, node_status};
 use futures::future::join_all;
 use kube::Client;
 use rand::seq::IndexedRandom;
@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How many other nodes are probed.
-const COUNT: usize = 2;
+const SAMPLE_SIZE: usize = 2;
 /// Probes are repeated, because the other node may still be setting up its side.
-const TRIES: u32 = 10;
-const PATIENCE: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_ATTEMPTS: u32 = 10;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay before the whole check is repeated after a failure.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A closed port. A refused connection proves connectivity.
 const PORT: u16 = 9;
 
@@ -34,44 +34,46 @@ pub async fn check(
     chosen: Mode,
     kubelets: u16,
 ) {
-    let mut has_complained = None;
+    let mut has_reported = None;
     loop {
         let known = paths.wait_for(|paths| !paths.all.is_empty()).await.map(|known| known.clone());
-        let Ok(Paths { all, are_blocked, fault }) = known else { return };
+        let Ok(Paths { all, are_blocked, encryption_error: fault }) = known else { return };
         // Prefer what this node last reported, which the watch may not have delivered yet.
-        let is_told = has_complained.unwrap_or(are_blocked);
-        let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), COUNT).collect();
-        let told = match closed(&some, kubelets).await {
-            None if !is_told => return,
-            None => told::complain(client, node, None).await.map(|()| has_complained = Some(false)),
+        let is_reported = has_reported.unwrap_or(are_blocked);
+        let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).collect();
+        let result = match closed(&some, kubelets).await {
+            None if !is_reported => return,
+            None => node_status::set_blocked(client, node, None)
+                .await
+                .map(|()| has_reported = Some(false)),
             Some(path) if chosen == Mode::Auto && path.transport == Transport::Direct => {
                 tracing::warn!(
                     to = path.name,
                     "the network drops packets with pod IPs; falling back to VXLAN"
                 );
-                let told = told::announce_found(client, node).await;
+                let announced = node_status::announce_fallback(client, node).await;
                 let is_done = |now: &Paths| {
                     now.all.iter().all(|other| {
                         other.name != path.name || other.transport != Transport::Direct
                     })
                 };
-                let _ = timeout(AGAIN, paths.wait_for(is_done)).await;
-                told
+                let _ = timeout(RETRY_DELAY, paths.wait_for(is_done)).await;
+                announced
             }
-            Some(_) if is_told => {
-                sleep(AGAIN).await;
+            Some(_) if is_reported => {
+                sleep(RETRY_DELAY).await;
                 Ok(())
             }
             Some(path) => {
                 let why = fault.unwrap_or_else(|| explain(path));
                 tracing::error!("{why}");
-                let told = told::complain(client, node, Some(&why)).await;
-                told.map(|()| has_complained = Some(true))
+                let reported = node_status::set_blocked(client, node, Some(&why)).await;
+                reported.map(|()| has_reported = Some(true))
             }
         };
-        if let Err(error) = told {
+        if let Err(error) = result {
             tracing::warn!(%error, "failed to report pod network connectivity in the Node object");
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -84,25 +86,25 @@ async fn closed<'a>(paths: &[&'a Path], kubelets: u16) -> Option<&'a Path> {
 }
 
 async fn is_open(Path { nodes, inner: [own, other], .. }: &Path, kubelets: u16) -> bool {
-    for _ in 0..TRIES {
-        let families = join_all(own.zip(*other).map(|ends| answers(ends.into(), PORT))).await;
+    for _ in 0..MAX_ATTEMPTS {
+        let families = join_all(own.zip(*other).map(|ends| responds(ends.into(), PORT))).await;
         // A node that is down proves nothing about the path.
-        if !families.contains(&false) || !answers(*nodes, kubelets).await {
+        if !families.contains(&false) || !responds(*nodes, kubelets).await {
             return true;
         }
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
     }
     false
 }
 
 /// Whether the address responds, even if only by refusing the connection.
-async fn answers([from, to]: [IpAddr; 2], port: u16) -> bool {
+async fn responds([from, to]: [IpAddr; 2], port: u16) -> bool {
     let connect = async {
         let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.bind((from, 0).into())?;
         socket.connect(SocketAddr::from((to, port))).await
     };
-    match timeout(PATIENCE, connect).await {
+    match timeout(PROBE_TIMEOUT, connect).await {
         Ok(Ok(_)) => true,
         Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
         Err(_) => false,
@@ -116,7 +118,7 @@ fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
              (`ufw allow {port}/udp`) and in the network between them"
         )
     };
-    let way = match transport {
+    let cause = match transport {
         Transport::Vxlan => closed("VXLAN", vxlan::PORT),
         Transport::Wireguard => {
             closed("WireGuard", wireguard::PORT) + "; both need wireguard-tools"
@@ -126,7 +128,7 @@ fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
              to that network, or start the agents with --pod-network vxlan"
         ),
     };
-    format!("pods on {name} can't be reached: {way}")
+    format!("pods on {name} can't be reached: {cause}")
 }
 
 #[cfg(test)]
@@ -134,21 +136,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refusal_is_an_answer_and_silence_is_none() {
+    async fn refused_connection_counts_as_a_response() {
         let near = IpAddr::from([127, 0, 0, 1]);
         let listener = tokio::net::TcpListener::bind((near, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert!(answers([near, near], port).await);
+        assert!(responds([near, near], port).await);
         drop(listener);
-        assert!(answers([near, near], port).await);
+        assert!(responds([near, near], port).await);
         assert!(
-            !answers(["192.0.2.1".parse().unwrap(), near], port).await,
+            !responds(["192.0.2.1".parse().unwrap(), near], port).await,
             "the source is not a local address"
         );
     }
 
     #[test]
-    fn what_stands_in_the_way_is_named() {
+    fn explanation_gives_the_remedy_for_each_transport() {
         let path = |transport| Path {
             name: "n2".into(),
             nodes: ["10.0.0.1", "10.0.1.2"].map(|ip| ip.parse().unwrap()),

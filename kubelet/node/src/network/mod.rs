@@ -2,7 +2,7 @@
 //! the nftables rules; the other nodes' pod CIDRs determine the routes.
 
 mod check;
-mod told;
+mod node_status;
 
 pub use check::check;
 
@@ -18,7 +18,7 @@ use rkube_net::firewall::{self, Pass};
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::routes::{Routes, WireguardEnd, wireguard};
-use rkube_net::services::Here;
+use rkube_net::services::NodeInfo;
 use rkube_net::{Links, Local, Mode, Peer, Transport, cni, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The delay before a failed setup is retried, unless a Node changes first.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The flags of the pod network.
 #[derive(Clone, Debug, Args)]
@@ -74,7 +74,7 @@ pub struct NodeNetwork {
     /// This node's pod CIDRs, once the network is set up.
     pub own_range: watch::Sender<Option<Dual<IpNet>>>,
     /// Publishes this node as the cluster sees it.
-    pub here: watch::Sender<Here>,
+    pub here: watch::Sender<NodeInfo>,
     /// The source addresses of all nodes' Ingress proxies.
     pub proxies: watch::Sender<Vec<IpAddr>>,
     /// Publishes how other nodes' pods are reached.
@@ -89,7 +89,7 @@ pub struct Paths {
     /// Whether this Node has the `PodNetworkBlocked` condition.
     pub are_blocked: bool,
     /// Why this node cannot set up the required encryption.
-    pub fault: Option<String>,
+    pub encryption_error: Option<String>,
 }
 
 /// The network path to the pods of one other node.
@@ -109,12 +109,12 @@ pub struct Path {
 struct State {
     peers: BTreeMap<String, Peer>,
     /// The nodes that can be probed.
-    answering: BTreeSet<String>,
+    probeable: BTreeSet<String>,
     /// The mode in this Node's annotation.
     announced: Option<String>,
     are_blocked: bool,
     /// The pod CIDRs and MTU for which this node is set up.
-    made: Option<(Dual<IpNet>, u32)>,
+    configured: Option<(Dual<IpNet>, u32)>,
     has_links: bool,
     routes: Routes,
 }
@@ -124,17 +124,17 @@ impl NodeNetwork {
     pub async fn follow(&self, client: Client) -> Infallible {
         let mut state = State::default();
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
-        let (mut rules, mut ways) =
+        let (mut rules, mut route_notices) =
             (Guard::of_families(self.ips.families(), nft::NAME), RouteNotices::open());
         let mut retry_delay = Duration::MAX;
         loop {
             let event = tokio::select! {
                 event = nodes.next() => Some(event),
                 () = rules.lost() => {
-                    state.made = None;
+                    state.configured = None;
                     None
                 }
-                () = ways.next() => {
+                () = route_notices.next() => {
                     state.has_links = false;
                     None
                 }
@@ -144,7 +144,7 @@ impl NodeNetwork {
             match event {
                 Some(Event::Listed { items, skipped, .. }) => {
                     state.peers.retain(|name, _| skipped.contains("", name));
-                    state.answering.retain(|name| skipped.contains("", name));
+                    state.probeable.retain(|name| skipped.contains("", name));
                     items.iter().for_each(|node| self.learn(node, &mut state));
                 }
                 Some(Event::Applied(node)) => self.learn(&node, &mut state),
@@ -166,7 +166,7 @@ impl NodeNetwork {
                     tracing::error!(
                         "failed to set up the pod network on this node, will retry: {error:#}"
                     );
-                    RETRY
+                    RETRY_DELAY
                 }
             };
         }
@@ -174,13 +174,13 @@ impl NodeNetwork {
 
     fn learn(&self, node: &Node, state: &mut State) {
         let name = node.name_any();
-        match told::has_to_answer(node) {
-            true => state.answering.insert(name.clone()),
-            false => state.answering.remove(&name),
+        match node_status::is_probeable(node) {
+            true => state.probeable.insert(name.clone()),
+            false => state.probeable.remove(&name),
         };
         if name == self.name {
-            state.announced = told::announced(node);
-            state.are_blocked = told::are_blocked(node);
+            state.announced = node_status::announced(node);
+            state.are_blocked = node_status::are_blocked(node);
             let new = here(node, self.cluster_cidr);
             self.here.send_if_modified(|old| {
                 *old != new && {
@@ -203,20 +203,20 @@ impl NodeNetwork {
         let local = Local {
             node_ip: self.ips.primary(),
             pod_cidrs: me.pod_cidrs,
-            mode: told::mode(self.args.pod_network, state.announced.as_deref()),
+            mode: node_status::mode(self.args.pod_network, state.announced.as_deref()),
             links: Links::read(self.ips.primary())
                 .await
                 .context("failed to read this node's network interfaces")?,
         };
         let mtu = self.args.pod_mtu.unwrap_or_else(|| local.pod_mtu());
         let wanted = Some((local.pod_cidrs, mtu));
-        if !state.has_links || state.made != wanted {
+        if !state.has_links || state.configured != wanted {
             links::set_up(local.pod_cidrs).await.context("failed to set up pod interfaces")?;
             state.has_links = true;
         }
-        if state.made != wanted {
+        if state.configured != wanted {
             self.set_up(local.pod_cidrs, mtu).await?;
-            state.made = wanted;
+            state.configured = wanted;
             self.own_range
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
         }
@@ -229,7 +229,7 @@ impl NodeNetwork {
         self.announce(client, state).await?;
         let paths = paths(&local, state);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
-        match paths.fault {
+        match paths.encryption_error {
             Some(fault) => bail!(fault),
             None => Ok(()),
         }
@@ -237,15 +237,20 @@ impl NodeNetwork {
 
     /// Publishes how this node is reached, unless its annotations are up to date.
     async fn announce(&self, client: &Client, state: &State) -> kube::Result<()> {
-        told::announce(client, &self.name, self.args.pod_network, state.announced.as_deref())
-            .await?;
+        node_status::announce(
+            client,
+            &self.name,
+            self.args.pod_network,
+            state.announced.as_deref(),
+        )
+        .await?;
         let endpoint =
             self.args.wireguard_endpoint.unwrap_or((self.ips.primary(), wireguard::PORT).into());
         let key = state.routes.wireguard.as_ref().and_then(|key| key.as_ref().ok());
         let end = key.map(|key| WireguardEnd { key: key.clone(), endpoint });
         match state.peers.get(&self.name).is_some_and(|me| me.wireguard == end) {
             true => Ok(()),
-            false => told::announce_wireguard(client, &self.name, end.as_ref()).await,
+            false => node_status::announce_wireguard(client, &self.name, end.as_ref()).await,
         }
     }
 
@@ -264,7 +269,7 @@ impl NodeNetwork {
     }
 
     /// Keeps the host firewall open for cluster traffic, forever.
-    pub async fn keep_passage(&self, cluster_dns: IpAddr) -> Infallible {
+    pub async fn keep_firewall_open(&self, cluster_dns: IpAddr) -> Infallible {
         let mut range = self.own_range.subscribe();
         loop {
             let own = *range.borrow_and_update();
@@ -273,7 +278,7 @@ impl NodeNetwork {
             all.extend(self.cluster_cidr.families().iter().map(Pass::ByService));
             all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Pass::To));
             tokio::select! {
-                never = firewall::keep(firewall::OF_NODE, &all) => match never {},
+                never = firewall::keep(firewall::NODE_MARK, &all) => match never {},
                 _ = range.wait_for(|now| *now != own) => {}
             }
         }
@@ -283,7 +288,7 @@ impl NodeNetwork {
 /// An error without the script that failed, which is too long for a node condition.
 fn summary(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
-        Some(rkube_net::NetError::Refused { tool, message, .. }) => format!(
+        Some(rkube_net::NetError::Failed { tool, message, .. }) => format!(
             "{tool} failed: {}; check that the modules of the running kernel are installed",
             message.lines().next().unwrap_or_default()
         ),
@@ -295,7 +300,7 @@ fn paths(local: &Local, state: &State) -> Paths {
     let others = state
         .peers
         .iter()
-        .filter(|(name, peer)| state.answering.contains(*name) && local.is_other(peer));
+        .filter(|(name, peer)| state.probeable.contains(*name) && local.is_other(peer));
     let path = |(name, peer): (&String, &Peer)| Path {
         name: name.clone(),
         nodes: [local.node_ip, peer.node_ips.primary()],
@@ -304,15 +309,19 @@ fn paths(local: &Local, state: &State) -> Paths {
     };
     let fault =
         state.routes.wireguard.as_ref().and_then(|key| key.as_ref().err()).map(ToString::to_string);
-    Paths { all: others.map(path).collect(), are_blocked: state.are_blocked, fault }
+    Paths {
+        all: others.map(path).collect(),
+        are_blocked: state.are_blocked,
+        encryption_error: fault,
+    }
 }
 
 /// Extracts the properties of this Node that Services depend on.
-fn here(node: &Node, cluster_cidr: Dual<IpNet>) -> Here {
+fn here(node: &Node, cluster_cidr: Dual<IpNet>) -> NodeInfo {
     let addresses = node.status.iter().flat_map(|s| s.addresses.iter().flatten());
     let labels = node.metadata.labels.as_ref();
     let ranges = peer(node).into_iter().flat_map(|own| own.pod_cidrs.zip(cluster_cidr));
-    Here {
+    NodeInfo {
         proxy_sources: ranges.map(|(own, all)| (all, links::gateway(own))).collect(),
         name: node.name_any(),
         zone: labels.and_then(|labels| labels.get("topology.kubernetes.io/zone").cloned()),
@@ -327,7 +336,7 @@ fn peer(node: &Node) -> Option<Peer> {
     Some(Peer {
         node_ips: Dual::first_of(internal.filter_map(|a| a.address.parse().ok()))?,
         pod_cidrs: pod_cidrs(node)?,
-        mode: told::mode(Mode::Auto, told::announced(node).as_deref()),
-        wireguard: told::wireguard(node),
+        mode: node_status::mode(Mode::Auto, node_status::announced(node).as_deref()),
+        wireguard: node_status::wireguard(node),
     })
 }

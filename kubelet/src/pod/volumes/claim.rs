@@ -71,10 +71,10 @@ impl Bound {
             == claims::LOCAL_PROVISIONER
         {
             if is_block {
-                return Ok(Source::KeptDevice(name));
+                return Ok(Source::LocalDevice(name));
             }
-            let kept = Arc::clone(sources.kept);
-            let path = in_background(move || kept.open(&name)).await?;
+            let local_volumes = Arc::clone(sources.local);
+            let path = in_background(move || local_volumes.open(&name)).await?;
             return Ok(Source::Provisioned(path));
         }
         if let Some(nfs) = spec.nfs.as_ref().filter(|_| !is_block) {
@@ -82,7 +82,7 @@ impl Bound {
             return Ok(Source::Export(Export::of(nfs, options)));
         }
         match (&spec.local, &spec.host_path) {
-            (Some(local), _) => of_node(&name, local, spec),
+            (Some(local), _) => local_source(&name, local, spec),
             (None, Some(_)) if is_block => {
                 Err(format!("volume {name} is a hostPath, which can't be a block device"))
             }
@@ -98,7 +98,7 @@ impl Bound {
 }
 
 /// The source of a `local` volume: a directory or device that an administrator provides.
-fn of_node(
+fn local_source(
     volume: &str,
     local: &LocalVolumeSource,
     spec: &PersistentVolumeSpec,
@@ -129,11 +129,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_an_administrator_made_a_volume_of_has_to_suit() {
+    fn local_path_must_exist_and_match_the_volume_mode() {
         let of_node = |path: &str, mode: &str| {
             let spec = json!({"local": {"path": path}, "volumeMode": mode});
             let spec: PersistentVolumeSpec = serde_json::from_value(spec).unwrap();
-            of_node("v", spec.local.as_ref().unwrap(), &spec)
+            local_source("v", spec.local.as_ref().unwrap(), &spec)
         };
         let files = Source::Files { path: "/".into(), takes_group: true };
         assert_eq!(of_node("/", "Filesystem"), Ok(files));
@@ -141,9 +141,9 @@ mod tests {
             of_node("/no/such", "Filesystem"),
             Err("path \"/no/such\" of volume v does not exist".into())
         );
-        let told =
+        let expected =
             "path \"/dev/null\" of volume v is not a block device, which volumeMode Block requires";
-        assert_eq!(of_node("/dev/null", "Block"), Err(told.into()));
+        assert_eq!(of_node("/dev/null", "Block"), Err(expected.into()));
         let nfs = json!({"accessModes": [], "nfs": {"server": "s", "path": "/"}});
         assert_eq!(kind(&serde_json::from_value(nfs).unwrap()), "nfs");
     }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// Formatting a large disk is slow.
-const MADE: Duration = Duration::from_secs(600);
-const DONE: Duration = Duration::from_secs(30);
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Ensures that only one of two pods that find the same disk blank formats it.
-static MAKING: Mutex<()> = Mutex::const_new(());
+static FORMAT_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// A device with its filesystem type and mount options.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,26 +39,29 @@ impl Disk {
     /// The disk holds another filesystem, or a tool is missing or fails.
     pub async fn mount(&self, target: &Path) -> Result<(), String> {
         fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
-        let _making = MAKING.lock().await;
+        let _making = FORMAT_LOCK.lock().await;
         if self.is_blank().await? {
-            self.make().await?;
+            self.create_filesystem().await?;
         }
         let mut arguments: Vec<OsString> = vec!["-t".into(), (&self.kind).into()];
         if !self.options.is_empty() {
             arguments.extend(["-o".into(), (&self.options).into()]);
         }
         arguments.extend([(&self.device).into(), target.into()]);
-        run("mount", "mount", arguments, Path::new("/"), DONE).await.map_err(|why| self.told(&why))
+        run("mount", "mount", arguments, Path::new("/"), COMMAND_TIMEOUT)
+            .await
+            .map_err(|why| self.device_error(&why))
     }
 
     /// Whether the disk has no known signature: no filesystem, partition table, or RAID or LVM membership.
     async fn is_blank(&self) -> Result<bool, String> {
         let arguments = [OsString::from("--probe"), (&self.device).into()];
-        let probed = output("blkid", "util-linux", arguments, Path::new("/"), DONE).await;
-        probed.and_then(|probed| found_nothing(&probed)).map_err(|why| self.told(&why))
+        let probed =
+            output("blkid", "util-linux", arguments, Path::new("/"), COMMAND_TIMEOUT).await;
+        probed.and_then(|probed| found_nothing(&probed)).map_err(|why| self.device_error(&why))
     }
 
-    async fn make(&self) -> Result<(), String> {
+    async fn create_filesystem(&self) -> Result<(), String> {
         let (tool, package) = match self.kind.as_str() {
             "xfs" => ("mkfs.xfs", "xfsprogs"),
             "btrfs" => ("mkfs.btrfs", "btrfs-progs"),
@@ -66,7 +69,7 @@ impl Disk {
             "ext3" => ("mkfs.ext3", "e2fsprogs"),
             "ext4" => ("mkfs.ext4", "e2fsprogs"),
             kind => {
-                return Err(self.told(&format!(
+                return Err(self.device_error(&format!(
                     "it is unformatted, and formatting as {kind} is not supported"
                 )));
             }
@@ -75,11 +78,11 @@ impl Disk {
         // No blocks are reserved for root.
         let options: &[&str] = if self.kind.starts_with("ext") { &["-q", "-m0"] } else { &["-q"] };
         let arguments = options.iter().map(OsString::from).chain([(&self.device).into()]);
-        let made = run(tool, package, arguments, Path::new("/"), MADE).await;
-        made.map_err(|why| self.told(&format!("{tool}: {why}")))
+        let made = run(tool, package, arguments, Path::new("/"), FORMAT_TIMEOUT).await;
+        made.map_err(|why| self.device_error(&format!("{tool}: {why}")))
     }
 
-    fn told(&self, why: &str) -> String {
+    fn device_error(&self, why: &str) -> String {
         format!("device {}: {why}", self.device.display())
     }
 }
@@ -146,8 +149,8 @@ mod tests {
             crate::mounts::unmount_below(target).unwrap();
         }
 
-        let told = disk.disk("xfs").mount(&both[0]).await.unwrap_err();
-        assert!(told.starts_with(&format!("device {}: ", disk.0)), "{told}");
+        let error = disk.disk("xfs").mount(&both[0]).await.unwrap_err();
+        assert!(error.starts_with(&format!("device {}: ", disk.0)), "{error}");
         disk.disk("ext4").mount(&both[0]).await.unwrap();
         assert!(both[0].join("kept").exists(), "existing data is preserved");
         crate::mounts::unmount_below(&both[0]).unwrap();

@@ -3,7 +3,7 @@
 //! The pod that uses such a volume has the empty directory `<pod dir>/exclusive/<volume>`, which
 //! outlives the agent.
 
-use crate::files::remove_dir_if_there;
+use crate::files::remove_dir_if_exists;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -43,5 +43,5 @@ pub fn acquire(pod_dir: &Path, volume: &PersistentVolume) -> io::Result<()> {
 /// # Errors
 /// An I/O error.
 pub fn release(pod_dir: &Path) -> io::Result<()> {
-    remove_dir_if_there(&pod_dir.join(DIRECTORY))
+    remove_dir_if_exists(&pod_dir.join(DIRECTORY))
 }

@@ -29,16 +29,20 @@ pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
     };
     match fs::metadata(path) {
         Ok(found) if is(&found.file_type()) => Ok(()),
-        Ok(_) => {
-            Err(format!("hostPath type check failed: {} is not a {}", path.display(), word(kind)))
-        }
-        Err(_) => {
-            Err(format!("hostPath type check failed: {} is not a {}", path.display(), word(kind)))
-        }
+        Ok(_) => Err(format!(
+            "hostPath type check failed: {} is not a {}",
+            path.display(),
+            type_name(kind)
+        )),
+        Err(_) => Err(format!(
+            "hostPath type check failed: {} is not a {}",
+            path.display(),
+            type_name(kind)
+        )),
     }
 }
 
-fn word(kind: &str) -> &str {
+fn type_name(kind: &str) -> &str {
     match kind {
         "Directory" | "DirectoryOrCreate" => "directory",
         "File" | "FileOrCreate" => "file",

@@ -9,7 +9,7 @@
 //! The record lets pod cleanup release the files, even after an agent crash, and marks the image as in use.
 
 use super::mounter::run;
-use super::source::{files_path, is_shown};
+use super::source::{files_path, is_mounted_for_pod};
 use crate::files::names;
 use crate::mounts::unmount_below;
 use k8s_openapi::api::core::v1::ImageVolumeSource;
@@ -25,11 +25,11 @@ use std::time::Duration;
 
 const VERSION: u32 = 1;
 /// The mount is local, so a longer wait indicates a failure.
-const MOUNTED: Duration = Duration::from_secs(30);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An image that a pod has mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
+struct ImageRecord {
     version: u32,
     /// The runtime's ID of the image.
     id: String,
@@ -51,10 +51,10 @@ pub async fn mount(
     for (name, source) in volumes {
         let image = source.reference.as_deref().unwrap_or_default();
         let mounted = mount_one(runtime, pod_dir, uid, name, image).await;
-        let note = mounted.map_err(|why| {
+        let record = mounted.map_err(|why| {
             format!("failed to mount image volume: ImageVolumeMountFailed: image {image:?}: {why}")
         })?;
-        references.insert((*name).to_owned(), note.reference);
+        references.insert((*name).to_owned(), record.reference);
     }
     Ok(references)
 }
@@ -65,34 +65,34 @@ async fn mount_one(
     uid: &str,
     volume: &str,
     image: &str,
-) -> Result<Note, String> {
+) -> Result<ImageRecord, String> {
     let (home, target) = (home(pod_dir, volume), files_path(pod_dir, volume));
-    if is_shown(pod_dir, volume).map_err(|error| error.to_string())? {
+    if is_mounted_for_pod(pod_dir, volume).map_err(|error| error.to_string())? {
         return read(&home).ok_or_else(|| format!("{} is missing or unreadable", home.display()));
     }
     let found = runtime.image_status(image).await.map_err(|error| error.message)?;
     let found = found.ok_or("the image is no longer present on the node")?;
     let reference = found.digests.first().unwrap_or(&found.id).clone();
-    let note = Note { version: VERSION, id: found.id, reference };
-    let text = serde_json::to_vec(&note).map_err(|error| error.to_string())?;
+    let record = ImageRecord { version: VERSION, id: found.id, reference };
+    let text = serde_json::to_vec(&record).map_err(|error| error.to_string())?;
     let begin = || -> io::Result<()> {
         fs::create_dir_all(home.join("none"))?;
         fs::create_dir_all(&target)?;
         file::write(&home.join("image.json"), &text, file::PUBLIC)
     };
     begin().map_err(|error| format!("{}: {error}", home.display()))?;
-    let view = runtime.view_image(&note.id, &key(uid, volume)).await;
+    let view = runtime.view_image(&record.id, &key(uid, volume)).await;
     let (dir, arguments) = command(&view.map_err(|error| error.message)?, &home.join("none"));
     let arguments = arguments.into_iter().chain([target.into()]);
-    run("mount", "mount", arguments, &dir, MOUNTED).await?;
-    Ok(note)
+    run("mount", "mount", arguments, &dir, MOUNT_TIMEOUT).await?;
+    Ok(record)
 }
 
 /// Releases a pod's image volumes, once nothing of the pod runs.
 ///
 /// # Errors
 /// The runtime does not respond, or unmounting fails.
-pub async fn let_go(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
+pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
     for volume in volumes(pod_dir) {
         unmount_below(&files_path(pod_dir, &volume))
             .map_err(|error| format!("failed to unmount volume {volume}: {error}"))?;
@@ -118,9 +118,10 @@ fn volumes(pod_dir: &Path) -> Vec<String> {
     names(&pod_dir.join("images")).collect()
 }
 
-fn read(home: &Path) -> Option<Note> {
-    let note: Note = serde_json::from_slice(&fs::read(home.join("image.json")).ok()?).ok()?;
-    (note.version == VERSION).then_some(note)
+fn read(home: &Path) -> Option<ImageRecord> {
+    let record: ImageRecord =
+        serde_json::from_slice(&fs::read(home.join("image.json")).ok()?).ok()?;
+    (record.version == VERSION).then_some(record)
 }
 
 /// The runtime's name for the files of one volume.
@@ -146,7 +147,7 @@ fn command(view: &View, none: &Path) -> (PathBuf, Vec<OsString>) {
             return ("/".into(), arguments.map(OsString::from).into());
         }
     };
-    let shared = shared_folder(&layers);
+    let shared = common_parent(&layers);
     if layers.len() == 1 {
         layers.push(none);
     }
@@ -163,7 +164,7 @@ fn command(view: &View, none: &Path) -> (PathBuf, Vec<OsString>) {
 }
 
 /// The deepest common parent directory of these paths.
-fn shared_folder(paths: &[&Path]) -> PathBuf {
+fn common_parent(paths: &[&Path]) -> PathBuf {
     let mut above = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
     while !paths.iter().all(|path| path.starts_with(above)) {
         above = above.parent().unwrap_or(Path::new("/"));
@@ -175,7 +176,7 @@ fn shared_folder(paths: &[&Path]) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn told(kind: &str, source: &str, options: &[&str]) -> (String, String) {
+    fn mount_command(kind: &str, source: &str, options: &[&str]) -> (String, String) {
         let options = options.iter().map(|option| (*option).to_owned()).collect();
         let view = View { kind: kind.into(), source: source.into(), options };
         let (dir, arguments) = command(&view, Path::new("/pod/none"));
@@ -184,26 +185,26 @@ mod tests {
     }
 
     #[test]
-    fn layers_become_a_file_system_that_nobody_can_write_to() {
-        let told = |kind, source, options: &[&str]| told(kind, source, options);
+    fn layers_are_mounted_as_a_read_only_noexec_filesystem() {
+        let args = |kind, source, options: &[&str]| mount_command(kind, source, options);
         assert_eq!(
-            told("overlay", "overlay", &["index=off", "lowerdir=/s/12/fs:/s/3/fs"]),
+            args("overlay", "overlay", &["index=off", "lowerdir=/s/12/fs:/s/3/fs"]),
             ("/s".into(), "-t overlay -o index=off,ro,noexec,lowerdir=12/fs:3/fs overlay".into())
         );
         assert_eq!(
-            told("bind", "/s/12/fs", &["ro", "rbind"]),
+            args("bind", "/s/12/fs", &["ro", "rbind"]),
             ("/s/12".into(), "-t overlay -o ro,noexec,lowerdir=fs:/pod/none overlay".into())
         );
-        assert_eq!(told("zfs", "pool/12", &[]), ("/".into(), "-t zfs -o ro,noexec pool/12".into()));
+        assert_eq!(args("zfs", "pool/12", &[]), ("/".into(), "-t zfs -o ro,noexec pool/12".into()));
     }
     #[test]
-    fn what_pods_have_mounted_is_in_use() {
+    fn images_mounted_by_pods_are_in_use() {
         let pods = tempfile::tempdir().unwrap();
         for (pod, id) in [("u1", "sha256:1"), ("u2", "sha256:2")] {
             let home = home(&pods.path().join(pod), "tools");
             fs::create_dir_all(&home).unwrap();
-            let note = Note { version: VERSION, id: id.into(), reference: String::new() };
-            fs::write(home.join("image.json"), serde_json::to_vec(&note).unwrap()).unwrap();
+            let record = ImageRecord { version: VERSION, id: id.into(), reference: String::new() };
+            fs::write(home.join("image.json"), serde_json::to_vec(&record).unwrap()).unwrap();
         }
         fs::create_dir(pods.path().join("u3")).unwrap();
         assert_eq!(in_use(pods.path()), ["sha256:1", "sha256:2"].map(str::to_owned).into());

@@ -17,9 +17,9 @@ mod source;
 mod subpath;
 mod writer;
 
-use super::env::Place;
+use super::env::Placement;
 use super::mounted;
-use crate::csi::{self, Csi, Published, Wanted};
+use crate::csi::{self, Csi, PublishRequest, Published};
 use crate::local::Volumes;
 use crate::mounts::{is_mount, unmount_below};
 use crate::objects::{Key, Objects};
@@ -30,7 +30,7 @@ use nfs::Export;
 use nix::mount::{MsFlags, mount};
 use ownership::Group;
 use rkube_api::claims::claim_name;
-use source::{Source, is_shown};
+use source::{Source, is_mounted_for_pod};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -52,12 +52,12 @@ pub fn source_path(pod_dir: &Path, volume: &Volume) -> PathBuf {
 }
 
 /// Whether a pod has CSI, NFS or claim volumes, which other pods may be waiting for.
-pub fn has_others(pod: &Pod) -> bool {
+pub fn has_external(pod: &Pod) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.any(|volume| is_elsewhere(pod, volume))
+    volumes.any(|volume| is_external(pod, volume))
 }
 
-fn is_elsewhere(pod: &Pod, volume: &Volume) -> bool {
+fn is_external(pod: &Pod, volume: &Volume) -> bool {
     volume.csi.is_some() || volume.nfs.is_some() || claim_name(&pod.metadata, volume).is_some()
 }
 
@@ -80,10 +80,10 @@ pub struct Sources<'a> {
     /// The pod's directory.
     pub dir: &'a Path,
     /// The node and pod facts for the downward API.
-    pub place: &'a Place,
+    pub place: &'a Placement,
     pub objects: &'a Objects,
     /// The node's local volumes.
-    pub kept: &'a Arc<Volumes>,
+    pub local: &'a Arc<Volumes>,
     /// CSI volumes.
     pub csi: &'a Csi,
 }
@@ -111,7 +111,7 @@ impl Sources<'_> {
         if let Some(bound) = &bound {
             exclusive::acquire(self.dir, &bound.volume).map_err(|error| error.to_string())?;
         }
-        match (self.of_driver(volume, bound.as_ref()), &bound) {
+        match (self.csi_request(volume, bound.as_ref()), &bound) {
             (Some(wanted), _) => {
                 let Published { path, takes_group } = self.csi.publish(&wanted).await?;
                 Ok(Some(match wanted.volume.is_block {
@@ -125,12 +125,16 @@ impl Sources<'_> {
     }
 
     /// The CSI publish request for a volume, if a driver backs it.
-    fn of_driver<'b>(&'b self, volume: &'b Volume, bound: Option<&'b Bound>) -> Option<Wanted<'b>> {
+    fn csi_request<'b>(
+        &'b self,
+        volume: &'b Volume,
+        bound: Option<&'b Bound>,
+    ) -> Option<PublishRequest<'b>> {
         let claim = volume.persistent_volume_claim.as_ref();
         let read_only = claim.is_some_and(|claim| claim.read_only == Some(true));
         let inline = || Some(csi::Volume::inline(self.pod, &volume.name, volume.csi.as_ref()?));
         let bound_to = bound.and_then(|bound| csi::Volume::of_claim(&bound.volume, read_only));
-        Some(Wanted {
+        Some(PublishRequest {
             pod: self.pod,
             name: &volume.name,
             volume: bound_to.or_else(inline)?,
@@ -146,7 +150,7 @@ impl Sources<'_> {
         }
         let refreshed = async {
             let bound = claim::find(self.pod, volume, self.objects).await?;
-            match self.of_driver(volume, bound.as_ref()) {
+            match self.csi_request(volume, bound.as_ref()) {
                 Some(wanted) => self.csi.refresh(&wanted).await,
                 None => Ok(()),
             }
@@ -175,14 +179,14 @@ impl Sources<'_> {
             // Containers that mount it wait for it as for their own image.
             return Ok(());
         }
-        if is_elsewhere(self.pod, volume)
-            && is_shown(self.dir, &volume.name).map_err(|error| error.to_string())?
+        if is_external(self.pod, volume)
+            && is_mounted_for_pod(self.dir, &volume.name).map_err(|error| error.to_string())?
         {
             self.refresh(volume).await;
             return Ok(());
         }
         if let Some(source) = self.source(volume).await? {
-            return source.show(self, &volume.name).await;
+            return source.mount_for_pod(self, &volume.name).await;
         }
         let group = self.group().map(|group| group.id);
         if let Some(host) = &volume.host_path {
@@ -287,12 +291,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_named() {
+    fn unsupported_volume_type_and_medium_are_named() {
         let volume = serde_json::json!({"name": "v", "cephfs": {"monitors": []}});
         assert_eq!(kind(&serde_json::from_value(volume).unwrap()), "cephfs");
         let dir = tempfile::tempdir().unwrap();
         let huge = EmptyDirVolumeSource { medium: Some("HugePages".into()), ..Default::default() };
-        let told = empty_dir(&dir.path().join("x"), &huge, None).unwrap_err().to_string();
-        assert_eq!(told, "emptyDir.medium \"HugePages\" is not supported");
+        let error = empty_dir(&dir.path().join("x"), &huge, None).unwrap_err().to_string();
+        assert_eq!(error, "emptyDir.medium \"HugePages\" is not supported");
     }
 }

@@ -53,13 +53,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tool_that_is_missing_or_hangs_is_told() {
+    async fn missing_hanging_and_failing_tools_are_reported() {
         let (soon, late) = (Duration::from_millis(10), Duration::from_secs(60));
         let run = async |tool: &str, arguments: &[&str], limit| {
             run(tool, "some-package", arguments, Path::new("/"), limit).await.unwrap_err()
         };
-        let told = "mount.none is not installed on this node; install the package that provides it (some-package)";
-        assert_eq!(run("mount.none", &[], late).await, told);
+        let expected = "mount.none is not installed on this node; install the package that provides it (some-package)";
+        assert_eq!(run("mount.none", &[], late).await, expected);
         assert_eq!(run("sleep", &["1000"], soon).await, "sleep timed out after 0 s");
         assert_eq!(run("sh", &["-c", "echo no >&2; exit 1"], late).await, "no");
     }

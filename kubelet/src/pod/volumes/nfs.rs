@@ -13,8 +13,8 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A mount that takes longer is retried later. The pod cannot be removed during an attempt.
-const MOUNTED: Duration = Duration::from_secs(30);
-const ANSWERED: Duration = Duration::from_secs(10);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const PACKAGE: &str = "nfs-common, or nfs-utils";
 
 /// An NFS export with its mount options.
@@ -50,7 +50,8 @@ impl Export {
     /// The mount fails, or `mount.nfs` is not installed.
     pub async fn mount(&self, target: &Path) -> Result<(), String> {
         fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
-        let mounted = run("mount.nfs", PACKAGE, self.arguments(target), Path::new("/"), MOUNTED);
+        let mounted =
+            run("mount.nfs", PACKAGE, self.arguments(target), Path::new("/"), MOUNT_TIMEOUT);
         mounted.await.map_err(|why| format!("failed to mount {}: {why}", self.source))
     }
 }
@@ -65,8 +66,8 @@ pub async fn check(volume: &Path) -> Result<(), String> {
         return Ok(());
     }
     let arguments = [OsStr::new("--file-system"), volume.as_os_str()];
-    let asked = run("stat", "coreutils", arguments, Path::new("/"), ANSWERED);
-    asked.await.map_err(|why| format!("the volume's NFS server is not responding: {why}"))
+    let stat = run("stat", "coreutils", arguments, Path::new("/"), CHECK_TIMEOUT);
+    stat.await.map_err(|why| format!("the volume's NFS server is not responding: {why}"))
 }
 
 #[cfg(test)]
@@ -83,14 +84,14 @@ mod tests {
             path: "/data".into(),
             read_only,
         };
-        let told = |export: Export| {
+        let command_line = |export: Export| {
             let arguments = export.arguments(Path::new("/pod/v"));
             arguments.join(OsStr::new(" ")).into_string().unwrap()
         };
-        assert_eq!(told(Export::of(&volume("s", None), &[])), "s:/data /pod/v");
+        assert_eq!(command_line(Export::of(&volume("s", None), &[])), "s:/data /pod/v");
         let options = ["nfsvers=4.1".to_owned(), "hard".to_owned()];
         assert_eq!(
-            told(Export::of(&volume("fd00::1", Some(true)), &options)),
+            command_line(Export::of(&volume("fd00::1", Some(true)), &options)),
             "[fd00::1]:/data /pod/v -o nfsvers=4.1,hard,ro"
         );
     }
@@ -102,7 +103,7 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "needs an NFS server: make vm"]
-    async fn a_server_that_is_gone_keeps_nobody_waiting() {
+    async fn unreachable_server_does_not_block_checks_or_pod_removal() {
         let (dir, pod) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::create_dir(dir.path().join("files")).unwrap();
         let serve = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vm/nfs.sh");
@@ -117,16 +118,22 @@ mod tests {
         export("/", Some(true)).mount(&files("all")).await.unwrap();
         fs::write(files("data").join("new"), "1").unwrap();
         assert_eq!(fs::read_to_string(files("all").join("files/new")).unwrap(), "1");
-        let refused = fs::write(files("all").join("other"), "").unwrap_err();
-        assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+        let write_error = fs::write(files("all").join("other"), "").unwrap_err();
+        assert_eq!(write_error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
         check(&files("data")).await.unwrap();
         mount_sub_path(&files("data"), "a/b", &pod.path().join("subpaths/c/0")).unwrap();
-        let told = export("/none", None).mount(&files("none")).await.unwrap_err();
-        assert!(told.starts_with("failed to mount 127.0.0.1:/none: mount.nfs: "), "{told}");
+        let mount_error = export("/none", None).mount(&files("none")).await.unwrap_err();
+        assert!(
+            mount_error.starts_with("failed to mount 127.0.0.1:/none: mount.nfs: "),
+            "{mount_error}"
+        );
 
         sh("rpc.nfsd 0");
-        let told = check(&files("data")).await.unwrap_err();
-        assert_eq!(told, "the volume's NFS server is not responding: stat timed out after 10 s");
+        let check_error = check(&files("data")).await.unwrap_err();
+        assert_eq!(
+            check_error,
+            "the volume's NFS server is not responding: stat timed out after 10 s"
+        );
         // A write that never reaches the server.
         let late = files("data").join("late");
         let mut writer =

@@ -2,7 +2,7 @@
 
 use super::writer::{Payload, PayloadFile};
 use crate::objects::{Key, Objects};
-use crate::pod::env::{Place, field_value, optional, resource_value};
+use crate::pod::env::{Placement, field_value, optional, resource_value};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 const DEFAULT_MODE: i32 = 0o644;
 /// The lifetime of a token without `expirationSeconds`.
-const TOKEN_SECONDS: i64 = 3600;
+const DEFAULT_TOKEN_SECONDS: i64 = 3600;
 
 /// The objects that back one volume.
 pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
@@ -37,7 +37,7 @@ pub fn token_seconds(pod: &Pod) -> Option<i64> {
         crate::pod::mounted::volumes(pod).filter_map(|volume| volume.projected.as_ref());
     let sources = projected.flat_map(|projected| projected.sources.iter().flatten());
     let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
-    tokens.map(|token| token.expiration_seconds.unwrap_or(TOKEN_SECONDS)).min()
+    tokens.map(|token| token.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS)).min()
 }
 
 /// Whether the volume's files must not reach a disk.
@@ -51,7 +51,7 @@ pub fn is_secret(volume: &Volume) -> bool {
 pub async fn collect(
     pod: &Pod,
     volume: &Volume,
-    place: &Place,
+    place: &Placement,
     objects: &Objects,
 ) -> Result<Option<Payload>, String> {
     let namespace = pod.namespace().unwrap_or_default();
@@ -83,7 +83,7 @@ async fn project(
     pod: &Pod,
     source: &VolumeProjection,
     mode: Option<i32>,
-    place: &Place,
+    place: &Placement,
     objects: &Objects,
     files: &mut Payload,
 ) -> Result<(), String> {
@@ -91,7 +91,7 @@ async fn project(
         ("clusterTrustBundle", source.cluster_trust_bundle.is_some()),
         ("podCertificate", source.pod_certificate.is_some()),
     ];
-    if let Some((name, _)) = unknown.iter().find(|(_, is_asked)| *is_asked) {
+    if let Some((name, _)) = unknown.iter().find(|(_, is_set)| *is_set) {
         return Err(format!("projected.sources.{name} is not supported"));
     }
     let namespace = pod.namespace().unwrap_or_default();
@@ -144,7 +144,7 @@ async fn token(
     let account = pod.spec.as_ref().and_then(|s| s.service_account_name.as_deref());
     let spec = TokenRequestSpec {
         audiences: source.audience.clone().map(|audience| vec![audience]),
-        expiration_seconds: Some(source.expiration_seconds.unwrap_or(TOKEN_SECONDS)),
+        expiration_seconds: Some(source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS)),
         bound_object_ref: Some(BoundObjectReference {
             api_version: Some("v1".into()),
             kind: Some("Pod".into()),
@@ -218,7 +218,7 @@ fn downward<'a>(
     pod: &Pod,
     items: impl Iterator<Item = &'a DownwardAPIVolumeFile>,
     mode: Option<i32>,
-    place: &Place,
+    place: &Placement,
     into: &mut Payload,
 ) -> Result<(), String> {
     for item in items {

@@ -14,7 +14,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-const FOLDER: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
+const DIR_FLAGS: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
 /// Removes a directory with its contents. A missing directory is not an error.
 ///
@@ -25,7 +25,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let name = CString::new(name.as_encoded_bytes())?;
-    match open(parent, FOLDER, Mode::empty()).and_then(|parent| remove(&parent, &name)) {
+    match open(parent, DIR_FLAGS, Mode::empty()).and_then(|parent| remove(&parent, &name)) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         // Linux before 5.6 has no `openat2`.
         Err(Errno::ENOSYS) => fs::remove_dir_all(path),
@@ -35,11 +35,11 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 
 fn remove(parent: &OwnedFd, name: &CStr) -> nix::Result<()> {
     let how = OpenHow::new()
-        .flags(FOLDER | OFlag::O_NOFOLLOW)
+        .flags(DIR_FLAGS | OFlag::O_NOFOLLOW)
         .resolve(ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_BENEATH);
-    let folder = openat2(parent, name, how)?;
+    let dir = openat2(parent, name, how)?;
     let mut entries = Vec::new();
-    for entry in Dir::from_fd(folder.try_clone().map_err(|_| Errno::EMFILE)?)?.iter() {
+    for entry in Dir::from_fd(dir.try_clone().map_err(|_| Errno::EMFILE)?)?.iter() {
         let entry = entry?;
         if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
             entries.push((entry.file_name().to_owned(), entry.file_type()));
@@ -47,10 +47,10 @@ fn remove(parent: &OwnedFd, name: &CStr) -> nix::Result<()> {
     }
     for (name, kind) in entries {
         let removed = match kind {
-            Some(Type::Directory) => remove(&folder, &name),
+            Some(Type::Directory) => remove(&dir, &name),
             // Not every filesystem reports entry types; unlinking a directory fails with `EISDIR`.
-            _ => match unlinkat(&folder, &*name, UnlinkatFlags::NoRemoveDir) {
-                Err(Errno::EISDIR) => remove(&folder, &name),
+            _ => match unlinkat(&dir, &*name, UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EISDIR) => remove(&dir, &name),
                 removed => removed,
             },
         };
@@ -70,7 +70,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn what_is_mounted_or_linked_stays() {
+    fn mounted_and_linked_contents_are_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let (pod, data) = (dir.path().join("pod"), dir.path().join("data"));
         fs::create_dir_all(pod.join("volumes/a/deep")).unwrap();

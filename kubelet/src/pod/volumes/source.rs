@@ -32,7 +32,7 @@ pub enum Source {
     /// A block device.
     Device(PathBuf),
     /// A local block volume, by name. Its device is attached only while pods use it.
-    KeptDevice(String),
+    LocalDevice(String),
 }
 
 /// Where a pod's files of a volume are.
@@ -49,14 +49,14 @@ pub fn device_path(pod_dir: &Path, volume: &str) -> PathBuf {
 ///
 /// # Errors
 /// `mountinfo` cannot be read.
-pub fn is_shown(pod_dir: &Path, volume: &str) -> io::Result<bool> {
+pub fn is_mounted_for_pod(pod_dir: &Path, volume: &str) -> io::Result<bool> {
     Ok(!mounts_below(&files_path(pod_dir, volume))?.is_empty()
         || !mounts_below(&device_path(pod_dir, volume))?.is_empty())
 }
 
 impl Source {
     /// Mounts the volume for a pod and applies its `fsGroup`.
-    pub async fn show(self, sources: &Sources<'_>, volume: &str) -> Result<(), String> {
+    pub async fn mount_for_pod(self, sources: &Sources<'_>, volume: &str) -> Result<(), String> {
         let (files, device) = (files_path(sources.dir, volume), device_path(sources.dir, volume));
         match self {
             Self::Files { path, takes_group } => {
@@ -71,16 +71,16 @@ impl Source {
                 disk.mount(&files).await?;
                 let group = sources.group();
                 in_background(move || {
-                    let given = group.map_or(Ok(()), |group| group.give(&files));
+                    let given = group.map_or(Ok(()), |group| group.apply(&files));
                     // A mounted volume counts as set up, so unmount it on failure.
                     given.or_else(|error| unmount_below(&files).and(Err(error))).map_err(text)
                 })
                 .await
             }
             Self::Device(path) => in_background(move || bind(&path, &device)).await,
-            Self::KeptDevice(name) => {
-                let kept = Arc::clone(sources.kept);
-                in_background(move || kept.lend_device(&name, |path| bind(path, &device))).await
+            Self::LocalDevice(name) => {
+                let local = Arc::clone(sources.local);
+                in_background(move || local.attach_device(&name, |path| bind(path, &device))).await
             }
         }
     }
@@ -89,7 +89,7 @@ impl Source {
 async fn bind_files(path: PathBuf, group: Option<Group>, target: PathBuf) -> Result<(), String> {
     in_background(move || {
         let path = path.canonicalize().map_err(text)?;
-        group.map_or(Ok(()), |group| group.give(&path)).map_err(text)?;
+        group.map_or(Ok(()), |group| group.apply(&path)).map_err(text)?;
         bind(&path, &target)
     })
     .await
@@ -101,13 +101,13 @@ fn text(error: io::Error) -> String {
 
 fn bind(source: &Path, target: &Path) -> Result<(), String> {
     let source = source.canonicalize().map_err(text)?;
-    make_place(&source, target).map_err(text)?;
+    create_mount_point(&source, target).map_err(text)?;
     mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
         .map_err(|errno| format!("failed to bind-mount {}: {errno}", source.display()))
 }
 
 /// Creates a mount point of the same type as the source.
-fn make_place(source: &Path, target: &Path) -> io::Result<()> {
+fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     if fs::metadata(source)?.is_dir() {
         return fs::create_dir_all(target);
     }

@@ -40,7 +40,7 @@ fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<PathBuf> {
     for old in bound {
         umount2(&old, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
     }
-    make_place(target, kind(&wanted) == SFlag::S_IFDIR)?;
+    create_mount_point(target, kind(&wanted) == SFlag::S_IFDIR)?;
     mount(Some(&fd_path(&opened)), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(target.to_owned())
 }
@@ -51,7 +51,7 @@ fn is_same(wanted: &FileStat, target: &Path) -> bool {
 }
 
 /// Creates an empty directory or file to mount on. The entry may have had the other type before.
-fn make_place(target: &Path, is_dir: bool) -> io::Result<()> {
+fn create_mount_point(target: &Path, is_dir: bool) -> io::Result<()> {
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -86,7 +86,7 @@ fn find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
 
 fn try_find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     let found = resolve(volume, sub_path)?;
-    make_inside(open_inside(volume, &found.there)?, &found.missing, volume)
+    create_inside(open_inside(volume, &found.existing)?, &found.missing, volume)
 }
 
 /// Opens an existing file or directory for reading. Links must stay inside `root`.
@@ -98,7 +98,7 @@ pub fn open_beneath(root: &Path, path: &str) -> io::Result<fs::File> {
     if !found.missing.as_os_str().is_empty() {
         return Err(Errno::ENOENT.into());
     }
-    let opened = open_inside(root, &found.there)?;
+    let opened = open_inside(root, &found.existing)?;
     if ![SFlag::S_IFREG, SFlag::S_IFDIR].contains(&kind(&fstat(&opened)?)) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
@@ -107,13 +107,13 @@ pub fn open_beneath(root: &Path, path: &str) -> io::Result<fs::File> {
 
 /// A resolved path without links, relative to the volume.
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
-    there: PathBuf,
+struct Resolved {
+    existing: PathBuf,
     /// The remaining components, which do not exist.
     missing: PathBuf,
 }
 
-fn resolve(volume: &Path, sub_path: &str) -> io::Result<Found> {
+fn resolve(volume: &Path, sub_path: &str) -> io::Result<Resolved> {
     let wanted = Path::new(sub_path);
     if !wanted.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
         return Err(outside(wanted));
@@ -135,18 +135,18 @@ fn resolve(volume: &Path, sub_path: &str) -> io::Result<Found> {
         }
     };
     let inside = resolved.strip_prefix(&root).map_err(|_| outside(&resolved))?;
-    Ok(Found { there: inside.to_owned(), missing: missing.into_iter().rev().collect() })
+    Ok(Resolved { existing: inside.to_owned(), missing: missing.into_iter().rev().collect() })
 }
 
 /// Opens an entry for inspection only, without following a link.
-pub(super) const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW);
+pub(super) const PATH_ONLY: OFlag = OFlag::O_PATH.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW);
 
 /// Opens each component relative to the previous one, never following a link.
 fn open_inside(volume: &Path, relative: &Path) -> io::Result<OwnedFd> {
-    let mut at = open(&volume.canonicalize()?, LOOK, Mode::empty())?;
+    let mut at = open(&volume.canonicalize()?, PATH_ONLY, Mode::empty())?;
     for part in relative.components() {
         let Component::Normal(name) = part else { return Err(outside(relative)) };
-        at = openat(&at, name, LOOK, Mode::empty())?;
+        at = openat(&at, name, PATH_ONLY, Mode::empty())?;
         if kind(&fstat(&at)?) == SFlag::S_IFLNK {
             return Err(outside(relative));
         }
@@ -155,7 +155,7 @@ fn open_inside(volume: &Path, relative: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Creates directories with the same mode as the volume's root.
-fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<OwnedFd> {
+fn create_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<OwnedFd> {
     let mode = fs::metadata(volume)?.mode() & 0o7777;
     for name in missing {
         let is_new = match mkdirat(&at, name, Mode::from_bits_truncate(mode)) {
@@ -163,7 +163,7 @@ fn make_inside(mut at: OwnedFd, missing: &Path, volume: &Path) -> io::Result<Own
             Err(Errno::EEXIST) => false,
             Err(error) => return Err(error.into()),
         };
-        at = openat(&at, name, LOOK, Mode::empty())?;
+        at = openat(&at, name, PATH_ONLY, Mode::empty())?;
         match kind(&fstat(&at)?) {
             SFlag::S_IFLNK => return Err(outside(missing)),
             // Restores the bits that the umask cleared. Uses the descriptor, because the name may be a link by now.
@@ -188,7 +188,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn links_may_lead_around_inside_but_not_out() {
+    fn links_are_followed_only_inside_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("v");
         fs::create_dir_all(volume.join("..1")).unwrap();
@@ -197,8 +197,10 @@ mod tests {
         symlink("..data/key", volume.join("key")).unwrap();
         symlink("/etc", volume.join("out")).unwrap();
         symlink("nowhere", volume.join("dangling")).unwrap();
-        let found =
-            |there: &str, missing: &str| Found { there: there.into(), missing: missing.into() };
+        let found = |there: &str, missing: &str| Resolved {
+            existing: there.into(),
+            missing: missing.into(),
+        };
         assert_eq!(resolve(&volume, "key").unwrap(), found("..1/key", ""));
         assert_eq!(resolve(&volume, "new/deep").unwrap(), found("", "new/deep"));
         for bad in ["out", "out/passwd", "../x", "/etc", "dangling", "dangling/x"] {
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn made_folders_are_as_open_as_the_volume() {
+    fn created_directories_get_the_volumes_mode() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o3777)).unwrap();
         find(dir.path(), "new/deep").unwrap();
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn each_start_gets_what_the_path_leads_to() {
+    fn each_start_mounts_the_current_target_of_the_sub_path() {
         with_own_mounts(|dir| {
             let (volume, target) = (dir.join("a volume"), dir.join("sub paths/c/0"));
             fs::create_dir(&volume).unwrap();

@@ -13,13 +13,13 @@ const GIB: i64 = 1 << 30;
 /// volumes.
 fn cluster(nodes: &[(&str, i64)]) -> Snapshot {
     let mut s = Snapshot::default();
-    for (name, room) in nodes {
+    for (name, free) in nodes {
         let mut node = fixture::node(name, "4");
-        let room = (room * GIB).to_string();
-        node["metadata"]["annotations"] = json!({"local.rkube.io/free-bytes": room});
+        let free = (free * GIB).to_string();
+        node["metadata"]["annotations"] = json!({"local.rkube.io/free-bytes": free});
         let node = serde_json::from_value(node).unwrap();
         s.set_node(&node);
-        assert!(s.set_volume_room(&node));
+        assert!(s.set_volume_capacity(&node));
     }
     class(&mut s, "disks", json!({}));
     class(&mut s, "local", json!({"provisioner": "local.rkube.io"}));
@@ -29,7 +29,7 @@ fn cluster(nodes: &[(&str, i64)]) -> Snapshot {
 /// The pod's node with what its claims get there, or why it has none.
 fn decide(s: &mut Snapshot, pod: Value) -> Result<(String, Vec<(String, String)>), String> {
     match Planner::default().cycle(s, &[info(pod)]).remove(0) {
-        Decision::Refuse { refusal, .. } => Err(refusal.message()),
+        Decision::Unschedulable { fit_error, .. } => Err(fit_error.message()),
         Decision::Bind { pod, node } => {
             let promised = s.volumes().promised(&pod.uid).iter().map(|choice| {
                 let volume = choice.volume.as_deref().unwrap_or("new");
@@ -65,7 +65,7 @@ fn a_bound_claim_leads_to_its_volume() {
 }
 
 #[test]
-fn the_smallest_volume_that_suits_is_nobody_elses() {
+fn smallest_matching_volume_is_reserved_for_one_claim() {
     let mut s = cluster(&[("a", 0), ("b", 0)]);
     for (node, name, size) in [("a", "small", "1Gi"), ("a", "large", "9Gi"), ("b", "other", "5Gi")]
     {
@@ -104,7 +104,7 @@ fn pods_that_share_a_claim_share_what_it_was_promised() {
 }
 
 #[test]
-fn folders_promise_no_more_than_they_have() {
+fn local_capacity_is_not_overcommitted() {
     let mut s = cluster(&[("n1", 10)]);
     for (name, size) in [("a", "6Gi"), ("b", "6Gi"), ("c", "4Gi")] {
         set_claim(&mut s, claim(name, size, "local"));
@@ -121,9 +121,9 @@ fn folders_promise_no_more_than_they_have() {
     for name in ["p", "r"] {
         s.forget(name);
     }
-    let mut asked = claim("a", "6Gi", "local");
-    asked["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
-    set_claim(&mut s, asked);
+    let mut selected = claim("a", "6Gi", "local");
+    selected["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
+    set_claim(&mut s, selected);
     assert!(decide(&mut s, using("q", &["b"])).is_err());
     set_claim(&mut s, bound("a", "6Gi", "local", "v"));
     assert_eq!(decide(&mut s, using("q", &["b"])), gets("n1", &[("b", "new")]));
@@ -134,11 +134,11 @@ fn folders_promise_no_more_than_they_have() {
 }
 
 #[test]
-fn a_volume_that_is_being_made_keeps_the_pod_there() {
+fn provisioning_in_progress_pins_pod_to_selected_node() {
     let mut s = cluster(&[("a", 9), ("b", 0)]);
-    let mut asked = claim("data", "1Gi", "local");
-    asked["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "b"});
-    set_claim(&mut s, asked.clone());
+    let mut selected = claim("data", "1Gi", "local");
+    selected["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "b"});
+    set_claim(&mut s, selected.clone());
     assert_eq!(decide(&mut s, using("p", &["data"])), gets("b", &[("data", "new")]));
     s.forget("p");
     s.remove_node("b");
@@ -156,7 +156,7 @@ fn a_volume_that_refers_to_the_claim_is_its_own() {
 }
 
 #[test]
-fn drivers_tell_where_they_have_room() {
+fn csi_storage_capacity_is_respected() {
     let mut s = cluster(&[("a", 0), ("b", 0)]);
     class(&mut s, "csi", json!({"provisioner": "csi.example.com"}));
     set_claim(&mut s, claim("data", "5Gi", "csi"));
@@ -189,7 +189,7 @@ fn classes_may_be_for_some_nodes_only() {
 }
 
 #[test]
-fn some_claims_are_in_the_way_everywhere() {
+fn unusable_claims_make_pod_unschedulable_on_all_nodes() {
     let mut s = cluster(&[("a", 9), ("b", 9)]);
     class(&mut s, "now", json!({"volumeBindingMode": "Immediate"}));
     set_claim(&mut s, claim("soon", "1Gi", "now"));
@@ -211,15 +211,16 @@ fn some_claims_are_in_the_way_everywhere() {
         ),
         (vec!["going"], "persistentvolumeclaim \"going\" is being deleted".into()),
     ] {
-        let told = decide(&mut s, using("p", &claims));
-        assert_eq!(told, Err(format!("0/2 nodes are available: {why}.")));
+        let result = decide(&mut s, using("p", &claims));
+        assert_eq!(result, Err(format!("0/2 nodes are available: {why}.")));
     }
     let pod = info(using("p", &["none"]));
-    let Decision::Refuse { refusal, .. } = Planner::default().cycle(&mut s, &[pod]).remove(0)
+    let Decision::Unschedulable { fit_error, .. } =
+        Planner::default().cycle(&mut s, &[pod]).remove(0)
     else {
         panic!("there is no such claim")
     };
-    assert_eq!(refusal.helped_by(), ClusterEvents::VOLUMES_CHANGED);
+    assert_eq!(fit_error.helped_by(), ClusterEvents::VOLUMES_CHANGED);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! external-attacher: attaches and detaches volumes for VolumeAttachments and updates their status.
 
-use super::{Failure, Sidecar, capability, changes, finalizers, follow, is_held};
+use super::{Failure, Sidecar, capability, changes, finalizers, follow, has_finalizer};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::{CSINode, VolumeAttachment};
@@ -19,7 +19,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
     let nodes: Api<CSINode> = Api::all(sidecar.client.clone());
     let all = vec![changes(attachments.clone()), changes(volumes.clone()), changes(nodes)];
     let any = ListParams::default();
-    let finalizer = sidecar.attached();
+    let finalizer = sidecar.attacher_finalizer();
     follow("attacher", all, async || {
         let mut failures = Vec::new();
         let mut used = Vec::new();
@@ -37,8 +37,8 @@ pub(super) async fn run(sidecar: &Sidecar) {
         }
         for volume in volumes.list(&any).await? {
             let name = volume.name_any();
-            let is_going = volume.metadata.deletion_timestamp.is_some();
-            if is_going && is_held(&volume, &finalizer) && !used.contains(&name) {
+            let is_terminating = volume.metadata.deletion_timestamp.is_some();
+            if is_terminating && has_finalizer(&volume, &finalizer) && !used.contains(&name) {
                 let patch = Patch::Merge(finalizers(&volume, &finalizer, false));
                 volumes.patch(&name, &PatchParams::default(), &patch).await?;
             }
@@ -50,7 +50,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
 
 impl Sidecar {
     /// The finalizer that keeps attachments and their volumes until they are detached.
-    fn attached(&self) -> String {
+    fn attacher_finalizer(&self) -> String {
         let name = self.driver.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
         format!("external-attacher/{}", name.collect::<String>())
     }
@@ -89,13 +89,13 @@ impl Sidecar {
         let (volumes, nodes): (Api<PersistentVolume>, Api<CSINode>) =
             (Api::all(self.client.clone()), Api::all(self.client.clone()));
         let name = attachment.spec.source.persistent_volume_name.clone().unwrap_or_default();
-        let (volume, finalizer) = (volumes.get(&name).await?, self.attached());
+        let (volume, finalizer) = (volumes.get(&name).await?, self.attacher_finalizer());
         if volume.metadata.deletion_timestamp.is_some() {
             return Err(format!("PersistentVolume {name:?} is marked for deletion").into());
         }
         let source = self.source(&volume).ok_or("the volume is another driver's")?;
         let params = PatchParams::default();
-        if !is_held(&volume, &finalizer) {
+        if !has_finalizer(&volume, &finalizer) {
             let patch = Patch::Merge(finalizers(&volume, &finalizer, true));
             volumes.patch(&name, &params, &patch).await?;
         }
@@ -105,7 +105,7 @@ impl Sidecar {
         let node_id = driver.map(|driver| driver.node_id.clone()).ok_or_else(|| {
             format!("CSINode {} does not contain driver {}", node.name_any(), self.driver)
         })?;
-        if !is_held(attachment, &finalizer) {
+        if !has_finalizer(attachment, &finalizer) {
             let mut patch = finalizers(attachment, &finalizer, true);
             patch["metadata"]["annotations"] = json!({NODE_ID: node_id});
             let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
@@ -123,13 +123,13 @@ impl Sidecar {
             secrets: self.secret(source.controller_publish_secret_ref.as_ref()).await?,
             volume_context: source.volume_attributes.clone().unwrap_or_default(),
         };
-        let answer = self.controller.clone().controller_publish_volume(request).await?;
-        Ok(answer.into_inner().publish_context)
+        let response = self.controller.clone().controller_publish_volume(request).await?;
+        Ok(response.into_inner().publish_context)
     }
 
     async fn detach(&self, attachment: &VolumeAttachment) -> Result<(), Failure> {
-        let finalizer = self.attached();
-        if !is_held(attachment, &finalizer) {
+        let finalizer = self.attacher_finalizer();
+        if !has_finalizer(attachment, &finalizer) {
             return Ok(());
         }
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());

@@ -33,7 +33,7 @@ use tonic::transport::Channel;
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// Delay before a failed pass is retried.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// State shared by all sidecars.
 #[derive(Clone)]
@@ -54,9 +54,9 @@ struct Sidecar {
 pub async fn run(client: Client, driver: &Driver, socket: &Path) -> Result<(), Failure> {
     let _serving = serve_controller(driver, socket)?;
     let mut controller = ControllerClient::new(dial(socket)?);
-    let answer = controller
+    let response = controller
         .controller_get_capabilities(rkube_proto::csi::ControllerGetCapabilitiesRequest {});
-    let offers = answer.await?.into_inner().capabilities;
+    let offers = response.await?.into_inner().capabilities;
     let attaches = offers.iter().any(|offer| {
         use rkube_proto::csi::controller_service_capability::Type;
         matches!(&offer.r#type, Some(Type::Rpc(rpc)) if rpc.r#type() == Offer::PublishUnpublishVolume)
@@ -103,14 +103,14 @@ async fn follow(
         if failures.is_empty() {
             changes.next().await;
         } else {
-            let _ = tokio::time::timeout(RETRY, changes.next()).await;
+            let _ = tokio::time::timeout(RETRY_DELAY, changes.next()).await;
         }
         while changes.next().now_or_never().is_some() {}
     }
 }
 
 impl Sidecar {
-    async fn tell<K: Resource<DynamicType = ()>>(
+    async fn emit_event<K: Resource<DynamicType = ()>>(
         &self,
         object: &K,
         is_good: bool,
@@ -176,7 +176,7 @@ fn capability(
     }
 }
 
-fn is_held<K: Resource>(object: &K, finalizer: &str) -> bool {
+fn has_finalizer<K: Resource>(object: &K, finalizer: &str) -> bool {
     object.meta().finalizers.iter().flatten().any(|other| other == finalizer)
 }
 

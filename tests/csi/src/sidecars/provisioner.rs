@@ -1,6 +1,6 @@
 //! external-provisioner: provisions volumes for the driver's claims and deletes released volumes.
 
-use super::{Failure, Sidecar, capability, changes, finalizers, follow, is_held, reference};
+use super::{Failure, Sidecar, capability, changes, finalizers, follow, has_finalizer, reference};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, SecretReference};
 use k8s_openapi::api::storage::v1::{CSINode, StorageClass, VolumeAttachment};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -27,7 +27,7 @@ const DELETION_SECRET: [&str; 2] = [
     "volume.kubernetes.io/provisioner-deletion-secret-namespace",
 ];
 /// Parameters of a class that are not for the driver.
-const OURS: &str = "csi.storage.k8s.io/";
+const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
 
 pub(super) async fn run(sidecar: &Sidecar) {
     let claims: Api<PersistentVolumeClaim> = Api::all(sidecar.client.clone());
@@ -45,16 +45,18 @@ pub(super) async fn run(sidecar: &Sidecar) {
         let mut failures = Vec::new();
         for claim in claims.list(&any).await? {
             let class = match class_of_claim(&claim) {
-                Some(class) if is_asked(&claim, &sidecar.driver) => classes.get_opt(class).await?,
+                Some(class) if awaits_driver(&claim, &sidecar.driver) => {
+                    classes.get_opt(class).await?
+                }
                 _ => continue,
             };
-            let Some(class) = class.filter(|class| is_time(&claim, class)) else { continue };
+            let Some(class) = class.filter(|class| can_provision(&claim, class)) else { continue };
             let note = format!(
                 "External provisioner is provisioning volume for claim \"{}/{}\"",
                 claim.namespace().unwrap_or_default(),
                 claim.name_any()
             );
-            sidecar.tell(&claim, true, "Provisioning", note).await;
+            sidecar.emit_event(&claim, true, "Provisioning", note).await;
             let made = sidecar.provision(&claim, &class).await;
             let (is_good, reason, note) = match &made {
                 Ok(name) => (
@@ -69,7 +71,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
                     (false, "ProvisioningFailed", note)
                 }
             };
-            sidecar.tell(&claim, is_good, reason, note).await;
+            sidecar.emit_event(&claim, is_good, reason, note).await;
             failures.extend(made.err());
         }
         for volume in volumes.list(&any).await? {
@@ -83,7 +85,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
 }
 
 /// Whether a claim waits for this driver.
-fn is_asked(claim: &PersistentVolumeClaim, driver: &str) -> bool {
+fn awaits_driver(claim: &PersistentVolumeClaim, driver: &str) -> bool {
     let who = [PROVISIONER, OLD_PROVISIONER].map(|key| annotation(&claim.metadata, key));
     claim.meta().deletion_timestamp.is_none()
         && volume_name(claim).is_empty()
@@ -91,7 +93,7 @@ fn is_asked(claim: &PersistentVolumeClaim, driver: &str) -> bool {
 }
 
 /// Whether a claim can be provisioned now; the scheduler may have to select a node first.
-fn is_time(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
+fn can_provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer")
         || !annotation(&claim.metadata, SELECTED_NODE).is_empty()
 }
@@ -103,7 +105,7 @@ fn is_released(volume: &PersistentVolume, driver: &str) -> bool {
     phase == Some("Released")
         && policy == Some("Delete")
         && annotation(&volume.metadata, PROVISIONED_BY) == driver
-        && (volume.meta().deletion_timestamp.is_none() || is_held(volume, FINALIZER))
+        && (volume.meta().deletion_timestamp.is_none() || has_finalizer(volume, FINALIZER))
 }
 
 /// The secret that a class names for a purpose, such as `node-stage`, for one claim.
@@ -114,7 +116,8 @@ fn secret(
     volume: &str,
 ) -> Option<SecretReference> {
     let get = |what: &str| {
-        let template = class.parameters.as_ref()?.get(&format!("{OURS}{purpose}-secret-{what}"))?;
+        let template =
+            class.parameters.as_ref()?.get(&format!("{RESERVED_PREFIX}{purpose}-secret-{what}"))?;
         let text = template.replace("${pvc.name}", &claim.name_any());
         let text = text.replace("${pvc.namespace}", &claim.namespace().unwrap_or_default());
         Some(text.replace("${pv.name}", volume))
@@ -131,8 +134,9 @@ impl Sidecar {
         let name = format!("pvc-{}", claim.uid().unwrap_or_default());
         let spec = claim.spec.clone().unwrap_or_default();
         let parameters = class.parameters.clone().unwrap_or_default();
-        let fs_type = parameters.get(&format!("{OURS}fstype")).cloned().unwrap_or("ext4".into());
-        let is_for_driver = |(key, _): &(String, String)| !key.starts_with(OURS);
+        let fs_type =
+            parameters.get(&format!("{RESERVED_PREFIX}fstype")).cloned().unwrap_or("ext4".into());
+        let is_for_driver = |(key, _): &(String, String)| !key.starts_with(RESERVED_PREFIX);
         let deletion = secret(class, "provisioner", claim, &name);
         let size = requested(claim).map_or(0, |size| size.value());
         let request = CreateVolumeRequest {
@@ -153,7 +157,7 @@ impl Sidecar {
             Ok(answer) => answer.into_inner().volume.ok_or("the driver gave no volume")?,
             Err(status) => {
                 if status.code() == Code::ResourceExhausted {
-                    self.give_node_back(claim).await?;
+                    self.clear_selected_node(claim).await?;
                 }
                 return Err(status.into());
             }
@@ -248,7 +252,7 @@ impl Sidecar {
     }
 
     /// Lets the scheduler choose another node.
-    async fn give_node_back(&self, claim: &PersistentVolumeClaim) -> Result<(), Failure> {
+    async fn clear_selected_node(&self, claim: &PersistentVolumeClaim) -> Result<(), Failure> {
         let claims: Api<PersistentVolumeClaim> =
             Api::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
         let patch = Patch::Merge(json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
@@ -264,7 +268,7 @@ impl Sidecar {
             if attachment.spec.source.persistent_volume_name.as_ref() == Some(&name) {
                 let node = attachment.spec.node_name;
                 let why = format!("persistentvolume {name} is still attached to node {node}");
-                self.tell(volume, false, "VolumeFailedDelete", why.clone()).await;
+                self.emit_event(volume, false, "VolumeFailedDelete", why.clone()).await;
                 return Err(why.into());
             }
         }
@@ -273,7 +277,7 @@ impl Sidecar {
         let secrets = self.secret(secret.as_ref()).await?;
         let request = DeleteVolumeRequest { volume_id: source.volume_handle.clone(), secrets };
         if let Err(status) = self.controller.clone().delete_volume(request).await {
-            self.tell(volume, false, "VolumeFailedDelete", status.to_string()).await;
+            self.emit_event(volume, false, "VolumeFailedDelete", status.to_string()).await;
             return Err(status.into());
         }
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());

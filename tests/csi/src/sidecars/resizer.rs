@@ -53,7 +53,7 @@ impl Sidecar {
         let patch = Patch::Merge(progress("Resizing", "ControllerResizeInProgress", wanted));
         claims.patch_status(&name, &params, &patch).await?;
         let note = format!("External resizer is resizing volume {}", volume.name_any());
-        self.tell(claim, true, "Resizing", note).await;
+        self.emit_event(claim, true, "Resizing", note).await;
 
         let spec = volume.spec.as_ref();
         let request = ControllerExpandVolumeRequest {
@@ -68,7 +68,7 @@ impl Sidecar {
         let answer = match self.controller.clone().controller_expand_volume(request).await {
             Ok(answer) => answer.into_inner(),
             Err(status) => {
-                self.tell(claim, false, "VolumeResizeFailed", status.to_string()).await;
+                self.emit_event(claim, false, "VolumeResizeFailed", status.to_string()).await;
                 return Err(status.into());
             }
         };
@@ -81,14 +81,14 @@ impl Sidecar {
                 Patch::Merge(progress("FileSystemResizePending", "NodeResizePending", size));
             claims.patch_status(&name, &params, &patch).await?;
             let note = "Require file system resize of volume on node".to_owned();
-            self.tell(claim, true, "FileSystemResizeRequired", note).await;
+            self.emit_event(claim, true, "FileSystemResizeRequired", note).await;
         } else {
             let status = json!({"conditions": null, "capacity": {"storage": bytes(size)},
                 "allocatedResourceStatuses": null});
             let patch = Patch::Merge(json!({"status": status}));
             claims.patch_status(&name, &params, &patch).await?;
             let note = "Resize volume succeeded".to_owned();
-            self.tell(claim, true, "VolumeResizeSuccessful", note).await;
+            self.emit_event(claim, true, "VolumeResizeSuccessful", note).await;
         }
         Ok(())
     }

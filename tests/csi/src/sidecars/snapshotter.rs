@@ -2,7 +2,7 @@
 //! the volume for each content. Their CRDs may be missing or installed later.
 
 use super::{
-    Failure, Sidecar, changes, finalizers, follow, is_held, provisioner::bytes, reference,
+    Failure, Sidecar, changes, finalizers, follow, has_finalizer, provisioner::bytes, reference,
 };
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -101,14 +101,14 @@ impl Sidecar {
                     contents.patch(&name, &params, &Patch::Merge(mark)).await?;
                     contents.delete(&name, &DeleteParams::default()).await?;
                 }
-            } else if is_held(snapshot, BOUND[0]) {
+            } else if has_finalizer(snapshot, BOUND[0]) {
                 let patch = Patch::Merge(finalizers(snapshot, BOUND[0], false));
                 snapshots.patch(&snapshot.name_any(), &params, &patch).await?;
             }
             return Ok(());
         }
         let Some(content) = content else {
-            if !is_held(snapshot, BOUND[0]) {
+            if !has_finalizer(snapshot, BOUND[0]) {
                 let patch = Patch::Merge(finalizers(snapshot, BOUND[0], true));
                 snapshots.patch(&snapshot.name_any(), &params, &patch).await?;
             }
@@ -122,8 +122,8 @@ impl Sidecar {
                 .and_then(|at| Timestamp::from_nanosecond(at.into()).ok())
                 .map(|at| Timestamp::from_second(at.as_second()).unwrap_or(at).to_string())});
         let has = &snapshot.data["status"];
-        let is_told = |(key, value): (&String, &Value)| value.is_null() || has[key] == *value;
-        if !wanted.as_object().is_some_and(|all| all.iter().all(is_told)) {
+        let is_current = |(key, value): (&String, &Value)| value.is_null() || has[key] == *value;
+        if !wanted.as_object().is_some_and(|all| all.iter().all(is_current)) {
             let patch = Patch::Merge(json!({"status": wanted}));
             snapshots.patch_status(&snapshot.name_any(), &params, &patch).await?;
         }
@@ -176,7 +176,7 @@ impl Sidecar {
         let secret = get("name").zip(get("namespace")).map(|(name, ns)| reference(name, ns));
         let secrets = self.secret(secret.as_ref()).await?;
         if content.metadata.deletion_timestamp.is_some() {
-            if !is_held(content, BOUND[1]) {
+            if !has_finalizer(content, BOUND[1]) {
                 return Ok(());
             }
             if spec["deletionPolicy"] == "Delete" {

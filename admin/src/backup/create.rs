@@ -1,0 +1,55 @@
+//! Creates, names and verifies a single backup.
+
+use super::archive::{self, Opened, Passphrase};
+use super::location::Location;
+use crate::snapshot;
+use anyhow::{Context, Result};
+use futures::TryStreamExt;
+use http_body_util::BodyExt;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use rkube_apiserver::pki::shared_keys::SharedKeys;
+use std::sync::Arc;
+use tokio::task::spawn_blocking;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+
+const TIME: &str = "%Y%m%dT%H%M%SZ";
+
+/// Returns a backup's file name. Names sort by creation time.
+pub fn name(created: Timestamp, creator: &str) -> String {
+    format!("rkube-{}-{creator}.backup", created.strftime(TIME))
+}
+
+/// Returns a backup's creation time and creator, or `None` if the name is not a backup's.
+pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
+    let (time, maker) = name.strip_prefix("rkube-")?.strip_suffix(".backup")?.split_once('-')?;
+    Some((Offset::UTC.to_timestamp(DateTime::strptime(TIME, time).ok()?).ok()?, maker))
+}
+
+/// Writes a backup, then reads it back and verifies all of it. A backup that fails verification is deleted.
+pub async fn backup(
+    client: &kube::Client,
+    keys: SharedKeys,
+    passphrase: Arc<Passphrase>,
+    location: &Location,
+    name: &str,
+) -> Result<()> {
+    let body = snapshot::download(client).await?.into_data_stream().map_err(std::io::Error::other);
+    let (snapshot, sealing) = (SyncIoBridge::new(StreamReader::new(body)), Arc::clone(&passphrase));
+    location
+        .put(name, spawn_blocking(move || archive::seal(&keys, snapshot, &sealing)).await??)
+        .await?;
+    let check = async {
+        let sealed = location.get(name).await?;
+        spawn_blocking(move || Opened::new(sealed, &passphrase)?.extract(&mut std::io::sink()))
+            .await?
+    };
+    let checked = check.await.with_context(|| format!("failed to verify {location}/{name}"));
+    if checked.is_err()
+        && let Err(error) = location.delete(name).await
+    {
+        tracing::warn!("failed to delete unverified backup: {error:#}");
+    }
+    checked.map(drop)
+}

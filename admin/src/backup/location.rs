@@ -1,0 +1,89 @@
+//! Backup locations: a local directory or an S3 bucket.
+
+use super::s3::Bucket;
+use anyhow::{Context, Result, ensure};
+use http::Method;
+use rkube_apiserver::pki::write_file;
+use std::fmt;
+use std::path::PathBuf;
+use tokio::task::spawn_blocking;
+
+/// A local directory, or a prefix in a bucket.
+pub enum Location {
+    Dir(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+impl Location {
+    pub fn parse(text: &str) -> Result<Self> {
+        ensure!(!text.is_empty(), "the backup location is empty");
+        if !text.contains("://") {
+            return Ok(Location::Dir(PathBuf::from(text).components().collect()));
+        }
+        let bucket = Bucket::new(text, |name| std::env::var(name).ok());
+        Ok(Location::Bucket(Box::new(bucket.with_context(|| text.to_owned())?)))
+    }
+
+    /// Writes a file atomically.
+    pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<()> {
+        let done = match self {
+            Location::Dir(dir) => {
+                let (dir, path) = (dir.clone(), dir.join(name));
+                spawn_blocking(move || {
+                    std::fs::create_dir_all(dir)?;
+                    Ok(write_file(&path, &content, true)?)
+                })
+                .await?
+            }
+            Location::Bucket(bucket) => bucket.object(Method::PUT, name, content).await.map(drop),
+        };
+        done.with_context(|| format!("failed to write {self}/{name}"))
+    }
+
+    pub async fn get(&self, name: &str) -> Result<Vec<u8>> {
+        let content = match self {
+            Location::Dir(dir) => tokio::fs::read(dir.join(name)).await.map_err(Into::into),
+            Location::Bucket(bucket) => bucket.object(Method::GET, name, Vec::new()).await,
+        };
+        content.with_context(|| format!("failed to read {self}/{name}"))
+    }
+
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let done = match self {
+            Location::Dir(dir) => tokio::fs::remove_file(dir.join(name)).await.map_err(Into::into),
+            Location::Bucket(bucket) => {
+                bucket.object(Method::DELETE, name, Vec::new()).await.map(drop)
+            }
+        };
+        done.with_context(|| format!("failed to remove {self}/{name}"))
+    }
+
+    /// Returns the sorted file names.
+    pub async fn list(&self) -> Result<Vec<String>> {
+        let names = match self {
+            Location::Dir(dir) => {
+                let dir = dir.clone();
+                spawn_blocking(move || match std::fs::read_dir(dir) {
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+                    entries => entries?
+                        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+                        .collect(),
+                })
+                .await?
+            }
+            Location::Bucket(bucket) => bucket.list().await,
+        };
+        let mut names = names.with_context(|| format!("failed to list {self}"))?;
+        names.sort();
+        Ok(names)
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Dir(dir) => dir.display().fmt(f),
+            Location::Bucket(bucket) => bucket.url.fmt(f),
+        }
+    }
+}

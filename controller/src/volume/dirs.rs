@@ -1,0 +1,142 @@
+//! Creates and removes the directories and block devices of local volumes, through the API server's node proxy.
+
+use async_trait::async_trait;
+use http::{Method, Request, StatusCode};
+use kube::client::Body;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{fmt, time::Duration};
+
+/// How long a request to a node may take; it is retried later.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A volume directory, as its node reports it.
+#[derive(Clone, Debug, Deserialize, PartialEq)]
+pub struct VolumeDir {
+    /// Where it is on the node.
+    pub path: String,
+    /// Whether the node enforces its size.
+    pub enforced: bool,
+}
+
+/// A failed request to a node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NodeError {
+    /// The node has too little free space; another node may have enough.
+    pub no_space: bool,
+    pub message: String,
+}
+
+impl fmt::Display for NodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for NodeError {}
+
+/// Manages volume directories on nodes. Every call is idempotent.
+#[async_trait]
+pub trait VolumeDirs: Send + Sync + 'static {
+    /// Creates or expands a directory or block device.
+    async fn put(
+        &self,
+        node: &str,
+        volume: &str,
+        bytes: i64,
+        is_block: bool,
+    ) -> Result<VolumeDir, NodeError>;
+
+    /// Removes a directory with its contents.
+    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError>;
+}
+
+/// The nodes' agents.
+pub(super) struct Agents(pub kube::Client);
+
+impl Agents {
+    async fn send(
+        &self,
+        method: Method,
+        node: &str,
+        volume: &str,
+        body: Vec<u8>,
+    ) -> Result<Vec<u8>, NodeError> {
+        let failed = |why: String| NodeError {
+            no_space: false,
+            message: format!("request to node {node} failed: {why}"),
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("/api/v1/nodes/{node}/proxy/volumes/{volume}"))
+            .header("content-type", "application/json")
+            .body(Body::from(body))
+            .map_err(|error| failed(error.to_string()))?;
+        let response = async {
+            let (head, body) = self.0.send(request).await.map_err(|e| e.to_string())?.into_parts();
+            Ok((head.status, body.collect_bytes().await.map_err(|e| e.to_string())?))
+        };
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
+        let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
+        let (status, body) = response.map_err(failed)?;
+        match status.is_success() {
+            true => Ok(body.to_vec()),
+            false => Err(node_error(node, status, &body)),
+        }
+    }
+}
+
+/// Parses an error response: plain text from the agent, or a `Status` if the API server cannot reach the agent.
+fn node_error(node: &str, status: StatusCode, body: &[u8]) -> NodeError {
+    let json = serde_json::from_slice::<Value>(body).ok();
+    let message = json.as_ref().and_then(|told| told["message"].as_str()).map(str::to_owned);
+    let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned());
+    let message = if message.is_empty() { status.to_string() } else { message };
+    NodeError {
+        no_space: status == StatusCode::INSUFFICIENT_STORAGE,
+        message: format!("node {node}: {message}"),
+    }
+}
+
+#[async_trait]
+impl VolumeDirs for Agents {
+    async fn put(
+        &self,
+        node: &str,
+        volume: &str,
+        bytes: i64,
+        is_block: bool,
+    ) -> Result<VolumeDir, NodeError> {
+        // An agent without block device support rejects the field, so it is omitted for directories.
+        let body = match is_block {
+            true => json!({"bytes": bytes, "block": true}),
+            false => json!({"bytes": bytes}),
+        };
+        let response = self.send(Method::PUT, node, volume, body.to_string().into_bytes()).await?;
+        serde_json::from_slice(&response).map_err(|error| NodeError {
+            no_space: false,
+            message: format!("failed to parse the response of node {node}: {error}"),
+        })
+    }
+
+    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
+        self.send(Method::DELETE, node, volume, Vec::new()).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_error_carries_the_nodes_message() {
+        let parse = |status, body: &str| node_error("n", status, body.as_bytes());
+        let full = parse(StatusCode::INSUFFICIENT_STORAGE, "3 GiB are free, 5 GiB wanted\n");
+        let expected = "node n: 3 GiB are free, 5 GiB wanted";
+        assert_eq!((full.no_space, full.message.as_str()), (true, expected));
+        let status = r#"{"kind": "Status", "message": "no route to it"}"#;
+        let away = parse(StatusCode::BAD_GATEWAY, status);
+        assert_eq!((away.no_space, away.message.as_str()), (false, "node n: no route to it"));
+        assert_eq!(parse(StatusCode::BAD_GATEWAY, "").message, "node n: 502 Bad Gateway");
+    }
+}

@@ -1,0 +1,121 @@
+//! The annotations and the condition through which nodes publish how their pods are reached.
+
+use crate::annotate::annotate;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client, ResourceExt};
+use rkube_net::Mode;
+use rkube_net::routes::WireguardEnd;
+use serde_json::{Value, json};
+
+/// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
+/// CIDR; agents of earlier versions have none.
+const ANNOTATION: &str = "rkube.dev/pod-network";
+/// The annotation's value after an automatic fallback to VXLAN.
+const FALLBACK: &str = "auto/vxlan";
+/// The Node annotation for the node's WireGuard key and endpoint.
+const WIREGUARD: &str = "rkube.dev/wireguard";
+/// The Node condition that other nodes' pods are unreachable.
+const BLOCKED: &str = "PodNetworkBlocked";
+
+/// The mode in a Node's annotation.
+pub fn announced(node: &Node) -> Option<String> {
+    node.annotations().get(ANNOTATION).cloned()
+}
+
+/// A Node's WireGuard key and endpoint, if it has them.
+pub fn wireguard(node: &Node) -> Option<WireguardEnd> {
+    WireguardEnd::read(node.annotations().get(WIREGUARD)?)
+}
+
+/// The effective mode of a node, from its configured mode and its annotation. For other nodes only the annotation is
+/// known.
+pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
+    match (chosen, announced) {
+        (Mode::Auto, Some(FALLBACK)) => Mode::Vxlan,
+        (Mode::Auto, Some(word)) => word.parse().unwrap_or_default(),
+        (chosen, _) => chosen,
+    }
+}
+
+/// Whether the node's address within its pod CIDR is expected to respond to probes.
+pub fn is_probeable(node: &Node) -> bool {
+    has_condition(node, "Ready") && announced(node).is_some()
+}
+
+pub fn are_blocked(node: &Node) -> bool {
+    has_condition(node, BLOCKED)
+}
+
+fn has_condition(node: &Node, kind: &str) -> bool {
+    let status = node.status.as_ref();
+    let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+}
+
+/// Publishes this node's configured mode, unless the annotation is up to date.
+pub async fn announce(
+    client: &Client,
+    node: &str,
+    chosen: Mode,
+    announced: Option<&str>,
+) -> kube::Result<()> {
+    let wanted = match (chosen, announced) {
+        (Mode::Auto, Some(FALLBACK)) => FALLBACK,
+        (chosen, _) => chosen.word(),
+    };
+    match announced == Some(wanted) {
+        true => Ok(()),
+        false => set_mode(client, node, wanted).await,
+    }
+}
+
+/// Publishes that this node is reachable only over VXLAN.
+pub async fn announce_fallback(client: &Client, node: &str) -> kube::Result<()> {
+    set_mode(client, node, FALLBACK).await
+}
+
+/// Publishes this node's WireGuard key and endpoint, or removes them.
+pub async fn announce_wireguard(
+    client: &Client,
+    node: &str,
+    end: Option<&WireguardEnd>,
+) -> kube::Result<()> {
+    let end = end.map(ToString::to_string);
+    annotate(client, node, WIREGUARD, end.as_deref()).await
+}
+
+async fn set_mode(client: &Client, node: &str, word: &str) -> kube::Result<()> {
+    annotate(client, node, ANNOTATION, Some(word)).await
+}
+
+/// Sets the `PodNetworkBlocked` condition with the reason, or clears it if `why` is `None`.
+pub async fn set_blocked(client: &Client, node: &str, why: Option<&str>) -> kube::Result<()> {
+    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let (status, reason, message) = match why {
+        Some(why) => ("True", "NoAnswer", why),
+        None => ("False", "Answers", "pods of other nodes can be reached"),
+    };
+    let condition = json!({"type": BLOCKED, "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": now, "lastHeartbeatTime": now});
+    patch(client, node, json!({"status": {"conditions": [condition]}})).await
+}
+
+async fn patch(client: &Client, node: &str, patch: Value) -> kube::Result<()> {
+    let nodes = Api::<Node>::all(client.clone());
+    nodes.patch_status(node, &PatchParams::default(), &Patch::Strategic(patch)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configured_mode_overrides_the_fallback() {
+        assert_eq!(mode(Mode::Auto, Some(FALLBACK)), Mode::Vxlan);
+        assert_eq!(mode(Mode::Routes, Some(FALLBACK)), Mode::Routes);
+        assert_eq!(mode(Mode::Auto, Some("routes")), Mode::Routes);
+        assert_eq!(mode(Mode::Auto, Some("a later version's")), Mode::Auto);
+        assert_eq!(mode(Mode::Auto, None), Mode::Auto);
+    }
+}

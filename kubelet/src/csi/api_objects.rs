@@ -1,0 +1,73 @@
+//! Fetches the API objects that CSI calls need: the CSIDriver, Secrets and service account tokens.
+
+use super::Csi;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
+use k8s_openapi::api::core::v1::{Pod, SecretReference};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
+use kube::ResourceExt;
+use kube::api::Api;
+use std::collections::BTreeMap;
+
+/// The volume context key for the tokens that a driver requests.
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+
+/// The CSI type of contexts and secrets.
+pub type StringMap = BTreeMap<String, String>;
+
+impl Csi {
+    /// The driver's CSIDriver spec, or the defaults if it has no CSIDriver object.
+    pub(super) async fn driver_spec(&self, driver: &str) -> Result<CSIDriverSpec, String> {
+        let found = Api::<CSIDriver>::all(self.client.clone()).get_opt(driver).await;
+        let found =
+            found.map_err(|error| format!("failed to get CSIDriver {driver:?}: {error}"))?;
+        Ok(found.map(|driver| driver.spec).unwrap_or_default())
+    }
+
+    /// The contents of a Secret to pass to a driver.
+    pub(super) async fn secret(&self, from: Option<&SecretReference>) -> Result<StringMap, String> {
+        let Some(SecretReference { name: Some(name), namespace }) = from else {
+            return Ok(StringMap::new());
+        };
+        let secret = self.objects.secret(namespace.as_deref().unwrap_or_default(), name).await;
+        let data = secret.map_err(|error| error.to_string())?.data.unwrap_or_default();
+        let text = |ByteString(bytes)| String::from_utf8_lossy(&bytes).into_owned();
+        Ok(data.into_iter().map(|(key, value)| (key, text(value))).collect())
+    }
+
+    /// Service account tokens of the pod for each audience that the driver requests, under the [`TOKENS`] key; empty if
+    /// it requests none.
+    pub(super) async fn tokens(
+        &self,
+        pod: &Pod,
+        driver_spec: &CSIDriverSpec,
+    ) -> Result<StringMap, String> {
+        let requests = driver_spec.token_requests.as_deref().unwrap_or_default();
+        let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
+        let mut tokens = BTreeMap::new();
+        for request in requests {
+            let audience = Some(request.audience.clone()).filter(|audience| !audience.is_empty());
+            let spec = TokenRequestSpec {
+                audiences: Some(audience.into_iter().collect()),
+                expiration_seconds: request.expiration_seconds,
+                bound_object_ref: Some(BoundObjectReference {
+                    api_version: Some("v1".into()),
+                    kind: Some("Pod".into()),
+                    name: pod.metadata.name.clone(),
+                    uid: pod.metadata.uid.clone(),
+                }),
+                ..TokenRequestSpec::default()
+            };
+            let namespace = pod.namespace().unwrap_or_default();
+            let request_token =
+                self.objects.token_request(&namespace, account.unwrap_or("default"), spec);
+            let token = request_token.await.map_err(|error| error.to_string())?;
+            tokens.insert(&request.audience, token);
+        }
+        if tokens.is_empty() {
+            return Ok(StringMap::new());
+        }
+        let written = serde_json::to_string(&tokens).map_err(|error| error.to_string())?;
+        Ok([(TOKENS.to_owned(), written)].into())
+    }
+}
