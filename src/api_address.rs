@@ -82,7 +82,9 @@ async fn serve_while_connected(
         for event in addresses.act(event).await? {
             match event {
                 ClaimEvent::Claimed(_) => tracing::info!("acquired the API's virtual IP: {event}"),
-                ClaimEvent::Conflict(..) => tracing::warn!("cannot acquire the API's virtual IP: {event}"),
+                ClaimEvent::Conflict(..) => {
+                    tracing::warn!("cannot acquire the API's virtual IP: {event}")
+                }
             }
         }
     }

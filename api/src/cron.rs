@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn invalid_schedules_are_rejected_with_upstream_messages() {
-        for good in [
+        for valid in [
             "* * * * *",
             "*/5 0-6,12 1 jan-Mar SUN",
             "0 0 ? * 1/2",
@@ -265,7 +265,7 @@ mod tests {
             "@every 1h30m",
             "TZ=UTC 1 2 3 4 5",
         ] {
-            assert_eq!(parse_error(good), None, "{good}");
+            assert_eq!(parse_error(valid), None, "{valid}");
         }
         for (bad, message) in [
             ("", "empty spec string"),

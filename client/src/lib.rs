@@ -222,11 +222,7 @@ impl State {
     fn add(&mut self, urls: &[String], is_configured: bool) {
         for url in urls {
             if self.list.iter().all(|e| e.url != *url) {
-                self.list.push(Endpoint {
-                    url: url.clone(),
-                    is_configured: is_configured,
-                    client: None,
-                });
+                self.list.push(Endpoint { url: url.clone(), is_configured, client: None });
             }
         }
     }

@@ -53,7 +53,7 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
         change.new.iter().map(|request| ObjectKey::of(&request.metadata)).collect()
     });
     let reconciler = Reconciler(keys);
-    let controller = Requests { ctx: ctx.clone(), reconciler: reconciler, requests };
+    let controller = Requests { ctx: ctx.clone(), reconciler, requests };
     ctx.run(controller, queue, 1).await;
 }
 

@@ -53,11 +53,7 @@ impl View {
         let orphans = gone.keys().flat_map(|node| pods.by_index(Index::Node, node));
         let out_of_service = nodes.list().into_iter().filter(|node| is_out_of_service(node));
         let out_of_service = out_of_service.filter_map(|node| node.metadata.name.clone()).collect();
-        View {
-            pods: orphans.chain(ending).collect(),
-            gone: gone.clone(),
-            out_of_service: out_of_service,
-        }
+        View { pods: orphans.chain(ending).collect(), gone: gone.clone(), out_of_service }
     }
 }
 
@@ -155,8 +151,7 @@ pub(crate) async fn start(ctx: Context) {
         threshold: ctx.config.terminated_pod_gc_threshold,
         quarantine: ctx.config.gone_node_quarantine,
     };
-    let controller =
-        PodGc { ctx: ctx.clone(), reconciler: reconciler, pods, nodes, gone: Mutex::default() };
+    let controller = PodGc { ctx: ctx.clone(), reconciler, pods, nodes, gone: Mutex::default() };
     ctx.run(controller, queue, 1).await;
 }
 

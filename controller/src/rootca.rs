@@ -82,7 +82,7 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
     });
     queue.feed(&maps, |change: &Change<ConfigMap>| vec![change.key.namespace.clone()]);
     let reconciler = Reconciler(keys.certificate());
-    let controller = Publisher { ctx: ctx.clone(), reconciler: reconciler, namespaces, maps };
+    let controller = Publisher { ctx: ctx.clone(), reconciler, namespaces, maps };
     ctx.run(controller, queue, 1).await;
 }
 

@@ -45,7 +45,7 @@ fn host(uri: &Uri) -> &str {
 /// Resolves a redirect target: an absolute URL, or a path on the same server.
 fn target(from: &Uri, to: &str) -> Result<Uri, String> {
     let scheme = from.scheme_str().unwrap_or("https");
-    let dir = from.path().rsplit_once('/').map_or("", |(folder, _)| folder);
+    let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
     let whole = match to {
         _ if to.contains("://") => to.to_owned(),
         _ if to.starts_with("//") => format!("{scheme}:{to}"),

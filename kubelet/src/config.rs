@@ -28,7 +28,7 @@ pub struct KubeletConfig {
     #[arg(long, env = "RKUBE_NODE_NAME", default_value = "")]
     #[arg(value_name = "NAME", help_heading = "Node")]
     pub node_name: String,
-    /// Folder for volumes, logs and the kubelet's own notes.
+    /// Directory for volumes, logs and the state of the kubelet.
     #[arg(skip = "/var/lib/rkube/agent")]
     pub data_dir: PathBuf,
     /// Kubelet directory that the manifests of CSI and other drivers refer to; contains their

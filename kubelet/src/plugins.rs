@@ -43,7 +43,7 @@ fn list_sockets(dir: &Path) -> io::Result<BTreeMap<PathBuf, SocketId>> {
 pub async fn follow(context: Arc<Context>) {
     let dir = context.csi.registry();
     let Err(error) = try_follow(&context, &dir).await;
-    tracing::warn!(%error, folder = %dir.display(), "failed to watch the plugin registration directory, will retry");
+    tracing::warn!(%error, dir = %dir.display(), "failed to watch the plugin registration directory, will retry");
 }
 
 /// Each socket gets a task that registers its plugin.

@@ -265,17 +265,7 @@ impl Pods {
         let seen = Seen::read(&context.config.data_dir.join("seen.json"));
         let persisted = seen.clone();
         let (workers, panicked, rejected) = (HashMap::new(), Vec::new(), BTreeSet::new());
-        Self {
-            context,
-            known,
-            workers,
-            ended,
-            panicked: panicked,
-            rejected,
-            leftovers,
-            seen,
-            persisted: persisted,
-        }
+        Self { context, known, workers, ended, panicked, rejected, leftovers, seen, persisted }
     }
 
     async fn on_change(&mut self, change: list_watch::Event<Pod>) {

@@ -75,7 +75,7 @@ struct Unauthenticated {
 
 impl LimitedListener {
     pub fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        LimitedListener { listener, limits: limits, shared: Arc::default() }
+        LimitedListener { listener, limits, shared: Arc::default() }
     }
 
     /// Accepts the next connection, waiting for capacity if necessary. Not cancel safe: dropping the future may lose a
@@ -148,7 +148,7 @@ impl LimitedListener {
         open.total += 1;
         open.unauthenticated.insert(id, Unauthenticated { from, since, evicted: evicted.clone() });
         let last = Mutex::new((since, FIRST_REQUEST_TIMEOUT));
-        ConnectionPermit { id, evicted: evicted, last, shared: Arc::clone(&self.shared) }
+        ConnectionPermit { id, evicted, last, shared: Arc::clone(&self.shared) }
     }
 }
 
@@ -233,13 +233,7 @@ mod tests {
     async fn limited_listener(all: usize, unauthenticated: usize) -> (LimitedListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (
-            LimitedListener::new(
-                listener,
-                ConnectionLimits { total: all, unauthenticated: unauthenticated },
-            ),
-            address,
-        )
+        (LimitedListener::new(listener, ConnectionLimits { total: all, unauthenticated }), address)
     }
 
     fn is_evicted(permit: &ConnectionPermit) -> bool {

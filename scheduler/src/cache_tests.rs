@@ -36,12 +36,7 @@ struct Kind {
 
 fn kind() -> impl Strategy<Value = Kind> {
     (0..2_usize, 0..2_usize, 0..3_i32, 0..9_usize).prop_map(
-        |(namespace, app, priority, constraint)| Kind {
-            namespace,
-            app,
-            priority,
-            constraint: constraint,
-        },
+        |(namespace, app, priority, constraint)| Kind { namespace, app, priority, constraint },
     )
 }
 

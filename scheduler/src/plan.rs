@@ -79,7 +79,7 @@ impl Planner {
         let unschedulable_everywhere = |snapshot: &mut Snapshot, reason| {
             snapshot.withdraw(&pod.uid);
             let fit_error = FitError::everywhere(reason, snapshot.known());
-            Decision::Unschedulable { pod: pod.clone(), fit_error: fit_error, evict: Vec::new() }
+            Decision::Unschedulable { pod: pod.clone(), fit_error, evict: Vec::new() }
         };
         if let Some(reason) = plugins.refuse(pod) {
             return unschedulable_everywhere(snapshot, reason);
@@ -141,7 +141,7 @@ impl Planner {
         if local {
             self.filter_cache.put(pod, failures);
         }
-        Decision::Unschedulable { pod: pod.clone(), fit_error: fit_error, evict }
+        Decision::Unschedulable { pod: pod.clone(), fit_error, evict }
     }
 }
 

@@ -4,7 +4,7 @@
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
-  name: folders.test.rkube.io
+  name: dirs.test.rkube.io
 spec:
   attachRequired: true
   podInfoOnMount: true
@@ -14,25 +14,25 @@ spec:
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
-  name: folders
-provisioner: folders.test.rkube.io
+  name: dirs
+provisioner: dirs.test.rkube.io
 allowVolumeExpansion: true
 volumeBindingMode: Immediate
 parameters:
-  kind: folder
-  csi.storage.k8s.io/provisioner-secret-name: folders
+  kind: directory
+  csi.storage.k8s.io/provisioner-secret-name: dirs
   csi.storage.k8s.io/provisioner-secret-namespace: NAMESPACE
-  csi.storage.k8s.io/controller-publish-secret-name: folders
+  csi.storage.k8s.io/controller-publish-secret-name: dirs
   csi.storage.k8s.io/controller-publish-secret-namespace: NAMESPACE
-  csi.storage.k8s.io/node-stage-secret-name: folders
+  csi.storage.k8s.io/node-stage-secret-name: dirs
   csi.storage.k8s.io/node-stage-secret-namespace: NAMESPACE
-  csi.storage.k8s.io/controller-expand-secret-name: folders
+  csi.storage.k8s.io/controller-expand-secret-name: dirs
   csi.storage.k8s.io/controller-expand-secret-namespace: NAMESPACE
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  name: folders
+  name: dirs
   namespace: NAMESPACE
 stringData:
   password: open sesame
@@ -40,13 +40,13 @@ stringData:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: folders
+  name: dirs
   namespace: NAMESPACE
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: folders
+  name: dirs
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
@@ -70,24 +70,24 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: folders
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: folders}
+  name: dirs
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: dirs}
 subjects:
-  - {kind: ServiceAccount, name: folders, namespace: NAMESPACE}
+  - {kind: ServiceAccount, name: dirs, namespace: NAMESPACE}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: folders-controller
+  name: dirs-controller
   namespace: NAMESPACE
 spec:
   replicas: 1
   strategy: {type: Recreate}
-  selector: {matchLabels: {app: folders-controller}}
+  selector: {matchLabels: {app: dirs-controller}}
   template:
-    metadata: {labels: {app: folders-controller}}
+    metadata: {labels: {app: dirs-controller}}
     spec:
-      serviceAccountName: folders
+      serviceAccountName: dirs
       terminationGracePeriodSeconds: 0
       containers:
         - name: driver
@@ -114,12 +114,12 @@ spec:
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: folders-node
+  name: dirs-node
   namespace: NAMESPACE
 spec:
-  selector: {matchLabels: {app: folders-node}}
+  selector: {matchLabels: {app: dirs-node}}
   template:
-    metadata: {labels: {app: folders-node}}
+    metadata: {labels: {app: dirs-node}}
     spec:
       terminationGracePeriodSeconds: 0
       tolerations: [{operator: Exists}]
@@ -132,8 +132,8 @@ spec:
             - --pool=/pool
             - --endpoint=/csi/csi.sock
             - node
-            - --kubelet-registration-path=/var/lib/kubelet/plugins/folders.test.rkube.io/csi.sock
-            - --registration=/registration/folders.test.rkube.io-reg.sock
+            - --kubelet-registration-path=/var/lib/kubelet/plugins/dirs.test.rkube.io/csi.sock
+            - --registration=/registration/dirs.test.rkube.io-reg.sock
           securityContext: {privileged: true}
           env:
             - {name: RKUBE_TEST_DRIVER, value: "yes"}
@@ -152,7 +152,7 @@ spec:
             - {name: lib64, mountPath: /lib64, readOnly: true}
       volumes:
         - name: socket
-          hostPath: {path: /var/lib/kubelet/plugins/folders.test.rkube.io, type: DirectoryOrCreate}
+          hostPath: {path: /var/lib/kubelet/plugins/dirs.test.rkube.io, type: DirectoryOrCreate}
         - {name: registration, hostPath: {path: /var/lib/kubelet/plugins_registry, type: Directory}}
         - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: Directory}}
         - {name: devices, hostPath: {path: /dev, type: Directory}}

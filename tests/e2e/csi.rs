@@ -19,7 +19,7 @@ pub const TESTS: &[Test] = &[
     ("call_is_retried_after_the_driver_is_killed", killed),
 ];
 
-const DRIVER: &str = "folders.test.rkube.io";
+const DRIVER: &str = "dirs.test.rkube.io";
 
 /// Runs the driver instead of the tests if `RKUBE_TEST_DRIVER` is set, as it is in the driver's containers.
 pub fn as_driver() -> Option<ExitCode> {
@@ -68,7 +68,7 @@ impl<'a> Fixture<'a> {
     }
 
     fn runs(&self) {
-        for what in ["daemonset/folders-node", "deployment/folders-controller"] {
+        for what in ["daemonset/dirs-node", "deployment/dirs-controller"] {
             let args = ["-n", &self.system.name, "rollout", "status", what, "--timeout=60s"];
             self.cluster.rkubectl(&args).ok();
         }
@@ -81,7 +81,7 @@ impl<'a> Fixture<'a> {
     /// The pod of the driver on a node.
     fn driver_on(&self, node: &str) -> String {
         let selector = format!("spec.nodeName={node}");
-        let args = ["-n", &self.system.name, "pods", "-l", "app=folders-node"];
+        let args = ["-n", &self.system.name, "pods", "-l", "app=dirs-node"];
         let args = [&args[..], &["--field-selector", &selector]].concat();
         self.cluster.get(&args, "{.items[0].metadata.name}")
     }
@@ -97,7 +97,7 @@ impl<'a> Fixture<'a> {
         dump(&driver, &["get", "events,pods", "-o", "wide"]);
         let volumes = "jsonpath={.items[*].status['volumesInUse','volumesAttached']}";
         dump(&[], &["get", "nodes", "-o", volumes]);
-        dump(&driver, &["logs", "--prefix", "-l", "app in (folders-controller,folders-node)"]);
+        dump(&driver, &["logs", "--prefix", "-l", "app in (dirs-controller,dirs-node)"]);
         eprintln!("{:#?}", self.pool.journal().entries());
     }
 
@@ -131,8 +131,8 @@ impl Drop for Fixture<'_> {
         // A failed test may have left pods and claims.
         let args = ["-n", &self.namespace.name, "delete", "pods,pvc", "--all", "--timeout=30s"];
         self.cluster.rkubectl(&args);
-        let names = ["csidriver/folders.test.rkube.io", "storageclass/folders"];
-        let roles = ["clusterrole/folders", "clusterrolebinding/folders"];
+        let names = ["csidriver/dirs.test.rkube.io", "storageclass/dirs"];
+        let roles = ["clusterrole/dirs", "clusterrolebinding/dirs"];
         self.cluster
             .rkubectl(&[&["delete", "--ignore-not-found"], &names[..], &roles[..]].concat());
     }
@@ -140,7 +140,7 @@ impl Drop for Fixture<'_> {
 
 fn of_driver(name: &str, size: &str) -> Value {
     let mut claim = claim(name, size, "ReadWriteOnce");
-    claim["spec"]["storageClassName"] = "folders".into();
+    claim["spec"]["storageClassName"] = "dirs".into();
     claim
 }
 
@@ -207,10 +207,10 @@ fn snapshot(cluster: &Cluster) {
     place.sh("writer", "echo old > /data/f");
     let group = "snapshot.storage.k8s.io/v1";
     let class = json!({"apiVersion": group, "kind": "VolumeSnapshotClass",
-        "metadata": {"name": "folders"}, "driver": DRIVER, "deletionPolicy": "Delete"});
+        "metadata": {"name": "dirs"}, "driver": DRIVER, "deletionPolicy": "Delete"});
     let source = json!({"persistentVolumeClaimName": "c"});
     let snapshot = json!({"apiVersion": group, "kind": "VolumeSnapshot", "metadata": {"name": "s"},
-        "spec": {"volumeSnapshotClassName": "folders", "source": source}});
+        "spec": {"volumeSnapshotClassName": "dirs", "source": source}});
     place.apply(&[class, snapshot]);
     place.k(&["wait", "--for=jsonpath={.status.readyToUse}=true", "volumesnapshot/s"]);
     place.sh("writer", "echo new > /data/f");
@@ -319,7 +319,7 @@ fn force_detach(cluster: &Cluster) {
     let place = scene.place();
     place.apply(&[of_driver("c", "10Mi")]);
     // Not where the driver's controller runs, which would first have to be replaced.
-    let args = ["-n", &scene.system.name, "pods", "-l", "app=folders-controller"];
+    let args = ["-n", &scene.system.name, "pods", "-l", "app=dirs-controller"];
     let busy = cluster.get(&args, "{.items[0].spec.nodeName}");
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let mut free = nodes.split(' ').filter(|node| *node != busy);

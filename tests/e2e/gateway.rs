@@ -62,7 +62,7 @@ fn demo(cluster: &Cluster) {
     }
     // A load balancer lists no node while the older Gateway holds its port.
     k(&["create", "service", "loadbalancer", "late", "--tcp=8080:8080"]);
-    until_told(cluster, ns, "svc/late", "in use by a process or a Gateway on every node");
+    until_why_reports(cluster, ns, "svc/late", "in use by a process or a Gateway on every node");
     addresses(cluster, ns, "late", 0);
     k(&["delete", "svc/late"]);
     drop(installed);

@@ -233,8 +233,8 @@ fn installed(_: &Cluster) {
         mount -t overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work own /etc
         rm -rf /etc/rkube /etc/systemd/system/rkube.service; mkdir -p /etc/systemd/system");
     shell(&format!(
-        "for name in folder file piped engine; do skopeo copy -q oci:{}/web_1 docker-archive:$name.tar:$name:1; done
-        mkdir -p data/agent/images; gzip -1 <folder.tar >data/agent/images/a.tar.gz; echo rubbish >data/agent/images/b",
+        "for name in dir file piped engine; do skopeo copy -q oci:{}/web_1 docker-archive:$name.tar:$name:1; done
+        mkdir -p data/agent/images; gzip -1 <dir.tar >data/agent/images/a.tar.gz; echo rubbish >data/agent/images/b",
         demo_images().display()
     ));
     let inventory =
@@ -268,7 +268,7 @@ fn installed(_: &Cluster) {
     );
     let rejected = machine.shell("head -c 9000000 /dev/urandom | rkube image load -").fails();
     assert!(rejected.starts_with("m: the server responded with 400"), "{rejected}");
-    for name in ["folder", "file", "piped", "engine"] {
+    for name in ["dir", "file", "piped", "engine"] {
         until(&machine, &format!("rkube image list | grep '^docker.io/library/{name}:1 .* m$'"));
     }
     shell(

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes a virtual machine's disk, kernel and first file system in the folder that is named: this machine's
-# Debian release with what a node needs, and with what many machines lack: quotas for projects, an NFS
-# server, cgroup v2, firewalld, WireGuard. Packages come from where apt gets this machine's.
+# Builds the disk, kernel and initramfs of a VM in DIR: the host's Debian release with a node's prerequisites and
+# with what many hosts lack: project quotas, an NFS server, cgroup v2, firewalld and WireGuard. Packages come from
+# the host's apt sources.
 set -eu
-out=${1:?usage: build.sh FOLDER}
+out=${1:?usage: build.sh DIR}
 here=$(cd "$(dirname "$0")" && pwd)
 packages="linux-image-$(dpkg --print-architecture) containerd runc containernetworking-plugins nftables iptables
     iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# The virtual machine's first process: runs what /job/command says where it would run outside, and leaves
-# its exit code in /job/code.
+# The init process of the VM: runs /job/command in the caller's working directory and writes its exit code to
+# /job/code.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root TMPDIR=/data
 mount -t proc proc /proc
 mountpoint -q /sys || mount -t sysfs sys /sys
@@ -15,11 +15,11 @@ mount -t 9p -o trans=virtio,version=9p2000.L,msize=1048576 job /job
 root=$(cat /job/root)
 mkdir -p "$root"
 mount -t 9p -o trans=virtio,version=9p2000.L,msize=1048576,cache=loose,ro work "$root"
-# A disk with quotas for projects, for tests and the data of nodes.
+# A disk with project quotas, for tests and the data of nodes.
 mkfs.ext4 -q -O quota -E quotatype=prjquota /dev/vdb
 mount -o prjquota /dev/vdb /data
 ip link set lo up
-cd "$(cat /job/folder)" && sh /job/command
+cd "$(cat /job/dir)" && sh /job/command
 echo $? >/job/code
 sync
 umount /job

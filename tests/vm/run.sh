@@ -1,13 +1,13 @@
 #!/bin/sh
-# Runs a command in the virtual machine of target/vm, as cargo's runner does: run.sh PROGRAM ARGUMENTS.
-# The checkout is there at its own path, read-only. VM_ACCEL=kvm is faster where the machine can do it.
+# Runs a command in the VM of target/vm, and serves as a Cargo runner: run.sh BINARY ARGUMENTS.
+# The checkout is mounted read-only at its host path. VM_ACCEL=kvm is faster if the host supports KVM.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 vm=$root/target/vm
 job=$(mktemp -d)
 trap 'rm -rf "$job"' EXIT
 echo "$root" >"$job/root"
-pwd >"$job/folder"
+pwd >"$job/dir"
 echo "modprobe loop" >"$job/command"
 for word; do printf "'%s' " "$(printf %s "$word" | sed "s/'/'\\\\''/g")"; done >>"$job/command"
 truncate -s 8G "$job/data"

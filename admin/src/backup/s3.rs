@@ -48,7 +48,7 @@ impl Bucket {
             origin: format!("{scheme}://{host}").parse().context(form)?,
             host: host.into(),
             name: name.into(),
-            prefix: prefix,
+            prefix,
             region: variable("AWS_REGION").unwrap_or_else(|| "us-east-1".into()),
             key_id: needed("AWS_ACCESS_KEY_ID")?,
             secret: needed("AWS_SECRET_ACCESS_KEY")?,

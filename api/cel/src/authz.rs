@@ -13,13 +13,13 @@ pub fn authorizer(checker: Arc<dyn AccessChecker>) -> Value {
     Value::Authz(Arc::new(AuthzValue {
         step: Step::Authorizer,
         request: AccessRequest::default(),
-        checker: checker,
+        checker,
     }))
 }
 
 /// `authorizer.requestResource`: a check that is preset to the resource of the request.
 pub fn request_resource(checker: Arc<dyn AccessChecker>, request: AccessRequest) -> Value {
-    Value::Authz(Arc::new(AuthzValue { step: Step::Resource, request: request, checker: checker }))
+    Value::Authz(Arc::new(AuthzValue { step: Step::Resource, request, checker }))
 }
 
 /// Looks up the implementation of an authorizer function.

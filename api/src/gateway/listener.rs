@@ -114,7 +114,7 @@ pub fn gateways(objects: &Objects) -> Vec<Gateway> {
         for at in 0..listeners.len() {
             listeners[at].conflict = conflict(&listeners[at], &listeners, &all);
         }
-        all.push(Gateway { object: object.clone(), rejection: rejection, listeners });
+        all.push(Gateway { object: object.clone(), rejection, listeners });
     }
     all
 }

@@ -61,7 +61,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(max_bytes: usize, max_frames: usize) -> Self {
-        Queue { state: Mutex::default(), max_bytes: max_bytes, max_frames: max_frames }
+        Queue { state: Mutex::default(), max_bytes, max_frames }
     }
 
     /// Adds a frame; false if it was dropped.

@@ -105,7 +105,7 @@ impl PeerTls {
     /// Also serves this certificate to clients that request this name ([`crate::peer_name`]).
     pub fn with_alias(self, name: String, certificate: Arc<dyn ResolvesServerCert>) -> Self {
         let otherwise = Arc::clone(&self.ends().server.cert_resolver);
-        let resolver = OtherName { name, certificate: certificate, otherwise };
+        let resolver = OtherName { name, certificate, otherwise };
         Arc::make_mut(&mut self.0.lock().server).cert_resolver = Arc::new(resolver);
         self
     }

@@ -79,7 +79,7 @@ impl Seats {
             Some(call)
         };
         let place = SeatGuard { seats: Arc::clone(self), user: name, ticket };
-        Some(Arrival { place, granted: granted, present: user.present })
+        Some(Arrival { place, granted, present: user.present })
     }
 
     fn has_one_for(&self, user: &User, taken: usize) -> bool {

@@ -70,7 +70,7 @@ impl Socket {
         let socket = Self {
             accept: HeaderValue::try_from(accept).ok()?,
             protocol: protocol.map(HeaderValue::try_from).transpose().ok()?,
-            framing: framing,
+            framing,
             on_upgrade: parts.extensions.remove::<OnUpgrade>()?,
         };
         for name in HANDSHAKE_HEADERS {

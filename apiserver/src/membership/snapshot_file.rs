@@ -220,31 +220,31 @@ mod tests {
 
     #[test]
     fn every_bit_flip_and_truncation_is_detected() {
-        let (_dir, path, good) = file();
-        for at in 0..good.len() {
-            let mut bad = good.clone();
+        let (_dir, path, valid) = file();
+        for at in 0..valid.len() {
+            let mut bad = valid.clone();
             bad[at] ^= 1;
             std::fs::write(&path, &bad).unwrap();
             assert!(check(&path).is_err(), "a flip at {at}");
-            std::fs::write(&path, &good[..at]).unwrap();
+            std::fs::write(&path, &valid[..at]).unwrap();
             assert!(check(&path).is_err(), "a cut at {at}");
         }
-        let longer = [&good[..], b"x"].concat();
+        let longer = [&valid[..], b"x"].concat();
         std::fs::write(&path, longer).unwrap();
         assert!(check(&path).unwrap_err().to_string().contains("1 unexpected trailing bytes"));
     }
 
     #[test]
     fn errors_describe_the_invalid_file() {
-        let (dir, path, good) = file();
+        let (dir, path, valid) = file();
         let error_for = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             check(&path).unwrap_err().to_string()
         };
         assert!(error_for(b"").contains("not a snapshot"));
         assert!(error_for(&[0; 10_000]).contains("not a snapshot"));
-        assert!(error_for(&good[..good.len() - 1]).contains("truncated to 22 of 23 bytes"));
-        let newer = String::from_utf8(good).unwrap().replacen("snapshot 1", "snapshot 2", 1);
+        assert!(error_for(&valid[..valid.len() - 1]).contains("truncated to 22 of 23 bytes"));
+        let newer = String::from_utf8(valid).unwrap().replacen("snapshot 1", "snapshot 2", 1);
         assert!(error_for(newer.as_bytes()).contains("format 2"));
         assert!(
             check(&dir.path().join("none")).unwrap_err().to_string().contains("failed to read")

@@ -22,7 +22,7 @@ impl Default for Contact {
 
 impl Contact {
     fn within(timeout: Duration) -> Self {
-        Contact { lost: watch::Sender::new(false), timeout: timeout }
+        Contact { lost: watch::Sender::new(false), timeout }
     }
 
     /// Whether contact with the leader is lost.

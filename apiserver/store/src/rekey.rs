@@ -16,7 +16,7 @@ pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &Found) -> Result<(), 
     // An editor may have written the new key a moment ago.
     let synced = disk.open(&key.path).and_then(|file| file.sync());
     synced.map_err(|source| StoreError::io("sync", &key.path, source))?;
-    let parent = key.path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let parent = key.path.parent().filter(|dir| !dir.as_os_str().is_empty());
     disk::sync_dir(disk, parent.unwrap_or(Path::new(".")))?;
     for dir in dirs {
         let names = disk.list(dir).map_err(|source| StoreError::io("list", dir, source))?;

@@ -64,8 +64,9 @@ pub(crate) async fn start(ctx: Context) {
     let all = services.clone();
     queue.feed(&nodes, move |change: &Change<Node>| {
         let face = |node: &Option<Arc<Node>>| {
-            node.as_ref()
-                .map(|node| (external_addresses([node.as_ref()]), ingress_ports(node), ports_in_use(node)))
+            node.as_ref().map(|node| {
+                (external_addresses([node.as_ref()]), ingress_ports(node), ports_in_use(node))
+            })
         };
         match face(&change.old).unwrap_or_default() == face(&change.new).unwrap_or_default() {
             true => Vec::new(),

@@ -52,7 +52,7 @@ pub(crate) async fn start(ctx: Context) {
     let addresses = Addresses::follow(&ctx, &queue, move || !of.is_empty()).await;
     let reported = Mutex::default();
     let controller =
-        Ingresses { ctx: ctx.clone(), events, ingresses, classes, addresses, reported: reported };
+        Ingresses { ctx: ctx.clone(), events, ingresses, classes, addresses, reported };
     ctx.run(controller, queue, 1).await;
 }
 

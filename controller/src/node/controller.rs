@@ -86,15 +86,8 @@ pub(crate) async fn start(ctx: Context) {
     };
     let events = ctx.recorder("node-controller");
     let no_execute = Mutex::default();
-    let controller = Nodes {
-        ctx: ctx.clone(),
-        reconciler: reconciler,
-        nodes,
-        pods,
-        heartbeats: heartbeats,
-        no_execute: no_execute,
-        events,
-    };
+    let controller =
+        Nodes { ctx: ctx.clone(), reconciler, nodes, pods, heartbeats, no_execute, events };
     ctx.run(controller, queue, 2).await;
 }
 

@@ -99,7 +99,7 @@ pub(crate) async fn start(ctx: Context) {
         if done { Vec::new() } else { vec![()] }
     });
     let events = ctx.recorder("cidrAllocator");
-    let controller = Ipam { ctx: ctx.clone(), reconciler: reconciler, nodes, events };
+    let controller = Ipam { ctx: ctx.clone(), reconciler, nodes, events };
     ctx.run(controller, queue, 1).await;
 }
 

@@ -181,13 +181,7 @@ mod tests {
     fn view(node: Arc<Node>, last_heartbeat: i64) -> View {
         let no_execute = super::super::taint::no_execute_taints(&node, &[], at(last_heartbeat));
         let pods = vec![pod("1970-01-01T00:00:30Z")];
-        View {
-            node,
-            last_heartbeat: at(last_heartbeat),
-            pods,
-            no_execute: no_execute,
-            any_ready: true,
-        }
+        View { node, last_heartbeat: at(last_heartbeat), pods, no_execute, any_ready: true }
     }
 
     fn secs(seconds: u64) -> Option<Duration> {

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::io::SyncIoBridge;
 
-/// Copy files and folders to and from containers.
+/// Copy files and directories to and from containers.
 #[derive(clap::Args, Debug)]
 pub struct CpArgs {
     /// SOURCE and DESTINATION; a path in a container is written [NAMESPACE/]POD:PATH

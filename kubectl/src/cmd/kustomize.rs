@@ -12,7 +12,7 @@ use std::path::Path;
 pub struct KustomizeArgs {
     /// Directory with the kustomization; defaults to the current directory
     #[arg(value_name = "DIR")]
-    folder: Option<String>,
+    dir: Option<String>,
     /// File to write the output to
     #[arg(long, short = 'o', default_value = "", hide_default_value = true)]
     output: String,
@@ -77,7 +77,7 @@ pub fn run(ctx: &Context, args: &KustomizeArgs) -> Result<()> {
             )));
         }
     };
-    let dir = args.folder.as_deref().unwrap_or(".");
+    let dir = args.dir.as_deref().unwrap_or(".");
     let mut warnings = Vec::new();
     let built = build_with(Path::new(dir), restrictor, &mut warnings);
     warnings.iter().for_each(|w| ctx.io.note(w));

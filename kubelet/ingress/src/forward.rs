@@ -78,7 +78,7 @@ pub async fn forward(
     for _ in 0..MAX_ATTEMPTS {
         let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
         let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
-        let place = PoolKey { endpoint, app_protocol: app_protocol, is_bulk };
+        let place = PoolKey { endpoint, app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);
         let pooled = pool.take(place);
         let is_new = pooled.is_none();

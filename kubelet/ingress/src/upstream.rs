@@ -68,7 +68,7 @@ impl Upstream {
         let is_sticky = service.affinity.is_some();
         Upstream {
             endpoints: endpoints.into_iter().collect(),
-            app_protocol: app_protocol,
+            app_protocol,
             is_sticky,
             exists: true,
             ..none

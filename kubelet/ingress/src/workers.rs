@@ -73,7 +73,7 @@ impl Workers {
         }
         // Each client connection needs a second descriptor for its endpoint. The last third is for the agent.
         let permits = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
-        Ok(Workers { all: all.into(), permits: permits, _end: end.drop_guard() })
+        Ok(Workers { all: all.into(), permits, _end: end.drop_guard() })
     }
 }
 

@@ -114,7 +114,7 @@ impl Csi {
     pub fn start(self: &Arc<Self>, tasks: &Tasks) -> [AbortOnDropHandle<()>; 2] {
         if let Err(error) = self.root.prepare(&self.state_dir) {
             let root = self.root.registry();
-            tracing::warn!(%error, folder = %root.display(), "failed to prepare the CSI directories; CSI drivers cannot run on this node");
+            tracing::warn!(%error, dir = %root.display(), "failed to prepare the CSI directories; CSI drivers cannot run on this node");
         }
         let (node, unused) = (self.clone(), self.clone());
         [

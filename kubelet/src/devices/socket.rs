@@ -26,7 +26,7 @@ pub async fn serve(devices: Arc<Devices>, kubelet_root: PathBuf) {
     for failures in 1..=u32::MAX {
         let Err(error) = registrar.listen().await;
         if failures == 1 {
-            tracing::warn!(%error, folder = %registrar.dir.display(), "failed to serve the device plugin registration socket, will retry");
+            tracing::warn!(%error, dir = %registrar.dir.display(), "failed to serve the device plugin registration socket, will retry");
         }
         tokio::time::sleep(RECONNECT.delay(failures)).await;
     }

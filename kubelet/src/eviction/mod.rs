@@ -65,15 +65,8 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
     // The thresholds were validated at startup.
     let thresholds = thresholds::thresholds(&context.config).unwrap_or_default();
     let evaluator = Evaluator::default();
-    let mut manager = Manager {
-        context,
-        known,
-        orders,
-        thresholds,
-        evaluator: evaluator,
-        images: None,
-        reported: None,
-    };
+    let mut manager =
+        Manager { context, known, orders, thresholds, evaluator, images: None, reported: None };
     loop {
         let began = Instant::now();
         let verdict = manager.evaluate().await;

@@ -19,7 +19,7 @@ impl Capacity {
         let allocated = volumes
             .map(|(bytes, used)| bytes.saturating_sub(used))
             .fold(0, |sum: u64, more| sum.saturating_add(more));
-        Self { disk, allocated: allocated, reserve }
+        Self { disk, allocated, reserve }
     }
 
     pub fn free(&self) -> u64 {

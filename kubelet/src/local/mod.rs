@@ -138,7 +138,7 @@ impl Volumes {
     /// # Errors
     /// There is not enough space, or an operation on the host fails.
     pub fn put(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
-        self.put_as(name, bytes, &[BackendKind::Quota, BackendKind::Image, BackendKind::Folder])
+        self.put_as(name, bytes, &[BackendKind::Quota, BackendKind::Image, BackendKind::Directory])
     }
 
     /// Creates a block volume, or expands an existing smaller one.
@@ -168,7 +168,7 @@ impl Volumes {
             Some(record) => self.grow(name, &record, bytes)?,
         };
         let path = self.open_as(name, &record).map_err(VolumeError::Failed)?;
-        Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Folder })
+        Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
     }
 
     /// A volume's data directory for a pod, mounted if necessary.
@@ -262,7 +262,7 @@ impl Volumes {
         match kind {
             BackendKind::Quota => &self.quota,
             BackendKind::Image => &self.image,
-            BackendKind::Folder => &self.directory,
+            BackendKind::Directory => &self.directory,
             BackendKind::Device => &self.device,
         }
     }
@@ -312,7 +312,7 @@ impl Volumes {
             begun.map_err(|error| format!("{}: {error}", temp_dir.display()))?;
             match self.backend(kept).create(temp_dir, bytes) {
                 Ok(()) => {
-                    if kept == BackendKind::Folder {
+                    if kept == BackendKind::Directory {
                         let why = reasons.join("; ");
                         tracing::warn!(why, path = %temp_dir.display(), "cannot enforce the size limit; creating the volume as a plain directory");
                     }

@@ -20,7 +20,8 @@ pub enum BackendKind {
     /// A dedicated filesystem in a file.
     Image,
     /// A plain directory; the size is not enforced.
-    Folder,
+    #[serde(rename = "folder")]
+    Directory,
     /// A raw block device.
     Device,
 }

@@ -239,7 +239,7 @@ fn plain_directory_volume_is_expanded_and_reports_lost_data() {
         let (volumes, home) = (Volumes::new(config), config.data_dir.join("volumes/pvc-1"));
         fs::create_dir_all(&home).unwrap();
         assert!(volumes.directory.create(&home, MIB).is_ok());
-        Record::new(MIB, BackendKind::Folder).write(&home).unwrap();
+        Record::new(MIB, BackendKind::Directory).write(&home).unwrap();
         let volume = volumes.put("pvc-1", 8 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (8 * MIB, false));
         fs::remove_dir_all(&volume.path).unwrap();

@@ -75,7 +75,7 @@ impl Free {
             disk,
             disk_size,
             pids: max_pids.saturating_sub(tasks.unwrap_or(0)),
-            max_pids: max_pids,
+            max_pids,
         }
     }
 }

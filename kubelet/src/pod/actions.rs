@@ -376,7 +376,7 @@ impl Job {
         let started = context.starts.containers.run(&self.terminating, launch).await;
         let Some(id) = started.transpose()? else { return Ok(None) };
         if let Err(error) = self.share().await {
-            tracing::warn!("{error}");
+            tracing::warn!(error, "failed to update the cgroup of the pod");
         }
         // The grace period of a terminating pod applies however long the hook would take.
         self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
@@ -401,7 +401,7 @@ impl Job {
             self.container_event(spec, EventType::Normal, reason, &message);
         };
         if let Err(error) = self.limit(resources::pod_limits(&self.pod)).await {
-            tracing::warn!("{error}");
+            tracing::warn!(error, "failed to update the cgroup of the pod");
         }
         let id = match context.runtime.create_container(sandbox, config, sandbox_config).await {
             Err(error) if error.is_unanswered() => {

@@ -30,7 +30,7 @@ impl BackOff {
         let delay_seconds = delay(exits);
         let due =
             ended.checked_add(SignedDuration::from_secs(delay_seconds)).unwrap_or(Timestamp::MAX);
-        BackOff { exits: exits, delay_seconds, due }
+        BackOff { exits, delay_seconds, due }
     }
 }
 

@@ -306,7 +306,7 @@ impl State {
             None => self.known_status().cloned(),
         };
         let revision = response.map_or(0, revision);
-        self.reported = Some(Report { sent: sent, stored: stored, revision, at: now });
+        self.reported = Some(Report { sent, stored, revision, at: now });
         self.report_due = None;
     }
 

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tonic::{Code, Request};
 
-const NAME: &str = "folders.test.rkube.io";
+const NAME: &str = "dirs.test.rkube.io";
 const VOLUME: &str = "vol-pv-1";
 const CLAIM: &str = "/api/v1/namespaces/default/persistentvolumeclaims/data";
 const PV: &str = "/api/v1/persistentvolumes/pv-1";
@@ -56,8 +56,8 @@ impl Fixture {
     }
 
     fn start_driver(&mut self) {
-        let endpoint = self.kubelet_root().join("plugins/folders/csi.sock");
-        let socket = self.kubelet_root().join("plugins_registry/folders-reg.sock");
+        let endpoint = self.kubelet_root().join("plugins/dirs/csi.sock");
+        let socket = self.kubelet_root().join("plugins_registry/dirs-reg.sock");
         let registration = Registration { socket, endpoint: endpoint.clone() };
         self.serving = Some(serve_node(&self.driver, &endpoint, Some(&registration)).unwrap());
     }
@@ -223,7 +223,7 @@ async fn driver_is_published_while_its_socket_exists() {
     let options = Options { zone: Some("a".into()), max_volumes: 3, ..Options::default() };
     let mut scene = Fixture::start(options).await;
     scene.serving.as_mut().unwrap().registered().await.unwrap();
-    let key = "topology.folders.test.rkube.io/zone";
+    let key = "topology.dirs.test.rkube.io/zone";
     let found = scene.api().get(CSI_NODE).unwrap();
     let node = scene.api().get(NODE).unwrap();
     assert_eq!(found["metadata"]["ownerReferences"][0]["uid"], node["metadata"]["uid"]);
@@ -232,7 +232,7 @@ async fn driver_is_published_while_its_socket_exists() {
     assert_eq!(found["spec"]["drivers"], json!([entry]));
     assert_eq!(node["metadata"]["labels"][key], "a");
     let ids = "csi.volume.kubernetes.io/nodeid";
-    assert_eq!(node["metadata"]["annotations"][ids], "{\"folders.test.rkube.io\":\"id-of-n1\"}");
+    assert_eq!(node["metadata"]["annotations"][ids], "{\"dirs.test.rkube.io\":\"id-of-n1\"}");
 
     // A changed volume limit replaces the CSINode entry.
     drop(scene.serving.take());
@@ -243,7 +243,7 @@ async fn driver_is_published_while_its_socket_exists() {
     assert_eq!(found["spec"]["drivers"][0]["allocatable"]["count"], 5);
 
     drop(scene.serving.take());
-    fs::remove_file(scene.kubelet_root().join("plugins_registry/folders-reg.sock")).unwrap();
+    fs::remove_file(scene.kubelet_root().join("plugins_registry/dirs-reg.sock")).unwrap();
     let is_empty = |node: Option<&Value>| node.unwrap()["spec"]["drivers"] == json!([]);
     scene.api().until(CSI_NODE, "without drivers", is_empty).await;
     let is_gone =

@@ -116,7 +116,7 @@ impl Needs {
     fn allocate(&self, node: &NodeState) -> Result<Vec<Reservation>, String> {
         let (devices, pool_error) = self.devices.pools.on(node);
         let left = self.devices.pools.left(&devices, |device| self.devices.is_taken(device));
-        let supply = Supply { devices, pool_error: pool_error, left };
+        let supply = Supply { devices, pool_error, left };
         let mut requests = Vec::new();
         for claim in &self.unallocated {
             for request in &claim.requests {

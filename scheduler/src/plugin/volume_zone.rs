@@ -125,8 +125,8 @@ mod tests {
         let pod = info(using("p", &["data"]));
         let zone = VolumeZone::prepare(&pod, &s);
         let fits = |node: &str| zone.filter(&pod, s.node(node).unwrap());
-        for good in ["a", "b", "none"] {
-            assert_eq!(fits(good), Ok(()), "{good}");
+        for valid in ["a", "b", "none"] {
+            assert_eq!(fits(valid), Ok(()), "{valid}");
         }
         assert_eq!(fits("c").unwrap_err().to_string(), "volume v is in a and b");
         assert!(fits("r").is_err(), "it has only a region label");

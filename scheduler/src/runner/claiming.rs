@@ -70,7 +70,7 @@ impl Runner {
         }
         self.report_waiting(&pod, &node);
         let writes = vec![WriteState::Pending(0); promised];
-        self.claiming.insert(pod.uid.clone(), Claiming { pod, node, since: now, writes: writes });
+        self.claiming.insert(pod.uid.clone(), Claiming { pod, node, since: now, writes });
         self.volumes_changed = true;
     }
 

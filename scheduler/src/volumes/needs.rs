@@ -149,8 +149,8 @@ impl Open {
             size: size(claim),
             class: class.clone(),
             node,
-            prebound: prebound,
-            candidates: candidates,
+            prebound,
+            candidates,
             capacities,
         }
     }

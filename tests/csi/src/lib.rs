@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The driver's name, as in its CSIDriver object.
-    #[arg(long, default_value = "folders.test.rkube.io")]
+    #[arg(long, default_value = "dirs.test.rkube.io")]
     pub name: String,
     /// The node that this plugin runs on; empty for the controller plugin.
     #[arg(long, env = "NODE_NAME", default_value = "")]
@@ -55,7 +55,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            name: "folders.test.rkube.io".to_owned(),
+            name: "dirs.test.rkube.io".to_owned(),
             node: String::new(),
             attach: false,
             zone: None,

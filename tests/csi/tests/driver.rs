@@ -47,12 +47,7 @@ impl World {
         let driver = Driver { options, pool };
         let socket = dir.path().join("controller.sock");
         let serving = serve_controller(&driver, &socket).unwrap();
-        Self {
-            dir: dir,
-            driver,
-            controller: ControllerClient::new(dial(&socket)),
-            _serving: serving,
-        }
+        Self { dir, driver, controller: ControllerClient::new(dial(&socket)), _serving: serving }
     }
 
     fn node(&self, name: &str) -> (NodeClient<Channel>, Serving) {
@@ -256,15 +251,15 @@ async fn call_aborted_by_a_killed_driver_can_be_retried() {
 #[tokio::test]
 async fn driver_serves_plugin_registration() {
     let world = World::new(Options { node: "n1".to_owned(), ..Options::default() });
-    let endpoint = PathBuf::from("/var/lib/kubelet/plugins/folders/csi.sock");
-    let registration = Registration { socket: world.path("registry/folders.sock"), endpoint };
+    let endpoint = PathBuf::from("/var/lib/kubelet/plugins/dirs/csi.sock");
+    let registration = Registration { socket: world.path("registry/dirs.sock"), endpoint };
     let socket = world.path("csi.sock");
     let mut serving = serve_node(&world.driver, &socket, Some(&registration)).unwrap();
     let mut agent = RegistrationClient::new(dial(&registration.socket));
     let expected = PluginInfo {
         r#type: "CSIPlugin".to_owned(),
-        name: "folders.test.rkube.io".to_owned(),
-        endpoint: "/var/lib/kubelet/plugins/folders/csi.sock".to_owned(),
+        name: "dirs.test.rkube.io".to_owned(),
+        endpoint: "/var/lib/kubelet/plugins/dirs/csi.sock".to_owned(),
         supported_versions: vec!["1.0.0".to_owned()],
     };
     assert_eq!(agent.get_info(InfoRequest {}).await.unwrap().into_inner(), expected);

@@ -286,7 +286,7 @@ impl Forwarder {
             let (at, v4, v6) = listen(port, bind)?;
             (at, tokio::spawn(forward_tcp(v4, v6, known)))
         };
-        Ok(Forwarder { local_port: at, target: target, _task: AbortOnDropHandle::new(task) })
+        Ok(Forwarder { local_port: at, target, _task: AbortOnDropHandle::new(task) })
     }
 }
 

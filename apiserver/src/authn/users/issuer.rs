@@ -125,11 +125,9 @@ impl Issuer {
         loop {
             let fetch_started = Some(Instant::now());
             match self.fetch_keys(client).await {
-                Ok(known) => drop(self.keys.send_replace(Keys {
-                    known,
-                    fetch_started: fetch_started,
-                    error: None,
-                })),
+                Ok(known) => {
+                    drop(self.keys.send_replace(Keys { known, fetch_started, error: None }))
+                }
                 Err(why) => {
                     tracing::warn!(
                         issuer = self.url,

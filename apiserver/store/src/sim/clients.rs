@@ -55,7 +55,7 @@ pub(super) struct Call {
 
 impl Call {
     fn of(origin: Origin) -> Self {
-        Self { origin: origin, at: None, keys: Vec::new(), floor: 0, stale: false, applied: false }
+        Self { origin, at: None, keys: Vec::new(), floor: 0, stale: false, applied: false }
     }
 
     pub(super) fn sent_to(&self, id: u64, boot: u64) -> bool {

@@ -29,7 +29,7 @@ pub struct Objects<K> {
 impl<K: Stored> Objects<K> {
     fn new() -> Self {
         let (now, pending) = (BTreeMap::new(), VecDeque::new());
-        Objects { now, pending: pending, cache: Store::default(), version: 0 }
+        Objects { now, pending, cache: Store::default(), version: 0 }
     }
 
     /// Creates or changes an object; its uid stays.

@@ -72,8 +72,7 @@ pub async fn serve(
         client: client.ip,
     };
     let options = &*routing.table.options[route.ingress];
-    let exchange =
-        Exchange { connection: connection, routing, route, rule, options, client, variables };
+    let exchange = Exchange { connection, routing, route, rule, options, client, variables };
     let cors = cors::headers(&options.cors, request.headers());
     let is_preflight = cors.is_some() && request.method() == Method::OPTIONS;
     let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);

@@ -57,7 +57,7 @@ async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certifi
         };
         upstreams.push(Upstream {
             endpoints,
-            app_protocol: app_protocol,
+            app_protocol,
             exists: name != "none",
             ..Upstream::default()
         });

@@ -67,7 +67,7 @@ impl Harness {
     ) {
         let upstream = Upstream {
             endpoints: endpoints.to_vec(),
-            app_protocol: app_protocol,
+            app_protocol,
             exists: true,
             ..Upstream::default()
         };

@@ -54,7 +54,7 @@ impl Packet {
             (false, _) if own == self.about => (MessageKind::Announce, own),
             (false, _) => (MessageKind::Reply, own),
         };
-        Some(Message { from, kind: kind, ip: ip.into() })
+        Some(Message { from, kind, ip: ip.into() })
     }
 
     /// The address that the sender wants to resolve.
@@ -87,7 +87,7 @@ mod tests {
     fn messages_round_trip() {
         let (from, ip) = ([2, 0, 0, 0, 0, 1], Ipv4Addr::new(192, 0, 2, 7));
         for kind in [MessageKind::Probe, MessageKind::Announce] {
-            let message = Message { from, kind: kind, ip: ip.into() };
+            let message = Message { from, kind, ip: ip.into() };
             let frame = build(from, kind, ip);
             assert_eq!(self::message(&frame), Some(message));
             assert!((0..LENGTH).all(|end| self::message(&frame[..end]).is_none()));

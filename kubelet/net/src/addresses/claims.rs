@@ -293,7 +293,7 @@ mod tests {
                     continue;
                 }
                 let has_it = self.nodes[other].held().any(|held| held == ip);
-                self.deliver(other, Message { from: mac(node), kind: kind, ip });
+                self.deliver(other, Message { from: mac(node), kind, ip });
                 if has_it && kind == MessageKind::Probe {
                     self.deliver(node, Message { from: mac(other), kind: MessageKind::Reply, ip });
                 }

@@ -219,7 +219,7 @@ impl LinkState {
     fn open(link: &Link) -> Result<Self, NetError> {
         let socket = NeighborSocket::open(link).map_err(NetError::Socket)?;
         let claims = Claims::new(link.mac);
-        Ok(LinkState { socket: socket, claims })
+        Ok(LinkState { socket, claims })
     }
 
     /// Replies to a request for an address that this node holds.

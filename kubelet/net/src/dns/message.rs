@@ -164,7 +164,7 @@ impl Question {
             let length = reader.word()?;
             reader.take(length.into())?;
             if kind == kind::OPT {
-                self.extension = Some(Extension { udp_size: udp_size, version });
+                self.extension = Some(Extension { udp_size, version });
             }
         }
         Some(self)

@@ -207,7 +207,7 @@ impl Resolver {
         question.respond(
             message,
             code,
-            &Reply { domain: &self.domain, records, ttl: TTL, max_size: max_size },
+            &Reply { domain: &self.domain, records, ttl: TTL, max_size },
         )
     }
 

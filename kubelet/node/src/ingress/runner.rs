@@ -88,7 +88,18 @@ impl ProxyRunner {
         let recorder = Recorder::alone(client, "ingress", node);
         let (node, tasks) = (node.to_owned(), tasks.clone());
         let (proxy, applied, notified) = (None, None, BTreeSet::new());
-        ProxyRunner { settings, node, metrics, tasks, recorder, proxy, applied, notified, closed, annotation }
+        ProxyRunner {
+            settings,
+            node,
+            metrics,
+            tasks,
+            recorder,
+            proxy,
+            applied,
+            notified,
+            closed,
+            annotation,
+        }
     }
 
     /// Whether the proxy is running.
