@@ -1,7 +1,8 @@
-//! Repository rules that can be checked automatically: allowed dependencies between crates, file size, and that the
-//! mutants still apply.
+//! Repository rules that can be checked automatically: allowed dependencies between crates, file size, language, and
+//! that the mutants still apply.
 
 mod imports;
+mod language;
 mod layers;
 
 use serde_json::Value;
