@@ -145,7 +145,7 @@ pub fn boxed(list: Vec<String>) -> Box<[Box<str>]> {
 fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -> Option<i64> {
     match kind.store_resource().as_str() {
         "events" => Some(now.as_second().saturating_add(event_ttl.as_secs() as i64)),
-        "certificatesigningrequests" => certificates::state::expiry(value),
+        "certificatesigningrequests.certificates.k8s.io" => certificates::state::expiry(value),
         "secrets" if value["type"] == join_token::TOKEN_TYPE => join_token::token_expiry(value),
         _ => None,
     }
@@ -218,4 +218,18 @@ pub fn partial(value: &Value, meta_version: &str) -> Value {
         "apiVersion": format!("meta.k8s.io/{meta_version}"),
         "metadata": value["metadata"],
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pending_certificate_signing_request_expires_after_a_day() {
+        let kinds = registry::builtin();
+        let kind = kinds.resource("certificates.k8s.io", "v1", certificates::PLURAL).unwrap();
+        let request = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"}});
+        let expiry = expires_at(kind, &request, Timestamp::UNIX_EPOCH, Duration::ZERO);
+        assert_eq!(expiry, Some(24 * 3600));
+    }
 }
