@@ -276,6 +276,17 @@ mod tests {
     }
 
     #[test]
+    fn slices_that_lose_all_endpoints_are_deleted() {
+        let (service, pods) = (service(json!({})), Vec::from_iter((0..250).map(|n| pod(n, true))));
+        let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
+        let plan = reconcile(&view(service, pods[..100].to_vec(), slices.clone()));
+        let [Action::Delete(first), Action::Delete(second)] = &plan.actions[..] else {
+            panic!("{:?}", plan.actions)
+        };
+        assert!([first, second].iter().all(|slice| slice.metadata.name != slices[0].metadata.name));
+    }
+
+    #[test]
     fn slice_has_last_change_trigger_time() {
         let key = "endpoints.kubernetes.io/last-change-trigger-time";
         let mut view = view(service(json!({})), vec![pod(1, true)], vec![]);

@@ -97,11 +97,17 @@ pub(crate) fn plan(wanted: Wanted, existing: &[Arc<EndpointSlice>]) -> Vec<Actio
         slices.entry(key).or_default().push(slice.clone());
     }
     let mut taken = existing.iter().map(|s| name(&s.metadata).to_owned()).collect();
-    let mut actions = Vec::new();
+    let (mut actions, mut emptied) = (Vec::new(), Vec::new());
     for (key, group) in &wanted.groups.0 {
         let mut existing = slices.remove(key).unwrap_or_default();
         existing.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        let mut needs_placeholder = group.endpoints.is_empty();
         for draft in drafts(existing, group.endpoints.clone(), wanted.per_slice) {
+            // A group without endpoints keeps one slice as a placeholder.
+            if draft.endpoints.is_empty() && !std::mem::take(&mut needs_placeholder) {
+                emptied.extend(draft.slice);
+                continue;
+            }
             actions.extend(match draft.slice.clone() {
                 Some(slice) => change(&wanted, slice, draft),
                 None => Some(create(&wanted, &key.0, &group.ports, draft.endpoints, &mut taken)),
@@ -109,7 +115,7 @@ pub(crate) fn plan(wanted: Wanted, existing: &[Arc<EndpointSlice>]) -> Vec<Actio
         }
     }
     // Delete last, so that an endpoint that moves between slices is never missing.
-    actions.extend(slices.into_values().flatten().map(Action::Delete));
+    actions.extend(slices.into_values().flatten().chain(emptied).map(Action::Delete));
     actions
 }
 
