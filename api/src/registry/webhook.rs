@@ -202,22 +202,14 @@ fn resources(errors: &mut ErrorList, path: &Path<'_>, list: &[&str]) {
             continue;
         }
         let Some((main, sub)) = resource.split_once('/') else { continue };
-        let covering = match (main, sub) {
-            ("*", "*") => continue,
-            (main, "*") => format!("*/{main}"),
-            (main, sub) => {
-                for wide in [format!("{main}/*"), format!("*/{sub}")] {
-                    if wide != **resource && list.contains(&wide.as_str()) {
-                        let detail = format!("if '{wide}' is present, must not specify {resource}");
-                        errors.invalid(&path.index(index), *resource, detail);
-                    }
-                }
-                continue;
+        if sub == "*" {
+            continue;
+        }
+        for wide in [format!("{main}/*"), format!("*/{sub}")] {
+            if wide != **resource && list.contains(&wide.as_str()) {
+                let detail = format!("if '{wide}' is present, must not specify {resource}");
+                errors.invalid(&path.index(index), *resource, detail);
             }
-        };
-        if list.contains(&covering.as_str()) {
-            let detail = format!("if '{covering}' is present, must not specify {resource}");
-            errors.invalid(&path.index(index), *resource, detail);
         }
     }
     let shown: Vec<Value> = list.iter().map(|v| (*v).into()).collect();
@@ -370,6 +362,8 @@ mod tests {
             hook["rules"][0][key] = words;
             hook
         };
+        let unrelated = rule("resources", json!(["bindings/*", "*/bindings"]));
+        assert_eq!(validation_errors(unrelated), Vec::<String>::new());
         for (hook, wanted) in [
             (
                 webhook(json!({"name": "a.b"})),

@@ -153,8 +153,10 @@ fn readiness(conditions: &[wire::RuntimeCondition], kind: &str) -> Readiness {
         None => Readiness::NotReady(format!("{kind} is not reported")),
         Some(condition) if condition.status => Readiness::Ready,
         Some(condition) => Readiness::NotReady(format!(
-            "container runtime network not ready: {kind}=false reason:{} message:{}",
-            condition.reason, condition.message
+            "container runtime {}not ready: {kind}=false reason:{} message:{}",
+            if kind == "NetworkReady" { "network " } else { "" },
+            condition.reason,
+            condition.message
         )),
     }
 }
