@@ -263,13 +263,26 @@ impl Containerd {
         let (path, text) = (self.config_file(), self.config()?);
         let before = std::fs::read_to_string(&path).ok();
         write(path, &text)?;
+        self.remove_stale_mirrors()?;
         for (host, url) in &self.mirrors {
-            // containerd 1.6 requires the table, and cannot parse IPv6 brackets in a table name.
-            let text =
-                format!("server = \"{url}\"\ncapabilities = [\"pull\", \"resolve\"]\n[host]\n");
-            write(self.dir.join("certs.d").join(host).join("hosts.toml"), &text)?;
+            write(self.dir.join("certs.d").join(host).join("hosts.toml"), &mirror_config(url))?;
         }
         Ok(before.is_some_and(|before| before != text))
+    }
+
+    /// Removes the files of mirrors that are no longer configured. A file that the administrator wrote or edited stays.
+    fn remove_stale_mirrors(&self) -> Result<()> {
+        for entry in std::fs::read_dir(self.dir.join("certs.d")).into_iter().flatten().flatten() {
+            let file = entry.path().join("hosts.toml");
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            let is_generated = text.split('"').nth(1).is_some_and(|url| text == mirror_config(url));
+            if is_generated && !self.mirrors.iter().any(|(host, _)| entry.file_name() == **host) {
+                tracing::info!(file = %file.display(), "removing a registry mirror that is no longer configured");
+                std::fs::remove_file(&file)
+                    .with_context(|| format!("failed to remove {}", file.display()))?;
+            }
+        }
+        Ok(())
     }
 
     /// The generated configuration, followed by the tables of the drop-in files in name order.
@@ -378,6 +391,12 @@ oom_score = -999
     )
 }
 
+/// The `hosts.toml` of a registry that is replaced by the mirror at `url`.
+fn mirror_config(url: &str) -> String {
+    // containerd 1.6 requires the table, and cannot parse IPv6 brackets in a table name.
+    format!("server = \"{url}\"\ncapabilities = [\"pull\", \"resolve\"]\n[host]\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -394,6 +413,23 @@ mod tests {
         let pauses: Vec<u128> = (0..10).map(|_| pause()).collect();
         assert_eq!(pauses, [0, 500, 1000, 2000, 4000, 5000, 5000, 5000, 5000, 5000]);
         assert_eq!(next_delay(Some(second), STABLE_UPTIME + second), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_mirror_ends_with_its_flag_unless_its_file_was_edited() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |host: &str| dir.path().join("certs.d").join(host).join("hosts.toml");
+        let start = |hosts: &[&str]| {
+            let mirrors = hosts.iter().map(|host| ((*host).into(), "http://mirror".into()));
+            Containerd::new(dir.path().to_owned(), mirrors.collect()).write_config().unwrap();
+        };
+        start(&["kept", "dropped", "edited"]);
+        std::fs::write(file("edited"), mirror_config("http://mirror") + "# mine\n").unwrap();
+        start(&["kept"]);
+        assert_eq!(
+            ["kept", "dropped", "edited"].map(|host| file(host).exists()),
+            [true, false, true]
+        );
     }
 
     #[test]
