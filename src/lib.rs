@@ -40,8 +40,9 @@ pub fn main() -> ExitCode {
 }
 
 fn try_main() -> Result<()> {
-    let args = config_file::expand(std::env::args_os().collect())?;
-    let cli = match Cli::command().try_get_matches_from(args) {
+    let command = Cli::command();
+    let args = config_file::expand(std::env::args_os().collect(), &command)?;
+    let cli = match command.try_get_matches_from(args) {
         Ok(matches) => Cli::from_arg_matches(&matches)?,
         Err(error) => error.exit(),
     };

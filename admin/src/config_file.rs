@@ -13,12 +13,19 @@ const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
 /// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
 const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
-/// Inserts the flags from the configuration file, if `args` names one.
-pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>> {
-    expand_for(args, Path::new(""), |name| std::env::var_os(name).is_some())
+/// Inserts the flags from the configuration file, if `args` names one. `command` defines the environment variables.
+pub fn expand(args: Vec<OsString>, command: &clap::Command) -> Result<Vec<OsString>> {
+    let name = args.iter().find(|arg| WITH_FILE.iter().any(|name| arg == name));
+    let subcommand = name.and_then(|name| command.find_subcommand(name));
+    expand_for(args, Path::new(""), |key| {
+        let mut flags =
+            subcommand.into_iter().chain([command]).flat_map(clap::Command::get_arguments);
+        let variable = flags.find(|flag| flag.get_long() == Some(key)).and_then(clap::Arg::get_env);
+        variable.is_some_and(|variable| std::env::var_os(variable).is_some())
+    })
 }
 
-/// Like [`expand`], for a process with the given working directory and environment.
+/// Like [`expand`], for a process with the given working directory. `is_set` returns whether the environment sets a key.
 pub fn expand_for(
     args: Vec<OsString>,
     cwd: &Path,
@@ -53,7 +60,7 @@ fn config_path(args: &[OsString]) -> Option<String> {
     None
 }
 
-/// Converts a configuration file to flags.
+/// Converts a configuration file to flags, without the keys for which `is_set` returns true.
 pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let map = match serde_yaml::from_str(text)? {
         Value::Null => return Ok(Vec::new()),
@@ -63,7 +70,7 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     for (key, value) in &map {
         let Some(key) = key.as_str() else { bail!("{key:?} is not a flag name") };
-        if is_set(&format!("RKUBE_{}", key.replace('-', "_").to_uppercase())) {
+        if is_set(key) {
             continue;
         }
         let scalar = |value: &Value| -> Result<String> {
@@ -101,10 +108,23 @@ mod tests {
         let text = "secure-port: 7443\nno-agent: true\ntls-san: [a, b]\nfresh: false\n";
         let expected = ["--secure-port=7443", "--no-agent", "--tls-san=a", "--tls-san=b"];
         assert_eq!(flags(text, |_| false).unwrap(), expected);
-        assert_eq!(flags(text, |name| name == "RKUBE_SECURE_PORT").unwrap(), expected[1..]);
+        assert_eq!(flags(text, |key| key == "secure-port").unwrap(), expected[1..]);
         assert!(flags("- a", |_| false).is_err());
         assert!(flags("a: {b: c}", |_| false).is_err());
         assert!(flags("a: [", |_| false).unwrap_err().to_string().contains("line"));
+    }
+
+    #[test]
+    fn only_the_variable_that_a_flag_declares_overrides_its_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "node-label: a=b\nmax-pods: 5\n").unwrap();
+        let flag = |name: &'static str| clap::Arg::new(name).long(name);
+        // Cargo sets this variable for tests.
+        let agent = clap::Command::new("agent")
+            .args([flag("node-label").env("CARGO_PKG_NAME"), flag("max-pods")]);
+        let args = vec!["rkube".into(), "agent".into(), "--config".into(), file.path().into()];
+        let expanded = expand(args, &clap::Command::new("rkube").subcommand(agent)).unwrap();
+        assert_eq!(expanded[..4], ["rkube", "agent", "--max-pods=5", "--config"]);
     }
 
     #[test]

@@ -99,7 +99,8 @@ fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> PathBuf {
         environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
     };
     let arguments = arguments.iter().map(Into::into).collect();
-    let expanded = config_file::expand_for(arguments, cwd, |name| variable(name).is_some());
+    let is_set = |key: &str| key == "data-dir" && variable("RKUBE_DATA_DIR").is_some();
+    let expanded = config_file::expand_for(arguments, cwd, is_set);
     let expanded = expanded.unwrap_or_default();
     let mut all = expanded.iter().map(|argument| argument.to_string_lossy());
     let mut named = None;
