@@ -20,5 +20,5 @@ pub fn man_pages(dir: &Path) -> Result<()> {
     [Cli::command(), rkube_kubectl::cli::command()]
         .into_iter()
         .try_for_each(|command| clap_mangen::generate_to(command, dir))
-        .with_context(|| format!("writing man pages to {}", dir.display()))
+        .with_context(|| format!("failed to write man pages to {}", dir.display()))
 }

@@ -13,12 +13,12 @@ pub async fn run(args: HollowArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let client = match &args.kubeconfig {
         Some(path) => client::with_failover(path, None).await?,
-        None => {
-            default_client().await.context("loading the kubeconfig or in-cluster configuration")?
-        }
+        None => default_client()
+            .await
+            .context("failed to load the kubeconfig or in-cluster configuration")?,
     };
     let config = HollowConfig::new(args.nodes, args.prefix);
-    rkube_hollow::run(config, client, stop).await.context("simulating nodes")
+    rkube_hollow::run(config, client, stop).await.context("failed to simulate nodes")
 }
 
 /// A client from the user's kubeconfig, or else from the pod's service account.

@@ -66,7 +66,7 @@ fn try_main() -> Result<()> {
         true => tokio::runtime::Builder::new_multi_thread(),
         false => tokio::runtime::Builder::new_current_thread(),
     };
-    let runtime = builder.enable_all().build().context("starting the async runtime")?;
+    let runtime = builder.enable_all().build().context("failed to start the async runtime")?;
     let outcome = runtime.block_on(dispatch(cli));
     repeats.flush();
     outcome
@@ -116,6 +116,8 @@ fn start_logging(filter: &str, format: LogFormat) -> Result<Repeats> {
         LogFormat::Text => log.with(lines.with_ansi(false)).init(),
         LogFormat::Json => log.with(lines.json()).init(),
     }
-    repeats.start_reporting().context("starting the thread that reports repeated log lines")?;
+    repeats
+        .start_reporting()
+        .context("failed to start the thread that reports repeated log lines")?;
     Ok(repeats)
 }

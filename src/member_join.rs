@@ -67,7 +67,7 @@ async fn check_start(config: &ApiServerConfig) -> Result<()> {
         let address = SocketAddr::new(config.bind_address, port);
         let free = TcpListener::bind(address).await;
         free.with_context(|| {
-            format!("listening on {address} ({flag}); this server has not joined")
+            format!("failed to listen on {address} ({flag}); this server has not joined")
         })?;
     }
     Ok(())
@@ -77,7 +77,7 @@ async fn check_start(config: &ApiServerConfig) -> Result<()> {
 fn check_ca(config: &ApiServerConfig, token: Option<&Token>) -> Result<()> {
     let (Some(ca), Some(token)) = (pki::ca_in(config)?, token) else { return Ok(()) };
     let hash = pki::certificate_hash(&ca)
-        .with_context(|| format!("reading the CA in {}", config.pki_dir().display()))?;
+        .with_context(|| format!("failed to read the CA in {}", config.pki_dir().display()))?;
     ensure!(
         hash == token.ca_hash,
         "cannot join: {} contains the keys of another cluster (CA {hash}, but the token is for CA \
@@ -101,7 +101,7 @@ async fn request_membership(
     let ca = token::fetch_ca(server, token).await?;
     let request = MemberRequest::of(config);
     token::post(server, token, ca, requests::PATH, &request).await.map_err(|error| {
-        let operation = format!("joining the control plane of {server} as {}", config.member_name);
+        let operation = format!("failed to join the control plane of {server} as {}", config.member_name);
         match error.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) if status.code == 404 => {
                 anyhow::anyhow!("{operation}: that server's version does not support multiple members; upgrade it first")

@@ -72,7 +72,8 @@ pub async fn start(
             None
         }
         Err(error) => {
-            return Err(error).with_context(|| format!("listening on {address} for other members"));
+            return Err(error)
+                .with_context(|| format!("failed to listen on {address} for other members"));
         }
     };
     let peers = match &listener {

@@ -37,7 +37,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let backups = backup::Scheduled::of(&args.backup)?;
     member_join::ensure_member(&args.peers, &config).await?;
     dir::make_private(&config.store_dir())?;
-    let server = ApiServer::start(config).await.context("starting the API server")?;
+    let server = ApiServer::start(config).await.context("failed to start the API server")?;
     let families = args.network.families();
     if let Some(original) = server.families().filter(|original| *original != families) {
         server.shutdown().await;

@@ -235,7 +235,7 @@ fn invalid_requests() {
             "",
             422,
             "Invalid",
-            "ListOptions.meta.k8s.io \"\" is invalid: [resourceVersionMatch is forbidden unless resourceVersion is provided, resourceVersionMatch: Unsupported value: \"Old\": supported values: \"Exact\", \"NotOlderThan\", \"\"]",
+            "ListOptions.meta.k8s.io \"\" is invalid: [resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided, resourceVersionMatch: Unsupported value: \"Old\": supported values: \"Exact\", \"NotOlderThan\", \"\"]",
         ),
         (
             "GET",

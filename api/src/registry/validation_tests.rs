@@ -447,13 +447,13 @@ fn updates_of_immutable_fields_are_rejected() {
         (
             claim(),
             json!({"spec": {"accessModes": ["ReadWriteMany"]}}),
-            "spec is immutable after creation except resources.requests",
+            "spec: Forbidden: spec is immutable after creation except resources.requests",
         ),
         (claim(), json!({"spec": {"volumeName": "v", "storageClassName": "fast"}}), ""),
         (
             claim(),
             json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}}),
-            "spec is immutable after creation",
+            "spec: Forbidden: spec is immutable after creation",
         ),
         (bound.clone(), json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}}), ""),
         (

@@ -125,7 +125,7 @@ fn on_node(claim: &Value, node: &Value, evidence: &Evidence) -> Option<String> {
     let required = &object["spec"]["nodeAffinity"]["required"];
     let terms = list(&required["nodeSelectorTerms"]);
     let reaches = !required.is_object() || terms.iter().any(|term| term_fits(term, node));
-    (!reaches).then(|| format!("volume {volume} of claim {name} can't be used there"))
+    (!reaches).then(|| format!("volume {volume} of claim {name} is not accessible from this node"))
 }
 
 /// Why a node lacks the local storage capacity for a claim. `None` if it has enough, or if the claim's class uses

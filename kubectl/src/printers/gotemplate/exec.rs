@@ -142,14 +142,17 @@ impl Run<'_> {
         dot: &Value,
     ) -> Result<(), String> {
         let found = self.defined.iter().rev().find(|(n, _)| n == name);
-        let (_, body) = found.ok_or_else(|| format!("template {name:?} not defined"))?;
+        let (_, body) =
+            found.ok_or_else(|| format!("template: output: template {name:?} not defined"))?;
         let value = match pipeline {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
             None => Value::Null,
         };
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(format!("template {name:?} exceeds the maximum template depth"));
+            return Err(format!(
+                "template: output: template {name:?} exceeds the maximum template depth"
+            ));
         }
         let outer = std::mem::replace(&mut self.variables, vec![(String::new(), value.clone())]);
         let result = self.nodes(body, &value);
