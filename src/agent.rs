@@ -1,4 +1,4 @@
-//! `rkube agent`: one node.
+//! `rkube agent`: runs a node.
 
 use crate::cli::{AgentArgs, ServerArgs};
 use crate::shutdown;

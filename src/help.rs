@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Prints a shell's completion script.
 pub fn completion(shell: Shell) -> Result<()> {
-    // The generator panics when a write fails.
+    // Generate into a buffer, because the generator panics when a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "rkube", &mut script);
     Ok(std::io::stdout().write_all(&script)?)

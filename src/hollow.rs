@@ -1,4 +1,4 @@
-//! `rkube hollow`: simulated nodes in one process.
+//! `rkube hollow`: runs simulated nodes in one process.
 
 use crate::cli::HollowArgs;
 use crate::shutdown;

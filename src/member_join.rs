@@ -154,7 +154,10 @@ mod tests {
             (args(url, None), "--join requires --token"),
             (args(url, Some("rubbish")), "a token has the form"),
             (args(Some("http://127.0.0.1:1"), Some(&token("0"))), "https://HOST:6443"),
-            (args(url, Some(&token("0"))), "asking https://127.0.0.1:1 for its certificate"),
+            (
+                args(url, Some(&token("0"))),
+                "failed to fetch the certificate authority from https://127.0.0.1:1",
+            ),
             (args(Some("https://192.0.2.1:1"), Some(&token("0"))), "set --advertise-address"),
         ];
         for (args, expected) in cases {

@@ -67,7 +67,7 @@ impl Visit for Text {
     }
 }
 
-/// The lines of the last minute.
+/// The log lines of the last minute.
 #[derive(Default)]
 struct Lines(HashMap<(Level, String), Occurrences>);
 

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_those_of_the_current_cluster() {
+    fn members_are_read_from_the_current_cluster() {
         let cluster = |name: &str, member: &str| {
             format!(
                 "- name: {name}\n  cluster:\n    server: https://a:1\n    extensions:\n    \

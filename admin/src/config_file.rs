@@ -9,13 +9,13 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// The subcommands that take a configuration file.
-const WITH_FILE: [&str; 3] = ["up", "server", "agent"];
+const CONFIGURABLE_SUBCOMMANDS: [&str; 3] = ["up", "server", "agent"];
 /// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
 const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
 /// Inserts the flags from the configuration file, if `args` names one. `command` defines the environment variables.
 pub fn expand(args: Vec<OsString>, command: &clap::Command) -> Result<Vec<OsString>> {
-    let name = args.iter().find(|arg| WITH_FILE.iter().any(|name| arg == name));
+    let name = args.iter().find(|arg| CONFIGURABLE_SUBCOMMANDS.iter().any(|name| arg == name));
     let subcommand = name.and_then(|name| command.find_subcommand(name));
     expand_for(args, Path::new(""), |key| {
         let mut flags =
@@ -38,9 +38,10 @@ pub fn expand_for(
     let from_file = text
         .and_then(|text| flags(&text, is_set))
         .with_context(|| format!("invalid configuration file {path}"))?;
-    let subcommand = args.iter().position(|a| WITH_FILE.iter().any(|name| a == name));
+    let subcommand =
+        args.iter().position(|a| CONFIGURABLE_SUBCOMMANDS.iter().any(|name| a == name));
     let Some(at) = subcommand.map(|i| i + 1) else {
-        bail!("--config is supported only by {}", WITH_FILE.join(", "));
+        bail!("--config is supported only by {}", CONFIGURABLE_SUBCOMMANDS.join(", "));
     };
     let mut all = args;
     all.splice(at..at, from_file.into_iter().map(OsString::from));
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_is_found_in_both_forms() {
+    fn config_path_is_parsed_from_both_flag_forms() {
         let args = |list: &[&str]| list.iter().map(OsString::from).collect::<Vec<_>>();
         assert_eq!(config_path(&args(&["rkube", "--config", "x", "up"])).as_deref(), Some("x"));
         assert_eq!(config_path(&args(&["rkube", "up", "--config=y"])).as_deref(), Some("y"));
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_ranges_is_one_flag() {
+    fn cidr_list_becomes_one_comma_separated_flag() {
         let flags = flags("cluster-cidr: [10.1.0.0/16, 'fd00::/56']", |_| false).unwrap();
         assert_eq!(flags, ["--cluster-cidr=10.1.0.0/16,fd00::/56"]);
     }

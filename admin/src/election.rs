@@ -2,36 +2,36 @@
 
 use crate::client;
 use anyhow::{Context, Result};
-use rkube_apiserver::settings::{CONTROL_PLANE, ELECTION_TIMEOUT, ELECTION_TIMEOUTS};
+use rkube_apiserver::settings::{CONTROL_PLANE, ELECTION_TIMEOUT_KEY, ELECTION_TIMEOUTS};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
-const SYNCS: usize = 200;
-const CONNECTS: usize = 10;
+const SYNC_SAMPLES: usize = 200;
+const CONNECT_SAMPLES: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stores the timeout for all members, retrying until there is a leader.
 pub async fn publish(client: kube::Client, timeout: Duration) {
     let value = timeout.as_millis().to_string();
-    while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT, &value).await {
+    while let Err(error) = client::set(&client, CONTROL_PLANE, ELECTION_TIMEOUT_KEY, &value).await {
         tracing::info!(%error, "failed to store the election timeout, will retry");
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// `rkube member measure`
+/// Runs `rkube member measure`.
 pub async fn measure(data_dir: &Path, peers: &BTreeMap<String, String>) -> Result<()> {
     let sync = slowest_sync(data_dir)
         .with_context(|| format!("failed to write in {}", data_dir.display()))?;
-    println!("slowest of {SYNCS} syncs: {sync:.1?}");
+    println!("slowest of {SYNC_SAMPLES} syncs: {sync:.1?}");
     let mut farthest = Duration::ZERO;
     for (name, address) in peers {
         match slowest_round_trip(address).await {
             Ok(took) => {
-                println!("slowest of {CONNECTS} round trips to {name}: {took:.1?}");
+                println!("slowest of {CONNECT_SAMPLES} round trips to {name}: {took:.1?}");
                 farthest = farthest.max(took);
             }
             Err(error) => println!("skipping {name} at {address}: {error}"),
@@ -43,7 +43,7 @@ pub async fn measure(data_dir: &Path, peers: &BTreeMap<String, String>) -> Resul
 
 fn slowest_sync(dir: &Path) -> std::io::Result<Duration> {
     let mut file = tempfile::tempfile_in(dir)?;
-    (0..SYNCS).try_fold(Duration::ZERO, |slowest, _| {
+    (0..SYNC_SAMPLES).try_fold(Duration::ZERO, |slowest, _| {
         let began = Instant::now();
         file.write_all(&[1; 4096])?;
         file.sync_data()?;
@@ -53,7 +53,7 @@ fn slowest_sync(dir: &Path) -> std::io::Result<Duration> {
 
 async fn slowest_round_trip(address: &str) -> Result<Duration> {
     let mut slowest = Duration::ZERO;
-    for _ in 0..CONNECTS {
+    for _ in 0..CONNECT_SAMPLES {
         let began = Instant::now();
         tokio::time::timeout(*ELECTION_TIMEOUTS.end(), TcpStream::connect(address)).await??;
         slowest = slowest.max(began.elapsed());

@@ -122,7 +122,7 @@ impl Nodes {
     }
 }
 
-/// The lines of a response, comma-separated.
+/// Joins the lines of a response with commas.
 fn image_names(response: &[u8]) -> Option<String> {
     (!response.is_empty()).then(|| String::from_utf8_lossy(response).replace('\n', ", "))
 }

@@ -70,12 +70,13 @@ fn reachable(url: Uri) -> Result<Uri> {
 mod tests {
     use super::*;
 
-    const OWN: &str = "clusters:\n- name: rkube\n  cluster: {server: 'https://127.0.0.1:7443'}\n";
+    const LOCAL_KUBECONFIG: &str =
+        "clusters:\n- name: rkube\n  cluster: {server: 'https://127.0.0.1:7443'}\n";
 
     fn cluster(server: Option<&str>) -> Value {
         let names = ["kubernetes", "192.0.2.5", "2001:db8::1"].map(String::from);
         let server = server.map(|url| token::https_url(url).unwrap());
-        let text = for_remote_use(OWN, server, &names).unwrap();
+        let text = for_remote_use(LOCAL_KUBECONFIG, server, &names).unwrap();
         serde_yaml::from_str::<Value>(&text).unwrap()["clusters"][0]["cluster"].clone()
     }
 
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_server_this_machines_address_is_taken() {
+    fn server_defaults_to_the_host_address() {
         let server = cluster(None)["server"].as_str().unwrap().to_owned();
         assert_eq!(server, format!("https://{}", pki::authority(host::address(), 7443)));
     }

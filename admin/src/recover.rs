@@ -62,7 +62,7 @@ async fn query_members(config: &ApiServerConfig, survey: &LogEnd) -> Result<Vec<
         Ok(status) => Ok(status.last_index.max(status.commit)),
         Err(error) => Err(rkube_peer::PeerError::to_string(&error)),
     };
-    Ok(others.into_iter().zip(responses).map(|(m, (_, answer))| (m, last(answer))).collect())
+    Ok(others.into_iter().zip(responses).map(|(m, (_, reply))| (m, last(reply))).collect())
 }
 
 /// An inbox that rejects all incoming peers, for sending status requests only.
@@ -95,7 +95,7 @@ fn table(survey: &LogEnd, reports: &[LogReport]) -> String {
     let row = |cells: [&str; 6]| cells.map(str::to_owned);
     let mut rows = vec![row(["ID", "NAME", "ROLE", "ADDRESS", "LAST INDEX", "STATUS"])];
     for member in &survey.members {
-        let report = reports.iter().find(|(m, _)| m.id == member.id).map(|(_, answer)| answer);
+        let report = reports.iter().find(|(m, _)| m.id == member.id).map(|(_, result)| result);
         let (last, status) = match report {
             None => (survey.last_index.to_string(), format!("this one, term {}", survey.last_term)),
             Some(Ok(last)) => (last.to_string(), "answers".into()),

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The time after which agents have renewed the tokens that are automatically mounted into pods.
-const TOKENS_RENEWED: SignedDuration = SignedDuration::from_hours(1);
+const TOKEN_RENEWAL_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a subcommand of `rkube rotate`.
@@ -273,7 +273,7 @@ async fn check_nodes(admin: &AdminArgs, status: &Status) -> Result<()> {
 }
 
 fn check_pods(switched: Timestamp) -> Result<()> {
-    let renewed = switched + TOKENS_RENEWED;
+    let renewed = switched + TOKEN_RENEWAL_PERIOD;
     ensure!(
         Timestamp::now() >= renewed,
         "pods may have tokens signed by the old key until {renewed:.0}; wait, or use --force and recreate \

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_directory_is_restored_into() {
+    fn restore_requires_an_empty_directory() {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path().join("data"));
         ensure_empty(&config).unwrap();

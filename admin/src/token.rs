@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The field selector for bootstrap token Secrets.
-const TYPE: &str = "type=bootstrap.kubernetes.io/token";
-const PREFIX: &str = "bootstrap-token-";
+const TYPE_SELECTOR: &str = "type=bootstrap.kubernetes.io/token";
+const SECRET_NAME_PREFIX: &str = "bootstrap-token-";
 
 /// Runs a subcommand of `rkube token`.
 pub async fn run(command: TokenCommand) -> Result<()> {
@@ -21,8 +21,10 @@ pub async fn run(command: TokenCommand) -> Result<()> {
         TokenCommand::Create(args) => create_and_print(&args).await,
         TokenCommand::List(args) => {
             let (api, params) = (secrets(&client::admin(&args).await?), ListParams::default());
-            let list =
-                api.list(&params.fields(TYPE)).await.context("failed to list join tokens")?;
+            let list = api
+                .list(&params.fields(TYPE_SELECTOR))
+                .await
+                .context("failed to list join tokens")?;
             print!("{}", table(&list.items, Timestamp::now()));
             Ok(())
         }
@@ -117,7 +119,7 @@ async fn delete(args: &TokenDeleteArgs) -> Result<()> {
     let api = secrets(&client::admin(&args.admin).await?);
     for token in &args.tokens {
         let id = id_of(token)?;
-        match api.delete(&format!("{PREFIX}{id}"), &DeleteParams::default()).await {
+        match api.delete(&format!("{SECRET_NAME_PREFIX}{id}"), &DeleteParams::default()).await {
             Ok(_) => println!("token {id} deleted"),
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 bail!("there is no token {id:?}")
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_known_by_its_id() {
+    fn id_is_extracted_from_a_full_token_or_a_bare_id() {
         assert_eq!(id_of("abcdef.0123456789abcdef:sha256:00").unwrap(), "abcdef");
         assert_eq!(id_of("abcdef").unwrap(), "abcdef");
         for bad in ["", "ABCDEF", "abc", "0123456789abcdef", "../etc"] {

@@ -17,7 +17,7 @@ pub struct NodeTerm {
 }
 
 impl NodeTerm {
-    /// None if it is empty or an operator is unknown: such a term matches no node.
+    /// Converts a term. Returns `None` if the term is empty or has an unknown operator: such a term matches no node.
     pub fn of(term: &NodeSelectorTerm) -> Option<Self> {
         let read = |list: &Option<Vec<NodeSelectorRequirement>>| {
             list.iter().flatten().map(requirement).collect::<Option<Vec<_>>>()
@@ -27,7 +27,7 @@ impl NodeTerm {
         (!empty).then_some(NodeTerm { labels, name })
     }
 
-    /// Whether it matches a node.
+    /// Whether the term matches a node.
     pub fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.labels.iter().all(|r| r.matches(labels.get(&r.key).map(String::as_str)))
             && self.name.iter().all(|r| r.key == NODE_NAME && r.matches(Some(name)))

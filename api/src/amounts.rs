@@ -4,7 +4,7 @@ use crate::quantity::Quantity;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Amounts by resource.
+/// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
 /// Parses the quantities of a JSON object, skipping invalid ones.

@@ -17,7 +17,7 @@ pub const CA_HASHES: &str = "rkube.dev/ca-hashes";
 /// The Node annotation that holds the node's public key.
 pub const NODE_KEY: &str = "rkube.dev/public-key";
 
-/// SHA-256 of a certificate's DER, in hexadecimal: what a join token pins.
+/// The hex SHA-256 of a certificate's DER encoding. Join tokens pin this hash.
 pub fn ca_hash(der: &[u8]) -> String {
     Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -38,7 +38,7 @@ pub fn root_ca(certificate: &str) -> Value {
     })
 }
 
-/// A service account that a token is for.
+/// The service account that a token is issued for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
     pub namespace: String,
@@ -59,7 +59,7 @@ pub enum CsrAction {
     Fail(String),
 }
 
-/// The cluster's keys.
+/// Operations that need the cluster's keys.
 pub trait Authority: Send + Sync {
     /// The PEM bundle that clients use to verify the API server.
     fn certificate(&self) -> String;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// Namespace and name of the ConfigMap with the pool.
+/// The namespace and name of the ConfigMap that configures the address pool.
 pub const SETTINGS: (&str, &str) = ("kube-system", "load-balancer");
 /// The ConfigMap's keys: address ranges for Services, and the address shared by all Ingresses.
 const ADDRESSES: &str = "addresses";
@@ -18,7 +18,7 @@ pub const CONDITION: &str = "rkube.dev/ServedByNodes";
 /// The condition's reason for a Service with a virtual IP from the pool. The message begins with the addresses.
 pub const OWN_ADDRESS: &str = "OwnAddress";
 
-/// On a Node: the comma-separated TCP ports at which it serves Ingresses, if they are not 80 and 443.
+/// A Node annotation: the comma-separated TCP ports on which the node serves Ingresses, if they are not 80 and 443.
 pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";
 /// On a Node: the ports of load balancers on which a process of the node listens, such as `53/UDP,80/TCP`.
 pub const PORTS_IN_USE: &str = "rkube.dev/ports-in-use";
@@ -74,7 +74,7 @@ pub fn own_addresses(service: &Service) -> Option<Dual<IpAddr>> {
 /// The parsed ConfigMap. Each key has its own error, worded to follow the ConfigMap's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Addresses for Services, if there are any.
+    /// The address pool for Services, if one is configured.
     pub pool: Option<Result<Pool, String>>,
     /// The virtual IP of all Ingresses, one per IP family, used instead of the nodes' addresses.
     pub ingress: Option<Result<Dual<IpAddr>, String>>,
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn no_service_gets_the_address_of_ingresses() {
+    fn ingress_address_is_not_allocated_to_services() {
         for (at, left) in [("192.0.2.1", 2), ("192.0.2.2", 2), ("192.0.2.3", 2), ("192.0.2.4", 3)] {
             let settings = read(&[(ADDRESSES, "192.0.2.1-192.0.2.3"), (INGRESS, at)]);
             assert_eq!(settings.ingress, Some(Ok(ip(at).into())));

@@ -85,17 +85,17 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Resul
     Err(format!("PVC {namespace}/{name} was not created for pod {pod} (pod is not owner)"))
 }
 
-/// The volume that a claim names; empty if it names none.
+/// The claim's `spec.volumeName`; empty if unset.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
 }
 
-/// An annotation of an object; empty if it has none of that name.
+/// The value of an annotation; empty if absent.
 pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
     metadata.annotations.as_ref().and_then(|all| all.get(name)).map_or("", String::as_str)
 }
 
-/// The class of a claim. None if it names none and may still get the default one.
+/// The storage class of a claim. `None` if it is unset, so that the claim may still get the default class.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     match annotation(&claim.metadata, OLD_CLASS) {
         "" => claim.spec.as_ref()?.storage_class_name.as_deref(),
@@ -103,7 +103,7 @@ pub fn class_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     }
 }
 
-/// The class of a volume; empty for none.
+/// The storage class of a volume; empty if unset.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     match annotation(&volume.metadata, OLD_CLASS) {
         "" => volume.spec.as_ref().and_then(|s| s.storage_class_name.as_deref()).unwrap_or(""),
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_gets_the_smallest_volume_that_suits() {
+    fn a_claim_gets_the_smallest_matching_volume() {
         let volumes = [
             volume("small", "4Gi", json!({})),
             volume("large", "50Gi", json!({})),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_reaches_the_nodes_of_its_affinity() {
+    fn a_volume_is_usable_on_nodes_that_match_its_affinity() {
         let labels = BTreeMap::from([("zone".to_owned(), "a".to_owned())]);
         let only = |zone: &str| {
             json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [

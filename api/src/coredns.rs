@@ -21,7 +21,7 @@ pub struct Custom {
     default: Server,
     /// Server blocks by zone.
     servers: BTreeMap<String, Server>,
-    /// Each part that has no effect, with its key and line.
+    /// A warning for each ignored part, with its key and line.
     pub warnings: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ struct Server {
     closed: Vec<String>,
     /// The zones that are excepted from `closed`.
     fallthrough: Vec<String>,
-    /// Upstream servers by zone, in order. No server means those of the node.
+    /// Upstream servers by zone, in order. An empty list means the node's resolvers.
     forwards: Vec<(String, Vec<SocketAddr>)>,
 }
 
@@ -178,7 +178,7 @@ struct Directive<'a> {
     block: Vec<Directive<'a>>,
 }
 
-/// Words with their line numbers. An empty word ends each line.
+/// Splits a Corefile into words with their line numbers. An empty word ends each line.
 fn tokens(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines()).flat_map(|(number, line)| {
         let words = line.split('#').next().unwrap_or("").split_whitespace();

@@ -56,7 +56,7 @@ impl Schedule {
         Ok(Schedule { times, zone })
     }
 
-    /// The first time after `after`; None if there never is one.
+    /// The first scheduled time after `after`; `None` if the schedule never fires.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Times::Every(delay) => {
@@ -66,7 +66,7 @@ impl Schedule {
         }
     }
 
-    /// The last time after `since` and not after `until`.
+    /// The last scheduled time after `since` and not after `until`.
     pub fn last(&self, since: Timestamp, until: Timestamp) -> Option<Timestamp> {
         if let Times::Every(delay) = &self.times {
             let start = Timestamp::from_second(since.as_second()).ok()?;
@@ -190,7 +190,7 @@ fn descriptor(text: &str) -> Result<Times, String> {
     }
 }
 
-/// The numbers of one of a field's ranges: `*`, `?`, `5`, `1-5`, each with `/step`.
+/// Parses one range of a field into a bit set: `*`, `?`, `5` or `1-5`, each with an optional `/step`.
 fn range(text: &str, field: &Field) -> Result<u64, String> {
     let mut steps = text.split('/');
     let span = steps.next().unwrap_or("");
@@ -287,7 +287,7 @@ mod tests {
         }
     }
 
-    /// The next times after one, as local times with their offsets.
+    /// The next `count` scheduled times after `after`, as local times with their offsets.
     fn next(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
         let zone = time_zone(zone).unwrap();
         let schedule = Schedule::parse(schedule, zone.clone()).unwrap();
@@ -331,7 +331,7 @@ mod tests {
             autumn("30 2 * * *"),
             ["Sun 2026-10-25 02:30 +0200", "Sun 2026-10-25 02:30 +0100"]
         );
-        // A day that begins at one o'clock.
+        // Daylight saving time skips midnight: this day begins at 01:00.
         let gap = |schedule| next(schedule, "America/Sao_Paulo", "2018-11-03T12:00:00Z", 1);
         assert_eq!(gap("0 0 * * *"), ["Mon 2018-11-05 00:00 -0200"]);
         assert_eq!(gap("0 9 4 11 *"), ["Sun 2018-11-04 09:00 -0200"]);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_time_is_found_however_long_ago() {
+    fn last_scheduled_time_is_found_after_any_gap() {
         let last = |schedule: &str, since: &str, until: &str| {
             let schedule = Schedule::parse(schedule, TimeZone::UTC).unwrap();
             let last = schedule.last(since.parse().unwrap(), until.parse().unwrap());

@@ -10,7 +10,7 @@ pub fn unique_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
-/// The name of the VolumeAttachment that stands for a volume on a node.
+/// The name of the VolumeAttachment for a volume on a node.
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", hash(&[handle, driver, node]))
 }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn names_match_upstream() {
         assert_eq!(unique_name("d", "h"), "kubernetes.io/csi/d^h");
         // sha256sum of "hdn1" and of "u1v".
         let attachment = "csi-8e3bb36fda804646cae96ea9b03b4b77d9b692e45ea0ddda23cccc30a6b1c3fe";

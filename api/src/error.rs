@@ -1,4 +1,4 @@
-//! Errors in Kubernetes' own form: a `Status` with a reason, a code and causes with field paths.
+//! API errors as Kubernetes returns them: a `Status` with a reason, a code, and causes with field paths.
 
 use serde_json::{Value, json};
 
@@ -17,13 +17,13 @@ pub enum Reason {
     MethodNotAllowed,
     /// 406
     NotAcceptable,
-    /// 409, the name is taken
+    /// 409: the name is already in use.
     AlreadyExists,
-    /// 409, the object has changed or another manager owns the field
+    /// 409: the object has changed, or another manager owns the field.
     Conflict,
     /// 410, the object or revision is permanently gone
     Gone,
-    /// 410, the revision is older than the history kept
+    /// 410: the revision is older than the retained history.
     Expired,
     /// 413
     RequestEntityTooLarge,
@@ -97,16 +97,16 @@ pub struct Cause {
     pub reason: String,
     /// A human-readable description.
     pub message: String,
-    /// The field's path, as in `spec.containers[0].image`; empty when no field is meant.
+    /// The field's path, as in `spec.containers[0].image`; empty if the cause is not about a field.
     pub field: String,
 }
 
-/// What is wrong with one field (upstream's `field.Error`).
+/// A validation error for one field (upstream's `field.Error`).
 #[derive(Clone, Debug, PartialEq)]
 pub enum FieldError {
-    /// A value is needed.
+    /// A required value is missing.
     Required { path: String, detail: String },
-    /// The value breaks a rule.
+    /// The value is invalid.
     Invalid { path: String, value: Value, detail: String },
     /// The value is of the wrong type.
     TypeInvalid { path: String, value: Value, detail: String },
@@ -134,7 +134,6 @@ fn shown(value: &Value) -> String {
 }
 
 impl FieldError {
-    /// The field's path.
     pub fn path(&self) -> &str {
         use FieldError::*;
         match self {
@@ -150,7 +149,7 @@ impl FieldError {
         }
     }
 
-    /// The field's path, to move the error elsewhere.
+    /// The field's path, for callers that rewrite it.
     pub fn path_mut(&mut self) -> &mut String {
         use FieldError::*;
         match self {
@@ -230,11 +229,11 @@ pub struct ApiError {
     pub reason: Reason,
     /// The human-readable message.
     pub message: String,
-    /// `details.group`, `details.kind` (for most errors upstream puts the resource's plural here), `details.name`.
+    /// `details.group`.
     pub group: String,
-    /// See `group`.
+    /// `details.kind`. For most errors, upstream puts the resource's plural here.
     pub kind: String,
-    /// See `group`.
+    /// `details.name`.
     pub name: String,
     /// `details.uid`.
     pub uid: String,
@@ -286,12 +285,12 @@ impl ApiError {
         self
     }
 
-    /// 400 with this text.
+    /// A 400 error with this message.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(Reason::BadRequest, message)
     }
 
-    /// 500 with this text.
+    /// A 500 error with this message.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::new(Reason::InternalError, format!("Internal error occurred: {message}"))
     }
@@ -302,12 +301,12 @@ impl ApiError {
             .about(group, resource, name)
     }
 
-    /// 404 of a route that does not exist.
+    /// A 404 error for an unknown route.
     pub fn no_route() -> Self {
         Self::generic(Reason::NotFound, "the server could not find the requested resource")
     }
 
-    /// 409: the name is taken.
+    /// A 409 error: the name is already in use.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         Self::new(
             Reason::AlreadyExists,
@@ -316,7 +315,7 @@ impl ApiError {
         .about(group, resource, name)
     }
 
-    /// 409: a precondition failed, with what is wrong.
+    /// A 409 error: a precondition failed because of `why`.
     pub fn conflict(group: &str, resource: &str, name: &str, why: impl std::fmt::Display) -> Self {
         Self::new(
             Reason::Conflict,
@@ -338,7 +337,7 @@ impl ApiError {
         error
     }
 
-    /// 409 of an optimistic lock.
+    /// A 409 error for an optimistic concurrency conflict.
     pub fn modified(group: &str, resource: &str, name: &str) -> Self {
         Self::conflict(
             group,
@@ -348,7 +347,7 @@ impl ApiError {
         )
     }
 
-    /// 403 with the reason.
+    /// A 403 error with `why` as its explanation.
     pub fn forbidden(group: &str, resource: &str, name: &str, why: impl std::fmt::Display) -> Self {
         let head = if name.is_empty() {
             format!("{} is forbidden", qualified(resource, group))
@@ -374,7 +373,7 @@ impl ApiError {
         error
     }
 
-    /// 410: the history does not go back that far.
+    /// A 410 error: the revision is older than the retained history.
     pub fn expired(message: impl Into<String>) -> Self {
         Self::new(Reason::Expired, message)
     }

@@ -10,9 +10,7 @@ use std::str::FromStr;
 /// An IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
-    /// IPv4
     V4,
-    /// IPv6
     V6,
 }
 
@@ -217,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selection_has_the_order_of_its_families() {
+    fn select_follows_the_requested_ip_family_order() {
         let both = ranges("10.0.0.0/8,fd00::/8");
         let turned = ranges("fd00::/8,10.0.0.0/8");
         assert_eq!(both.select(turned.families()), Ok(turned));

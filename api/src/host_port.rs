@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 /// A `hostPort` with its address and protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// `0.0.0.0` takes the port on all addresses.
+    /// The host IP. `0.0.0.0` binds the port on all addresses.
     pub ip: String,
     /// `TCP`, `UDP` or `SCTP`
     pub protocol: String,

@@ -81,7 +81,7 @@ pub fn to_string(value: &Value) -> String {
         KINDS.iter().map(|(kind, keys)| (*kind, order(keys))).collect()
     });
     match ORDERS.get(value["kind"].as_str().unwrap_or_default()) {
-        // Keys are text and numbers finite, so it always serializes.
+        // Serialization cannot fail: keys are strings and numbers are finite.
         Some(order) => serde_json::to_string(&Ordered { value, order }).unwrap_or_default(),
         None => value.to_string(),
     }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_and_unknown_keys_follow() {
+    fn all_keys_are_kept_and_unknown_keys_come_last() {
         let table = json!({"kind": "Table", "z": 1, "a": {"d": 1, "c": [{}]}, "metadata": {"x": 1},
             "rows": [{"object": {"metadata": {"b": 1, "a": 2}, "kind": "K"}, "cells": [1, "b"]}]});
         let text = to_string(&table);

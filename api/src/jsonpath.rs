@@ -97,7 +97,7 @@ impl Template {
         Ok(out)
     }
 
-    /// All values that the template's paths lead to, in order.
+    /// Returns all values that the template's paths select, in order.
     pub fn find<'a>(&self, object: &'a Value) -> Result<Vec<&'a Value>> {
         let mut found = Vec::new();
         collect(&self.nodes, Scope { root: object, here: object }, &mut found)?;
@@ -116,7 +116,7 @@ fn pretty(value: &Value) -> Result<String> {
     String::from_utf8(bytes).map_err(|e| failed(&e))
 }
 
-/// `x.y`, `.x.y`, `{x.y}` and `{.x.y}` all mean the same where a single path is expected.
+/// Normalizes a single path: `x.y`, `.x.y`, `{x.y}` and `{.x.y}` are equivalent.
 pub fn relaxed(path: &str) -> Result<String> {
     if path.is_empty() {
         return Ok(String::new());
@@ -141,7 +141,7 @@ fn bad_relaxed(path: &str) -> String {
     )
 }
 
-/// A value as a template prints it: text bare, lists and maps as JSON.
+/// Formats a value for template output: strings unquoted, lists and maps as JSON.
 pub fn text_of(value: &Value) -> String {
     match value {
         Value::String(s) => s.clone(),
@@ -205,7 +205,7 @@ fn collect<'a>(nodes: &[Node], scope: Scope<'a>, found: &mut Vec<&'a Value>) -> 
     Ok(())
 }
 
-/// A range over one list goes over its items.
+/// A `range` over a single list iterates over the list's items.
 fn items(found: Vec<&Value>) -> Vec<&Value> {
     match found.as_slice() {
         [Value::Array(items)] => items.iter().collect(),
@@ -516,7 +516,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A name up to the next character with a meaning; `\.` is a dot in the name.
+    /// Parses a field name up to the next special character. `\.` is a literal dot.
     fn field(&mut self, steps: &mut Vec<Step>) -> Result<()> {
         if self.take("*") {
             steps.push(Step::Wildcard);
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn single_paths_may_be_relaxed() {
+    fn relaxed_path_syntax_is_accepted() {
         for path in ["x.y", ".x.y", "{x.y}", "{.x.y}"] {
             assert_eq!(relaxed(path).unwrap(), "{.x.y}");
         }

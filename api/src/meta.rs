@@ -10,7 +10,7 @@ pub struct GroupVersionKind {
     pub group: String,
     /// `v1`, `v1beta1`, …
     pub version: String,
-    /// `Pod`
+    /// The kind, such as `Pod`.
     pub kind: String,
 }
 
@@ -21,7 +21,7 @@ pub struct GroupVersionResource {
     pub group: String,
     /// `v1`, `v1beta1`, …
     pub version: String,
-    /// The plural: `pods`
+    /// The plural name, such as `pods`.
     pub resource: String,
 }
 
@@ -36,7 +36,7 @@ pub fn split_api_version(api_version: &str) -> (&str, &str) {
 }
 
 impl GroupVersionKind {
-    /// From an `apiVersion` and a `kind`.
+    /// Parses an `apiVersion` and a `kind`.
     pub fn new(api_version: &str, kind: &str) -> Self {
         let (group, version) = split_api_version(api_version);
         GroupVersionKind { group: group.into(), version: version.into(), kind: kind.into() }

@@ -20,8 +20,8 @@ const PLAIN_COUNTS: [&str; 7] = [
 ];
 /// The compute resources of a container that quotas track.
 const MEASURES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
-const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
+const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 /// The storage resource name of ResourceClaims.
 pub const RESOURCE_CLAIMS: &str = "resourceclaims.resource.k8s.io";
 /// The count for `allocationMode: All`: the maximum number of devices in a claim.
@@ -36,7 +36,7 @@ pub fn is_count(name: &str) -> bool {
     PLAIN_COUNTS.contains(&name) || is_of_services(name)
 }
 
-/// Whether this counts Services of a type.
+/// Whether this quota resource counts node ports or load balancers.
 fn is_of_services(name: &str) -> bool {
     matches!(name, "services.nodeports" | "services.loadbalancers")
 }
@@ -52,10 +52,10 @@ pub fn source(name: &str) -> Option<&str> {
     if is_of_services(name) {
         return Some("services");
     }
-    if name == "requests.storage" || name.contains(OF_CLASS) {
+    if name == "requests.storage" || name.contains(STORAGE_CLASS_INFIX) {
         return Some("persistentvolumeclaims");
     }
-    if name.ends_with(OF_DEVICE_CLASS) {
+    if name.ends_with(DEVICE_CLASS_SUFFIX) {
         return Some(RESOURCE_CLAIMS);
     }
     let measured = MEASURES.contains(&name)
@@ -172,7 +172,7 @@ fn claim(usage: &mut Usage, object: &Value) {
     let spec = &object["spec"];
     let class = spec["storageClassName"].as_str().unwrap_or("");
     if !class.is_empty() {
-        usage.insert(format!("{class}{OF_CLASS}persistentvolumeclaims"), one());
+        usage.insert(format!("{class}{STORAGE_CLASS_INFIX}persistentvolumeclaims"), one());
     }
     let requested = Quantity::from_value(&spec["resources"]["requests"]["storage"]).ok();
     // After a failed expansion, the allocated size can exceed the reduced request.
@@ -181,19 +181,19 @@ fn claim(usage: &mut Usage, object: &Value) {
     {
         usage.insert("requests.storage".into(), amount);
         if !class.is_empty() {
-            usage.insert(format!("{class}{OF_CLASS}requests.storage"), amount);
+            usage.insert(format!("{class}{STORAGE_CLASS_INFIX}requests.storage"), amount);
         }
     }
 }
 
-/// Counts devices by class. Of a request's alternatives, the largest of each class counts.
+/// Counts devices by class. Among a request's alternatives, the largest count for each class is used.
 fn devices(usage: &mut Usage, spec: &Value) {
     for request in spec["requests"].as_array().into_iter().flatten() {
         let alternatives = request["firstAvailable"].as_array().into_iter().flatten();
         let mut most = Usage::new();
         for one in alternatives.chain(request.get("exactly")) {
             let name =
-                format!("{}{OF_DEVICE_CLASS}", one["deviceClassName"].as_str().unwrap_or(""));
+                format!("{}{DEVICE_CLASS_SUFFIX}", one["deviceClassName"].as_str().unwrap_or(""));
             let count = if one["allocationMode"] == "All" {
                 Some(MAX_DEVICES)
             } else {
@@ -265,7 +265,7 @@ fn of_class(operator: &str, values: &[&str], class: &str) -> bool {
 }
 
 fn is_best_effort(spec: &Value) -> bool {
-    let asks = |resources: &Value| {
+    let has_resources = |resources: &Value| {
         ["requests", "limits"].iter().any(|list| {
             amounts(&resources[*list]).iter().any(|(name, amount)| {
                 matches!(name.as_str(), "cpu" | "memory") && !amount.is_zero()
@@ -274,7 +274,7 @@ fn is_best_effort(spec: &Value) -> bool {
     };
     let containers = ["containers", "initContainers"];
     let mut all = containers.iter().flat_map(|f| spec[*f].as_array().into_iter().flatten());
-    !asks(&spec["resources"]) && !all.any(|c| asks(&c["resources"]))
+    !has_resources(&spec["resources"]) && !all.any(|c| has_resources(&c["resources"]))
 }
 
 /// Whether a pod affinity term refers to other namespaces.
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_uses_what_runs_at_once() {
+    fn pod_usage_is_the_peak_of_concurrent_containers() {
         let pod = json!({"spec": {
             "containers": [
                 {"resources": {"requests": {"cpu": "100m", "memory": "1Gi"}, "limits": {"cpu": "1"}}},
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn services_and_claims() {
+    fn services_and_claims_count_toward_usage() {
         let service = json!({"spec": {"type": "NodePort", "ports": [{}, {}]}});
         assert_eq!(
             shown(&of("services", &service)),
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_choose_pods() {
+    fn scopes_select_matching_pods() {
         let plain = json!({"spec": {"containers": [{"resources": {}}]}});
         let ends = json!({"spec": {"activeDeadlineSeconds": 5, "priorityClassName": "high",
             "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});

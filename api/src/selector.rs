@@ -17,7 +17,7 @@ impl From<SelectorError> for ApiError {
     }
 }
 
-/// Where a selector looks labels up.
+/// A set of labels that a selector can be matched against.
 pub trait Labels {
     /// The label's value.
     fn label(&self, key: &str) -> Option<&str>;
@@ -53,7 +53,7 @@ impl<A: AsRef<str>, B: AsRef<str>> Labels for [(A, B)] {
     }
 }
 
-/// How a requirement compares.
+/// The operator of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
     /// `a in (x,y)`
@@ -91,19 +91,17 @@ impl Operator {
     }
 }
 
-/// One condition on one label.
+/// A requirement on one label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Requirement {
-    /// The label.
     pub key: String,
-    /// The comparison.
     pub operator: Operator,
     /// Sorted, without duplicates.
     pub values: Vec<String>,
 }
 
 impl Requirement {
-    /// Checks key, number of values and their form.
+    /// Creates a requirement after validating the key, the number of values and their syntax.
     pub fn new(
         key: &str,
         operator: Operator,
@@ -151,7 +149,7 @@ impl Requirement {
         Ok(Requirement { key: key.into(), operator, values })
     }
 
-    /// Whether a label's value (None where it is missing) meets the condition.
+    /// Whether a label's value (`None` if the label is absent) satisfies the requirement.
     pub fn matches(&self, value: Option<&str>) -> bool {
         let has = |v: &str| self.values.iter().any(|x| x == v);
         match (self.operator, value) {
@@ -186,8 +184,8 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// Conditions on labels that must all hold. Without conditions it selects everything, unless it
-/// is [`LabelSelector::nothing`].
+/// Label requirements that must all match. Without requirements it selects everything, unless it is
+/// [`LabelSelector::nothing`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -200,22 +198,22 @@ impl LabelSelector {
         Self::default()
     }
 
-    /// Selects nothing: what a missing `metav1.LabelSelector` means.
+    /// Selects nothing, like an absent `metav1.LabelSelector`.
     pub fn nothing() -> Self {
         LabelSelector { requirements: Vec::new(), nothing: true }
     }
 
-    /// From the form of a URL or a command line: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>1`.
+    /// Parses the syntax of URLs and command lines: `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>1`.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         Ok(Self::of(Parser { tokens: lex(text), next: 0 }.selector()?))
     }
 
-    /// From a map of exact values, as in `spec.selector` of a Service.
+    /// Builds a selector from a map of exact values, as in `spec.selector` of a Service.
     pub fn from_map<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         Self::of(labels.into_iter().map(|(k, v)| equals(k, v)).collect())
     }
 
-    /// From a `metav1.LabelSelector` in JSON. Null or missing selects nothing, `{}` everything.
+    /// Converts a `metav1.LabelSelector` in JSON. Null or missing selects nothing; `{}` selects everything.
     pub fn from_value(selector: &Value) -> Result<Self, SelectorError> {
         if selector.is_null() {
             return Ok(Self::nothing());
@@ -225,7 +223,7 @@ impl LabelSelector {
         Self::from_typed(&typed)
     }
 
-    /// From a typed `metav1.LabelSelector`.
+    /// Converts a typed `metav1.LabelSelector`.
     pub fn from_typed(selector: &meta::LabelSelector) -> Result<Self, SelectorError> {
         let mut requirements = Vec::new();
         for (key, value) in selector.match_labels.iter().flatten() {
@@ -248,18 +246,18 @@ impl LabelSelector {
         LabelSelector { requirements, nothing: false }
     }
 
-    /// The same with one more condition.
+    /// Adds a requirement.
     pub fn and(mut self, requirement: Requirement) -> Self {
         self.requirements.push(requirement);
         LabelSelector { nothing: self.nothing, ..Self::of(self.requirements) }
     }
 
-    /// The conditions, sorted by key.
+    /// The requirements, sorted by key.
     pub fn requirements(&self) -> &[Requirement] {
         &self.requirements
     }
 
-    /// No condition at all.
+    /// Whether the selector matches every object.
     pub fn selects_everything(&self) -> bool {
         self.requirements.is_empty() && !self.nothing
     }
@@ -271,7 +269,7 @@ impl LabelSelector {
 }
 
 impl fmt::Display for LabelSelector {
-    /// Upstream's canonical text: conditions sorted by key, joined by commas.
+    /// Writes upstream's canonical form: the requirements sorted by key and joined by commas.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, requirement) in self.requirements.iter().enumerate() {
             if i > 0 {
@@ -305,7 +303,7 @@ enum Token {
     Unknown,
 }
 
-/// The text cut into tokens; the last is always `End`.
+/// Splits the text into tokens; the last is always `End`.
 fn lex(text: &str) -> Vec<(Token, &str)> {
     let special = |c: char| "=!(),><".contains(c);
     let blank = |c: char| " \t\r\n".contains(c);
@@ -357,7 +355,7 @@ fn found(text: &str, expected: &str) -> SelectorError {
 }
 
 impl<'a> Parser<'a> {
-    /// The next token where a keyword counts as a word.
+    /// Returns the next token, treating a keyword as an ordinary word.
     fn peek(&self) -> (Token, &'a str) {
         match self.tokens[self.next.min(self.tokens.len() - 1)] {
             (Token::In | Token::NotIn, text) => (Token::Word, text),
@@ -443,7 +441,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `(x,,y)`: values may be empty.
+    /// Parses a list such as `(x,,y)`. Values may be empty.
     fn values(&mut self) -> Result<Vec<String>, SelectorError> {
         match self.take() {
             (Token::Open, _) => {}
@@ -485,10 +483,10 @@ fn check_key(key: &str, path: &str) -> Result<(), SelectorError> {
 
 /// Validates a qualified name (`[prefix/]name`). Returns upstream's messages joined by `; `.
 pub fn qualified_name_error(name: &str) -> Option<String> {
-    const WHOLE: &str = "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
-    const NAME: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
+    const INVALID_KEY: &str = "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
+    const INVALID_NAME_PART: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
     let (prefix, name) = match name.split_once('/') {
-        Some((_, rest)) if rest.contains('/') => return Some(WHOLE.into()),
+        Some((_, rest)) if rest.contains('/') => return Some(INVALID_KEY.into()),
         Some((prefix, rest)) => (Some(prefix), rest),
         None => (None, name),
     };
@@ -504,18 +502,18 @@ pub fn qualified_name_error(name: &str) -> Option<String> {
         errors.push("name part must be no more than 63 bytes".into());
     }
     if !is_label_text(name) {
-        errors.push(NAME.into());
+        errors.push(INVALID_NAME_PART.into());
     }
     (!errors.is_empty()).then(|| errors.join("; "))
 }
 
 /// Validates a label value. Returns upstream's message.
 pub fn label_value_error(value: &str) -> Option<String> {
-    const FORM: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
+    const INVALID_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
     if value.len() > 63 {
         return Some("must be no more than 63 bytes".into());
     }
-    (!value.is_empty() && !is_label_text(value)).then(|| FORM.into())
+    (!value.is_empty() && !is_label_text(value)).then(|| INVALID_VALUE.into())
 }
 
 fn is_label_text(text: &str) -> bool {
@@ -527,7 +525,7 @@ fn is_label_text(text: &str) -> bool {
 }
 
 fn subdomain_errors(text: &str) -> impl Iterator<Item = &'static str> {
-    const FORM: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+    const INVALID_SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let label = |l: &str| {
         let b = l.as_bytes();
@@ -536,7 +534,7 @@ fn subdomain_errors(text: &str) -> impl Iterator<Item = &'static str> {
             && b.iter().all(|b| plain(*b) || *b == b'-')
     };
     let long = (text.len() > 253).then_some("must be no more than 253 bytes");
-    let form = (!text.split('.').all(label)).then_some(FORM);
+    let form = (!text.split('.').all(label)).then_some(INVALID_SUBDOMAIN);
     long.into_iter().chain(form)
 }
 
@@ -545,20 +543,20 @@ fn subdomain_errors(text: &str) -> impl Iterator<Item = &'static str> {
 pub struct FieldTerm {
     /// The field's label: `metadata.name`, `spec.nodeName`.
     pub field: String,
-    /// What it is compared with.
+    /// The value that the field is compared with.
     pub value: String,
-    /// `=` and `==`; else `!=`.
+    /// True for `=` and `==`, false for `!=`.
     pub equal: bool,
 }
 
-/// Comparisons of an object's fields that must all hold.
+/// Comparisons of an object's fields that must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FieldSelector {
     terms: Vec<FieldTerm>,
 }
 
 impl FieldSelector {
-    /// From the form of a URL: `a=b,c!=d,e==f`, with `\\`, `\,` and `\=` in values.
+    /// Parses the syntax of URLs: `a=b,c!=d,e==f`, with the escapes `\\`, `\,` and `\=` in values.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut terms = Vec::new();
         for part in split_unescaped(text).into_iter().filter(|p| !p.is_empty()) {
@@ -582,7 +580,7 @@ impl FieldSelector {
         &self.terms
     }
 
-    /// No comparison at all.
+    /// Whether the selector matches every object.
     pub fn selects_everything(&self) -> bool {
         self.terms.is_empty()
     }
@@ -592,7 +590,7 @@ impl FieldSelector {
         self.terms.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
     }
 
-    /// 400 for the first field that the kind does not know.
+    /// Fails with 400 for the first field that the kind does not support.
     pub fn check(&self, supported: impl Fn(&str) -> bool) -> Result<(), ApiError> {
         match self.terms.iter().find(|t| !supported(&t.field)) {
             Some(term) => {
@@ -602,7 +600,7 @@ impl FieldSelector {
         }
     }
 
-    /// Whether an object with these fields is selected; a field that the look-up lacks is empty.
+    /// Whether an object is selected. A field for which `field` returns `None` counts as empty.
     pub fn matches<'v>(&self, field: impl Fn(&str) -> Option<&'v str>) -> bool {
         self.terms.iter().all(|t| (field(&t.field).unwrap_or("") == t.value) == t.equal)
     }
@@ -619,7 +617,7 @@ impl fmt::Display for FieldSelector {
     }
 }
 
-/// Cuts at commas that no backslash precedes.
+/// Splits at unescaped commas.
 fn split_unescaped(text: &str) -> Vec<&str> {
     let (mut parts, mut start, mut escaped) = (Vec::new(), 0, false);
     for (i, c) in text.char_indices() {
@@ -637,7 +635,7 @@ fn split_unescaped(text: &str) -> Vec<&str> {
     parts
 }
 
-/// Field, operator and value at the first operator.
+/// Splits a term at its first operator into field, operator and value.
 fn split_term(term: &str) -> Option<(&str, &'static str, &str)> {
     let at = term.find(['=', '!'])?;
     let operator = ["!=", "==", "="].into_iter().find(|op| term[at..].starts_with(op))?;

@@ -10,11 +10,11 @@ use std::string::FromUtf8Error;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {why}")]
 pub struct NotText {
-    /// The line of the first byte that can't be read, from 1.
+    /// The line of the first undecodable byte, starting at 1.
     pub line: usize,
-    /// Its column in characters, from 1.
+    /// The column of that byte in characters, starting at 1.
     pub column: usize,
-    /// What is wrong, and what to do.
+    /// The cause and the remedy.
     pub why: String,
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_alone_is_an_empty_text() {
+    fn a_lone_byte_order_mark_decodes_to_empty_text() {
         for bytes in saved("\u{feff}") {
             assert_eq!(decode(bytes), Ok(String::new()));
         }

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
-/// Whether a toleration matches a taint. No effect means all; `Exists` without a key means all keys.
+/// Whether a toleration matches a taint. An empty effect matches all effects; `Exists` without a key matches all keys.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let set = |s: &'_ Option<String>| s.as_deref().is_some_and(|s| !s.is_empty());
     if set(&toleration.effect) && toleration.effect.as_deref() != Some(&taint.effect) {

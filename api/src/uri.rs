@@ -2,11 +2,11 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// All that is not unreserved in a URI.
+/// All characters except the unreserved ones of RFC 3986.
 pub(crate) const RESERVED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Everything but unreserved characters as `%XX`.
+/// Percent-encodes all characters except the unreserved ones.
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unreserved_characters_stay() {
+    fn escape_encodes_all_but_unreserved_characters() {
         assert_eq!(escape("a in (b,c),d=\u{e9}"), "a%20in%20%28b%2Cc%29%2Cd%3D%C3%A9");
         assert_eq!(escape("aZ09-._~"), "aZ09-._~");
     }

@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
 
-/// A document, with a newline at the end.
+/// Serializes a value as a YAML document with a trailing newline.
 pub fn to_string(value: &Value) -> String {
     let mut out = String::new();
     node(&mut out, value, 0, Place::Top);
@@ -225,7 +225,7 @@ fn analyze(s: &str) -> Traits {
         multiline: line_breaks,
         plain: !(indicators || special || line_breaks || ends_badly || break_space || space_break),
         single_quoted: !(special || space_break || break_space),
-        // Readers break a block's lines at Unicode's separators too.
+        // Parsers also treat Unicode's line and paragraph separators as line breaks in a block scalar.
         block: !(special || space_break || tail == ' ' || s.contains(['\u{2028}', '\u{2029}'])),
     }
 }
@@ -284,7 +284,7 @@ fn double_quoted(out: &mut String, s: &str) {
     out.push('"');
 }
 
-/// Numbers in keys count as numbers, and letters come last.
+/// Compares keys in natural order: digits compare numerically, and letters sort last.
 fn natural(a: &str, b: &str) -> Ordering {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     for i in 0..a.len().min(b.len()) {
@@ -320,7 +320,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn as_kubectl_prints_it() {
+    fn output_matches_kubectl() {
         let value = json!({
             "metadata": {"name": "web", "creationTimestamp": "2026-11-20T16:53:44Z",
                 "annotations": {"a10": "x", "a2": "on", "last": "{\"a\":1}\n"}},
@@ -367,7 +367,7 @@ two: |-
     }
 
     proptest! {
-        /// What is printed is read back the same.
+        /// The output parses back to the same value.
         #[test]
         fn round_trip(key in "[ -~]{0,12}", text in "[ -~\\n\\t\u{e4}\u{2028}]{0,20}", number in any::<i64>()) {
             let value = json!({"k": {key: [text.clone(), number, {"t": text}]}});

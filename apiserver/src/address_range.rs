@@ -6,7 +6,7 @@ use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// The resource of ServiceCIDRs in the store.
+/// The store resource of ServiceCIDRs.
 pub const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 
 /// A Service CIDR of one IP family.
@@ -14,7 +14,7 @@ pub const SERVICE_CIDRS: &str = "servicecidrs.networking.k8s.io";
 pub struct Range(pub IpNet);
 
 impl Range {
-    /// The address at an offset.
+    /// Returns the address at `offset` in the range.
     pub fn at(self, offset: u32) -> IpAddr {
         nth(self.0, offset)
     }

@@ -30,7 +30,7 @@ impl LeaderTerm {
     }
 }
 
-/// One request, authenticated and parsed.
+/// The context of an authenticated and parsed request.
 pub struct Cx {
     /// The verb, resource and name.
     pub info: RequestInfo,
@@ -48,7 +48,7 @@ pub struct Cx {
     pub kind: Option<Arc<Kind>>,
     /// The data for the request's audit events.
     pub audit: AuditContext,
-    /// Texts for `Warning` headers.
+    /// The messages for `Warning` headers.
     warnings: Mutex<Vec<String>>,
 }
 
@@ -73,7 +73,7 @@ impl Cx {
         Cx::new(info, identity, Query::default(), headers, Timestamp::now())
     }
 
-    /// A request's context.
+    /// Creates the context of a request.
     ///
     /// # Errors
     /// 406 if no acceptable representation exists.
@@ -124,7 +124,7 @@ impl Cx {
         Cx { audit, ..self }
     }
 
-    /// A header's text, empty if there is none.
+    /// Returns the value of a header, or an empty string if it is absent.
     pub fn header(&self, name: header::HeaderName) -> &str {
         self.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or("")
     }
@@ -139,7 +139,7 @@ impl Cx {
         }
     }
 
-    /// The warnings so far.
+    /// Removes and returns the warnings collected so far.
     pub fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut self.warnings.lock())
     }
@@ -192,7 +192,7 @@ impl Cx {
     }
 }
 
-/// The most bytes that a field manager's name may have.
+/// The maximum length of a field manager's name, in bytes.
 const MANAGER_MAX_LENGTH: usize = 128;
 
 fn manager_error(manager: &str) -> Option<FieldError> {

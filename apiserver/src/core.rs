@@ -31,7 +31,7 @@ use rkube_api::schema::Schema;
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
-/// An API server's data, which all requests share.
+/// The API server state that all requests share.
 pub struct Core {
     pub config: Arc<ApiServerConfig>,
     /// The keys and certificates.
@@ -46,9 +46,9 @@ pub struct Core {
     pub dialer: Dialer,
     pub authorizer: Authorizer,
     pub storage: Storage,
-    /// How far back its revisions may be read.
+    /// Limits how far back the store's revisions may be read.
     pub retention: Retention,
-    /// The kinds that are compiled in.
+    /// The built-in kinds.
     pub registry: &'static Registry,
     /// The schemas of the built-in types.
     pub schema: &'static Schema,
@@ -58,7 +58,7 @@ pub struct Core {
     pub aggregation: Aggregation,
     /// Connections to webhooks.
     pub webhooks: Arc<WebhookClient>,
-    /// The audit log, if there is one.
+    /// The audit log, if auditing is enabled.
     pub audit: Option<Audit>,
     /// Flow control between users.
     pub fairness: Fairness,
@@ -89,10 +89,10 @@ impl Core {
         Arc::clone(&self.keys.now().pki)
     }
 
-    /// A kind that is compiled in, by group, version and plural.
+    /// Looks up a built-in kind by group, version and plural.
     ///
     /// # Errors
-    /// 404 if there is none.
+    /// 404 if there is no such kind.
     pub fn kind(
         &self,
         (group, version, plural): (&str, &str, &str),

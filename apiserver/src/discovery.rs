@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// The verbs that are served of a subresource, among those that its kind declares.
+/// Filters the verbs that a kind declares for a subresource down to those that are served.
 pub fn served_verbs<'a>(kind: &Kind, subresource: &str, verbs: &'a [String]) -> Vec<&'a str> {
     let unserved = subresource == "token" && kind.plural != "serviceaccounts";
     verbs.iter().map(String::as_str).filter(|_| !unserved).collect()
 }
 
 /// A resource without stored objects: a POST gets a response, but nothing is persisted.
-pub struct Virtual {
+pub struct VirtualResource {
     pub group: &'static str,
     pub plural: &'static str,
     pub singular: &'static str,
@@ -30,50 +30,50 @@ pub struct Virtual {
 }
 
 /// The virtual resources, all of version v1.
-pub const VIRTUALS: [Virtual; 7] = [
-    Virtual {
+pub const VIRTUAL_RESOURCES: [VirtualResource; 7] = [
+    VirtualResource {
         group: "",
         plural: "bindings",
         singular: "binding",
         kind: "Binding",
         namespaced: true,
     },
-    Virtual {
+    VirtualResource {
         group: "authentication.k8s.io",
         plural: "selfsubjectreviews",
         singular: "selfsubjectreview",
         kind: "SelfSubjectReview",
         namespaced: false,
     },
-    Virtual {
+    VirtualResource {
         group: "authentication.k8s.io",
         plural: "tokenreviews",
         singular: "tokenreview",
         kind: "TokenReview",
         namespaced: false,
     },
-    Virtual {
+    VirtualResource {
         group: "authorization.k8s.io",
         plural: "selfsubjectrulesreviews",
         singular: "selfsubjectrulesreview",
         kind: "SelfSubjectRulesReview",
         namespaced: false,
     },
-    Virtual {
+    VirtualResource {
         group: "authorization.k8s.io",
         plural: "selfsubjectaccessreviews",
         singular: "selfsubjectaccessreview",
         kind: "SelfSubjectAccessReview",
         namespaced: false,
     },
-    Virtual {
+    VirtualResource {
         group: "authorization.k8s.io",
         plural: "subjectaccessreviews",
         singular: "subjectaccessreview",
         kind: "SubjectAccessReview",
         namespaced: false,
     },
-    Virtual {
+    VirtualResource {
         group: "authorization.k8s.io",
         plural: "localsubjectaccessreviews",
         singular: "localsubjectaccessreview",
@@ -102,7 +102,7 @@ impl Document {
 /// All discovery documents.
 pub struct Discovery {
     plain: BTreeMap<String, Document>,
-    /// By path and version of `apidiscovery.k8s.io`.
+    /// The aggregated discovery documents, by path and `apidiscovery.k8s.io` version.
     aggregated: BTreeMap<(String, &'static str), Document>,
 }
 
@@ -112,7 +112,7 @@ const AGGREGATED: [(&str, &str); 2] = [
 ];
 
 impl Discovery {
-    /// The documents of a registry's kinds.
+    /// Builds the discovery documents for the kinds in `registry`.
     pub fn new(registry: &Registry, server_address: &str) -> Self {
         let groups = groups(registry);
         let mut plain = BTreeMap::new();
@@ -167,7 +167,8 @@ impl Discovery {
         paths
     }
 
-    /// The document at a path in the form that the client prefers; None if there is none.
+    /// Serves the document at `path` in the format that the client prefers. Returns `None` if there is no such
+    /// document.
     pub fn response(&self, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
         let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
         let plain = self.plain.get(path)?;
@@ -259,10 +260,10 @@ struct Resource {
     verbs: Vec<String>,
     short_names: Vec<String>,
     categories: Vec<String>,
-    subresources: Vec<Sub>,
+    subresources: Vec<SubresourceEntry>,
 }
 
-struct Sub {
+struct SubresourceEntry {
     name: String,
     verbs: Vec<String>,
     kind: (String, String, String),
@@ -273,7 +274,7 @@ fn groups(registry: &Registry) -> Vec<Group> {
     let mut add =
         |r: Resource| map.entry((r.group.clone(), r.version.clone())).or_default().push(r);
     registry.kinds.iter().map(|k| Resource::of(k)).for_each(&mut add);
-    VIRTUALS.iter().map(Resource::of_virtual).for_each(&mut add);
+    VIRTUAL_RESOURCES.iter().map(Resource::of_virtual).for_each(&mut add);
     let mut groups: Vec<Group> = Vec::new();
     for ((group, version), mut resources) in map {
         resources.sort_by(|a, b| a.plural.cmp(&b.plural));
@@ -335,7 +336,7 @@ impl Resource {
             subresources: kind
                 .subresources
                 .iter()
-                .map(|s| Sub {
+                .map(|s| SubresourceEntry {
                     name: s.name.clone(),
                     verbs: served_verbs(kind, &s.name, &s.verbs)
                         .into_iter()
@@ -348,7 +349,7 @@ impl Resource {
         }
     }
 
-    fn of_virtual(entry: &Virtual) -> Self {
+    fn of_virtual(entry: &VirtualResource) -> Self {
         Resource {
             group: entry.group.into(),
             version: "v1".into(),

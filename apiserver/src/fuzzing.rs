@@ -41,7 +41,7 @@ fn protobuf_survives(value: &Value) {
     assert_eq!(once, twice, "a protobuf round trip is lossless");
 }
 
-/// JSON bodies.
+/// Fuzzes the decoding of JSON bodies.
 pub fn decode_json(bytes: &[u8]) {
     let schema = schema::builtin();
     let warned = schema::decode(schema, pod(), bytes, FieldValidation::Warn);
@@ -58,7 +58,7 @@ pub fn decode_json(bytes: &[u8]) {
     let _ = managed::parse(bytes);
 }
 
-/// YAML bodies.
+/// Fuzzes the decoding of YAML bodies.
 pub fn decode_yaml(bytes: &[u8]) {
     let schema = schema::builtin();
     if let Ok(decoded) = schema::decode_yaml(schema, pod(), bytes, FieldValidation::Warn) {
@@ -69,7 +69,7 @@ pub fn decode_yaml(bytes: &[u8]) {
     }
 }
 
-/// Protobuf bodies, with the envelope and without.
+/// Fuzzes the decoding of protobuf bodies, with and without the envelope.
 pub fn decode_protobuf(bytes: &[u8]) {
     let schema = schema::builtin();
     let _ = protobuf::decode(schema, pod(), bytes);
@@ -169,7 +169,7 @@ pub fn cel(bytes: &[u8]) {
     }
 }
 
-/// JSONPath templates, over one object.
+/// Fuzzes JSONPath templates against one object.
 pub fn jsonpath(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(template) = Template::parse(text) {
@@ -204,7 +204,7 @@ pub fn continue_token(bytes: &[u8]) {
     }
 }
 
-/// `Accept` and `Content-Type` headers.
+/// Fuzzes the parsing of `Accept` and `Content-Type` headers.
 pub fn accept(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let _ = negotiate::accepted(Some(text));
@@ -213,7 +213,7 @@ pub fn accept(bytes: &[u8]) {
     let _ = gzip::is_accepted(text);
 }
 
-/// Tokens of an OIDC issuer and of service accounts: only content that a known key has signed is accepted.
+/// Fuzzes OIDC and service account tokens. Only content signed by a known key may be accepted.
 pub fn jwt(bytes: &[u8]) {
     static SAMPLES: LazyLock<Value> = LazyLock::new(|| {
         serde_json::from_str(include_str!("authn/users/signed.json")).expect("valid JSON")
@@ -238,7 +238,7 @@ pub fn jwt(bytes: &[u8]) {
 }
 
 #[test]
-fn seeds_and_their_mutations_pass() {
+fn fuzz_targets_pass_on_seeds_and_their_mutations() {
     rkube_testing::seeds::check(&[
         ("json", decode_json),
         ("yaml", decode_yaml),

@@ -31,14 +31,14 @@ pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The user name of anonymous requests.
 pub const ANONYMOUS: &str = "system:anonymous";
 
-/// A user and the groups it is in.
+/// A user and its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// `kubernetes-admin`, `system:node:n1`, `system:anonymous`
+    /// The user name, such as `kubernetes-admin`, `system:node:n1` or `system:anonymous`.
     pub user: String,
-    /// `system:masters`, …
+    /// The user's groups, such as `system:masters`.
     pub groups: Vec<String>,
-    /// The uid of a service account; else empty.
+    /// The UID, if the user has one (as service accounts do); otherwise empty.
     pub uid: String,
     /// Extra attributes, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
@@ -79,17 +79,17 @@ impl Identity {
         Identity { user: user.into(), groups, ..Identity::default() }
     }
 
-    /// A component of the control plane in this process.
+    /// Returns the identity of a control plane component in this process.
     pub fn component(name: &str) -> Self {
         Identity::new(name, [MASTERS.to_owned()])
     }
 
-    /// A node.
+    /// Returns the identity of a node.
     pub fn node(name: &str) -> Self {
         Identity::new(format!("{NODE_PREFIX}{name}"), [NODES.to_owned()])
     }
 
-    /// The identity in a verified certificate (DER); None without a common name.
+    /// Reads the identity from a verified DER certificate. Returns `None` if it has no common name.
     pub fn from_certificate(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let subject = certificate.subject();
@@ -98,7 +98,7 @@ impl Identity {
         Some(Identity::new(user, groups.collect::<Vec<_>>()))
     }
 
-    /// As the API's `UserInfo`.
+    /// Converts the identity to the API's `UserInfo`.
     pub fn user_info(&self) -> Value {
         let mut info = json!({"username": self.user, "groups": self.groups});
         if !self.uid.is_empty() {
@@ -119,12 +119,12 @@ impl Identity {
         self.groups.is_empty()
     }
 
-    /// Whether it is in a group.
+    /// Whether the user is a member of `group`.
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
 
-    /// The node's name if it is a node.
+    /// Returns the node name if the user is a node.
     pub fn node_name(&self) -> Option<&str> {
         self.is_in(NODES).then(|| self.user.strip_prefix(NODE_PREFIX)).flatten()
     }
@@ -149,7 +149,7 @@ impl Caller {
         Caller::Known { identity: Identity::anonymous(), until: None }
     }
 
-    /// Its name if it is a node.
+    /// Returns the node name if the caller is a node.
     pub fn node(&self) -> Option<&str> {
         match self {
             Caller::Known { identity, .. } => identity.node_name(),

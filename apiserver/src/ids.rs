@@ -39,7 +39,7 @@ impl<'de> Deserialize<'de> for HexId {
     }
 }
 
-/// A version 4 UUID.
+/// Generates a version 4 UUID.
 pub fn uuid() -> String {
     let mut b: [u8; 16] = rand::random();
     b[6] = (b[6] & 0x0f) | 0x40;
@@ -55,12 +55,12 @@ pub fn uuid() -> String {
     text
 }
 
-/// The suffix of a generated name: as upstream, five characters that can't form words.
+/// Generates the suffix for `generateName`. As in upstream, it has five characters that cannot form words.
 pub fn name_suffix() -> String {
     letters(b"bcdfghjklmnpqrstvwxz2456789", 5)
 }
 
-/// Letters and digits of a join token.
+/// Generates `length` random letters and digits for a join token.
 pub fn token_part(length: usize) -> String {
     letters(b"abcdefghijklmnopqrstuvwxyz0123456789", length)
 }
@@ -71,7 +71,7 @@ fn letters(alphabet: &[u8], length: usize) -> String {
     (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())] as char).collect()
 }
 
-/// An id for a proposal.
+/// Generates the request ID of a store proposal.
 pub fn request_id() -> u128 {
     rand::random()
 }

@@ -18,7 +18,7 @@ pub struct Keys {
     pub generation: u64,
     /// CAs and certificates.
     pub pki: Arc<Pki>,
-    /// Signs tokens.
+    /// The service account signing key.
     pub token_key: TokenKey,
     /// A second key whose tokens are accepted during a rotation.
     other_token_key: Option<TokenKey>,
@@ -65,7 +65,7 @@ impl Keys {
 pub struct Keyring(watch::Sender<Arc<Keys>>);
 
 impl Keyring {
-    /// See [`Pki::open`].
+    /// Loads or creates the keys and certificates; see [`Pki::open`].
     pub fn open(config: &ApiServerConfig) -> Result<Self, PkiError> {
         Ok(Keyring(watch::Sender::new(Keys::open(config, CancellationToken::new())?)))
     }

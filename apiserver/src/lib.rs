@@ -44,7 +44,9 @@ pub use context::LEADER_TERM;
 pub use identity::Identity;
 pub use ids::HexId;
 pub use monitoring::diagnostics::Diagnostics;
-pub use outbound::front_proxy::{NAMESPACE as FRONT_PROXY_NAMESPACE, SECRET as FRONT_PROXY_CA};
+pub use outbound::front_proxy::{
+    CA_SECRET_NAME as FRONT_PROXY_CA, NAMESPACE as FRONT_PROXY_NAMESPACE,
+};
 pub use outbound::peers::{PeerStatus, PeerStatuses};
 pub use server::ApiServer;
 pub use server::local::LocalService;

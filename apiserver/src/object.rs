@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The slot of the protobuf message among an object's cached encodings.
-const PROTOBUF: usize = 0;
-/// Slot of the metadata alone.
-const METADATA: usize = 2;
+const PROTOBUF_SLOT: usize = 0;
+/// The slot of the cached metadata-only encoding.
+const METADATA_SLOT: usize = 2;
 
-/// The key of an object of a kind.
+/// Returns the store key of an object.
 pub fn key_of(kind: &Kind, namespace: &str, name: &str) -> Key {
     let namespace = if kind.namespaced { namespace } else { "" };
     Key::new(kind.store_resource().as_str(), namespace, name)
@@ -89,7 +89,8 @@ pub fn encode(
 /// could read a deeper object again.
 const MAX_DEPTH: usize = 124;
 
-/// Looks at the text, because managed fields are packed in the value.
+/// Whether the JSON nests deeper than [`MAX_DEPTH`]. It scans the text, because `managedFields` are packed in the
+/// parsed value.
 fn is_too_deep(json: &[u8]) -> bool {
     if memchr::memchr2_iter(b'{', b'[', json).nth(MAX_DEPTH).is_none() {
         return false;
@@ -151,7 +152,7 @@ fn expires_at(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -
     }
 }
 
-/// The JSON of a stored object as the kind.
+/// Returns the JSON of a stored object as it is served for `kind`.
 pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     match &kind.stored_as {
         None => Ok(object.json()),
@@ -171,11 +172,11 @@ pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     }
     let make = || {
         let message = transcode(schema, codec::type_of(schema, kind)?, &object.json())?;
-        // Without spare capacity.
+        // Copy the message, so that no spare capacity is retained.
         Ok(Bytes::copy_from_slice(&message))
     };
     let mut failure = None;
-    let message = object.encoding(PROTOBUF, || {
+    let message = object.encoding(PROTOBUF_SLOT, || {
         make().unwrap_or_else(|error| {
             failure = Some(error);
             Bytes::new()
@@ -183,7 +184,7 @@ pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
     });
     match (failure, message.is_empty()) {
         (Some(error), _) => Err(error),
-        // No object of a kind with metadata has an empty message: an earlier attempt failed.
+        // An object with metadata never encodes to an empty message, so an earlier attempt failed.
         (None, true) => make(),
         (None, false) => Ok(message.clone()),
     }
@@ -195,7 +196,7 @@ pub fn partial_of(kind: &Kind, object: &Object, meta_version: &str) -> Result<By
         return Ok(partial(&value_of(kind, object)?, meta_version).to_string().into());
     }
     // Metadata is the same in both forms of a kind that is stored as another.
-    let made = object.encoding(METADATA, || {
+    let made = object.encoding(METADATA_SLOT, || {
         let json = object.json();
         let read = serde_json::from_slice::<OnlyMetadata<'_>>(&json);
         let metadata = read.map_or("null", |object| object.metadata.get());
@@ -211,7 +212,7 @@ struct OnlyMetadata<'a> {
     metadata: &'a RawValue,
 }
 
-/// `PartialObjectMetadata` of an object.
+/// Converts an object to `PartialObjectMetadata`.
 pub fn partial(value: &Value, meta_version: &str) -> Value {
     json!({
         "kind": "PartialObjectMetadata",

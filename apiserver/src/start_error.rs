@@ -29,7 +29,6 @@ pub enum StartError {
     Removed {
         /// The member's ID.
         id: HexId,
-        /// The data directory.
         dir: PathBuf,
     },
     /// The listen address could not be bound.

@@ -20,12 +20,12 @@ use std::time::Duration;
 use tower::retry::RetryLayer;
 use tower::{BoxError, Service};
 
-/// For a connection with its TLS handshake, unless the configuration sets another timeout.
+/// The timeout for connecting, including the TLS handshake, unless the configuration sets another.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two pings, and the timeout for their acknowledgement.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Where a server is. A `proxy-url` in the configuration applies in both cases.
+/// Whether a server is inside the cluster. A `proxy-url` in the configuration applies in both cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// In the same cluster as this process, so the environment's proxies do not apply.
@@ -60,7 +60,7 @@ pub async fn load(mut kubeconfig: Kubeconfig) -> Result<Config, KubeconfigError>
     Ok(config)
 }
 
-/// A client of the server that `config` names.
+/// Builds a client for the server in `config`.
 ///
 /// # Errors
 /// If keys, certificates or the proxy's URL cannot be read.
@@ -69,7 +69,7 @@ pub fn connect(config: Config, route: Route, protocol: Protocol) -> kube::Result
     connect_to(server, config, route, protocol)
 }
 
-/// A client whose requests name the server of `config`, and whose connections go to `server`.
+/// Builds a client whose requests are addressed to the server in `config`, but whose connections go to `server`.
 pub fn connect_to(
     server: Uri,
     config: Config,

@@ -36,14 +36,14 @@ use tokio::sync::watch;
 pub const SERVER_NAME: &str = "kubernetes";
 
 /// The name of the kubeconfig cluster extension that lists the members.
-const MEMBERS: &str = "rkube.dev/members";
+const MEMBERS_EXTENSION: &str = "rkube.dev/members";
 /// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
 const MAX_REJECTIONS: u32 = 2;
 
 /// Returns the additional servers listed in a kubeconfig's cluster entry.
 pub fn members(cluster: &Value) -> Vec<String> {
     let extensions = cluster["extensions"].as_array().into_iter().flatten();
-    let found = extensions.filter(|e| e["name"] == MEMBERS);
+    let found = extensions.filter(|e| e["name"] == MEMBERS_EXTENSION);
     let servers = found.filter_map(|e| e["extension"]["servers"].as_array()).flatten();
     servers.filter_map(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned).collect()
 }
@@ -373,12 +373,12 @@ mod tests {
         let requested = Arc::new(Mutex::new(Vec::new()));
         let (responses, log) = (script.clone(), requested.clone());
         let make = move |url: &str| {
-            let (url, answers, log) = (url.to_owned(), responses.clone(), log.clone());
+            let (url, statuses, log) = (url.to_owned(), responses.clone(), log.clone());
             let send = move |_: Request<Body>| {
                 log.lock().push(url.clone());
-                let answer = answers.lock().get(&url).copied().flatten();
+                let status = statuses.lock().get(&url).copied().flatten();
                 async move {
-                    let code = answer.ok_or_else(|| BoxError::from("broken off"))?;
+                    let code = status.ok_or_else(|| BoxError::from("broken off"))?;
                     let mut response = Response::new(Body::empty());
                     *response.status_mut() = StatusCode::from_u16(code).unwrap();
                     Ok::<_, BoxError>(response)
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_may_have_arrived_is_not_repeated() {
+    async fn write_that_may_have_been_received_is_not_retried() {
         let (endpoints, _, requested) = scripted(&[("a", None), ("b", Some(201))]);
         let client = endpoints.client();
         assert!(client.send(request(Method::POST)).await.is_err());
@@ -467,9 +467,9 @@ mod tests {
             let send = move |_: Request<Body>| {
                 log.lock().push(url.clone());
                 let full = url == "https://full";
-                let answer = Response::builder().status(if full { 503 } else { 201 });
-                let answer = if full { answer.header("retry-after", "1") } else { answer };
-                async move { answer.body(Body::empty()) }
+                let builder = Response::builder().status(if full { 503 } else { 201 });
+                let response = if full { builder.header("retry-after", "1") } else { builder };
+                async move { response.body(Body::empty()) }
             };
             Ok(kube::Client::new(tower::service_fn(send), "default"))
         };

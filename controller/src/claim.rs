@@ -163,8 +163,8 @@ pub fn stale_cache_error<K: Cached>(key: &ObjectKey) -> ClientError {
 /// The names that a new object of this owner could collide with.
 pub fn taken_names<K: Cached>(objects: &Store<K>, owner: &ObjectKey) -> HashSet<String> {
     // A long name is truncated to fit a suffix and a Job's index, but never below this length.
-    const KEPT: usize = 40;
-    objects.names(&owner.namespace, &owner.name[..owner.name.floor_char_boundary(KEPT)])
+    const MIN_PREFIX_LEN: usize = 40;
+    objects.names(&owner.namespace, &owner.name[..owner.name.floor_char_boundary(MIN_PREFIX_LEN)])
 }
 
 #[cfg(test)]
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn orphans_are_adopted_and_strays_released() {
+    fn orphans_are_adopted_and_non_matching_objects_released() {
         let owner = ObjectMeta { uid: Some("me".into()), ..Default::default() };
         let selector = LabelSelector::from_map([("app", "web")]);
         let pods = [

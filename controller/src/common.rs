@@ -15,12 +15,12 @@ use serde_json::{Map, Value};
 
 pub use rkube_runtime::is_terminal;
 
-/// The uid, empty if it has none yet.
+/// The object's uid, or an empty string if it has none yet.
 pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or("")
 }
 
-/// The name, empty if it has none yet.
+/// The object's name, or an empty string if it has none yet.
 pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or("")
 }
@@ -30,12 +30,11 @@ pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or("")
 }
 
-/// The owner that controls the object.
+/// The object's controller reference.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// An annotation's value.
 pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
@@ -67,7 +66,7 @@ pub fn after(at: Timestamp, by: SignedDuration) -> Timestamp {
     at.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
-/// The condition of a pod.
+/// The pod's condition of this type.
 pub fn pod_condition<'a>(pod: &'a Pod, condition: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == condition)
 }
@@ -92,8 +91,7 @@ pub fn is_ready(pod: &Pod) -> bool {
     pod_condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
-/// When a ready pod counts as available: once it has been ready for `min_ready_seconds`. None if it
-/// is not ready.
+/// The time at which a pod becomes available, after being ready for `min_ready_seconds`. `None` if it is not ready.
 pub fn available_at(pod: &Pod, min_ready_seconds: i32) -> Option<Timestamp> {
     let ready = pod_condition(pod, "Ready").filter(|c| c.status == "True")?;
     if min_ready_seconds == 0 {
@@ -103,7 +101,7 @@ pub fn available_at(pod: &Pod, min_ready_seconds: i32) -> Option<Timestamp> {
     Some(after(since, spec_seconds(min_ready_seconds.into())))
 }
 
-/// A number, or a percentage of `total` rounded up or down.
+/// Resolves an absolute number or a percentage of `total`, rounding up if `up` is set and down otherwise.
 pub fn count_of(value: &IntOrString, total: i32, up: bool) -> i32 {
     match value {
         IntOrString::Int(n) => (*n).max(0),
@@ -118,14 +116,14 @@ pub fn fnv32<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
 }
 
 /// The alphabet of generated names: no vowels, so that no words are formed, and no confusable characters.
-const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// A number in letters that suit a name, at most ten of them.
+/// Encodes a number as at most ten characters that are safe in a name.
 pub fn letters_of(number: u32) -> String {
     number
         .to_string()
         .bytes()
-        .map(|b| char::from(LETTERS[usize::from(b) % LETTERS.len()]))
+        .map(|b| char::from(NAME_ALPHABET[usize::from(b) % NAME_ALPHABET.len()]))
         .collect()
 }
 
@@ -133,13 +131,13 @@ pub fn letters_of(number: u32) -> String {
 pub fn suffix_of(mut number: u32) -> String {
     let mut suffix = String::with_capacity(5);
     for _ in 0..5 {
-        suffix.push(char::from(LETTERS[(number % 27) as usize]));
+        suffix.push(char::from(NAME_ALPHABET[(number % 27) as usize]));
         number /= 27;
     }
     suffix
 }
 
-/// `base` with a suffix, cut so that the whole is a DNS label.
+/// Appends a suffix to `base`, truncating `base` so that the result fits a DNS label.
 pub fn generated_name(base: &str, suffix: &str) -> String {
     let max_len = 63 - 1 - suffix.len();
     let cut = base.char_indices().map(|(i, _)| i).find(|i| *i >= max_len).unwrap_or(base.len());
@@ -167,7 +165,7 @@ pub fn merge_diff(old: &Value, new: &Value) -> Value {
     Value::Object(patch)
 }
 
-/// The merge patch between two typed values; none if they are equal.
+/// The merge patch between two typed values; `None` if they are equal.
 pub fn typed_diff<T: Serialize>(old: Option<&T>, new: &T) -> Option<Value> {
     // Typed API structs have string keys and finite numbers, so they always serialize.
     let json = |value: &T| serde_json::to_value(value).unwrap_or_default();
@@ -182,7 +180,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_merge_diff_names_only_what_changed() {
+    fn merge_diff_contains_only_changed_fields() {
         let old = json!({"a": 1, "b": {"c": 1, "d": 2}, "e": [1], "gone": 1});
         let new = json!({"a": 1, "b": {"c": 1, "d": 3}, "e": [1, 2], "n": 0});
         let patch = merge_diff(&old, &new);
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn names_fit_a_label_and_are_spelt_without_vowels() {
+    fn generated_names_fit_a_dns_label_and_have_no_vowels() {
         let name = generated_name(&"a".repeat(80), "bcdfg");
         assert_eq!(name.len(), 63);
         assert_eq!(generated_name("web-1-", "xx"), "web-1-xx");
@@ -200,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn fnv_is_the_known_function() {
+    fn fnv32_matches_known_values() {
         assert_eq!(fnv32([b"foobar".as_slice()]), 0xbf9c_f968);
         assert_eq!(fnv32([b"foo".as_slice(), b"bar".as_slice()]), 0xbf9c_f968);
     }

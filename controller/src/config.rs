@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Settings of all controllers, with Kubernetes' defaults.
 #[derive(Clone, Debug)]
 pub struct ControllersConfig {
-    /// The controllers that run, by their names: `*` is all, `-name` leaves one out.
+    /// The names of the enabled controllers: `*` enables all, `-name` disables one.
     pub controllers: Vec<String>,
     /// A node that has not posted its status or renewed its lease for this long is NotReady.
     pub node_monitor_grace_period: Duration,
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn controllers_are_chosen_by_name() {
+    fn controllers_are_enabled_and_disabled_by_name() {
         let chosen = |list: &[&str]| {
             let controllers = list.iter().map(|entry| (*entry).to_owned()).collect();
             let config = ControllersConfig { controllers, ..ControllersConfig::default() };

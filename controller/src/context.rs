@@ -4,7 +4,7 @@ use crate::ControllersConfig;
 use rkube_runtime::{Caches, Client, Clock, Controller, Metrics, Recorder, WorkQueue};
 use std::sync::Arc;
 
-/// Handles shared by all controllers of one leader's term.
+/// Handles shared by all controllers during one leader term.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub client: Client,
@@ -15,7 +15,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Records events under a controller's name.
+    /// An event recorder with `component` as the source.
     pub fn recorder(&self, component: &str) -> Recorder {
         let client = self.client.managed_by(component);
         Recorder::new(client, component, "", self.metrics.clone())

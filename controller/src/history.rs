@@ -20,7 +20,7 @@ use rkube_runtime::{Cached, Client, ClientError, ObjectKey};
 use serde_json::json;
 use std::sync::Arc;
 
-/// A kind that keeps revisions.
+/// A kind that owns ControllerRevisions.
 #[derive(Debug, PartialEq)]
 pub struct OwnerKind {
     /// The kind, as in owner references.
@@ -29,10 +29,10 @@ pub struct OwnerKind {
     pub hash_label: &'static str,
 }
 
-/// StatefulSets, whose pods name their revision.
+/// StatefulSet pods are labeled with their revision's name.
 pub const STATEFUL_SET: &OwnerKind =
     &OwnerKind { kind: "StatefulSet", hash_label: "controller.kubernetes.io/hash" };
-/// DaemonSets, whose pods carry the revision's hash under the same label as the revision.
+/// DaemonSet pods are labeled with their revision's hash, under the same label as the revision.
 pub const DAEMON_SET: &OwnerKind = &OwnerKind { kind: "DaemonSet", hash_label: POD_LABEL };
 
 /// The label with a pod's revision: its name for StatefulSets, its hash for DaemonSets.
@@ -66,7 +66,7 @@ pub struct Owner<'a> {
 
 /// The revision of the current template.
 #[derive(Debug)]
-pub struct Present {
+pub struct UpdateRevision {
     /// The revision as it is once `change` has been executed.
     pub revision: Arc<ControllerRevision>,
     /// The change that makes it the newest revision.
@@ -75,7 +75,7 @@ pub struct Present {
     pub collisions: i32,
 }
 
-/// The revisions that a set owns, oldest first.
+/// The ControllerRevisions of one owner, oldest first.
 #[derive(Debug)]
 pub struct History(Vec<Arc<ControllerRevision>>);
 
@@ -86,24 +86,23 @@ impl History {
         History(revisions)
     }
 
-    /// The revision of this name.
     pub fn named(&self, wanted: &str) -> Option<&Arc<ControllerRevision>> {
         self.0.iter().find(|revision| name(&revision.metadata) == wanted)
     }
 
     /// The revision of the owner's template. `nearby` holds all revisions of the namespace, whatever their owner.
-    pub fn present(&self, owner: &Owner, nearby: &[Arc<ControllerRevision>]) -> Present {
+    pub fn present(&self, owner: &Owner, nearby: &[Arc<ControllerRevision>]) -> UpdateRevision {
         let data = data_of(owner.template);
         let number = self.0.last().and_then(|newest| newest.revision).unwrap_or(0) + 1;
         let same = self.0.iter().rposition(|revision| revision.data == data);
         let Some(same) = same else { return new_revision(owner, data, number, nearby) };
         let (revision, collisions) = (self.0[same].clone(), owner.collisions);
         if same + 1 == self.0.len() {
-            return Present { revision, change: None, collisions };
+            return UpdateRevision { revision, change: None, collisions };
         }
         let raised = ControllerRevision { revision: Some(number), ..revision.as_ref().clone() };
         let change = Some(Change::Renumber(revision, number));
-        Present { revision: Arc::new(raised), change, collisions }
+        UpdateRevision { revision: Arc::new(raised), change, collisions }
     }
 
     /// Deletes the oldest revisions beyond `kept`. Live revisions (the current one and those that a pod uses) are
@@ -136,7 +135,7 @@ pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     serde_json::from_value(revision.data.0.pointer("/spec/template")?.clone()).ok()
 }
 
-/// What the pods of a revision carry under [`POD_LABEL`].
+/// The value of [`POD_LABEL`] on the pods of a revision.
 pub fn pod_label<'a>(owner_kind: &OwnerKind, revision: &'a ControllerRevision) -> &'a str {
     let labels = revision.metadata.labels.as_ref();
     let hash =
@@ -151,7 +150,7 @@ fn new_revision(
     data: RawExtension,
     number: i64,
     nearby: &[Arc<ControllerRevision>],
-) -> Present {
+) -> UpdateRevision {
     let mut collisions = owner.collisions;
     loop {
         let revision = revision_of(owner, &data, number, collisions);
@@ -160,10 +159,10 @@ fn new_revision(
         match nearby.iter().find(same_name) {
             None => {
                 let change = Some(Change::Create(Box::new(revision.clone())));
-                return Present { revision: Arc::new(revision), change, collisions };
+                return UpdateRevision { revision: Arc::new(revision), change, collisions };
             }
             Some(there) if there.data == data && is_left_to(owner, there) => {
-                return Present { revision: there.clone(), change: None, collisions };
+                return UpdateRevision { revision: there.clone(), change: None, collisions };
             }
             Some(_) => collisions += 1,
         }
@@ -182,7 +181,7 @@ fn revision_of(
     number: i64,
     collisions: i32,
 ) -> ControllerRevision {
-    // JSON with its keys in order, so that a template always has the same hash.
+    // The JSON keys are sorted, so that a template always has the same hash.
     let (text, salt) = (data.0.to_string(), collisions.to_string());
     let hash = letters_of(fnv32([text.as_bytes(), salt.as_bytes()]));
     let labels = owner.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
@@ -257,7 +256,7 @@ mod tests {
     }
 
     /// The revision for `image`'s template, given the history `before`.
-    fn present(before: &[Arc<ControllerRevision>], image: &str) -> Present {
+    fn present(before: &[Arc<ControllerRevision>], image: &str) -> UpdateRevision {
         let (meta, template) = (meta(), template(image));
         let owner =
             Owner { owner_kind: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_sets_pods_carry_the_hash_alone() {
+    fn daemon_set_pods_are_labeled_with_only_the_hash() {
         let (meta, template) = (meta(), template("a"));
         let owner =
             Owner { owner_kind: DAEMON_SET, meta: &meta, template: &template, collisions: 0 };
@@ -328,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_taken_is_a_collision_unless_a_former_set_left_it() {
+    fn taken_name_is_a_collision_unless_left_by_a_previous_owner() {
         let first = present(&[], "a").revision;
         let with = |change: fn(&mut ControllerRevision)| {
             let mut there = first.as_ref().clone();

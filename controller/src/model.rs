@@ -34,11 +34,11 @@ pub type Event = (String, Value, bool);
 
 /// The server's state; clones of a [`Model`] share it.
 pub struct State {
-    /// By kind (`pods`) and name.
+    /// The objects, keyed by resource (such as `pods`) and name.
     pub objects: BTreeMap<(String, String), Value>,
-    /// All that was written, in order.
+    /// All writes, in order.
     pub history: Vec<Event>,
-    /// The time of day.
+    /// The simulated time.
     pub now: Timestamp,
     /// Requests and responses are each lost with a probability of 1 in this; 0 loses none.
     pub loses: usize,
@@ -60,7 +60,7 @@ impl Model {
         Model(Arc::new(Mutex::new(state)))
     }
 
-    /// A client of it.
+    /// A client for this mock API server.
     pub fn client(&self) -> kube::Client {
         let model = self.clone();
         let serve = move |request: http::Request<Body>| {
@@ -151,7 +151,6 @@ impl State {
             "metadata": {"resourceVersion": self.history.len().to_string()}})
     }
 
-    /// Creates an object.
     pub fn create(&mut self, kind: &str, mut object: Value) -> ApiResult {
         let key = (kind.to_owned(), object["metadata"]["name"].as_str().unwrap().to_owned());
         if self.objects.contains_key(&key) {

@@ -26,7 +26,7 @@ use std::{
 /// How often pods are checked.
 const GC_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The pods and nodes that may need something done.
+/// The pods and nodes that are relevant to pod garbage collection.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// The terminal and terminating pods, and the pods of deleted nodes.
@@ -69,7 +69,7 @@ pub enum Action {
 pub struct Reconciler {
     /// How many terminal pods are kept.
     pub threshold: usize,
-    /// How long a node must be gone.
+    /// How long a node must be gone before its pods are deleted.
     pub quarantine: Duration,
 }
 

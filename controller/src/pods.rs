@@ -12,16 +12,16 @@ use std::sync::Arc;
 
 /// Slow start: each successful batch of creates is followed by one twice its size, so that an owner whose pods are
 /// rejected does not flood the API server.
-const FIRST_BATCH: usize = 32;
+const SLOW_START_INITIAL_BATCH: usize = 32;
 /// How often a live read is attempted for a pod whose creation had an unknown outcome.
-const LOOKUPS: usize = 3;
+const MAX_LOOKUP_ATTEMPTS: usize = 3;
 
 /// Creates the pods batch by batch, and stops after the first batch with a failure.
 pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
     pods: &'a [Pod],
     create: impl Fn(&'a Pod) -> F,
 ) -> Result<(), ClientError> {
-    let (mut rest, mut batch) = (pods, FIRST_BATCH);
+    let (mut rest, mut batch) = (pods, SLOW_START_INITIAL_BATCH);
     while !rest.is_empty() {
         let (now, later) = rest.split_at(batch.min(rest.len()));
         join_all(now.iter().map(&create)).await.into_iter().collect::<Result<(), _>>()?;
@@ -55,7 +55,7 @@ impl PodControl {
 
     /// Adds a pod to the cache if it exists. Otherwise its owner would create another one before the watch delivers it.
     async fn look_up(&self, pod: &Pod) {
-        for _ in 0..LOOKUPS {
+        for _ in 0..MAX_LOOKUP_ATTEMPTS {
             if let Ok(live) = self.client.get_live::<Pod>(&ObjectKey::of(&pod.metadata)).await {
                 return live.into_iter().for_each(|live| self.pods.apply(live));
             }

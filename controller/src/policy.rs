@@ -122,7 +122,7 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn a_new_generation_is_checked_once() {
+    fn new_policy_generation_is_type_checked_once() {
         let policy = |seen: Option<i64>| {
             let policy = json!({
                 "metadata": {"name": "p", "generation": 2},

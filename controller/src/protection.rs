@@ -55,7 +55,7 @@ fn uses(pod: &Pod, claim: &str) -> bool {
     claims_of(pod).any(|name| name == claim)
 }
 
-/// The claims that a pod with a node uses until it has ended.
+/// The claims that a pod uses; none unless it is scheduled and not terminal.
 fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     let uses = pod.node().is_some() && !is_terminal(pod);
     uses.then(|| volume::claims_of(pod)).into_iter().flatten()
@@ -107,7 +107,7 @@ where
     }
 }
 
-/// Runs the controller of claims until the future is dropped.
+/// Runs the PVC protection controller until the future is dropped.
 pub(crate) async fn start_claims(ctx: Context) {
     let name = "persistentvolumeclaim-protection-controller";
     let queue = WorkQueue::new(name, &ctx.metrics);
@@ -135,7 +135,7 @@ pub(crate) async fn start_claims(ctx: Context) {
     ctx.run(controller, queue, 1).await;
 }
 
-/// Runs the controller of volumes until the future is dropped.
+/// Runs the PV protection controller until the future is dropped.
 pub(crate) async fn start_volumes(ctx: Context) {
     let name = "persistentvolume-protection-controller";
     let queue = WorkQueue::new(name, &ctx.metrics);

@@ -35,7 +35,7 @@ pub struct View {
     pub metadata: ObjectMeta,
     pub spec: Value,
     pub status: Value,
-    /// The objects of its namespace by resource; none while they are still being listed.
+    /// The objects in the quota's namespace, keyed by resource; `None` while they are still being listed.
     pub objects: Option<BTreeMap<String, Vec<Value>>>,
 }
 
@@ -69,7 +69,7 @@ fn status(spec: &Value, objects: &BTreeMap<String, Vec<Value>>) -> Value {
     quota::status(spec, &quota::measure(spec, of))
 }
 
-/// The resources, as in the store's keys, that a quota limits.
+/// The resources that a quota limits, named as in the store's keys.
 fn limited(quota: &ResourceQuota) -> BTreeSet<String> {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let names = hard.into_iter().flatten().map(|(name, _)| name);
@@ -152,7 +152,7 @@ async fn sync_resources(
 }
 
 impl Quotas {
-    /// What is served under this name.
+    /// The served resource with this name.
     fn kind(&self, resource: &str) -> Option<ApiResource> {
         self.served.read().get(resource).map(|resource| resource.api.clone())
     }
@@ -175,7 +175,7 @@ impl Quotas {
         })
     }
 
-    /// The objects of a resource as the API server has them now.
+    /// Lists the objects of a resource from the API server, bypassing the cache.
     async fn list(&self, resource: &str, namespace: &str) -> Result<Vec<Value>, ActError> {
         let Some(kind) = self.kind(resource) else { return Ok(Vec::new()) };
         let client = self.ctx.client.kube().clone();

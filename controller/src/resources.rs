@@ -14,16 +14,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A kind whose objects can be listed, watched and deleted.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Resource {
-    /// Its names.
     pub api: ApiResource,
-    /// Whether its objects live in namespaces.
     pub namespaced: bool,
     /// Whether it supports `deletecollection`.
     pub delete_collection: bool,
 }
 
 impl Resource {
-    /// `pods.`, `deployments.apps`: as conditions name kinds.
+    /// The resource name used in conditions, such as `pods.` or `deployments.apps`.
     pub fn dotted(&self) -> String {
         format!("{}.{}", self.api.plural, self.api.group)
     }
@@ -34,16 +32,16 @@ impl Resource {
     }
 }
 
-/// What discovery found.
+/// The result of API discovery.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct Discovered {
     /// Every deletable kind, in the first version that has it.
     pub resources: Vec<Resource>,
     /// The group versions (`metrics.k8s.io/v1beta1`) whose discovery is stale.
     pub failed: Vec<String>,
 }
 
-impl Found {
+impl Discovered {
     /// Whether a known kind is no longer served.
     pub fn lacks(&self, known: &Resource) -> bool {
         !self.resources.contains(known) && !self.failed.contains(&known.api.api_version)
@@ -51,10 +49,10 @@ impl Found {
 }
 
 /// Runs aggregated discovery.
-pub(crate) async fn discover(client: &kube::Client) -> Result<Found, kube::Error> {
+pub(crate) async fn discover(client: &kube::Client) -> Result<Discovered, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let groups = client.list_api_groups_aggregated().await?;
-    let mut found = Found::default();
+    let mut found = Discovered::default();
     for group in core.items.into_iter().chain(groups.items) {
         found.add(&group);
     }
@@ -62,7 +60,7 @@ pub(crate) async fn discover(client: &kube::Client) -> Result<Found, kube::Error
     Ok(found)
 }
 
-impl Found {
+impl Discovered {
     fn add(&mut self, group: &APIGroupDiscovery) {
         let name = group.metadata.as_ref().and_then(|m| m.name.clone()).unwrap_or_default();
         let mut seen = BTreeSet::new();
@@ -153,9 +151,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn found(versions: serde_json::Value) -> Found {
+    fn found(versions: serde_json::Value) -> Discovered {
         let group = json!({"metadata": {"name": "g.io"}, "versions": versions});
-        let mut found = Found::default();
+        let mut found = Discovered::default();
         found.add(&serde_json::from_value(group).unwrap());
         found
     }
@@ -167,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_counts_once_and_in_its_first_version() {
+    fn kind_is_discovered_once_in_its_first_version() {
         let found = found(json!([foos("v1", "Current"), foos("v1beta1", "Current")]));
         let [foo] = found.resources.as_slice() else { panic!("{found:?}") };
         assert_eq!((foo.api.api_version.as_str(), foo.dotted().as_str()), ("g.io/v1", "foos.g.io"));

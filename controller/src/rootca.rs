@@ -16,7 +16,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const ENTRY: &str = "ca.crt";
+const CA_CERT_KEY: &str = "ca.crt";
 
 /// A namespace and its ConfigMap.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct Reconciler(pub String);
 
 impl Reconciler {
     fn data(&self) -> BTreeMap<String, String> {
-        BTreeMap::from([(ENTRY.to_owned(), self.0.clone())])
+        BTreeMap::from([(CA_CERT_KEY.to_owned(), self.0.clone())])
     }
 }
 
@@ -136,8 +136,11 @@ mod tests {
             Reconciler("pem".into()).reconcile(&view, at(0)).actions
         };
         assert_eq!(actions(None), [Action::Create]);
-        assert_eq!(actions(Some(json!({"data": {ENTRY: "pem"}}))), []);
-        assert_eq!(actions(Some(json!({"data": {ENTRY: "other"}}))), [Action::Restore]);
-        assert_eq!(actions(Some(json!({"data": {ENTRY: "pem", "x": "y"}}))), [Action::Restore]);
+        assert_eq!(actions(Some(json!({"data": {CA_CERT_KEY: "pem"}}))), []);
+        assert_eq!(actions(Some(json!({"data": {CA_CERT_KEY: "other"}}))), [Action::Restore]);
+        assert_eq!(
+            actions(Some(json!({"data": {CA_CERT_KEY: "pem", "x": "y"}}))),
+            [Action::Restore]
+        );
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// What the controllers are given besides client and caches.
+/// The controllers' dependencies, other than the client and the caches.
 pub struct Parts {
     pub config: ControllersConfig,
     /// Decides when this process is the leader.
@@ -24,7 +24,7 @@ pub struct Parts {
     pub tasks: Tasks,
     pub metrics: Metrics,
     pub clock: Arc<dyn Clock>,
-    /// The cluster's keys; without them the controllers that need them don't run.
+    /// The cluster's keys. If `None`, the controllers that need them do not run.
     pub authority: Option<Arc<dyn Authority>>,
 }
 
@@ -144,6 +144,6 @@ async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
             }
         }
     }
-    // The set aborts what is left when this future is dropped with the term.
+    // Dropping this future at the end of the term aborts the remaining tasks.
     while tasks.join_next().await.is_some() {}
 }

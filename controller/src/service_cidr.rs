@@ -16,8 +16,8 @@ use std::time::Duration;
 
 const NAME: &str = "service-cidr-controller";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// The API server allocates from its configured range with or without this object.
-const DEFAULT: &str = "kubernetes";
+/// The default ServiceCIDR. The API server allocates from its configured range whether or not this object exists.
+const DEFAULT_SERVICE_CIDR: &str = "kubernetes";
 /// The interval at which a terminating ServiceCIDR is checked for Services.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -25,7 +25,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     AddFinalizer,
-    /// Sets the condition Ready.
+    /// Sets the `Ready` condition.
     Report(bool, Timestamp),
     /// Removes the finalizer unless a Service depends on the ranges.
     Release,
@@ -45,7 +45,7 @@ impl Reconcile for Reconciler {
             cidr.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let ready = conditions.find(|c| c.type_ == "Ready").map(|c| c.status == "True");
         let mut plan = Plan::none();
-        if is_live && !is_held && cidr.name_any() != DEFAULT {
+        if is_live && !is_held && cidr.name_any() != DEFAULT_SERVICE_CIDR {
             plan.push(Action::AddFinalizer);
         } else if ready != Some(is_live) {
             plan.push(Action::Report(is_live, now));

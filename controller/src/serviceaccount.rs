@@ -8,12 +8,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_runtime::{ActError, Change, Controller, Plan, Reconcile, Store, WorkQueue};
 use std::sync::Arc;
 
-const DEFAULT: &str = "default";
+const DEFAULT_ACCOUNT: &str = "default";
 
 #[derive(Clone, Debug)]
 pub struct View {
     pub namespace: Arc<Namespace>,
-    /// Whether it has the account.
+    /// Whether the namespace has the default ServiceAccount.
     pub has_account: bool,
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn start(ctx: Context) {
         change.new.iter().map(|namespace| name(&namespace.metadata).to_owned()).collect()
     });
     queue.feed(&accounts, |change: &Change<ServiceAccount>| {
-        let is_gone = change.new.is_none() && change.key.name == DEFAULT;
+        let is_gone = change.new.is_none() && change.key.name == DEFAULT_ACCOUNT;
         is_gone.then(|| change.key.namespace.clone()).into_iter().collect()
     });
     let controller = Accounts { ctx: ctx.clone(), namespaces, accounts };
@@ -75,13 +75,13 @@ impl Controller for Accounts {
     }
 
     fn view(&self, key: &String) -> Option<View> {
-        let has_account = self.accounts.named(key, DEFAULT).is_some();
+        let has_account = self.accounts.named(key, DEFAULT_ACCOUNT).is_some();
         Some(View { namespace: self.namespaces.named("", key)?, has_account })
     }
 
     async fn act(&self, key: &String, _view: &View, _create: Create) -> Result<(), ActError> {
         let metadata = ObjectMeta {
-            name: Some(DEFAULT.into()),
+            name: Some(DEFAULT_ACCOUNT.into()),
             namespace: Some(key.clone()),
             ..ObjectMeta::default()
         };

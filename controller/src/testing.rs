@@ -1,4 +1,4 @@
-//! Objects for tests.
+//! Object fixtures for tests.
 
 use crate::common::{controlled_by, seconds};
 use jiff::Timestamp;
@@ -12,12 +12,11 @@ use k8s_openapi::{
 use rkube_runtime::Pod;
 use serde_json::json;
 
-/// A time.
+/// The timestamp `second` seconds after the epoch.
 pub fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-/// A ReplicaSet.
 pub fn set(name: &str, replicas: i32) -> ReplicaSet {
     serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}"), "generation": 1},
@@ -33,7 +32,6 @@ pub fn set(name: &str, replicas: i32) -> ReplicaSet {
     .unwrap()
 }
 
-/// A Deployment.
 pub fn deployment(
     replicas: i32,
     max_surge: serde_json::Value,
@@ -79,7 +77,7 @@ pub fn stateful_set(replicas: i32) -> StatefulSet {
     .unwrap()
 }
 
-/// A pod of a set.
+/// A pod built from a ReplicaSet's template.
 pub fn pod_of(set: &ReplicaSet, name: &str) -> Pod {
     let template = set.spec.template.clone().unwrap();
     let metadata = ObjectMeta {
@@ -93,7 +91,7 @@ pub fn pod_of(set: &ReplicaSet, name: &str) -> Pod {
     Pod { metadata, spec: template.spec.map(Into::into), status: None }
 }
 
-/// The pod, ready since a time.
+/// Marks the pod as ready since `since`.
 pub fn ready(mut pod: Pod, since: i64) -> Pod {
     let status = pod.status.get_or_insert_default();
     status.phase = Some("Running".into());

@@ -18,14 +18,14 @@ use rkube_runtime::{
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
-/// The type of such Secrets.
+/// The type of service account token Secrets.
 const TYPE: &str = "kubernetes.io/service-account-token";
-const ACCOUNT: &str = "kubernetes.io/service-account.name";
-const UID: &str = "kubernetes.io/service-account.uid";
-/// What such a Secret holds.
-const ENTRIES: [&str; 3] = ["token", "ca.crt", "namespace"];
+const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
+/// The data keys of a token Secret.
+const DATA_KEYS: [&str; 3] = ["token", "ca.crt", "namespace"];
 
-/// A Secret and the uid of the account that it names, if that is there.
+/// A token Secret and the uid of its ServiceAccount, if that exists.
 #[derive(Clone, Debug)]
 pub struct View {
     pub secret: Arc<Secret>,
@@ -51,11 +51,11 @@ impl Reconcile for Reconciler {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let known = annotation(&view.secret.metadata, UID).unwrap_or("");
+        let known = annotation(&view.secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
         let uid = view.account.as_ref().filter(|uid| known.is_empty() || **uid == known);
         let Some(uid) = uid else { return Plan::of(vec![Action::Delete]) };
         let data = view.secret.data.as_ref();
-        let is_full = ENTRIES.iter().all(|key| data.is_some_and(|data| data.contains_key(*key)));
+        let is_full = DATA_KEYS.iter().all(|key| data.is_some_and(|data| data.contains_key(*key)));
         match is_full && !view.is_outdated && known == uid {
             true => Plan::none(),
             false => Plan::of(vec![Action::Fill(uid.clone())]),
@@ -81,7 +81,7 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
     let all = secrets.clone();
     queue.feed(&accounts, move |change: &Change<ServiceAccount>| {
         let of_account = |secret: &Arc<Secret>| {
-            annotation(&secret.metadata, ACCOUNT) == Some(change.key.name.as_str())
+            annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION) == Some(change.key.name.as_str())
         };
         let own = all.in_namespace(&change.key.namespace).into_iter().filter(of_account);
         own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
@@ -91,10 +91,10 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
 }
 
 impl Tokens {
-    /// Whether the API server has the account that a Secret is for.
+    /// Checks with a live read whether the Secret's ServiceAccount exists.
     async fn has_account(&self, key: &ObjectKey, secret: &Secret) -> Result<bool, ClientError> {
-        let name = annotation(&secret.metadata, ACCOUNT).unwrap_or("");
-        let known = annotation(&secret.metadata, UID).unwrap_or("");
+        let name = annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
+        let known = annotation(&secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
         let account = ObjectKey::new(key.namespace.clone(), name);
         let found = self.ctx.client.get_live::<ServiceAccount>(&account).await?;
         let uid = found.and_then(|account| account.metadata.uid);
@@ -122,20 +122,21 @@ impl Tokens {
     ) -> Result<Patch<Value>, ActError> {
         let account = Account {
             namespace: key.namespace.clone(),
-            name: annotation(&secret.metadata, ACCOUNT).unwrap_or("").to_owned(),
+            name: annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("").to_owned(),
             uid: uid.to_owned(),
         };
         let wanted =
             [self.keys.token(&account, &key.name)?, self.keys.certificate(), key.namespace.clone()];
         let there = |name: &str| secret.data.as_ref().is_some_and(|data| data.contains_key(name));
-        let missing = ENTRIES
+        let missing = DATA_KEYS
             .into_iter()
             .zip(wanted)
             .filter(|(name, _)| !there(name) || self.is_outdated(secret, name));
         let data: Map<String, Value> = missing
             .map(|(name, text)| (name.to_owned(), json!(ByteString(text.into_bytes()))))
             .collect();
-        let patch = json!({"metadata": {"annotations": {UID: uid}}, "data": data});
+        let patch =
+            json!({"metadata": {"annotations": {ACCOUNT_UID_ANNOTATION: uid}}, "data": data});
         Ok(if_same_version(&secret.metadata, patch))
     }
 }
@@ -155,17 +156,17 @@ impl Controller for Tokens {
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
         let secret = self.secrets.get(key)?;
-        let name = annotation(&secret.metadata, ACCOUNT).unwrap_or("");
+        let name = annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
         let account = self.accounts.named(&key.namespace, name);
         let account = account.and_then(|account| account.metadata.uid.clone());
-        let is_outdated = ENTRIES.iter().any(|name| self.is_outdated(&secret, name));
+        let is_outdated = DATA_KEYS.iter().any(|name| self.is_outdated(&secret, name));
         Some(View { secret, account, is_outdated })
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
         let client = &self.ctx.client;
         match action {
-            // The cache of accounts may be behind that of Secrets.
+            // The ServiceAccount cache may lag behind the Secret cache.
             Action::Delete if self.has_account(key, &view.secret).await? => {}
             Action::Delete => {
                 let seen = this_object(&view.secret.metadata);
@@ -187,13 +188,14 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn secrets_follow_their_account() {
+    fn token_secrets_are_populated_or_deleted_with_their_service_account() {
         let actions = |uid: Option<&str>, entries: &[&str], account: Option<&str>| {
             let data: Map<String, Value> =
                 entries.iter().map(|name| ((*name).to_owned(), "eA==".into())).collect();
-            let mut secret = json!({"metadata": {"annotations": {ACCOUNT: "a"}}, "data": data});
+            let mut secret =
+                json!({"metadata": {"annotations": {ACCOUNT_NAME_ANNOTATION: "a"}}, "data": data});
             if let Some(uid) = uid {
-                secret["metadata"]["annotations"][UID] = uid.into();
+                secret["metadata"]["annotations"][ACCOUNT_UID_ANNOTATION] = uid.into();
             }
             let secret = Arc::new(serde_json::from_value(secret).unwrap());
             let view = View { secret, account: account.map(str::to_owned), is_outdated: false };
@@ -201,8 +203,8 @@ mod tests {
         };
         assert_eq!(actions(None, &[], None), [Action::Delete]);
         assert_eq!(actions(None, &[], Some("u")), [Action::Fill("u".into())]);
-        assert_eq!(actions(Some("u"), &ENTRIES, Some("u")), []);
+        assert_eq!(actions(Some("u"), &DATA_KEYS, Some("u")), []);
         assert_eq!(actions(Some("u"), &["token"], Some("u")), [Action::Fill("u".into())]);
-        assert_eq!(actions(Some("u"), &ENTRIES, Some("other")), [Action::Delete]);
+        assert_eq!(actions(Some("u"), &DATA_KEYS, Some("other")), [Action::Delete]);
     }
 }

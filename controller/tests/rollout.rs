@@ -171,7 +171,7 @@ impl World {
         assert!(self.pods.insert(name, pod).is_none(), "the name was taken");
     }
 
-    /// A pod that waits becomes ready.
+    /// Marks one pending pod as ready.
     fn ready_one(&mut self, choice: usize) -> bool {
         let waits = |pod: &Pod| pod.status.is_none() && pod.metadata.deletion_timestamp.is_none();
         let waiting: Vec<_> =
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// Runs everything until nothing more happens.
+    /// Runs all reconcilers until nothing changes.
     fn settle(&mut self) {
         for _ in 0..10_000 {
             self.now += 1;
@@ -289,7 +289,7 @@ proptest! {
     }
 
     #[test]
-    fn a_set_has_as_many_pods_as_it_should(sizes in prop::collection::vec((0i32..12, any::<u16>()), 1..8)) {
+    fn replica_set_converges_to_its_replica_count(sizes in prop::collection::vec((0i32..12, any::<u16>()), 1..8)) {
         let mut world = World::new(3, 1, 0);
         for (size, choice) in sizes {
             world.deployment.spec.replicas = Some(size);
@@ -364,7 +364,7 @@ fn pause_stops_and_resume_continues_the_rollout() {
 }
 
 #[test]
-fn recreate_ends_every_old_pod_before_it_begins() {
+fn recreate_terminates_all_old_pods_before_creating_new_ones() {
     let mut world = World::new(3, 0, 0);
     world.deployment.spec.strategy =
         Some(serde_json::from_value(json!({"type": "Recreate"})).unwrap());
@@ -396,11 +396,11 @@ fn switch_to_recreate_with_scaling_during_rolling_update_completes() {
 }
 
 #[test]
-fn a_change_of_size_amid_a_rollout_is_shared_in_proportion() {
+fn scaling_during_a_rollout_is_proportional() {
     let mut world = World::new(10, 3, 2);
     world.settle();
     world.set_image("web:1");
-    // Old and new share the surge: 8 old, 5 new, none of the new ready.
+    // With the surge, there are 8 old and 5 new pods; no new pod is ready.
     for _ in 0..6 {
         world.reconcile_deployment();
         for set in world.sets.keys().cloned().collect::<Vec<_>>() {

@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::path::{Component, Path, PathBuf};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 
-/// The limit for the headers of one entry, with its long name. The tar crate holds them in memory.
+/// The size limit for one entry's headers, including its long name. The tar crate buffers them in memory.
 const MAX_HEADER_BYTES: u64 = 128 << 10;
 
 /// Packs a file or directory under `name`, and follows symbolic links. Modes are kept, owners and
@@ -82,7 +82,7 @@ pub fn unpack(
     Ok(count)
 }
 
-/// The path of an entry below `root`. `None` if its name, or a link that is already there, leads elsewhere.
+/// The path of an entry below `root`. `None` if its name or an existing link would escape `root`.
 fn destination(root: &Path, name: &str) -> Option<PathBuf> {
     let mut path = root.to_owned();
     for part in Path::new(name).components() {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_keeps_long_names_contents_and_modes() {
+    fn round_trip_preserves_long_names_contents_and_modes() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (name, content) = (format!("sub/{}", "n".repeat(150)), vec![7; 1 << 20]);
         fs::create_dir(from.path().join("sub")).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_archives_stay_inside() {
+    fn unpack_skips_entries_that_escape_the_destination() {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("out");
         fs::create_dir(&out).unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_truncated_files_and_endless_names_are_errors() {
+    fn unpack_rejects_garbage_truncated_files_and_oversized_names() {
         let out = tempfile::tempdir().unwrap();
         let error_of = |from: &mut dyn Read| unpack(from, "f", out.path(), drop).unwrap_err();
         error_of(&mut [b'x'; 1024].as_slice());

@@ -199,7 +199,7 @@ pub fn unknown_verb(args: &[std::ffi::OsString]) -> bool {
     !first.starts_with('-') && command().find_subcommand(first.as_ref()).is_none()
 }
 
-/// A usage error with kubectl's text; None for what clap itself prints well (help).
+/// Formats a usage error as kubectl does. `None` for output that is left to clap, such as help.
 pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<String> {
     use clap::error::{ContextKind, ContextValue, ErrorKind};
     let context = |kind| match error.get(kind) {
@@ -229,7 +229,7 @@ pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<Strin
             if takes_files(args) && (arg == "-" || !arg.starts_with('-')) {
                 return Some(unexpected(args, &arg, &path));
             }
-            // A flag with another first letter is hardly a typo.
+            // A flag with a different first letter is unlikely to be a typo.
             let first = |text: &str| text.trim_start_matches('-').chars().next();
             let hint = context(ContextKind::SuggestedArg)
                 .filter(|s| first(s) == first(&arg))
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         command().debug_assert();
     }
 
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_a_repeated_flag_counts() {
+    fn repeated_flag_uses_the_last_value() {
         let line = "rkubectl -n a delete pod x -n b -n c --wait=false --wait";
         let cli = parse(line.split(' ').map(Into::into)).unwrap();
         assert_eq!(cli.global.namespace.as_deref(), Some("c"));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_take_values() {
+    fn boolean_flags_parse_with_and_without_values() {
         let cli =
             parse(["rkubectl", "delete", "pod", "x", "--wait=false"].map(Into::into)).unwrap();
         let Verb::Delete(args) = cli.verb else { panic!() };

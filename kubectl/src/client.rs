@@ -21,19 +21,18 @@ pub use rkube_api::uri::escape;
 
 /// The connect timeout when there are other servers to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Retries of an interrupted watch: enough to outlast an election of a new leader.
+/// How many times an interrupted watch is retried: enough to outlast a leader election.
 const WATCH_RETRIES: u32 = 30;
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Requests plain JSON.
+/// The `Accept` header for plain JSON.
 pub const JSON: &str = "application/json";
-/// Requests a table, or JSON from servers that don't support tables.
+/// The `Accept` header for a table, with JSON as the fallback for servers without tables.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
 
-const CHECK_ADVICE: &str =
-    "Nothing listens there: is the port right, is the cluster started (`rkube up`)?";
+const CONNECTION_REFUSED_ADVICE: &str =
+    "No server is listening there. Check the port, or start the cluster with `rkube up`.";
 
-/// The type of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchType {
     /// RFC 6902
@@ -65,9 +64,9 @@ pub struct Http {
     /// Uses HTTP/1.1, which upgrades require. Created on first use, because that may run a credential plugin.
     upgrades: Endpoints,
     io: Io,
-    /// `https://127.0.0.1:6443`
+    /// The server's URL, such as `https://127.0.0.1:6443`.
     pub server: String,
-    /// The advice for a refused connection.
+    /// The hint that is appended to a "connection refused" error.
     advice: String,
     verbosity: u8,
     timeout: Option<Duration>,
@@ -78,7 +77,7 @@ impl Http {
     pub fn new(client: kube::Client, io: Io, server: &str) -> Self {
         let servers: Endpoints = client.into();
         let (upgrades, server) = (servers.clone(), server.to_owned());
-        let advice = CHECK_ADVICE.to_owned();
+        let advice = CONNECTION_REFUSED_ADVICE.to_owned();
         Http { servers, upgrades, io, server, advice, verbosity: 0, timeout: None }
     }
 
@@ -89,10 +88,11 @@ impl Http {
         if !configured && !in_cluster() {
             config.must_exist()?;
         }
-        let advice = if configured { CHECK_ADVICE.to_owned() } else { config.advice() };
+        let advice =
+            if configured { CONNECTION_REFUSED_ADVICE.to_owned() } else { config.advice() };
         let mut kube_config = kube_config(&chosen, flags, configured).await?;
         let server = kube_config.cluster_url.to_string().trim_end_matches('/').to_owned();
-        // A server named by --server is the only one to use.
+        // An explicit `--server` disables failover to other members.
         let others = if flags.server.is_some() { Vec::new() } else { members(&chosen.cluster) };
         if !others.is_empty() {
             kube_config.connect_timeout = Some(CONNECT_TIMEOUT);
@@ -217,33 +217,33 @@ impl Http {
         })
     }
 
-    /// GET as JSON.
+    /// Sends a GET request for JSON.
     pub async fn get(&self, path: &str) -> Result<Value> {
         self.value(Method::GET, path, JSON, JSON, Vec::new()).await
     }
 
-    /// GET in another representation.
+    /// Sends a GET request with the given `Accept` header.
     pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value> {
         self.value(Method::GET, path, accept, JSON, Vec::new()).await
     }
 
-    /// POST of an object.
+    /// Sends an object in a POST request.
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         self.value(Method::POST, path, JSON, JSON, body.to_string().into_bytes()).await
     }
 
-    /// PUT of an object.
+    /// Sends an object in a PUT request.
     pub async fn put(&self, path: &str, body: &Value) -> Result<Value> {
         self.value(Method::PUT, path, JSON, JSON, body.to_string().into_bytes()).await
     }
 
-    /// PATCH.
+    /// Sends a PATCH request.
     pub async fn patch(&self, path: &str, kind: PatchType, body: &Value) -> Result<Value> {
         self.value(Method::PATCH, path, JSON, kind.content_type(), body.to_string().into_bytes())
             .await
     }
 
-    /// DELETE with options.
+    /// Sends a DELETE request with `DeleteOptions`.
     pub async fn delete(&self, path: &str, options: &Value) -> Result<Value> {
         self.value(Method::DELETE, path, JSON, JSON, options.to_string().into_bytes()).await
     }
@@ -300,10 +300,9 @@ impl Http {
             .right_stream())
     }
 
-    /// A watch that resumes at another server, from its last revision, when its own is gone. If
-    /// that revision has expired it continues with the objects that have changed since. `path` must
-    /// not have a revision. With only one server, or without a revision, the watch ends when the
-    /// server ends it.
+    /// Starts a watch that fails over to another server and resumes from its last revision. If that revision has
+    /// expired, it continues with the objects that have changed since. `path` must not have a revision. With only one
+    /// server, or without a revision, the watch ends when the server closes it.
     pub async fn follow(
         &self,
         path: &str,
@@ -397,7 +396,7 @@ impl Http {
             )
         } else {
             format!(
-                "Unable to connect to the server: {text}\nTried {tried}: is the port right, is the cluster started (`rkube up`)?"
+                "Unable to connect to the server: {text}\nTried {tried}. Check the port, or start the cluster with `rkube up`."
             )
         };
         Error::Unreachable(text)
@@ -426,18 +425,18 @@ impl ResumingWatch {
         Ok(())
     }
 
-    /// Remembers the event's revision to resume from; false if the object was seen before.
+    /// Records the event's revision as the resume point. Returns false if the object was seen before.
     fn advance(&mut self, event: &Value) -> bool {
         let Some(revision) = revision_of(&event["object"]) else { return true };
         let number = |revision: &str| revision.parse::<u64>().ok();
-        // A watch without a revision starts with all objects by name, so revisions may go back.
+        // A watch without a revision first sends all objects in name order, so revisions may decrease.
         if number(&revision).is_none_or(|new| number(&self.revision).is_none_or(|old| new > old)) {
             self.revision.clone_from(&revision);
         }
         number(&revision).is_none_or(|number| number > self.known)
     }
 
-    /// Lets the next watch start without a revision, with all existing objects.
+    /// Makes the next watch start without a revision, so that it sends all existing objects.
     fn restart(&mut self) {
         let revision = std::mem::take(&mut self.revision);
         self.known = revision.parse().unwrap_or(0);
@@ -467,7 +466,7 @@ impl ResumingWatch {
                 end => return end,
             }
             self.events = None;
-            // During an election there may be no server that responds.
+            // During a leader election, no server may be available.
             if tries > 0 {
                 tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }
@@ -479,7 +478,7 @@ impl ResumingWatch {
     }
 }
 
-/// The server no longer knows what happened since a watch's revision.
+/// Whether the error reports that a watch's revision has expired (410 Gone).
 fn is_gone(e: &Error) -> bool {
     e.status().is_some_and(|status| status.code == 410)
 }
@@ -494,11 +493,10 @@ fn revision_of(object: &Value) -> Option<String> {
     of(object).filter(|r| !r.is_empty()).or_else(|| of(&object["rows"][0]["object"]))
 }
 
-/// Why a connection was not upgraded: the `Status` of an API server, or the plain text of a
-/// kubelet.
+/// The error for a failed upgrade, from an API server's `Status` or a kubelet's plain text.
 fn upgrade_error(code: http::StatusCode, body: &[u8]) -> Error {
     let status = Status::parse(code.as_u16(), body);
-    if status.proper {
+    if status.is_status_object {
         return Error::Status(Box::new(status));
     }
     let text = String::from_utf8_lossy(body);
@@ -509,7 +507,7 @@ fn upgrade_error(code: http::StatusCode, body: &[u8]) -> Error {
     Error::msg(format!("unable to upgrade connection: {why}"))
 }
 
-/// Translates TLS errors about certificates to Go's texts, with advice.
+/// Translates TLS certificate errors to Go's messages, and adds a hint.
 fn certificate_problem(text: &str) -> Option<&'static str> {
     let known = [
         (
@@ -556,13 +554,13 @@ fn certificate_problem(text: &str) -> Option<&'static str> {
     known.iter().find(|(mark, _)| text.contains(mark)).map(|(_, problem)| *problem)
 }
 
-/// The text of `299 - "text"`.
+/// Extracts the text from a `Warning` header of the form `299 - "text"`.
 fn warning_text(header: &str) -> Option<String> {
     let quoted = header.split_once('"')?.1.rsplit_once('"')?.0;
     Some(quoted.replace("\\\"", "\"").replace("\\\\", "\\"))
 }
 
-/// The timeout of one request, if it has any.
+/// The per-request timeout, if one is set.
 pub fn request_timeout(flags: &GlobalFlags) -> Result<Option<Duration>> {
     let Some(text) = flags.request_timeout.as_deref().filter(|t| *t != "0") else {
         return Ok(None);
@@ -635,8 +633,8 @@ fn inline_files(cluster: &mut Value, user: &mut Value) {
     inline(cluster, "certificate-authority");
     inline(user, "client-certificate");
     inline(user, "client-key");
-    // A token file that is fine as it is stays one, since kube reads it again when the token
-    // expires.
+    // Inline the token only if the file needs cleaning up. Otherwise keep the path, so that kube rereads the file when
+    // the token expires.
     if user["token"].is_null()
         && let Some((bytes, token)) = text(user, "tokenFile")
         && bytes != token.trim().as_bytes()
@@ -657,7 +655,7 @@ fn impersonate(config: &mut kube::Config, flags: &GlobalFlags) -> Result<()> {
     Ok(())
 }
 
-/// A query of `key=value` pairs, escaped, with its `?`; empty without pairs.
+/// Builds an escaped query string with its leading `?`, or an empty string if there are no pairs.
 pub fn query(pairs: &[(&str, String)]) -> String {
     if pairs.is_empty() {
         return String::new();
@@ -686,7 +684,7 @@ mod tests {
         let status = |reason: &str, message: &str| {
             json!({"kind": "Status", "reason": reason, "message": message}).to_string()
         };
-        // As kubectl 1.33 prints them.
+        // The expected messages are those of kubectl 1.33.
         for (code, body, shown) in [
             (
                 404,
@@ -712,7 +710,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_may_be_saved_by_any_editor() {
+    fn credential_files_may_have_bom_utf16_or_trailing_newline() {
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str, content: &[u8]| {
             std::fs::write(dir.path().join(name), content).unwrap();

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::OnceCell;
 
-/// One run of rkubectl.
+/// The state of one rkubectl invocation.
 pub struct Context {
     /// The global flags.
     pub flags: GlobalFlags,

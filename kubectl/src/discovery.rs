@@ -1,39 +1,38 @@
-//! Resource types: the built-in ones without a request, all others by discovery.
+//! Resolves resource types. Built-in types need no request; all others use API discovery.
 
 use crate::client::Http;
 use crate::error::{Error, Result};
 use serde_json::Value;
 
-/// A resource that a server serves.
+/// A resource type, as API discovery reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiResource {
     /// Empty for the core group.
     pub group: String,
-    /// `v1`
+    /// For example `v1`.
     pub version: String,
-    /// `deployments`
+    /// For example `deployments`.
     pub plural: String,
-    /// `deployment`
+    /// For example `deployment`.
     pub singular: String,
-    /// `Deployment`
+    /// For example `Deployment`.
     pub kind: String,
-    /// `deploy`
+    /// For example `deploy`.
     pub short_names: Vec<String>,
-    /// `all`
+    /// For example `all`.
     pub categories: Vec<String>,
-    /// Whether the resource is namespaced.
     pub namespaced: bool,
     /// The supported verbs.
     pub verbs: Vec<String>,
 }
 
 impl ApiResource {
-    /// `v1` or `apps/v1`.
+    /// The `apiVersion`, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         rkube_api::meta::api_version(&self.group, &self.version)
     }
 
-    /// `/api/v1` or `/apis/apps/v1`.
+    /// The URL prefix of the group version, such as `/api/v1` or `/apis/apps/v1`.
     pub fn base(&self) -> String {
         if self.group.is_empty() {
             format!("/api/{}", self.version)
@@ -42,17 +41,17 @@ impl ApiResource {
         }
     }
 
-    /// `deployments.apps`, or `pods` in the core group.
+    /// The plural name with its group: `deployments.apps`, or `pods` in the core group.
     pub fn qualified(&self) -> String {
-        dotted(&self.plural, &self.group)
+        with_group(&self.plural, &self.group)
     }
 
-    /// `deployment.apps/web`, as commands report an object.
+    /// An object's name as commands print it: `deployment.apps/web`.
     pub fn named(&self, name: &str) -> String {
-        format!("{}/{name}", dotted(&self.kind.to_lowercase(), &self.group))
+        format!("{}/{name}", with_group(&self.kind.to_lowercase(), &self.group))
     }
 
-    /// The collection's path; every namespace if None.
+    /// The URL path of the collection; `None` selects all namespaces.
     pub fn collection(&self, namespace: Option<&str>) -> String {
         match namespace {
             Some(ns) if self.namespaced => {
@@ -62,7 +61,7 @@ impl ApiResource {
         }
     }
 
-    /// One object's path.
+    /// The URL path of one object.
     pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
         format!("{}/{}", self.collection(namespace), crate::client::escape(name))
     }
@@ -72,7 +71,7 @@ impl ApiResource {
     }
 }
 
-fn dotted(name: &str, group: &str) -> String {
+fn with_group(name: &str, group: &str) -> String {
     if group.is_empty() { name.into() } else { format!("{name}.{group}") }
 }
 
@@ -99,22 +98,22 @@ pub fn find(resources: &[ApiResource], typed: &str) -> Option<ApiResource> {
         return Some(found.clone());
     }
     let (name, rest) = typed.split_once('.')?;
-    let fits = |r: &&ApiResource| {
+    let is_match = |r: &&ApiResource| {
         let with_version = format!("{}.{}", r.version, r.group);
         r.has_name(name)
             && (rest == r.group
                 || rest == with_version.trim_end_matches('.')
                 || r.group.starts_with(&format!("{rest}.")))
     };
-    resources.iter().find(fits).cloned()
+    resources.iter().find(is_match).cloned()
 }
 
-/// All resources of a server, the preferred version of each first.
+/// Discovers all resources of a server, with the preferred version of each first.
 pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
-    const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
+    const ACCEPT_AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
     let mut found = Vec::new();
     for root in ["/api", "/apis"] {
-        let response = http.get_as(root, AGGREGATED).await?;
+        let response = http.get_as(root, ACCEPT_AGGREGATED).await?;
         if response["kind"] == "APIGroupDiscoveryList" {
             for group in list(&response["items"]) {
                 aggregated_group(group, &mut found);
@@ -183,8 +182,9 @@ async fn discover_version(
     version: &str,
     found: &mut Vec<ApiResource>,
 ) -> Result<()> {
-    let at = ApiResource { group: group.into(), version: version.into(), ..Default::default() };
-    let response = match http.get(&at.base()).await {
+    let group_version =
+        ApiResource { group: group.into(), version: version.into(), ..Default::default() };
+    let response = match http.get(&group_version.base()).await {
         Ok(response) => response,
         // One broken aggregated API must not hide the others.
         Err(Error::Status(_)) => return Ok(()),
@@ -207,7 +207,7 @@ async fn discover_version(
             categories: texts(&r["categories"]),
             namespaced: r["namespaced"] == true,
             verbs: texts(&r["verbs"]),
-            ..at.clone()
+            ..group_version.clone()
         });
     }
     Ok(())
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
+    fn paths_and_printed_names_include_the_group() {
         let d = deployments();
         assert_eq!(d.path(Some("t"), "web"), "/apis/apps/v1/namespaces/t/deployments/web");
         assert_eq!(d.collection(None), "/apis/apps/v1/deployments");

@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn parse_accepts_only_non_negative_go_durations() {
         for (text, millis) in [
             ("1h30m", Some(5_400_000)),
             ("500ms", Some(500)),

@@ -1,4 +1,4 @@
-//! Errors, with kubectl's texts.
+//! The error type of commands, formatted as kubectl formats its errors.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -34,19 +34,19 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub struct Status {
     /// The HTTP status code.
     pub code: u16,
-    /// `NotFound`, …
+    /// The machine-readable reason, such as `NotFound`.
     pub reason: String,
     pub message: String,
     /// `details.kind`
     pub kind: String,
     /// `details.name`
     pub name: String,
-    /// Field and text of each cause.
+    /// The field and message of each cause.
     pub causes: Vec<(String, String)>,
     /// `details.retryAfterSeconds`
     pub retry_after_seconds: u64,
     /// Whether the body was a `Status` object.
-    pub proper: bool,
+    pub is_status_object: bool,
 }
 
 impl Status {
@@ -58,7 +58,7 @@ impl Status {
         }
     }
 
-    /// From a `Status` object.
+    /// Converts a `Status` object. `code` is the fallback if the object has none.
     pub fn from_value(v: &Value, code: u16) -> Self {
         let text = |v: &Value| v.as_str().unwrap_or("").to_owned();
         let details = &v["details"];
@@ -71,7 +71,7 @@ impl Status {
             name: text(&details["name"]),
             causes: causes.iter().map(|c| (text(&c["field"]), text(&c["message"]))).collect(),
             retry_after_seconds: details["retryAfterSeconds"].as_u64().unwrap_or(0),
-            proper: true,
+            is_status_object: true,
         }
     }
 
@@ -136,8 +136,8 @@ impl Error {
         self.status().is_some_and(|s| s.reason == "AlreadyExists")
     }
 
-    /// Whether the server has no such route at all (and so no such resource).
-    pub fn is_no_route(&self) -> bool {
+    /// Whether the server returned 404 for the path itself, rather than for a named object.
+    pub fn is_unknown_path(&self) -> bool {
         self.status().is_some_and(|s| s.code == 404 && s.name.is_empty())
     }
 
@@ -156,8 +156,8 @@ impl Error {
         }
     }
 
-    /// The exit code.
-    pub fn code(&self) -> u8 {
+    /// The process exit code for this error.
+    pub fn exit_code(&self) -> u8 {
         match self {
             Error::Exit(code) => *code,
             _ => 1,
@@ -173,8 +173,8 @@ impl Error {
         }
     }
 
-    /// The text without `error: ` or `Error from server (…): `.
-    pub fn bare(&self) -> String {
+    /// The message without the prefix `error: ` or `Error from server (…): `.
+    pub fn unprefixed(&self) -> String {
         match self {
             Error::Status(s) => s.message.clone(),
             Error::Message(m) => m.clone(),
@@ -195,7 +195,7 @@ fn joined(errors: &[Error]) -> String {
 
 fn shown_status(s: &Status) -> String {
     match s.reason.as_str() {
-        "Invalid" if s.proper => invalid(s),
+        "Invalid" if s.is_status_object => format_invalid(s),
         "Unauthorized" => format!("error: You must be logged in to the server ({})", s.message),
         "" => format!("Error from server: {}", s.message),
         reason => format!("Error from server ({reason}): {}", s.message),
@@ -203,7 +203,7 @@ fn shown_status(s: &Status) -> String {
 }
 
 /// `The Pod "x" is invalid: ` followed by each distinct cause.
-fn invalid(s: &Status) -> String {
+fn format_invalid(s: &Status) -> String {
     let head = match s.kind.as_str() {
         "" => "The request is invalid".to_owned(),
         kind => format!("The {kind} {:?} is invalid", s.name),

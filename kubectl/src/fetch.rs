@@ -8,20 +8,20 @@ use rkube_client::{Protocol, Route, chain};
 /// The same limit as upstream. GitHub release files need one or two redirects.
 const MAX_REDIRECTS: usize = 10;
 
-/// Downloads a URL, up to a size limit.
-pub async fn fetch(url: &str, most: usize) -> Result<Vec<u8>, String> {
+/// Downloads a URL, following redirects. Fails if the body exceeds `max_bytes`.
+pub async fn fetch(url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut uri: Uri = url.parse().map_err(|e| format!("{e}"))?;
     for _ in 0..=MAX_REDIRECTS {
         let response = get(&uri).await?;
         let status = response.status();
         if let Some(next) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
-            uri = target(&uri, next.to_str().map_err(|e| e.to_string())?)?;
+            uri = resolve_redirect(&uri, next.to_str().map_err(|e| e.to_string())?)?;
             continue;
         }
         if !status.is_success() {
             return Err(format!("server reported {status}, status code={}", status.as_u16()));
         }
-        let body = Limited::new(response.into_body(), most).collect().await;
+        let body = Limited::new(response.into_body(), max_bytes).collect().await;
         return Ok(body.map_err(|e| e.to_string())?.to_bytes().into());
     }
     Err(format!("stopped after {MAX_REDIRECTS} redirects"))
@@ -43,16 +43,16 @@ fn host(uri: &Uri) -> &str {
 }
 
 /// Resolves a redirect target: an absolute URL, or a path on the same server.
-fn target(from: &Uri, to: &str) -> Result<Uri, String> {
+fn resolve_redirect(from: &Uri, to: &str) -> Result<Uri, String> {
     let scheme = from.scheme_str().unwrap_or("https");
     let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
-    let whole = match to {
+    let absolute = match to {
         _ if to.contains("://") => to.to_owned(),
         _ if to.starts_with("//") => format!("{scheme}:{to}"),
         _ if to.starts_with('/') => format!("{scheme}://{}{to}", host(from)),
         _ => format!("{scheme}://{}{dir}/{to}", host(from)),
     };
-    whole.parse().map_err(|e| format!("redirected to {to:?}: {e}"))
+    absolute.parse().map_err(|e| format!("redirected to {to:?}: {e}"))
 }
 
 #[cfg(test)]
@@ -60,16 +60,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_may_be_relative() {
+    fn relative_redirects_are_resolved() {
         let from: Uri = "https://a:8443/x/y.yaml?z=1".parse().unwrap();
-        for (to, whole) in [
+        for (to, expected) in [
             ("http://b/c.yaml", "http://b/c.yaml"),
             ("//b/c.yaml", "https://b/c.yaml"),
             ("/c.yaml?d=2", "https://a:8443/c.yaml?d=2"),
             ("c.yaml", "https://a:8443/x/c.yaml"),
         ] {
-            assert_eq!(target(&from, to).unwrap().to_string(), whole);
+            assert_eq!(resolve_redirect(&from, to).unwrap().to_string(), expected);
         }
-        assert!(target(&from, "http://a b/").is_err());
+        assert!(resolve_redirect(&from, "http://a b/").is_err());
     }
 }

@@ -8,20 +8,18 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The three standard streams of one run.
+/// The standard streams of one invocation.
 #[derive(Clone)]
 pub struct Io {
     out: Sink,
     err: Sink,
     stdin: Arc<Mutex<Box<dyn Read + Send>>>,
-    /// stdout is a terminal that shows colours.
+    /// Whether stdout is a terminal that supports color.
     pub color: bool,
-    /// stdin is a terminal.
     pub stdin_is_terminal: bool,
     warnings: Arc<AtomicU32>,
-    /// Each warning is shown once.
+    /// The warnings printed so far, so that each is printed only once.
     shown_warnings: Arc<Mutex<HashSet<String>>>,
-    /// stderr is a terminal.
     err_is_terminal: bool,
     /// Whether a progress line is currently shown on the terminal.
     waiting: Arc<AtomicBool>,
@@ -34,7 +32,7 @@ type Sink = Arc<Mutex<Box<dyn Write + Send>>>;
 pub struct Captured(Arc<Mutex<Vec<u8>>>);
 
 impl Captured {
-    /// The text so far.
+    /// The output captured so far.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&lock(&self.0)).into_owned()
     }
@@ -52,7 +50,7 @@ impl Write for Captured {
 }
 
 impl Io {
-    /// The process's own streams.
+    /// Uses the standard streams of this process.
     pub fn process() -> Self {
         let color = io::stdout().is_terminal()
             && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())
@@ -113,7 +111,7 @@ impl Io {
         let line: String =
             text.lines().next().unwrap_or("").chars().take(width.saturating_sub(1)).collect();
         self.waiting.store(true, Ordering::Relaxed);
-        // If stderr is closed there is nowhere to report it.
+        // A failed write to stderr cannot be reported.
         let _ = lock(&self.err).write_all(format!("\r\x1b[2K{line}").as_bytes());
     }
 
@@ -141,7 +139,7 @@ impl Io {
     /// Prints to stderr verbatim.
     pub fn print_err(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();
-        // If stderr is closed there is nowhere to report it.
+        // A failed write to stderr cannot be reported.
         let _ = lock(&self.err).write_all(text.as_ref());
     }
 

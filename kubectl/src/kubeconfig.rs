@@ -21,7 +21,7 @@ pub const SECTIONS: [(&str, &str); 3] =
 pub struct Kubeconfig {
     /// The merged content.
     pub value: Value,
-    /// The files that were looked at, in order.
+    /// The files that were searched, in order.
     pub files: Vec<PathBuf>,
 }
 
@@ -39,7 +39,7 @@ pub struct Chosen {
 }
 
 impl Kubeconfig {
-    /// Reads and merges the files that the flags and the environment name.
+    /// Reads and merges the files specified by the flags and the environment.
     pub fn load(flags: &GlobalFlags) -> Result<Self> {
         if let Some(file) = &flags.kubeconfig {
             let path = PathBuf::from(file);
@@ -84,7 +84,7 @@ impl Kubeconfig {
         )))
     }
 
-    /// Advice for the error if no server is configured and the default address does not respond.
+    /// The hint to print if no server is configured and the default address does not respond.
     pub fn advice(&self) -> String {
         match self.files.iter().find(|f| f.exists()) {
             Some(file) => format!(

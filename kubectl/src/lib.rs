@@ -103,7 +103,7 @@ pub async fn run(context: &Context, verb: cli::Verb) -> u8 {
             if !matches!(e, error::Error::Exit(_)) {
                 context.io.note(e.to_string());
             }
-            e.code()
+            e.exit_code()
         }
     }
 }

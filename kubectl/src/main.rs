@@ -1,4 +1,4 @@
-//! The binary `rkubectl`: see the library.
+//! The entry point of `rkubectl`. The commands are implemented in the library.
 
 use std::process::ExitCode;
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 
 /// How many characters of a line are shown in an error.
-const WIDTH: usize = 100;
+const MAX_EXCERPT_WIDTH: usize = 100;
 /// Larger manifests are rejected. An API server accepts 3 MiB per object.
 const MAX_BYTES: usize = 64 << 20;
 
@@ -50,9 +50,8 @@ fn has_extension(path: &Path) -> bool {
 /// An object of a manifest.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    /// The object.
     pub object: Value,
-    /// `deploy.yaml`, `STDIN` or a URL.
+    /// Where the manifest was read from: a file name, `STDIN` or a URL.
     pub source: String,
     document: Option<std::sync::Arc<Document>>,
     /// The full source text, for quoting lines in errors.
@@ -118,7 +117,7 @@ impl Manifest {
         })
     }
 
-    /// An object that was not read from a file.
+    /// Wraps an object that was not read from a file.
     pub fn from_object(object: Value) -> Self {
         Manifest { object, source: String::new(), document: None, text: None, at: String::new() }
     }
@@ -148,8 +147,8 @@ fn indexed_paths<'a>(
     }
 }
 
-/// Reads all files that the flags name, in order, and splits lists into their items. The errors of
-/// broken files are returned beside the objects of the others.
+/// Reads all files given by the flags, in order, and splits lists into their items. Returns the objects of the valid
+/// files together with the errors of the invalid ones.
 pub async fn read(flags: &FileFlags, io: &Io) -> Result<(Vec<Manifest>, Vec<Error>)> {
     if !flags.kustomize.is_empty() {
         return Ok((kustomized(flags)?, Vec::new()));
@@ -167,7 +166,7 @@ pub async fn read(flags: &FileFlags, io: &Io) -> Result<(Vec<Manifest>, Vec<Erro
     Ok((all, errors))
 }
 
-/// The objects of a kustomization.
+/// Builds a kustomization and returns its objects.
 fn kustomized(flags: &FileFlags) -> Result<Vec<Manifest>> {
     if !flags.filename.is_empty() || flags.recursive {
         return Err(Error::msg("only one of -f or -k can be specified"));
@@ -247,9 +246,13 @@ fn line_with_caret(text: &str, line: usize, column: usize) -> String {
         return String::new();
     };
     // Show only the part of a long line around the column.
-    let from = column.saturating_sub(WIDTH / 2 + 1);
-    let cut: String =
-        shown.chars().skip(from).take(WIDTH).map(|c| if c == '\t' { ' ' } else { c }).collect();
+    let from = column.saturating_sub(MAX_EXCERPT_WIDTH / 2 + 1);
+    let cut: String = shown
+        .chars()
+        .skip(from)
+        .take(MAX_EXCERPT_WIDTH)
+        .map(|c| if c == '\t' { ' ' } else { c })
+        .collect();
     let place = column.saturating_sub(from + 1).min(cut.chars().count());
     format!("\n  {cut}\n  {}^", " ".repeat(place))
 }

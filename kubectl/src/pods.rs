@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// The annotation with a pod's default container.
+/// The annotation that names a pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 /// Resolves a name to the pod itself or to the pods that a workload or service selects, best first. Waits for the first
@@ -61,7 +61,7 @@ async fn wait_for_pod(ctx: &Context, selector: &str) -> Result<Info> {
     }
 }
 
-/// All pods that a label selector selects.
+/// Lists the pods that match a label selector.
 pub async fn selected(ctx: &Context, selector: &str, all_namespaces: bool) -> Result<Vec<Info>> {
     let pods = ctx.resource("pods").await?;
     let namespace = ctx.namespace().await?;

@@ -41,7 +41,7 @@ impl Info {
         )
     }
 
-    /// `deployment.apps/web`
+    /// The name as commands print it: `deployment.apps/web`.
     pub fn shown(&self) -> String {
         self.resource.named(&self.name)
     }
@@ -61,7 +61,7 @@ pub enum Selection {
     Types(Vec<ApiResource>),
 }
 
-/// The flags that select among many.
+/// The label and field selector flags.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SelectFlags {
     /// Label selector: key=value, key!=value, key in (a,b), key, !key
@@ -120,7 +120,7 @@ async fn select(ctx: &Context, first: &str, args: &[String]) -> Result<Selection
     if args.len() == 1 {
         return Ok(Selection::Types(types));
     }
-    // Comes from an unset variable in a script, for example. The path would be the collection's.
+    // An empty name, as from an unset variable in a script, would address the whole collection.
     if args[1..].iter().any(String::is_empty) {
         return Err(Error::msg("resource name may not be empty"));
     }
@@ -278,7 +278,7 @@ fn fill_names(e: Error, name: &str, namespace: &str) -> Error {
 
 /// The arguments and flags that select a command's objects.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted<'a> {
+pub struct ObjectQuery<'a> {
     /// `TYPE NAME`, `TYPE/NAME`
     pub args: &'a [String],
     /// `-f`
@@ -291,7 +291,7 @@ pub struct Wanted<'a> {
     pub all_namespaces: bool,
 }
 
-/// The arguments and flags that name what a command works on.
+/// The arguments and flags that specify the objects of a command.
 #[derive(clap::Args, Debug)]
 pub struct TargetFlags {
     /// TYPE NAME… or TYPE/NAME…
@@ -306,14 +306,14 @@ pub struct TargetFlags {
 }
 
 impl TargetFlags {
-    /// Whether neither arguments nor files name anything.
+    /// Whether neither arguments nor files were given.
     pub fn is_empty(&self) -> bool {
         self.resources.is_empty() && self.files.is_empty()
     }
 
     /// The selection, limited to one namespace.
-    pub fn wanted(&self) -> Wanted<'_> {
-        Wanted {
+    pub fn wanted(&self) -> ObjectQuery<'_> {
+        ObjectQuery {
             args: &self.resources,
             files: Some(&self.files),
             select: Some(&self.select),
@@ -324,10 +324,10 @@ impl TargetFlags {
 }
 
 /// kubectl's error message when no resource is specified.
-pub const NOTHING_NAMED: &str = "You must provide one or more resources by argument or filename.\nExample resource specifications include:\n   '-f rsrc.yaml'\n   '--filename=rsrc.json'\n   '<resource> <name>'\n   '<resource>'";
+pub const NO_RESOURCES_MESSAGE: &str = "You must provide one or more resources by argument or filename.\nExample resource specifications include:\n   '-f rsrc.yaml'\n   '--filename=rsrc.json'\n   '<resource> <name>'\n   '<resource>'";
 
 /// Fetches the selected objects from the server. Missing objects are returned as errors beside the others.
-pub async fn fetch(ctx: &Context, wanted: &Wanted<'_>) -> Result<(Vec<Info>, Vec<Error>)> {
+pub async fn fetch(ctx: &Context, wanted: &ObjectQuery<'_>) -> Result<(Vec<Info>, Vec<Error>)> {
     let http = ctx.http().await?;
     let mut infos = Vec::new();
     let (targets, mut errors) = targets(ctx, wanted).await?;
@@ -351,7 +351,7 @@ pub async fn fetch(ctx: &Context, wanted: &Wanted<'_>) -> Result<(Vec<Info>, Vec
 
 /// Turns the 404 for a resource that the server does not serve into an error that names the type.
 pub fn no_such_type(e: Error, resource: &ApiResource) -> Error {
-    if e.is_no_route() && e.bare() == "the server could not find the requested resource" {
+    if e.is_unknown_path() && e.unprefixed() == "the server could not find the requested resource" {
         return Error::msg(format!(
             "the server doesn't have a resource type {:?}",
             resource.plural
@@ -372,7 +372,7 @@ pub fn named_and_selected(args: &[String]) -> Error {
 /// manifests without a name.
 pub async fn targets(
     ctx: &Context,
-    wanted: &Wanted<'_>,
+    wanted: &ObjectQuery<'_>,
 ) -> Result<(Vec<(Info, bool)>, Vec<Error>)> {
     if let Some(files) = wanted.files.filter(|f| !f.is_empty()) {
         if !wanted.args.is_empty() {
@@ -385,7 +385,7 @@ pub async fn targets(
     }
     let selects = wanted.select.is_some_and(|s| s.selector.is_some() || s.field_selector.is_some());
     match parse_args(ctx, wanted.args).await? {
-        None => Err(Error::msg(NOTHING_NAMED)),
+        None => Err(Error::msg(NO_RESOURCES_MESSAGE)),
         Some(Selection::Named(_)) if selects || wanted.all => Err(named_and_selected(wanted.args)),
         Some(Selection::Named(_)) if wanted.all_namespaces => {
             Err(Error::msg("a resource cannot be retrieved by name across all namespaces"))
@@ -414,7 +414,7 @@ pub async fn targets(
     }
 }
 
-/// An object of which only the name is known.
+/// Creates an `Info` from a name, without fetching the object.
 pub async fn bare(ctx: &Context, resource: ApiResource, name: &str) -> Result<Info> {
     let namespace = if resource.namespaced { Some(ctx.namespace().await?) } else { None };
     Ok(Info { resource, namespace, name: name.into(), object: Value::Null, manifest: None })

@@ -25,7 +25,7 @@ pub struct Streams {
     pub quiet: bool,
 }
 
-/// The kube API of a pod's namespace.
+/// Returns kube's Pod API for the pod's namespace.
 pub async fn api(ctx: &Context, pod: &Info) -> Result<Api<Pod>> {
     let client = ctx.http().await?.kube();
     Ok(Api::namespaced(client, pod.namespace.as_deref().unwrap_or("default")))
@@ -84,7 +84,7 @@ pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Res
 async fn copy_out(from: Option<impl AsyncRead + Unpin>, to: impl Fn(&[u8])) {
     let Some(mut from) = from else { return };
     let mut buffer = vec![0; 16 << 10];
-    // If the stream breaks the status has the reason.
+    // A read error is ignored, since the status reports the cause.
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         to(&buffer[..n]);
     }
@@ -127,7 +127,7 @@ pub fn failure(status: &Value) -> String {
     }
 }
 
-/// The exit code of a process that a status reports.
+/// Extracts a process's exit code from a `Status`.
 pub fn exit_code(status: &Value) -> Option<u8> {
     let cause = list(&status["details"]["causes"]).iter().find(|c| c["reason"] == "ExitCode")?;
     let code: i32 = text(&cause["message"]).parse().ok()?;

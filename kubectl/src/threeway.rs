@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 type Object = Map<String, Value>;
 
-/// How the schema sees the fields of a map.
+/// The schema type of a map's fields.
 #[derive(Clone)]
 enum Shape {
     Struct(TypeId),
@@ -18,12 +18,12 @@ enum Shape {
 
 #[derive(Clone, Copy)]
 struct Options {
-    /// Leave out what is new or changed: only deletions are wanted.
+    /// Omit additions and changes.
     deletions_only: bool,
     retain_keys: bool,
 }
 
-/// A strategic merge patch from `current` to `modified`; `original` is what was applied last.
+/// A strategic merge patch from `current` to `modified`; `original` is the last applied configuration.
 pub fn strategic(
     schema: &Schema,
     root: TypeId,
@@ -47,7 +47,7 @@ pub fn strategic_two_way(schema: &Schema, root: TypeId, old: &Value, new: &Value
     strategic(schema, root, old, new, old)
 }
 
-/// The same three-way patch as a JSON merge patch.
+/// Like [`strategic`], but returns a JSON merge patch.
 pub fn json_merge(original: &Value, modified: &Value, current: &Value) -> Value {
     let mut patch = merge_diff(original, modified, true);
     let delta = merge_diff(current, modified, false);
@@ -60,7 +60,7 @@ pub fn json_merge_two_way(old: &Value, new: &Value) -> Value {
     json_merge(old, new, old)
 }
 
-/// The nulls (`deletions`) or the additions and changes between two values.
+/// Diffs two values: only the deletions (as nulls) if `deletions` is set, otherwise only the additions and changes.
 fn merge_diff(old: &Value, new: &Value, deletions: bool) -> Value {
     let empty = Object::new();
     let (old, new) = (old.as_object().unwrap_or(&empty), new.as_object().unwrap_or(&empty));
@@ -338,7 +338,7 @@ fn insert_unless_empty(patch: &mut Object, key: String, items: Vec<Value>) {
     }
 }
 
-/// A list of plain values that are merged as a set.
+/// Diffs a list of primitive values that is merged as a set.
 fn scalars(key: &str, old: &[Value], new: &[Value], options: Options, patch: &mut Object) {
     let added: Vec<Value> = new.iter().filter(|v| !old.contains(v)).cloned().collect();
     let gone: Vec<Value> = old.iter().filter(|v| !new.contains(v)).cloned().collect();
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_and_deletions_by_merge_key() {
+    fn list_items_are_changed_and_deleted_by_merge_key() {
         let original = deployment(
             json!([{"name": "a", "image": "1", "args": ["x"]}, {"name": "b", "image": "1"}]),
             json!(2),
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn retain_keys_of_a_strategy() {
+    fn strategy_change_emits_retain_keys() {
         let original = json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}});
         let modified = json!({"spec": {"strategy": {"type": "Recreate"}}});
         assert_eq!(
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn primitive_lists() {
+    fn primitive_list_patch_has_order_and_delete_directives() {
         let original = json!({"metadata": {"finalizers": ["a", "b"]}});
         let modified = json!({"metadata": {"finalizers": ["b", "c"]}});
         assert_eq!(
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn json_merge_patches() {
+    fn json_merge_deletes_removed_fields_and_keeps_server_fields() {
         let original = json!({"spec": {"a": 1, "b": {"c": 1, "d": 2}}});
         let modified = json!({"spec": {"b": {"c": 2}}});
         let current = json!({"spec": {"a": 1, "b": {"c": 1, "d": 2}, "server": true}});

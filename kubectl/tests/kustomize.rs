@@ -4,7 +4,7 @@ use rkube_kubectl::context::Context;
 use rkube_kubectl::io::Io;
 use std::path::Path;
 
-/// Exit code, stdout, stderr.
+/// Runs rkubectl and returns its exit code, stdout and stderr.
 async fn run(words: &[&str]) -> (u8, String, String) {
     let (io, out, err) = Io::memory("");
     let args: Vec<_> =

@@ -1,7 +1,6 @@
-//! Verbs from the command line to the printed bytes, against the recorded responses of an API
-//! server.
+//! Tests commands from their arguments to their output, against recorded API server responses.
 //!
-//! The recording holds `METHOD path[ table]` and the body.
+//! The recording maps `METHOD path[ table]` to the response body.
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -24,7 +23,7 @@ struct Outcome {
     writes: Vec<(String, Value)>,
 }
 
-/// The recorded response to a read, or the object of a write as a server would return it.
+/// Returns the recorded response for a read, or for a write the object as a server would return it.
 fn fake_response(recorded: &Value, method: &str, key: &str, body: &Value) -> (u16, Value) {
     if method == "GET" {
         return match recorded.get(key) {
@@ -156,7 +155,7 @@ async fn run(line: &str) -> Outcome {
     run_with(&line.split(' ').collect::<Vec<_>>(), "").await
 }
 
-/// Removes what depends on the time zone.
+/// Replaces dates, which depend on the time zone, with `DATE`.
 fn timeless(text: &str) -> String {
     let dates = regex::Regex::new(r"\w{3}, \d\d \w{3} \d{4} [\d:]+ [+-]\d{4}").unwrap();
     dates.replace_all(text, "DATE").into_owned()
@@ -229,7 +228,7 @@ async fn apply_sends_only_what_changed() {
 }
 
 #[tokio::test]
-async fn apply_again_changes_nothing() {
+async fn repeated_apply_changes_nothing() {
     let same = MANIFEST.replace("replicas: 5", "replicas: 2");
     let o = run_with(&["-n", "t", "apply", "-f", "-"], &same).await;
     assert_eq!((o.code, o.out.as_str()), (0, "deployment.apps/web unchanged\n"), "{}", o.err);
@@ -237,7 +236,7 @@ async fn apply_again_changes_nothing() {
 }
 
 #[tokio::test]
-async fn apply_creates_what_is_missing() {
+async fn apply_creates_missing_objects() {
     let other = MANIFEST.replace("name: web,", "name: new,");
     let o = run_with(&["-n", "t", "apply", "-f", "-"], &other).await;
     assert_eq!((o.code, o.out.as_str()), (0, "deployment.apps/new created\n"), "{}", o.err);
@@ -315,13 +314,13 @@ async fn daemon_set_undo_applies_the_revision_patch() {
 }
 
 #[tokio::test]
-async fn an_empty_manifest_gets_nothing() {
+async fn get_with_an_empty_manifest_reports_no_resources() {
     let o = run("-n t get -f -").await;
     assert_eq!((o.code, o.err.as_str()), (0, "No resources found in t namespace.\n"));
 }
 
 #[tokio::test]
-async fn a_changed_image_is_patched_by_its_container() {
+async fn image_change_is_patched_by_container_name() {
     let o = run("-n t set image deployment/web c=nginx:2").await;
     assert_eq!(o.out, "deployment.apps/web image updated\n");
     assert_eq!(
@@ -340,7 +339,7 @@ async fn delete_sends_propagation_policy_and_grace_period() {
     assert_eq!(o.writes[0].1, json!({"propagationPolicy": "Foreground", "gracePeriodSeconds": 5}));
 }
 
-/// The recording lists a ReplicaSet that is gone when it is to be deleted.
+/// The recording lists a ReplicaSet that no longer exists when it is deleted.
 #[tokio::test]
 async fn delete_by_selector_ignores_objects_already_gone() {
     let line = "-n t delete replicasets -l app=web --wait=false";
@@ -352,7 +351,7 @@ async fn delete_by_selector_ignores_objects_already_gone() {
 }
 
 #[tokio::test]
-async fn broken_manifests_name_the_place() {
+async fn manifest_parse_error_reports_line_and_column() {
     let o =
         run_with(&["apply", "-f", "-"], "apiVersion: v1\nkind: Pod\n  metadata: {name: x\n").await;
     assert_eq!(o.code, 1);

@@ -1,4 +1,4 @@
-//! The CPU and memory that are allocated to the node's pods, and the resizes that wait for more.
+//! Tracks the CPU and memory allocated to the node's pods, and the deferred resizes.
 
 use crate::pod::resize::{Pending, admit};
 use crate::pod::resources::{Amount, pod_requests, qos_class};
@@ -40,11 +40,11 @@ impl Allocations {
         }
     }
 
-    /// Allocates the requests of `pod` in place of its previous ones.
+    /// Replaces the pod's allocation with its current requests.
     ///
     /// # Errors
-    /// They do not fit beside the other pods and the deferred resizes that rank higher. The resize
-    /// then keeps its place until it succeeds or is withdrawn.
+    /// The requests do not fit alongside the other pods and the higher-ranked deferred resizes. The resize then stays
+    /// queued until it succeeds or is withdrawn.
     pub fn resize(&self, pod: &Pod, capacity: Amount) -> Result<(), Pending> {
         let (uid, amount) = (pod.uid().unwrap_or_default(), pod_requests(pod));
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
@@ -83,7 +83,7 @@ impl Allocations {
         }
     }
 
-    /// Releases the allocation of a pod that has ended.
+    /// Releases the allocation of a terminated pod.
     pub fn free(&self, uid: &str) {
         self.withdraw(uid);
         if self.state.lock().allocated.remove(uid).is_some() {

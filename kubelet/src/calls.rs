@@ -29,7 +29,7 @@ impl CallError {
         matches!(self.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
     }
 
-    /// Whether the operation has certainly failed and does not continue in the driver.
+    /// Whether the operation has definitely failed and is not still running in the driver.
     pub fn is_final(&self) -> bool {
         !self.is_unanswered() && !matches!(self.code, Code::ResourceExhausted | Code::Aborted)
     }

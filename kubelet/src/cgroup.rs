@@ -13,7 +13,7 @@ pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, Usage};
 
 use crate::pod::resize;
-use crate::pod::resources::{PERIOD, PodLimits};
+use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
 use crate::processes;
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,17 +25,17 @@ use std::time::Duration;
 const REMOVE_ATTEMPTS: u32 = 20;
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The mounted hierarchies.
+/// The mounted cgroup hierarchies.
 #[derive(Debug, Clone, Default)]
 pub struct Cgroups {
     /// v1 hierarchies with their controllers.
     v1: Vec<(Vec<String>, PathBuf)>,
-    /// The v2 hierarchy; in a hybrid it has no controllers.
+    /// The v2 hierarchy; in hybrid mode it has no controllers.
     v2: Option<PathBuf>,
 }
 
 impl Cgroups {
-    /// The hierarchies that are mounted here.
+    /// Detects the mounted hierarchies.
     pub fn detect() -> Self {
         Self::parse(&fs::read_to_string("/proc/self/mounts").unwrap_or_default())
     }
@@ -57,10 +57,7 @@ impl Cgroups {
         found
     }
 
-    /// Checks that the kernel offers the controllers that containers need.
-    ///
-    /// # Errors
-    /// The cause and the remedy.
+    /// Checks that the kernel provides the controllers that containers need. The error states the cause and the remedy.
     pub fn check_controllers(&self) -> Result<(), String> {
         if self.roots().next().is_none() {
             return Err("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup \
@@ -124,7 +121,7 @@ impl Cgroups {
         }
         let or_none = |limit: Option<i64>| limit.unwrap_or(-1).to_string();
         if let Some(dir) = self.v1_dir("cpu", cgroup) {
-            fs::write(dir.join("cpu.cfs_period_us"), PERIOD.to_string())?;
+            fs::write(dir.join("cpu.cfs_period_us"), CFS_PERIOD_MICROS.to_string())?;
             fs::write(dir.join("cpu.cfs_quota_us"), or_none(limits.quota))?;
         }
         if let Some(dir) = self.v1_dir("memory", cgroup) {
@@ -133,10 +130,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Limits the processes and threads in a pod's cgroup.
-    ///
-    /// # Errors
-    /// Also fails if no hierarchy has the pids controller.
+    /// Limits the processes and threads in a pod's cgroup. Fails if no hierarchy has the pids controller.
     pub fn limit_pids(&self, cgroup: &str, max_pids: i64) -> io::Result<()> {
         if let Some(slice) = names::slice(cgroup) {
             return systemd::set(slice, &[("TasksMax", Some(max_pids))]);
@@ -192,12 +186,12 @@ impl Cgroups {
         result
     }
 
-    /// Uids of all pods that have a cgroup below `root`.
+    /// The UIDs of all pods that have a cgroup below `root`.
     pub fn pods(&self, root: &str) -> Vec<String> {
         self.children(root).iter().filter_map(|name| names::pod_uid(name)).collect()
     }
 
-    /// Ids of the containers that have a cgroup below a pod's.
+    /// The IDs of the containers that have a cgroup below the pod's cgroup.
     pub fn containers(&self, pod: &str) -> BTreeSet<String> {
         self.children(pod).iter().map(|name| names::container_id(name).to_owned()).collect()
     }
@@ -209,7 +203,7 @@ impl Cgroups {
         dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// The processes in a cgroup and in those below it.
+    /// The PIDs in a cgroup and its descendants.
     pub fn processes(&self, cgroup: &str) -> Vec<i32> {
         let mut pids = BTreeSet::new();
         self.roots().for_each(|root| collect_processes(&below(root, cgroup), &mut pids));
@@ -261,11 +255,11 @@ fn create_v2(root: &Path, cgroup: &str, limits: &PodLimits) -> io::Result<()> {
 
 fn limit_v2(dir: &Path, limits: &PodLimits) -> io::Result<()> {
     let or_none = |limit: Option<i64>| limit.map_or("max".to_owned(), |limit| limit.to_string());
-    fs::write(dir.join("cpu.max"), format!("{} {PERIOD}", or_none(limits.quota)))?;
+    fs::write(dir.join("cpu.max"), format!("{} {CFS_PERIOD_MICROS}", or_none(limits.quota)))?;
     fs::write(dir.join("memory.max"), or_none(limits.memory))
 }
 
-/// v1 shares as a v2 weight, as runtimes convert them.
+/// Converts v1 CPU shares to a v2 weight, as container runtimes do.
 fn weight(shares: i64) -> i64 {
     1 + ((shares - 2) * 9999) / 262_142
 }
@@ -283,7 +277,7 @@ fn collect_processes(dir: &Path, pids: &mut BTreeSet<i32>) {
     }
 }
 
-/// Removes a cgroup with those below it; files in it can't be removed and needn't be.
+/// Removes a cgroup and its descendants. Their control files cannot be removed and need not be.
 fn remove_tree(dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -316,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_gets_controllers_and_limits() {
+    fn cgroup_v2_enables_controllers_and_sets_limits() {
         let root = tempfile::tempdir().unwrap();
         let found = Cgroups { v1: Vec::new(), v2: Some(root.path().to_owned()) };
         let limits = PodLimits { shares: 1024, quota: Some(50_000), memory: Some(1 << 20) };

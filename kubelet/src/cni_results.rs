@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Shared by all networks of the machine.
+/// The cache directory, which all CNI networks on the host share.
 pub const DIR: &str = "/var/lib/cni/results";
 
 /// Removes the cached results of a sandbox.

@@ -17,7 +17,7 @@ const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<10%
 const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods terminate last; both stages fit into systemd's stop timeout for a service.
 const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
-/// Half of the timeout of a call that creates a sandbox or a container.
+/// Half the timeout of a CRI call that creates a sandbox or a container.
 const START_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Settings of one node's kubelet. The keys of the `--config` file are the flag names.
@@ -93,13 +93,13 @@ pub struct KubeletConfig {
     /// CA (PEM) whose client certificates the server accepts.
     #[arg(skip)]
     pub client_ca_file: Option<PathBuf>,
-    /// Address of cluster DNS.
+    /// The IPs of cluster DNS.
     #[arg(skip = [IpAddr::from([10, 43, 0, 10])])]
     pub cluster_dns: Vec<IpAddr>,
-    /// Domain of the cluster's names.
+    /// The cluster's DNS domain.
     #[arg(skip = "cluster.local")]
     pub cluster_domain: String,
-    /// The cluster's id: pods that another cluster left behind are never judged by this one's list.
+    /// The cluster ID. Pods that another cluster left behind are never compared with this cluster's pod list.
     #[arg(skip)]
     pub cluster_id: String,
     /// Time without a completed start after which the node reports `PodStartStalled`.
@@ -274,17 +274,17 @@ impl KubeletConfig {
         names::of_pod(&self.cgroup_root, uid)
     }
 
-    /// Time between renewals of the lease.
+    /// The renewal interval of the node lease.
     pub fn lease_period(&self) -> Duration {
         Duration::from_secs(self.lease_renew_seconds.max(1))
     }
 
-    /// The node's addresses as the API has them, the primary one first.
+    /// The node IPs as strings, the primary one first.
     pub fn node_ips(&self) -> impl Iterator<Item = String> {
         self.node_ip.into_iter().flat_map(Dual::iter).map(|ip| ip.to_string())
     }
 
-    /// Fills in the host's name and an address of the machine where none was given.
+    /// Defaults the node name and the node IP from the host.
     pub fn with_defaults_of_host(mut self) -> Self {
         if self.node_name.is_empty() {
             let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
@@ -295,7 +295,7 @@ impl KubeletConfig {
     }
 }
 
-/// The first IPv4 address of the machine that isn't loopback.
+/// The host's first non-loopback IPv4 address.
 fn first_address() -> Option<IpAddr> {
     nix::ifaddrs::getifaddrs().ok()?.find_map(|interface| {
         let address = interface.address?.as_sockaddr_in()?.ip();
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_pairs() {
+    fn node_labels_are_parsed_as_key_value_pairs() {
         let flags = Cli::parse_from(["test", "--node-label", "a=b,c=d"]).kubelet;
         assert_eq!(flags.node_labels, [("a".into(), "b".into()), ("c".into(), "d".into())]);
         assert!(Cli::try_parse_from(["test", "--node-label", "a"]).is_err());

@@ -79,14 +79,14 @@ pub enum ShutdownState {
     Reported,
 }
 
-/// Shared by workers, server and housekeeping.
+/// The state shared by pod workers, the server and housekeeping.
 pub struct Context {
     pub config: KubeletConfig,
     pub client: Client,
     pub runtime: Arc<dyn Runtime>,
     pub recorder: Recorder,
     pub images: Images,
-    /// ConfigMaps, Secrets, Services.
+    /// Access to ConfigMaps, Secrets and Services.
     pub objects: Arc<Objects>,
     /// The pods' cgroups.
     pub cgroups: Cgroups,
@@ -103,11 +103,11 @@ pub struct Context {
     /// Whether the node is shutting down.
     pub shutdown: watch::Sender<ShutdownState>,
     pub network: Arc<dyn PodNetwork>,
-    /// Probes and hooks.
+    /// Runs probes and lifecycle hooks.
     pub prober: Prober,
     /// Results of probes, for `/metrics/probes`.
     pub probe_results: ProbeResults,
-    /// The node's addresses and size.
+    /// The node's addresses and allocatable resources.
     pub place: Placement,
     /// The resources allocated to pods.
     pub allocations: Allocations,
@@ -166,7 +166,7 @@ impl Context {
         self.owners.lock().own(id, uid)
     }
 
-    /// Forgets all containers and sandboxes of a pod.
+    /// Removes the owner entries of a pod's containers and sandboxes.
     pub fn disown(&self, uid: &str) {
         self.owners.lock().disown(uid);
     }

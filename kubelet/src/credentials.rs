@@ -27,7 +27,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 struct RegistryLocation {
     host: String,
     port: String,
-    /// Begins with a slash, or is empty.
+    /// The path prefix, which is empty or begins with a slash.
     path: String,
 }
 
@@ -80,7 +80,7 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
 pub fn for_image(mut all: Vec<Credential>, image: &str) -> Vec<AuthConfig> {
     let wanted = image_location(image);
     all.retain(|credential| credential.location.covers(&wanted));
-    // Stable: secrets named first are tried first.
+    // The sort is stable, so Secrets that are listed first are tried first.
     all.sort_by_key(|Credential { location: place, .. }| {
         (Reverse(place.path.len()), place.host.matches('*').count())
     });
@@ -103,7 +103,7 @@ impl RegistryLocation {
     }
 }
 
-/// Whether a text matches a pattern in which `*` stands for any text.
+/// Matches `text` against a pattern in which `*` is a wildcard.
 fn matches_glob(text: &str, pattern: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
     let Some(left) = text.strip_prefix(start) else { return false };

@@ -10,10 +10,7 @@ pub fn remove_if_exists(file: &Path) -> io::Result<()> {
     fs::remove_file(file).or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })
 }
 
-/// Removes a directory with its contents, unless it does not exist.
-///
-/// # Errors
-/// Any other I/O error.
+/// Removes a directory and its contents. A missing directory is not an error.
 pub fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

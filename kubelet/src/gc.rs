@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How often log sizes are checked; short enough that no container fills the disk in between.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const IMAGE_GC_INTERVAL: Duration = Duration::from_secs(60);
-/// An image that was just pulled is about to be used.
+/// The minimum age for garbage collection, because a freshly pulled image is about to be used.
 const MIN_IMAGE_AGE_SECONDS: i64 = 120;
 
 /// Runs housekeeping until dropped.

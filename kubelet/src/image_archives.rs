@@ -9,14 +9,11 @@ use std::process::{Output, Stdio};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio::process::Command;
 
-const GZIP: [u8; 2] = [0x1f, 0x8b];
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Imports a tar in Docker's or OCI's form, gzipped or not, into the containerd behind `socket`.
-/// Returns the names under which pods find its images.
-///
-/// # Errors
-/// What `ctr` reports.
+/// Imports a Docker or OCI image archive, optionally gzipped, into the containerd at `socket`. Returns the names by
+/// which pods can reference its images. Errors include the output of `ctr`.
 pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for stored in imported_names(&unpack(socket, archive).await?) {
@@ -46,14 +43,14 @@ fn imported_names(output: &str) -> BTreeSet<&str> {
     output.lines().filter_map(|line| line.strip_prefix("unpacking ")?.split(' ').next()).collect()
 }
 
-/// The names that an image needs. CRI looks up only fully qualified names, and Podman qualifies the
-/// name of a local build with `localhost/`, which its users do not write.
+/// The names to tag an imported image with. CRI looks up only fully qualified names, and Podman prefixes local builds
+/// with `localhost/`, which its users omit.
 fn usable_names(stored: &str) -> Vec<String> {
     let names = [Some(stored), stored.strip_prefix("localhost/")].into_iter().flatten();
     names.filter(|name| is_valid(name)).map(qualified).collect()
 }
 
-/// A name with its registry, and with either a tag or a digest.
+/// Fully qualifies an image name with a registry and either a tag or a digest.
 fn qualified(name: &str) -> String {
     let repository = repository(name);
     let version = match (name.find('@'), &name[repository.len()..]) {
@@ -114,13 +111,13 @@ async fn copy_decompressed(
     to: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     let mut magic = Vec::new();
-    (&mut from).take(GZIP.len() as u64).read_to_end(&mut magic).await?;
+    (&mut from).take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic).await?;
     let mut from = BufReader::with_capacity(BUFFER_BYTES, magic.as_slice().chain(from));
-    if magic != GZIP {
+    if magic != GZIP_MAGIC {
         return tokio::io::copy_buf(&mut from, to).await.map(drop);
     }
     // A gzip file may have several members, and bsdtar pads it with zeros.
-    while from.fill_buf().await?.first() == GZIP.first() {
+    while from.fill_buf().await?.first() == GZIP_MAGIC.first() {
         let mut member = BufReader::with_capacity(BUFFER_BYTES, GzipDecoder::new(&mut from));
         tokio::io::copy_buf(&mut member, to).await.map_err(|e| {
             io::Error::new(e.kind(), format!("failed to decompress the archive: {e}"))
@@ -160,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn plain_joined_and_padded_archives_are_copied_whole() {
+    async fn plain_multi_member_and_padded_archives_are_copied_completely() {
         assert_eq!(decompressed(b"one two").await.unwrap(), b"one two");
         let joined = [gzip(b"one ").await, gzip(b"two").await, vec![0; 512]].concat();
         assert_eq!(decompressed(&joined).await.unwrap(), b"one two");

@@ -254,7 +254,7 @@ pub fn policy(container: &Container) -> &str {
     }
 }
 
-/// A name without its tag and digest.
+/// Strips the tag and the digest from an image name.
 pub fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)

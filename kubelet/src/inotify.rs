@@ -11,7 +11,7 @@ const CHANGES: AddWatchFlags = AddWatchFlags::IN_MODIFY
     .union(AddWatchFlags::IN_DELETE)
     .union(AddWatchFlags::IN_MOVE);
 
-/// A file descriptor for the reactor.
+/// Wraps the inotify descriptor so that tokio can poll it.
 struct Watch(Inotify);
 
 impl AsRawFd for Watch {

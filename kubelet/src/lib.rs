@@ -71,7 +71,7 @@ pub enum KubeletError {
     /// A directory or file of the node is unusable.
     #[error("{what}: {source}")]
     Io {
-        /// The path and what it is for.
+        /// The path and its purpose.
         what: String,
         /// The underlying error.
         source: std::io::Error,
@@ -154,7 +154,7 @@ async fn run_node(
     let of = context.clone();
     let _slices = tasks.spawn("resource-slices", move || {
         let (node, drivers) = (of.config.node_name.clone(), of.dra.drivers.watch());
-        dra::slices::withdraw(of.client.clone(), node, drivers, dra::slices::GRACE)
+        dra::slices::withdraw(of.client.clone(), node, drivers, dra::slices::WIPING_DELAY)
     });
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())

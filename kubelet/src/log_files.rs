@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The chunk size for reading a log backwards; larger than any line.
-const BACKWARD_BYTES: u64 = 64 << 10;
+const TAIL_CHUNK_BYTES: u64 = 64 << 10;
 
 /// A full or partial line of a log file.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Segment {
         loop {
             let newline = window.iter().rposition(|byte| *byte == b'\n');
             if newline.is_none() && unread > 0 {
-                let from = unread.saturating_sub(BACKWARD_BYTES);
+                let from = unread.saturating_sub(TAIL_CHUNK_BYTES);
                 window.splice(..0, self.read(from, unread)?);
                 unread = from;
                 continue;
@@ -128,7 +128,7 @@ pub fn attempts(dir: &Path) -> Vec<u32> {
     attempts
 }
 
-/// The files of a log, the oldest first.
+/// Lists the files of a log, oldest first.
 pub fn files(log: &Path) -> Vec<PathBuf> {
     let (Some(dir), Some(name)) = (log.parent(), log.file_name()) else { return Vec::new() };
     let name = name.to_string_lossy();
@@ -138,7 +138,7 @@ pub fn files(log: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Renames a log and removes the oldest beyond `keep` files, the new one included.
+/// Rotates a log, removing the oldest files so that at most `keep` remain, including the new one.
 pub fn rotate(log: &Path, now: Timestamp, keep: usize) -> io::Result<()> {
     let files = files(log);
     for oldest in &files[..(files.len() + 1).saturating_sub(keep.max(2))] {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_line_may_begin_before_a_rotation() {
+    fn tail_joins_a_line_split_by_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         fs::write(&log, "t stdout F one\nt stdout P tw\n").unwrap();

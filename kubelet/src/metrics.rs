@@ -40,7 +40,7 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
     }
 });
 
-/// Registers everything except the results of probes.
+/// Registers all metrics except probe results.
 pub fn register(registry: &mut Registry) {
     let (registry, m) = (registry.sub_registry_with_prefix("kubelet"), &*METRICS);
     registry.register(
@@ -66,7 +66,7 @@ pub fn register(registry: &mut Registry) {
     );
 }
 
-/// See [`rkube_cri::OBSERVER`].
+/// Records a CRI call. Installed as [`rkube_cri::OBSERVER`].
 pub fn observe_runtime_call(method: &'static str, duration: Duration, failed: bool) {
     let label = [("operation_type", method.replace("pod_sandbox", "podsandbox"))];
     METRICS.runtime_calls.get_or_create(&label).inc();

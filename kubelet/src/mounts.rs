@@ -102,7 +102,7 @@ fn shares(mounts: &str, path: &Path) -> bool {
     around.max_by_key(|(depth, _)| *depth).is_some_and(|(_, is_shared)| is_shared)
 }
 
-/// The kernel writes blanks and the like as octal escapes.
+/// Decodes the octal escapes that the kernel uses for spaces and other special characters.
 fn unescape(text: &str) -> PathBuf {
     let text = text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
     PathBuf::from(text.replace("\\134", "\\"))

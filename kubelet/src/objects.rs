@@ -38,9 +38,8 @@ pub enum ObjectError {
     /// The request failed.
     #[error("{what}: {}", error_message(source))]
     Api {
-        /// Kind and name.
+        /// The object's kind and name.
         what: String,
-        /// The client's error.
         source: Box<kube::Error>,
     },
 }
@@ -52,7 +51,7 @@ pub enum Key {
     ConfigMap(String, String),
     /// A Secret's namespace and name.
     Secret(String, String),
-    /// A claim's namespace and name.
+    /// A PersistentVolumeClaim's namespace and name.
     Claim(String, String),
 }
 
@@ -62,7 +61,7 @@ struct Watched {
     _task: AbortOnDropHandle<()>,
 }
 
-/// The version of an object; None if there is none.
+/// An object's resource version; `None` if the object does not exist.
 type Version = Option<String>;
 
 /// The versions of one object. Reads and the watch are not ordered relative to each other, so the side that finds them
@@ -161,7 +160,7 @@ impl Objects {
         Ok(class.handler)
     }
 
-    /// A token of a service account, bound to a pod.
+    /// Requests a service account token that is bound to a pod.
     pub async fn token(
         &self,
         namespace: &str,
@@ -187,7 +186,7 @@ impl Objects {
         Ok(created.status.unwrap_or_default())
     }
 
-    /// All services, once the first list has come in.
+    /// Returns all Services, waiting for the initial list.
     pub async fn services(&self) -> Arc<Vec<Service>> {
         let mut services = self.services.clone();
         let listed =
@@ -308,7 +307,7 @@ async fn watch_one<K>(
             Event::Applied(object) => object.resource_version(),
             Event::Deleted(_) => None,
             Event::Failed(kube::Error::Api(status)) if status.code == 403 => {
-                // Upstream's API server lets nodes read claims, and not watch them.
+                // The upstream API server allows nodes to get PVCs but not to watch them.
                 if let Key::Claim(..) = key {
                     tokio::time::sleep(FORBIDDEN_RETRY_DELAY).await;
                 }

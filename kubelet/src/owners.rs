@@ -12,7 +12,7 @@ const MAX_ENDED: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Owners {
     pods: BTreeMap<String, String>,
-    /// The oldest first.
+    /// Oldest first.
     ended: VecDeque<String>,
 }
 

@@ -43,17 +43,16 @@ const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of concurrent status calls during a full listing.
 const MAX_CONCURRENT_INSPECTS: usize = 8;
 
-/// The pods that this node knows of, for its server.
+/// The pods on this node, shared with the kubelet server.
 #[derive(Default)]
 pub struct Known {
     pods: RwLock<BTreeMap<String, Arc<Pod>>>,
-    /// Uids of pods that cannot be decoded. They exist, so nothing of theirs is removed.
+    /// The UIDs of pods that cannot be decoded. They still exist, so their resources are not cleaned up.
     undecodable: RwLock<BTreeSet<String>>,
     is_complete: AtomicBool,
 }
 
 impl Known {
-    /// A pod by name.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         let pods = self.pods.read();
         let mut named = pods
@@ -62,7 +61,6 @@ impl Known {
         named.next_back().cloned()
     }
 
-    /// All pods.
     pub fn all(&self) -> Vec<Arc<Pod>> {
         self.pods.read().values().cloned().collect()
     }
@@ -72,12 +70,12 @@ impl Known {
         self.is_complete.load(Ordering::Acquire)
     }
 
-    /// Whether a pod of this uid exists.
+    /// Whether a pod with this UID exists.
     pub fn has(&self, uid: &str) -> bool {
         self.pods.read().contains_key(uid) || self.undecodable.read().contains(uid)
     }
 
-    /// The uids of all pods that exist.
+    /// The UIDs of all existing pods.
     pub fn uids(&self) -> BTreeSet<String> {
         let mut uids = self.undecodable.read().clone();
         uids.extend(self.pods.read().keys().cloned());
@@ -455,7 +453,7 @@ impl Pods {
                 .await;
         }
         if self.known.is_complete() {
-            // A pod that cannot be decoded adopts what it has once it can.
+            // Keep the leftovers of undecodable pods, which adopt them once they can be decoded.
             self.leftovers.retain(|uid, _| self.known.has(uid));
             self.leftovers.extend(self.ownerless(sandboxes, containers));
             self.adopt_orphans();
@@ -505,7 +503,7 @@ fn was_accepted(pod: &Pod) -> bool {
     started || already_terminal(pod) || pod.metadata.deletion_timestamp.is_some()
 }
 
-/// A stand-in for a pod of which only containers are left.
+/// Builds a placeholder for an orphaned pod from its sandboxes and containers.
 fn placeholder_pod(uid: &str, sandboxes: &[Sandbox], containers: &[Container]) -> Pod {
     let labels = sandboxes.iter().map(|s| &s.labels).chain(containers.iter().map(|c| &c.labels));
     let label = |key: &str| labels.clone().find_map(|map| map.get(key)).cloned();
@@ -528,7 +526,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_current_lists_of_the_same_cluster_count() {
+    fn only_current_lists_from_the_same_cluster_are_trusted() {
         let seen = Seen { cluster_id: "a".into(), revision: 100 };
         assert!(seen.allows("a", "100"));
         assert!(!seen.allows("a", "99"));

@@ -15,9 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A live process. Zombies have no command line and are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its id.
     pub pid: i32,
-    /// Its command line.
+    /// The command line.
     pub arguments: Vec<String>,
 }
 
@@ -46,7 +45,7 @@ impl Process {
     }
 }
 
-/// All processes that this one can see.
+/// Lists all processes that are visible in `/proc`.
 pub fn all() -> Vec<Process> {
     pids().filter_map(read).collect()
 }
@@ -79,7 +78,7 @@ pub fn with_children(pids: &[i32]) -> Vec<i32> {
 
 fn parent(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in parentheses, may hold anything.
+    // The command name in parentheses may contain any character.
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -120,7 +119,7 @@ mod tests {
     fn child_process_is_listed_and_killed() {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let pid = child.id() as i32;
-        // Its command line appears a moment after its start.
+        // The command line appears in `/proc` shortly after the process starts.
         while !all().iter().any(|process| process.pid == pid) {
             std::thread::yield_now();
         }

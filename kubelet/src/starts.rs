@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Concurrent starts of one queue. More would compete for the CPU, so each would finish later.
+/// The maximum number of concurrent starts per queue. More would compete for the CPU, so each would finish later.
 const MAX_CONCURRENT_STARTS: usize = 4;
 
 /// The start queues of a node.
@@ -23,7 +23,7 @@ pub struct Starts {
 }
 
 impl Starts {
-    /// Queues that count as stalled after `stall_timeout` without progress.
+    /// Creates queues that count as stalled after `stall_timeout` without progress.
     pub fn new(stall_timeout: Duration) -> Self {
         let queue = || StartQueue::new(stall_timeout);
         Starts { sandboxes: queue(), containers: queue() }

@@ -14,12 +14,12 @@ use std::{fs, io};
 
 /// The log directory of the host.
 pub const ROOT: &str = "/var/log";
-/// With `.log`, the longest name of a file.
+/// The maximum file name length, minus the `.log` suffix.
 const MAX_STEM_BYTES: usize = 251;
 
 /// The source and the target of each mount.
 fn mounts(config: &KubeletConfig, root: &Path) -> io::Result<[(PathBuf, PathBuf); 2]> {
-    // The mount table has no symbolic links.
+    // Paths in the mount table have symbolic links resolved.
     let root = root.canonicalize()?;
     Ok([(config.log_root(), root.join("pods")), (config.log_links_dir(), root.join("containers"))])
 }

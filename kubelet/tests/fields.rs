@@ -74,7 +74,7 @@ fn snake_case(name: &str) -> String {
     snake.replace("selinux", "se_linux")
 }
 
-/// Whether code mentions a field, by Rust's name or by the API's.
+/// Whether the code mentions a field by its Rust name or its API name.
 fn mentions(code: &str, field: &str) -> bool {
     let names = [snake_case(field), field.to_owned()];
     let code = code.split("#[cfg(test)]").next().unwrap_or_default();

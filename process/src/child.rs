@@ -20,7 +20,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_is_never_empty() {
+    fn failure_message_is_never_empty() {
         assert_eq!(failure_of("echo ' no space ' >&2; exit 1"), "no space");
         assert_eq!(failure_of("exit 3"), "the process failed without a message (exit status: 3)");
         assert!(failure_of("kill -KILL $$").contains("SIGKILL"));

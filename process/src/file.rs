@@ -34,7 +34,7 @@ pub fn sync_directory(directory: &Path) -> Result<()> {
     if cfg!(windows) { Ok(()) } else { File::open(directory)?.sync_all() }
 }
 
-/// Makes the name of a file or directory durable.
+/// Makes the directory entry of a file or directory durable.
 pub fn sync_parent(path: &Path) -> Result<()> {
     // The parent of a bare name is empty.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_replaces_the_file_and_what_a_crash_left_behind() {
+    fn write_replaces_the_file_and_a_stale_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");
         fs::write(&path, "old").unwrap();

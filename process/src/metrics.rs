@@ -57,13 +57,13 @@ struct ProcessStat {
     start_seconds: f64,
 }
 
-/// Linux counts in hundredths of a second on every architecture that it reports them for.
+/// The unit of CPU times in `/proc` (`USER_HZ`), which Linux fixes at a hundredth of a second.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl ProcessStat {
     fn read() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // The second field, the command in brackets, may hold spaces.
+        // The second field, the command in parentheses, may contain spaces.
         let fields: Vec<f64> = stat
             .rsplit_once(')')?
             .1

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 /// How long in-flight requests may continue after revocation.
-pub const GRACE: Duration = Duration::from_secs(2);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// A stream whose reads and writes fail after revocation.
 pub struct Revocable<S> {
@@ -22,13 +22,13 @@ pub struct Revocable<S> {
 }
 
 impl<S: Unpin> Revocable<S> {
-    /// Reads and writes start to fail [`GRACE`] after `revoked` is cancelled.
+    /// Reads and writes start to fail [`GRACE_PERIOD`] after `revoked` is cancelled.
     pub fn new(stream: S, revoked: &CancellationToken) -> Self {
         // Use a child token; otherwise every poll of every connection would contend for one lock.
         let revoked = revoked.child_token();
         let end = async move {
             revoked.cancelled().await;
-            tokio::time::sleep(GRACE).await;
+            tokio::time::sleep(GRACE_PERIOD).await;
         };
         Revocable { stream, end: end.boxed().fuse() }
     }
@@ -101,8 +101,8 @@ mod tests {
         let began = std::time::Instant::now();
         revoked.cancel();
         far.write_u8(7).await.unwrap();
-        let ends = tokio::time::timeout(30 * GRACE, reader).await.unwrap().unwrap();
+        let ends = tokio::time::timeout(30 * GRACE_PERIOD, reader).await.unwrap().unwrap();
         assert_eq!(ends.map(|end| end.unwrap_err().kind()), [ErrorKind::ConnectionAborted; 2]);
-        assert!(began.elapsed() >= GRACE);
+        assert!(began.elapsed() >= GRACE_PERIOD);
     }
 }

@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// The backoff is reset once a task has run for this long.
 const BACKOFF_RESET_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The tasks of one group; clones share them, and the groups of a process share their metrics.
+/// A group of tasks. Clones share the group, and all groups of a process share their metrics.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
     known: Arc<Mutex<BTreeMap<Name, Task>>>,

@@ -36,50 +36,50 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct Attempt {
     pub pod: Arc<PodInfo>,
-    /// The node on which it is assumed.
+    /// The node on which the pod is assumed.
     pub node: Arc<str>,
     /// The response to this request or to an earlier copy was lost, so a copy may be applied later.
     pub lost: bool,
     /// How many live reads have failed since the request.
-    pub unread: u32,
+    pub failed_reads: u32,
 }
 
 impl Attempt {
     /// An attempt that has not been sent yet; `lost` if the response to an earlier copy was lost.
     pub fn new(pod: Arc<PodInfo>, node: Arc<str>, lost: bool) -> Self {
-        Attempt { pod, node, lost, unread: 0 }
+        Attempt { pod, node, lost, failed_reads: 0 }
     }
 }
 
 /// The meaning of a failed binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum WriteFailure {
     /// The API server rejected it.
     Rejected,
     /// This request has not bound the pod, but an earlier copy or another client may have.
     Contested,
-    /// It may have bound the pod, or may yet.
+    /// The request may have bound the pod, or may still do so.
     Unknown,
 }
 
 /// Classifies a failed binding. Only a 4xx is conclusive, except 408 and 429: those mean that the API server (or a
 /// proxy) timed out or did not process the request.
-pub(crate) fn verdict(error: &ClientError) -> Verdict {
+pub(crate) fn classify_write_failure(error: &ClientError) -> WriteFailure {
     let code = match error.source.as_ref() {
         kube::Error::Api(status) => status.code,
-        _ => return Verdict::Unknown,
+        _ => return WriteFailure::Unknown,
     };
     match code {
-        409 => Verdict::Contested,
-        408 | 429 => Verdict::Unknown,
-        400..=499 => Verdict::Rejected,
-        _ => Verdict::Unknown,
+        409 => WriteFailure::Contested,
+        408 | 429 => WriteFailure::Unknown,
+        400..=499 => WriteFailure::Rejected,
+        _ => WriteFailure::Unknown,
     }
 }
 
-/// What a live read shows of a pod that was to be bound.
+/// The state of a pod that was being bound, according to a live read.
 #[derive(Clone, Debug)]
-pub(crate) enum Found {
+pub(crate) enum LiveState {
     /// It is bound to this node.
     Bound(Arc<PodInfo>, Arc<str>),
     /// It is not bound and still can be.
@@ -90,18 +90,18 @@ pub(crate) enum Found {
 }
 
 /// Classifies the result of a live read for the pod with this uid.
-pub(crate) fn found(live: Option<&Pod>, uid: &str) -> Found {
+pub(crate) fn found(live: Option<&Pod>, uid: &str) -> LiveState {
     let Some(pod) = live.filter(|p| p.metadata.uid.as_deref() == Some(uid)) else {
-        return Found::Gone;
+        return LiveState::Gone;
     };
     if is_terminal(pod) {
-        return Found::Gone;
+        return LiveState::Gone;
     }
     let info = PodInfo::of(pod);
     match info.node.clone() {
-        Some(node) => Found::Bound(Arc::new(info), node),
-        None if info.terminating => Found::Gone,
-        None => Found::Unbound,
+        Some(node) => LiveState::Bound(Arc::new(info), node),
+        None if info.terminating => LiveState::Gone,
+        None => LiveState::Unbound,
     }
 }
 
@@ -121,9 +121,12 @@ pub(crate) async fn bind(client: &Client, pod: &PodInfo, node: &str) -> Result<(
 }
 
 /// Reads the pod from the API server, backing off first if earlier reads failed.
-pub(crate) async fn read_live(client: &Client, attempt: &Attempt) -> Result<Found, ClientError> {
-    if attempt.unread > 0 {
-        tokio::time::sleep(RECONNECT.delay(attempt.unread)).await;
+pub(crate) async fn read_live(
+    client: &Client,
+    attempt: &Attempt,
+) -> Result<LiveState, ClientError> {
+    if attempt.failed_reads > 0 {
+        tokio::time::sleep(RECONNECT.delay(attempt.failed_reads)).await;
     }
     let live = client.get_live::<Pod>(&attempt.pod.key).await?;
     Ok(found(live.as_ref(), &attempt.pod.uid))
@@ -143,26 +146,33 @@ mod tests {
     #[test]
     fn only_conclusive_4xx_is_a_rejection() {
         for (code, expected) in [
-            (400, Verdict::Rejected),
-            (401, Verdict::Rejected),
-            (403, Verdict::Rejected),
-            (404, Verdict::Rejected),
-            (408, Verdict::Unknown),
-            (409, Verdict::Contested),
-            (422, Verdict::Rejected),
-            (429, Verdict::Unknown),
-            (500, Verdict::Unknown),
-            (503, Verdict::Unknown),
-            (504, Verdict::Unknown),
-            (0, Verdict::Unknown),
+            (400, WriteFailure::Rejected),
+            (401, WriteFailure::Rejected),
+            (403, WriteFailure::Rejected),
+            (404, WriteFailure::Rejected),
+            (408, WriteFailure::Unknown),
+            (409, WriteFailure::Contested),
+            (422, WriteFailure::Rejected),
+            (429, WriteFailure::Unknown),
+            (500, WriteFailure::Unknown),
+            (503, WriteFailure::Unknown),
+            (504, WriteFailure::Unknown),
+            (0, WriteFailure::Unknown),
         ] {
             let status = Status::failure("no", "Because").with_code(code);
-            assert_eq!(verdict(&failure(kube::Error::Api(status.boxed()))), expected, "{code}");
+            assert_eq!(
+                classify_write_failure(&failure(kube::Error::Api(status.boxed()))),
+                expected,
+                "{code}"
+            );
         }
         let broken = kube::Error::Service("connection reset".into());
-        assert_eq!(verdict(&failure(broken)), Verdict::Unknown);
+        assert_eq!(classify_write_failure(&failure(broken)), WriteFailure::Unknown);
         let cut_short = serde_json::from_str::<Value>("{\"kind\":").unwrap_err();
-        assert_eq!(verdict(&failure(kube::Error::SerdeError(cut_short))), Verdict::Unknown);
+        assert_eq!(
+            classify_write_failure(&failure(kube::Error::SerdeError(cut_short))),
+            WriteFailure::Unknown
+        );
     }
 
     #[test]
@@ -170,7 +180,7 @@ mod tests {
         let shown = |value: Value| {
             let pod: Pod = serde_json::from_value(value).unwrap();
             match found(Some(&pod), "a") {
-                Found::Bound(pod, node) => format!("{} on {node}", pod.key),
+                LiveState::Bound(pod, node) => format!("{} on {node}", pod.key),
                 other => format!("{other:?}"),
             }
         };
@@ -191,6 +201,6 @@ mod tests {
         ] {
             assert_eq!(shown(value.clone()), expected, "{value}");
         }
-        assert!(matches!(found(None, "a"), Found::Gone));
+        assert!(matches!(found(None, "a"), LiveState::Gone));
     }
 }

@@ -9,7 +9,7 @@ pub struct Budget {
     pub selector: LabelSelector,
     /// `status.disruptionsAllowed`
     pub allowed: i32,
-    /// Names of pods whose eviction it has allowed already.
+    /// The names of the pods whose eviction the budget has already allowed.
     pub disrupted: Vec<String>,
 }
 

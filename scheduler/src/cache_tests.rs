@@ -25,7 +25,7 @@ enum Event {
     NamespaceGone(usize),
 }
 
-/// What makes a pod differ from others.
+/// The properties that vary between generated pods.
 #[derive(Clone, Debug)]
 struct Kind {
     namespace: usize,

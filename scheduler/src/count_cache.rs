@@ -26,7 +26,7 @@ pub(crate) enum Query {
     Spread(Box<Spread>),
 }
 
-/// What a spread constraint of a pod counts.
+/// Defines the pods and nodes that a spread constraint counts.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Spread {
     namespace: String,
@@ -36,7 +36,7 @@ pub(crate) struct Spread {
     keys: Vec<TopologyKey>,
     node_selector: Vec<(String, String)>,
     required_nodes: Option<Vec<NodeTerm>>,
-    /// None if taints don't matter.
+    /// The pod's tolerations; `None` if the constraint ignores taints.
     tolerations: Option<Vec<Toleration>>,
 }
 
@@ -118,7 +118,7 @@ impl Query {
         }
     }
 
-    /// Counts all nodes.
+    /// Counts the matching pods on all nodes.
     pub fn count_all(&self, nodes: &[NodeState], namespaces: &Namespaces) -> Domains {
         let mut domains = Domains::default();
         nodes.iter().for_each(|node| self.count(&mut domains, node, 1, namespaces));

@@ -4,11 +4,11 @@ use crate::topology::DomainId;
 use foldhash::HashMap;
 use std::collections::BTreeMap;
 
-/// How many pods each domain of one label has.
+/// The number of pods in each domain of one topology key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Domains {
     by_id: HashMap<DomainId, Domain>,
-    /// How many domains have each number of pods, so that the emptiest is found at once.
+    /// The number of domains with each pod count, for a fast lookup of the minimum.
     levels: BTreeMap<i64, usize>,
     total: i64,
 }
@@ -46,27 +46,27 @@ impl Domains {
         }
     }
 
-    /// The pods of a domain.
+    /// The number of pods in a domain.
     pub fn at(&self, id: DomainId) -> i64 {
         self.by_id.get(&id).map_or(0, |domain| domain.pods)
     }
 
-    /// The pods of all domains.
+    /// The number of pods in all domains.
     pub fn total(&self) -> i64 {
         self.total
     }
 
-    /// How many domains there are.
+    /// The number of domains.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// The pods of the fullest domain.
+    /// The highest pod count of any domain.
     pub fn fullest(&self) -> Option<i64> {
         self.levels.last_key_value().map(|(pods, _)| *pods)
     }
 
-    /// The pods of the emptiest domain.
+    /// The lowest pod count of any domain.
     pub fn emptiest(&self) -> Option<i64> {
         self.levels.first_key_value().map(|(pods, _)| *pods)
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The effect of a running pod's term on the pods that it selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Required anti-affinity keeps them out of the domain.
+    /// Required anti-affinity: the selected pods may not run in the domain.
     Forbids,
     /// Required affinity attracts them, with their profile's `hardPodAffinityWeight`.
     Requires,
@@ -21,7 +21,7 @@ pub(crate) enum Effect {
     Attracts(i64),
 }
 
-/// The terms of running pods.
+/// The affinity and anti-affinity terms of running pods.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ExistingTerms(HashMap<AffinityTerm, Vec<(Effect, Arc<Domains>)>>);
 
@@ -59,7 +59,7 @@ impl ExistingTerms {
         }
     }
 
-    /// The terms that select the pod, with the pods that have them in each domain.
+    /// The terms that select the pod, each with the number of pods per domain that have the term.
     pub fn selecting<'a>(
         &'a self,
         pod: &'a PodInfo,

@@ -19,7 +19,7 @@ const MAX_ENTRIES: usize = 16;
 /// The nodes that failed the filters for a pod.
 #[derive(Debug, Default)]
 pub(crate) struct FilterFailures {
-    /// By index in the snapshot.
+    /// The cached failure of each node, by its index in the snapshot.
     nodes: Vec<Option<FilterFailure>>,
     summary: Summary,
 }

@@ -6,7 +6,7 @@ use rkube_runtime::ObjectKey;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// The most nodes that a message lists individually, about two lines of a terminal.
+/// The maximum number of nodes that a message lists individually: about two terminal lines.
 const MAX_LISTED_NODES: usize = 10;
 /// The size limit of a message. Events hold 1,024 characters.
 const MAX_MESSAGE_BYTES: usize = 1000;
@@ -60,7 +60,7 @@ impl FitError {
         FitError { nodes, everywhere: Some(reason), ..FitError::default() }
     }
 
-    /// The events that may help.
+    /// The cluster events that may make the pod schedulable.
     pub fn helped_by(&self) -> ClusterEvents {
         if self.nodes.is_empty() {
             return ClusterEvents::NODE_CHANGED;
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_have_a_summary_and_each_node() {
+    fn message_has_a_summary_and_per_node_reasons() {
         let taint = Reason::TaintToleration(Untolerated { key: "k".into(), value: "v".into() });
         let error = error_for(vec![
             ("node-1".into(), taint),

@@ -10,12 +10,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The hash of an image name.
 pub type Name = u64;
 
-/// How large each image is, and how many nodes have it.
+/// The size of each image and the number of nodes that have it.
 #[derive(Debug, Default)]
-pub struct Images(HashMap<Name, Spread>);
+pub struct Images(HashMap<Name, ImageState>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Spread {
+struct ImageState {
     size: i64,
     nodes: i64,
 }
@@ -32,7 +32,7 @@ impl Images {
         names.dedup_by_key(|(name, _)| *name);
         for (name, size) in &names {
             let spread = self.0.entry(*name).or_default();
-            *spread = Spread { size: *size, nodes: spread.nodes + 1 };
+            *spread = ImageState { size: *size, nodes: spread.nodes + 1 };
         }
         for name in before {
             if let Some(spread) = self.0.get_mut(name) {
@@ -48,7 +48,7 @@ impl Images {
     /// An image's size in bytes, scaled by the fraction of `nodes` that have it. Otherwise the first node that pulls a
     /// large image would get all its pods.
     pub fn worth(&self, name: Name, nodes: usize) -> i64 {
-        let worth = |spread: &Spread| {
+        let worth = |spread: &ImageState| {
             let share = spread.nodes as f64 / nodes.max(1) as f64;
             (spread.size as f64 * share) as i64
         };
@@ -56,7 +56,7 @@ impl Images {
     }
 }
 
-/// The images of a pod: its containers', and those that are volumes.
+/// The images of a pod's containers and image volumes.
 pub fn of_pod(spec: &PodSpec) -> Box<[Name]> {
     let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
     let containers = containers.filter_map(|container| container.image.as_deref());
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_counts_by_the_nodes_that_have_it() {
+    fn image_score_scales_with_the_nodes_that_have_it() {
         let image = |names: &[&str], size| ContainerImage {
             names: Some(names.iter().map(ToString::to_string).collect()),
             size_bytes: Some(size),

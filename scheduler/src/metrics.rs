@@ -35,7 +35,7 @@ struct QueueName {
 }
 
 impl Default for Metrics {
-    /// Counts without a registry.
+    /// Creates metrics that are not registered anywhere.
     fn default() -> Self {
         Metrics {
             attempts: Family::default(),
@@ -50,7 +50,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Metrics that `registry` exposes. Call it once per registry.
+    /// Creates the metrics and adds them to `registry`. Call it once per registry.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Metrics::default();
         registry.register(
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn metric_names_match_upstream() {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
         metrics.attempt("default-scheduler", "scheduled");

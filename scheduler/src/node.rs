@@ -11,7 +11,7 @@ use rkube_api::toleration::tolerates;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A node as plugins see it.
+/// The scheduler's view of a node.
 #[derive(Clone, Debug)]
 pub struct NodeState {
     pub name: Arc<str>,
@@ -21,22 +21,22 @@ pub struct NodeState {
     /// The labels in interned form, for topology domain lookups.
     pub(crate) topology: Topology,
     pub taints: Arc<[Taint]>,
-    /// It is cordoned.
+    /// Whether the node is cordoned.
     pub unschedulable: bool,
     pub allocatable: Resources,
-    /// How many pods it may run.
+    /// The maximum number of pods.
     pub max_pods: i64,
-    /// The Node object exists.
+    /// Whether the Node object exists.
     pub known: bool,
-    /// What its pods request together.
+    /// The total requests of the node's pods.
     pub requested: Resources,
-    /// Cpu and memory as [`PodInfo::non_zero_requests`] counts them, for the score.
+    /// The total cpu and memory of [`PodInfo::non_zero_requests`], for scoring.
     pub non_zero_requested: (i64, i64),
-    /// Ports that its pods take.
+    /// The host ports in use.
     pub ports: Vec<HostPort>,
-    /// Its pods by uid.
+    /// The node's pods by UID.
     pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
-    /// Names of its images, sorted.
+    /// The names of the node's images, sorted.
     pub images: Box<[images::Name]>,
     /// Free bytes for local volumes; `None` if the node provides none.
     pub volume_capacity: Option<i64>,
@@ -90,7 +90,7 @@ impl NodeState {
         }
     }
 
-    /// Whether it has all labels of a selector and one of the terms, if any are required, matches it.
+    /// Whether the node has all labels of the selector and matches one of the required terms, if there are any.
     pub(crate) fn is_selected(
         &self,
         selector: &[(String, String)],
@@ -101,14 +101,14 @@ impl NodeState {
                 .is_none_or(|terms| terms.iter().any(|t| t.matches(&self.name, &self.labels)))
     }
 
-    /// The first taint that keeps a pod with these tolerations off.
+    /// The first taint that prevents scheduling a pod with these tolerations.
     pub(crate) fn untolerated(&self, tolerations: &[Toleration]) -> Option<&Taint> {
         let hard = |t: &&Taint| t.effect == "NoSchedule" || t.effect == "NoExecute";
         self.taints.iter().filter(hard).find(|taint| !tolerated(tolerations, taint))
     }
 }
 
-/// Whether one of the tolerations is for the taint.
+/// Whether any of the tolerations matches the taint.
 pub(crate) fn tolerated(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|toleration| tolerates(toleration, taint))
 }

@@ -81,7 +81,7 @@ impl Planner {
             let fit_error = FitError::everywhere(reason, snapshot.known());
             Decision::Unschedulable { pod: pod.clone(), fit_error, evict: Vec::new() }
         };
-        if let Some(reason) = plugins.refuse(pod) {
+        if let Some(reason) = plugins.pre_filter_failure(pod) {
             return unschedulable_everywhere(snapshot, reason);
         }
         let fits = |node: &NodeState, snapshot: &Snapshot| {
@@ -125,7 +125,7 @@ impl Planner {
             }
         }
         // A device selector may have failed on one of the nodes.
-        if !local && let Some(reason) = plugins.refuse(pod) {
+        if !local && let Some(reason) = plugins.pre_filter_failure(pod) {
             return unschedulable_everywhere(snapshot, reason);
         }
         let best = best(candidates, &pod.profile).map(|i| nodes[i].name.clone());
@@ -145,7 +145,7 @@ impl Planner {
     }
 }
 
-/// A node that fits.
+/// A feasible node.
 struct Candidate {
     node: usize,
     scores: Scores,

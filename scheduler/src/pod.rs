@@ -29,8 +29,8 @@ pub type Labels = BTreeMap<String, String>;
 /// The labels of each namespace.
 pub type Namespaces = HashMap<String, Labels>;
 
-/// A pod as the scheduler sees it. One that has a node lacks what only matters for the choice of one: images, node
-/// selector and node affinity, tolerations, spread constraints.
+/// The scheduler's view of a pod. For a bound pod, the fields that only matter for choosing a node are empty: images,
+/// node selector, node affinity, tolerations and spread constraints.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     /// Namespace and name.
@@ -41,49 +41,45 @@ pub struct PodInfo {
     pub uid: Arc<str>,
     /// `metadata.generation`.
     pub generation: Option<i64>,
-    /// Higher goes first.
+    /// Pods with a higher priority are scheduled first.
     pub priority: i32,
     /// It may preempt pods of lower priority.
     pub preempts: bool,
-    /// Of two with one priority the older goes first.
+    /// Among pods of equal priority, the oldest is scheduled first.
     pub created: Timestamp,
-    /// Its labels, sorted: a map would take five times the memory.
+    /// The labels, as a sorted slice: a map would take five times the memory.
     pub labels: Box<[(Box<str>, Box<str>)]>,
     /// It has a deletion timestamp.
     pub terminating: bool,
-    /// Where it is bound.
+    /// The node that the pod is bound to.
     pub node: Option<Arc<str>>,
     /// `status.nominatedNodeName`
     pub nominated: Option<Arc<str>>,
-    /// What it requests.
     pub requests: Resources,
     /// CPU and memory for scoring, with defaults for containers without requests.
     pub non_zero_requests: (i64, i64),
-    /// Its images.
     pub images: Box<[images::Name]>,
-    /// Its host ports.
+    /// The host ports.
     pub ports: Vec<HostPort>,
-    /// `nodeSelector`: labels that its node must have.
+    /// `nodeSelector`: the labels that the node must have.
     pub node_selector: Vec<(String, String)>,
-    /// Required node affinity: one of these must match the node. None where there is none.
+    /// Required node affinity: one of these terms must match the node. `None` if the pod has none.
     pub required_nodes: Option<Vec<NodeTerm>>,
     /// Preferred node affinity: terms with their weights.
     pub preferred_nodes: Vec<(i64, NodeTerm)>,
-    /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
-    /// A hash of the uid of its controller, such as a ReplicaSet; only a score rests on it.
+    /// A hash of the UID of the pod's controller, such as a ReplicaSet. It is only used for scoring.
     pub controller: Option<u64>,
     /// Pod affinity and anti-affinity, if it has any.
     pub affinity_terms: Option<Box<AffinityTerms>>,
-    /// Its topology spread constraints.
     pub spread_constraints: Vec<SpreadConstraint>,
     /// The distinct claims of its volumes.
     pub claims: Box<[PodClaim]>,
     /// Its ResourceClaims.
     pub resource_claims: Box<[ClaimRef]>,
-    /// Names of its scheduling gates: it waits until they are removed.
+    /// The names of the scheduling gates. The pod is not scheduled until they are removed.
     pub scheduling_gates: Vec<String>,
-    /// Reason and message of its condition `PodScheduled` where that is False.
+    /// The reason and message of the `PodScheduled` condition, if it is False.
     pub unscheduled: Option<(String, String)>,
 }
 
@@ -110,28 +106,28 @@ pub struct AffinityTerms {
 /// A term of pod affinity or anti-affinity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AffinityTerm {
-    /// The pods' labels.
+    /// Selects pods by their labels.
     pub selector: LabelSelector,
-    /// Nodes with one value of this label are one domain.
+    /// Nodes with the same value of this label form one domain.
     pub topology_key: TopologyKey,
-    /// The pods' namespaces.
+    /// The namespaces in which pods are selected.
     pub namespaces: Vec<String>,
-    /// … or those whose labels it selects.
+    /// Selects further namespaces by their labels.
     pub namespace_selector: Option<LabelSelector>,
 }
 
 /// A topology spread constraint.
 #[derive(Clone, Debug)]
 pub struct SpreadConstraint {
-    /// Pods of the same namespace that are counted.
+    /// Selects the pods to count, in the same namespace.
     pub selector: LabelSelector,
-    /// Nodes with one value of this label are one domain.
+    /// Nodes with the same value of this label form one domain.
     pub topology_key: TopologyKey,
-    /// How many more a domain may have than the emptiest.
+    /// The maximum difference between a domain's pod count and the lowest count.
     pub max_skew: i64,
-    /// With fewer domains than this the emptiest counts as having none.
+    /// With fewer domains than this, the lowest count is treated as 0.
     pub min_domains: i64,
-    /// `DoNotSchedule`; else `ScheduleAnyway`, which only affects the score.
+    /// True for `DoNotSchedule`; false for `ScheduleAnyway`, which only affects the score.
     pub required: bool,
     /// Nodes that the pod's node selector or affinity excludes don't count.
     pub honor_affinity: bool,
@@ -140,7 +136,7 @@ pub struct SpreadConstraint {
 }
 
 impl PodInfo {
-    /// Reads a pod.
+    /// Extracts the scheduling information from a pod.
     pub fn of(pod: &Pod) -> Self {
         Self::under(&Profile::shared_default(), pod)
     }
@@ -249,7 +245,7 @@ impl PodInfo {
 }
 
 impl AffinityTerm {
-    /// Whether it selects the pod.
+    /// Whether the term selects the pod.
     pub fn selects(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         let namespace = &pod.key.namespace;
         let by_labels = |s: &LabelSelector| namespaces.get(namespace).is_some_and(|l| s.matches(l));
@@ -314,14 +310,14 @@ fn default_constraints(
     controller: Option<&OwnerReference>,
     labels: &Labels,
 ) -> Vec<SpreadConstraint> {
-    const OF_ONE_POD: [&str; 3] = [
+    const PER_POD_LABELS: [&str; 3] = [
         "apps.kubernetes.io/pod-index",
         "controller-revision-hash",
         "statefulset.kubernetes.io/pod-name",
     ];
     let kinds = ["ReplicaSet", "ReplicationController", "StatefulSet"];
     let shared: Vec<&String> =
-        labels.keys().filter(|key| !OF_ONE_POD.contains(&key.as_str())).collect();
+        labels.keys().filter(|key| !PER_POD_LABELS.contains(&key.as_str())).collect();
     if shared.is_empty() || !controller.is_some_and(|c| kinds.contains(&c.kind.as_str())) {
         return Vec::new();
     }

@@ -83,7 +83,7 @@ fn competing_nominees<'a>(
 
 fn cost(victims: &[Arc<PodInfo>], violations: usize) -> Cost {
     let highest = victims.iter().map(|pod| i64::from(pod.priority)).max().unwrap_or(i64::MIN);
-    // Above zero, so that a few pods of negative priority don't count for less than one.
+    // Shifts priorities above zero, so that several pods of negative priority do not cost less than one.
     let weigh = |pod: &Arc<PodInfo>| i64::from(pod.priority) - i64::from(i32::MIN) + 1;
     let most_important = victims.iter().filter(|pod| i64::from(pod.priority) == highest);
     let oldest = most_important.map(|pod| pod.created).min().unwrap_or(jiff::Timestamp::MAX);
@@ -124,7 +124,7 @@ fn on_node(
     Some(Preemption { node: node.name.clone(), cost: cost(&victims, violations), victims })
 }
 
-/// Orders pods from the most important one: by priority, then age.
+/// The sort key that puts the most important pod first: by priority, then by age.
 fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, jiff::Timestamp, Arc<str>) {
     (Reverse(pod.priority), pod.created, pod.uid.clone())
 }

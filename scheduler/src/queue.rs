@@ -215,7 +215,7 @@ impl Queue {
         self.timed.first().map(|(at, _)| *at)
     }
 
-    /// Whether a pod can be taken.
+    /// Whether the active queue has a pod.
     pub fn has_active(&self) -> bool {
         !self.active.is_empty()
     }
@@ -225,7 +225,7 @@ impl Queue {
         self.pods.get(uid).map(|e| e.added)
     }
 
-    /// How many pods wait, by state.
+    /// The number of pending pods in each state.
     pub fn pending(&self) -> Pending {
         self.pending
     }

@@ -28,7 +28,7 @@ impl Explain for Infallible {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     texts: BTreeMap<String, usize>,
-    /// How many nodes each set of events may help.
+    /// For each set of events, the number of nodes that it may make feasible.
     helped_by: BTreeMap<ClusterEvents, usize>,
 }
 
@@ -38,12 +38,12 @@ impl Summary {
         self.texts.iter().map(|(text, nodes)| format!("{nodes} {text}")).collect()
     }
 
-    /// The events that may help any node.
+    /// The events that may make any node feasible.
     pub fn helped_by(&self) -> ClusterEvents {
         self.helped_by.keys().copied().fold(ClusterEvents::default(), ClusterEvents::or)
     }
 
-    /// Counts one node under this text.
+    /// Counts one node for this reason.
     pub fn count(&mut self, text: &str) {
         match self.texts.get_mut(text) {
             Some(nodes) => *nodes += 1,
@@ -75,7 +75,7 @@ fn subtract<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K, by: usize) {
     }
 }
 
-/// A set of kinds of events in the cluster that may make a pod fit.
+/// A set of cluster event types that may make a pod schedulable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterEvents(u8);
 

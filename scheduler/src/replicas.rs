@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn pods_are_counted_on_their_node_while_other_nodes_come_and_go() {
+    fn counts_survive_adding_and_removing_other_nodes() {
         let of = |owner: &str, name: &str| {
             let mut pod = fixture::pod(name, "1");
             pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// An amount of each resource. Sums saturate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Thousandths of a core.
+    /// Millicores.
     pub cpu_milli: i64,
     /// Bytes.
     pub memory: i64,
@@ -123,12 +123,12 @@ impl Resources {
 /// The CPU (millicores) and memory (bytes) that a pod counts for in scoring. A container without requests counts with
 /// default amounts.
 pub fn non_zero_requests(pod: &PodSpec) -> (i64, i64) {
-    const CPU_MILLI: i64 = 100;
-    const MEMORY: i64 = 200 << 20;
+    const DEFAULT_CPU_MILLI: i64 = 100;
+    const DEFAULT_MEMORY: i64 = 200 << 20;
     let weigh = |container: &Container| {
         let requested = requests(container.resources.as_ref());
         let or = |amount, default| if amount == 0 { default } else { amount };
-        (or(requested.cpu_milli, CPU_MILLI), or(requested.memory, MEMORY))
+        (or(requested.cpu_milli, DEFAULT_CPU_MILLI), or(requested.memory, DEFAULT_MEMORY))
     };
     pod.containers.iter().map(weigh).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
 }

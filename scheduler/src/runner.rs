@@ -9,7 +9,7 @@
 mod claiming;
 mod reserving;
 
-use crate::binding::{self, Attempt, Found, Verdict, verdict};
+use crate::binding::{self, Attempt, LiveState, WriteFailure, classify_write_failure};
 use crate::budget::Budget;
 use crate::devices::{self, writer::Writer};
 use crate::fit_error::FitError;
@@ -173,7 +173,7 @@ struct Runner {
 /// The result of a request task.
 enum Outcome {
     Bound(Attempt, Result<(), ClientError>),
-    LiveRead(Attempt, Result<Found, ClientError>),
+    LiveRead(Attempt, Result<LiveState, ClientError>),
     StatusWritten(Arc<PodInfo>, Result<(), ClientError>),
     Evicted(Vec<(Arc<PodInfo>, Result<(), ClientError>)>),
     VolumeWritten(WriteResult),
@@ -469,16 +469,16 @@ impl Runner {
         error: &ClientError,
         now: Instant,
     ) -> ClusterEvents {
-        let (pod, verdict) = (&attempt.pod, verdict(error));
-        if verdict == Verdict::Contested || error.is_not_found() {
+        let (pod, verdict) = (&attempt.pod, classify_write_failure(error));
+        if verdict == WriteFailure::Contested || error.is_not_found() {
             tracing::debug!(pod = %pod.key, %error, "binding conflicted with a concurrent change");
         } else {
             tracing::warn!(pod = %pod.key, ?verdict, %error, "failed to bind pod");
         }
-        if verdict == Verdict::Rejected {
+        if verdict == WriteFailure::Rejected {
             return self.failed(&attempt, now);
         }
-        attempt.lost |= verdict == Verdict::Unknown;
+        attempt.lost |= verdict == WriteFailure::Unknown;
         self.start_live_read(attempt);
         ClusterEvents::default()
     }
@@ -498,7 +498,7 @@ impl Runner {
     fn on_live_read(
         &mut self,
         mut attempt: Attempt,
-        read: Result<Found, ClientError>,
+        read: Result<LiveState, ClientError>,
         now: Instant,
     ) -> ClusterEvents {
         // The watch has resolved the binding, and its state is at least as new as the read.
@@ -508,20 +508,20 @@ impl Runner {
         match read {
             Err(error) => {
                 tracing::warn!(pod = %attempt.pod.key, %error, "failed to check whether the pod is bound, will retry");
-                attempt.unread = attempt.unread.saturating_add(1);
+                attempt.failed_reads = attempt.failed_reads.saturating_add(1);
                 self.start_live_read(attempt);
                 ClusterEvents::default()
             }
-            Ok(Found::Gone) => self.gone(&attempt.pod.uid),
-            Ok(Found::Bound(pod, node)) => self.found_bound(&attempt, pod, &node, now),
-            Ok(Found::Unbound) if attempt.lost => {
+            Ok(LiveState::Gone) => self.gone(&attempt.pod.uid),
+            Ok(LiveState::Bound(pod, node)) => self.found_bound(&attempt, pod, &node, now),
+            Ok(LiveState::Unbound) if attempt.lost => {
                 // An earlier request may still be in flight, so the pod stays assumed until a resent binding gets a
                 // response.
                 self.count_error(&attempt.pod);
                 self.queue.failed(&attempt.pod.uid, now);
                 ClusterEvents::default()
             }
-            Ok(Found::Unbound) => self.failed(&attempt, now),
+            Ok(LiveState::Unbound) => self.failed(&attempt, now),
         }
     }
 

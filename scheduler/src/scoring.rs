@@ -13,7 +13,7 @@ pub const BEST: i64 = 10_000;
 pub struct ScoringStrategy {
     /// How a single resource is scored.
     pub shape: Shape,
-    /// The resources that count, with their weights.
+    /// The resources that are scored, with their weights.
     pub resources: Vec<(Resource, i64)>,
 }
 
@@ -31,18 +31,15 @@ pub enum Shape {
 /// A node resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resource {
-    /// `cpu`
     Cpu,
-    /// `memory`
     Memory,
-    /// `ephemeral-storage`
     EphemeralStorage,
     /// Any other resource.
     Extended(Arc<str>),
 }
 
 impl ScoringStrategy {
-    /// Whether it prefers nodes that are fuller.
+    /// Whether the strategy prefers more allocated nodes (bin packing).
     pub fn packs(&self) -> bool {
         match &self.shape {
             Shape::LeastAllocated => false,
@@ -53,7 +50,7 @@ impl ScoringStrategy {
         }
     }
 
-    /// From 0 to [`BEST`]: the weighted mean over the resources that the node has.
+    /// Scores a node from 0 to [`BEST`]: the weighted mean over the resources that the node has.
     pub fn score(&self, pod: &PodInfo, node: &NodeState) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for (resource, weight) in &self.resources {

@@ -254,7 +254,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether any pod has a lower priority.
+    /// Whether any pod has a priority lower than `priority`.
     pub(crate) fn has_pods_below(&self, priority: i32) -> bool {
         self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
     }
@@ -295,7 +295,7 @@ impl Snapshot {
         &self.nodes
     }
 
-    /// The indices of all nodes, in the order of names.
+    /// The names and indices of all nodes, sorted by name.
     pub(crate) fn by_name(&self) -> impl Iterator<Item = (&Arc<str>, usize)> {
         self.by_name.iter().map(|(name, i)| (name, *i))
     }
@@ -305,7 +305,7 @@ impl Snapshot {
         self.by_name.get(name).map(|&i| &self.nodes[i])
     }
 
-    /// How many Node objects there are.
+    /// The number of nodes that have a Node object.
     pub fn known(&self) -> usize {
         self.known
     }
@@ -325,7 +325,7 @@ impl Snapshot {
         &self.existing_terms
     }
 
-    /// Where the pods of each controller are.
+    /// The number of pods of each controller on each node.
     pub(crate) fn replicas(&self) -> &Replicas {
         &self.replicas
     }
@@ -413,7 +413,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn sums_follow_pods() {
+    fn node_totals_track_added_and_removed_pods() {
         let mut s = Snapshot::default();
         assert!(set(&mut s, node("n", "4")));
         assert!(!set(&mut s, node("n", "4")), "nothing changed");

@@ -17,7 +17,7 @@ pub struct TopologyKey {
     id: u64,
 }
 
-/// A value of such a label.
+/// Identifies a domain: a value of a topology label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct DomainId(u64);
 
@@ -51,7 +51,7 @@ impl Topology {
         Topology(ids.collect())
     }
 
-    /// None if the node lacks the label.
+    /// The node's domain for `key`; `None` if the node lacks the label.
     #[inline]
     pub fn domain(&self, key: &TopologyKey) -> Option<DomainId> {
         self.0.iter().find(|(id, _)| *id == key.id).map(|(_, domain)| *domain)

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 /// Time from process start to API ready, on a fresh data directory.
 pub fn start() -> Vec<Measurement> {
-    // Once to warm the page cache.
+    // The first start only warms the page cache.
     Server::start().0.stop();
     let fresh = median(
         (0..5)
@@ -28,7 +28,7 @@ pub fn start() -> Vec<Measurement> {
     }]
 }
 
-/// Durable creates from 64 connections.
+/// Measures durable creates from 64 connections.
 pub fn creates() -> Vec<Measurement> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["creates", "64", "5000", "warm"]);
@@ -100,7 +100,7 @@ pub fn sync_floor(bytes: usize) -> f64 {
     500.0 / began.elapsed().as_secs_f64()
 }
 
-/// Lists of 10,000 pods in each form.
+/// Measures listing 10,000 pods in each response format.
 pub fn list() -> Vec<Measurement> {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", "10000"]);
@@ -110,7 +110,7 @@ pub fn list() -> Vec<Measurement> {
         ("  as protobuf, the first time", "protobuf", 1, 30.0),
         ("  as protobuf, again", "protobuf", 5, 30.0),
     ];
-    let figures = cases.map(|(name, form, times, limit)| {
+    let results = cases.map(|(name, form, times, limit)| {
         let before = cpu_us(server.pid());
         let took = load(&server.kubeconfig(), &["lists", &times.to_string(), form]);
         Measurement {
@@ -122,10 +122,10 @@ pub fn list() -> Vec<Measurement> {
         }
     });
     server.stop();
-    figures.into()
+    results.into()
 }
 
-/// One writer, 1,000 watchers.
+/// Measures watch delivery with one writer and 1,000 watchers.
 pub fn watch() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let (watchers, writes) = (1000, 500);

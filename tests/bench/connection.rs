@@ -25,7 +25,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// From a kubeconfig with embedded certificates.
+    /// Reads the credentials from a kubeconfig with embedded certificates.
     pub fn read(kubeconfig: &Path) -> Result<Self, BoxError> {
         use base64::Engine as _;
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -80,7 +80,7 @@ impl Credentials {
     }
 }
 
-/// The lines of a watch.
+/// Splits a watch response into lines.
 pub struct Lines {
     body: Incoming,
     buffer: Vec<u8>,
@@ -138,19 +138,19 @@ impl Connection {
         Ok(self.sender.send_request(request.body(Full::new(body))?).await?)
     }
 
-    /// A GET with its whole body.
+    /// Sends a GET and returns the status code and the full body.
     pub async fn get(&mut self, path: &str) -> Result<(u16, Bytes), BoxError> {
         let response = self.send("GET", path, &[], Bytes::new()).await?;
         let status = response.status().as_u16();
         Ok((status, response.into_body().collect().await?.to_bytes()))
     }
 
-    /// A POST that has to succeed.
+    /// Sends a POST and panics if it fails.
     pub async fn create(&mut self, path: &str, body: Bytes) {
         self.must("POST", path, body).await;
     }
 
-    /// A DELETE that has to succeed.
+    /// Sends a DELETE and panics if it fails.
     pub async fn delete(&mut self, path: &str) {
         self.must("DELETE", path, Bytes::new()).await;
     }

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 pub const IMAGE: &str = "registry.rkube.local/web:1";
 
-/// A pod that runs.
+/// A running pod that was created directly through the CRI.
 pub struct PlainPod {
     sandbox: String,
     container: String,
@@ -34,7 +34,7 @@ impl Plain {
         Plain { runtime, image, cgroup }
     }
 
-    /// Starts a pod of one container.
+    /// Starts a single-container pod.
     pub async fn up(&self, name: &str) -> PlainPod {
         let sandbox_config = sandbox(name, &self.cgroup);
         let sandbox = self.runtime.run_sandbox(&sandbox_config, "").await.expect("a sandbox");
@@ -45,7 +45,7 @@ impl Plain {
         PlainPod { sandbox, container }
     }
 
-    /// Stops and removes it.
+    /// Stops and removes the pod.
     pub async fn down(&self, pod: PlainPod) {
         let runtime = &self.runtime;
         runtime.stop_container(&pod.container, None, 30).await.expect("stop container");

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const SERVICES: usize = 1000;
-const TIME: Duration = Duration::from_secs(3);
-/// Queries in flight.
-const WINDOW: usize = 64;
+const RUN_DURATION: Duration = Duration::from_secs(3);
+const QUERIES_IN_FLIGHT: usize = 64;
 
 /// Responses per second.
 pub fn answers() -> Vec<Measurement> {
@@ -73,16 +72,16 @@ fn rate(server: SocketAddr) -> f64 {
     socket.connect(server).expect("the server");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
     let (mut sent, mut buffer) = (0, [0; 1500]);
-    let mut ask = || {
+    let mut send_query = || {
         let _ = socket.send(&question(sent));
         sent += 1;
     };
-    (0..WINDOW).for_each(|_| ask());
+    (0..QUERIES_IN_FLIGHT).for_each(|_| send_query());
     let (begin, mut answered) = (Instant::now(), 0u32);
-    while begin.elapsed() < TIME {
+    while begin.elapsed() < RUN_DURATION {
         // A lost query is replaced by a new one.
         answered += u32::from(socket.recv(&mut buffer).is_ok());
-        ask();
+        send_query();
     }
     f64::from(answered) / begin.elapsed().as_secs_f64()
 }

@@ -25,22 +25,22 @@ pub fn floods() -> Vec<Measurement> {
         server
     });
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
-    let figures = block_on(async {
+    let results = block_on(async {
         let mut connection = credentials.connect().await;
-        let mut figures = Vec::new();
+        let mut results = Vec::new();
         for (name, what, total) in FLOODS {
-            let idle = p99(&mut connection, |asked| asked == 1000).await;
+            let idle = p99(&mut connection, |count| count == 1000).await;
             let mut beside = async |flooded: &Server| {
                 let kubeconfig = flooded.kubeconfig();
                 let flood = std::thread::spawn(move || {
                     load(&kubeconfig, &["requests", what, "64", total, "run"])
                 });
                 let p99 = p99(&mut connection, |_| flood.is_finished()).await;
-                (p99, flood.join().expect("the flood's figures"))
+                (p99, flood.join().expect("the flood's results"))
             };
             let (floor, _) = beside(&neighbour).await;
             let (beside, flood) = beside(&server).await;
-            figures.push(Measurement {
+            results.push(Measurement {
                 name,
                 value: beside / idle,
                 unit: "times",
@@ -51,11 +51,11 @@ pub fn floods() -> Vec<Measurement> {
                 ),
             });
         }
-        figures
+        results
     });
     server.stop();
     neighbour.stop();
-    figures
+    results
 }
 
 /// The p99 latency in milliseconds of gets sent until `is_enough` returns true.
@@ -64,12 +64,12 @@ async fn p99(connection: &mut Connection, is_enough: impl Fn(usize) -> bool) -> 
     let mut times = Vec::new();
     while times.is_empty() || !is_enough(times.len()) {
         tokio::time::sleep(REQUEST_INTERVAL).await;
-        let asked = Instant::now();
-        let answer = connection.send("GET", "/api/v1/namespaces/default", &calm, Bytes::new());
-        let answer = answer.await.expect("an answer");
-        assert_eq!(answer.status(), 200);
-        answer.into_body().collect().await.expect("a body");
-        times.push(asked.elapsed().as_secs_f64() * 1e3);
+        let sent_at = Instant::now();
+        let response = connection.send("GET", "/api/v1/namespaces/default", &calm, Bytes::new());
+        let response = response.await.expect("a response");
+        assert_eq!(response.status(), 200);
+        response.into_body().collect().await.expect("a body");
+        times.push(sent_at.elapsed().as_secs_f64() * 1e3);
     }
     times.sort_by(f64::total_cmp);
     times[(times.len() - 1) * 99 / 100]

@@ -34,7 +34,7 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// One measured value.
+/// A benchmark result with its target.
 pub struct Measurement {
     pub name: &'static str,
     pub value: f64,
@@ -46,9 +46,9 @@ pub struct Measurement {
 
 /// The limit that a measurement should meet.
 pub enum Target {
-    /// At most this.
+    /// An inclusive upper limit.
     Below(f64),
-    /// At least this.
+    /// An inclusive lower limit.
     Above(f64),
 }
 
@@ -88,8 +88,8 @@ const fn group(name: &'static str, isolated: bool, run: fn()) -> Group {
     Group { name, run, isolated }
 }
 
-fn show(figures: Vec<Measurement>) {
-    figures.iter().for_each(Measurement::print);
+fn show(results: Vec<Measurement>) {
+    results.iter().for_each(Measurement::print);
 }
 
 const GROUPS: &[Group] = &[
@@ -124,7 +124,7 @@ const GROUPS: &[Group] = &[
 ];
 
 /// Groups that run only when named: they take 40 minutes and 8 GiB.
-const ON_REQUEST: [&str; 2] = ["large-nodes", "large-pods"];
+const OPT_IN_GROUPS: [&str; 2] = ["large-nodes", "large-pods"];
 
 fn main() -> ExitCode {
     // `cargo bench` adds `--bench`.
@@ -145,7 +145,7 @@ fn main() -> ExitCode {
         group.name.strip_prefix(arg.as_str()).is_some_and(|r| r.is_empty() || r.starts_with('-'))
     };
     let chosen = |group: &&Group| match args.is_empty() {
-        true => !ON_REQUEST.contains(&group.name),
+        true => !OPT_IN_GROUPS.contains(&group.name),
         false => args.iter().any(|arg| means(arg, group)),
     };
     for group in GROUPS.iter().filter(chosen) {

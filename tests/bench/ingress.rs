@@ -14,11 +14,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 5;
-const SECONDS: &str = "4s";
+const RUN_DURATION: &str = "4s";
 const CONNECTIONS: &str = "64";
 /// The ports of the application and of the haproxy on the node.
-const APPLICATION: u16 = 8081;
-const PEER: u16 = 8082;
+const APPLICATION_PORT: u16 = 8081;
+const HAPROXY_PORT: u16 = 8082;
 /// The address of the application's Service.
 const CLUSTER_IP: &str = "10.43.0.80";
 const NODE_PORT: u16 = 30080;
@@ -26,10 +26,10 @@ const NODE_PORT: u16 = 30080;
 /// The result of one run of the load generator.
 struct Run {
     per_second: f64,
-    /// Milliseconds.
+    /// Median latency in milliseconds.
     p50: f64,
     p99: f64,
-    /// Microseconds of the proxy's CPU for a request.
+    /// The proxy's CPU time per request, in microseconds.
     cpu: f64,
 }
 
@@ -38,18 +38,18 @@ pub fn requests() -> Vec<Measurement> {
     let dir = tempfile::tempdir().expect("a directory");
     let (node, own) = block_on(addresses(&up));
     let text = "x".repeat(100);
-    let answer = format!("http-request return status 200 content-type text/plain string {text}");
-    let application = haproxy(dir.path(), "application", &[], APPLICATION, 1, &answer);
+    let directive = format!("http-request return status 200 content-type text/plain string {text}");
+    let application = haproxy(dir.path(), "application", &[], APPLICATION_PORT, 1, &directive);
     let agent = up.agent();
     let inside = ["nsenter", "--net", "--target", &agent.to_string()];
-    let pass = format!("default_backend b\nbackend b\n server s {own}:{APPLICATION}");
-    let peer = haproxy(dir.path(), "peer", &inside, PEER, 2, &pass);
+    let pass = format!("default_backend b\nbackend b\n server s {own}:{APPLICATION_PORT}");
+    let peer = haproxy(dir.path(), "peer", &inside, HAPROXY_PORT, 2, &pass);
     block_on(publish(&up, own));
     let ways: [(&[&str], String, u32); 5] = [
-        (&inside, format!("http://{own}:{APPLICATION}/"), application.id()),
+        (&inside, format!("http://{own}:{APPLICATION_PORT}/"), application.id()),
         (&inside, format!("http://{CLUSTER_IP}/"), application.id()),
         (&[], format!("http://{node}:{NODE_PORT}/"), application.id()),
-        (&[], format!("http://{node}:{PEER}/"), peer.id()),
+        (&[], format!("http://{node}:{HAPROXY_PORT}/"), peer.id()),
         (&[], format!("http://{node}/"), agent),
     ];
     ways.iter().filter(|(by, ..)| by.is_empty()).for_each(|(_, url, _)| until_served(url));
@@ -86,7 +86,7 @@ pub fn requests() -> Vec<Measurement> {
     ]
 }
 
-/// The node's address, and this machine's as the node sees it.
+/// Returns the node's address and the address at which the node reaches this host.
 async fn addresses(up: &Up) -> (IpAddr, IpAddr) {
     let (_, node) = connection(up).await.get("/api/v1/nodes/node-1").await.expect("the node");
     let node: Value = serde_json::from_slice(&node).expect("JSON");
@@ -116,7 +116,7 @@ fn haproxy(dir: &Path, name: &str, by: &[&str], port: u16, threads: u8, does: &s
     command.spawn().expect("haproxy (make bench installs it)")
 }
 
-/// An Ingress to the application.
+/// Creates an Ingress that routes to the application.
 async fn publish(up: &Up, application: IpAddr) {
     let labels = json!({"kubernetes.io/service-name": "bench"});
     let metadata = json!({"name": "bench", "labels": labels});
@@ -131,7 +131,7 @@ async fn publish(up: &Up, application: IpAddr) {
         (
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
             json!({"addressType": "IPv4", "endpoints": [{"addresses": [application]}],
-                "ports": [{"name": "", "port": APPLICATION}]}),
+                "ports": [{"name": "", "port": APPLICATION_PORT}]}),
         ),
         (
             "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
@@ -147,8 +147,8 @@ async fn publish(up: &Up, application: IpAddr) {
 fn until_served(url: &str) {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let asked = Command::new("curl").args(["-sf", "-m", "2", "-o", "/dev/null", url]).status();
-        if asked.expect("curl").success() {
+        let status = Command::new("curl").args(["-sf", "-m", "2", "-o", "/dev/null", url]).status();
+        if status.expect("curl").success() {
             return;
         }
         assert!(Instant::now() < deadline, "{url} is not served");
@@ -162,7 +162,7 @@ fn load(by: &[&str], url: &str, proxy: u32) -> Run {
     let before = cpu_us(proxy);
     let output = Command::new(words[0])
         .args(&words[1..])
-        .args(["--latency", "-t1", "-c", CONNECTIONS, "-d", SECONDS, url])
+        .args(["--latency", "-t1", "-c", CONNECTIONS, "-d", RUN_DURATION, url])
         .output()
         .expect("wrk (make bench installs it)");
     let cpu = cpu_us(proxy) - before;

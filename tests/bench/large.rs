@@ -17,11 +17,11 @@ use tokio::sync::Semaphore;
 
 const IN_A_NAMESPACE: usize = 100;
 /// Limits on concurrently starting Deployments and on their total pods.
-const AT_ONCE: (usize, usize) = (16, 500);
+const MAX_STARTING: (usize, usize) = (16, 500);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const IDLE_PERIOD: Duration = Duration::from_secs(20);
 
-/// For each Deployment, a permit for each of its pods that runs.
+/// One semaphore per Deployment, with a permit for each running pod.
 type Running = Arc<[Semaphore]>;
 
 /// Measures a cluster of `nodes` nodes with `replicas` pods each.
@@ -29,16 +29,16 @@ pub fn cluster(nodes: usize, replicas: u32) -> Vec<Measurement> {
     descriptors::raise().expect("a descriptor for each node");
     let (server, _) = Server::start();
     let hollow = HollowNodes::start(&server, nodes);
-    let mut figures = block_on(measure(&server, nodes, replicas));
+    let mut results = block_on(measure(&server, nodes, replicas));
     hollow.stop();
     let (server, took) = Server::start_in(server.stop());
     let bound = took.as_secs_f64() + load(&server.kubeconfig(), &["binds", "1"])[0].recip();
-    figures.push(Measurement {
+    results.push(Measurement {
         note: format!("the API is ready after {took:.1?}; at most {:.0} MiB", peak_mib(&server)),
         ..at_most("a restart until a new pod is bound", bound, "s", 30.0)
     });
     server.stop();
-    figures
+    results
 }
 
 fn peak_mib(server: &Server) -> f64 {
@@ -70,7 +70,7 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measuremen
     let before = cpu_all_us(server.pid());
     tokio::time::sleep(IDLE_PERIOD).await;
     let rest = (cpu_all_us(server.pid()) - before) / IDLE_PERIOD.as_micros() as f64 * 100.0;
-    // The objective is for 300,000 pods; more may take more in proportion.
+    // The memory target applies to 300,000 pods and grows in proportion above that.
     let (peak, memory_limit) = (peak_mib(server), 4096.0 * (pods as f64 / 3e5).max(1.0));
     vec![
         Measurement {
@@ -134,7 +134,7 @@ async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec
         assert!(all.is_ok(), "the pods of web-{index} don't start");
         times.send(began.elapsed().as_secs_f64()).expect("a reader");
     };
-    let at_once = AT_ONCE.0.min(AT_ONCE.1 / replicas as usize);
+    let at_once = MAX_STARTING.0.min(MAX_STARTING.1 / replicas as usize);
     over(std::slice::from_ref(credentials), at_once, total, one).await;
     taken.try_iter().collect()
 }
@@ -167,7 +167,7 @@ async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
     }
 }
 
-/// Lists page by page, as kubectl does.
+/// Counts objects with a paginated list, as kubectl does.
 async fn count(connection: &mut Connection, query: &str) -> usize {
     #[derive(serde::Deserialize)]
     struct Page {

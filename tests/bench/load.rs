@@ -56,7 +56,7 @@ fn configmap(name: &str) -> Bytes {
     .into()
 }
 
-/// Runs `each` for 0..total over some connections, one request in flight on each.
+/// Runs `each` for `0..total` over `connections` connections, with one request in flight on each.
 pub async fn over<F>(servers: &[Credentials], connections: usize, total: usize, each: F)
 where
     F: AsyncFn(&mut Connection, usize) + Clone + 'static,
@@ -79,17 +79,16 @@ where
     local.await;
 }
 
-/// Creates ConfigMaps of 1 KiB; prints creates per second, and the 99th percentile of their times
-/// in milliseconds.
+/// Creates 1 KiB ConfigMaps. Prints creates per second and the p99 latency in milliseconds.
 async fn creates(servers: &[Credentials], connections: usize, total: usize, prefix: &str) {
     let began = Instant::now();
     let prefix = prefix.to_string();
     let times = Rc::new(RefCell::new(Vec::with_capacity(total)));
     let taken = times.clone();
     over(servers, connections, total, async move |connection: &mut Connection, index| {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         connection.create(CONFIGMAPS, configmap(&format!("{prefix}-{index}"))).await;
-        taken.borrow_mut().push(asked.elapsed().as_secs_f64() * 1e3);
+        taken.borrow_mut().push(sent_at.elapsed().as_secs_f64() * 1e3);
     })
     .await;
     let rate = total as f64 / began.elapsed().as_secs_f64();
@@ -123,7 +122,7 @@ async fn requests(
         let (method, path, kind, body) = request(&what, &prefix, index, connections);
         let headers: &[(&str, &str)] = &[("content-type", kind)];
         let headers = if body.is_empty() { &[] } else { headers };
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let response = connection.send(method, &path, headers, body).await.expect("a response");
         assert!(response.status().is_success(), "{method} {path}: {}", response.status());
         let mut body = response.into_body();
@@ -131,7 +130,7 @@ async fn requests(
         while let Some(frame) = body.frame().await {
             length += frame.expect("a frame").data_ref().map_or(0, Bytes::len);
         }
-        taken.borrow_mut().push(asked.elapsed().as_secs_f64() * 1e3);
+        taken.borrow_mut().push(sent_at.elapsed().as_secs_f64() * 1e3);
         counted.set(length);
     })
     .await;
@@ -188,7 +187,7 @@ fn request(
     }
 }
 
-/// A pod of about 2.4 KB once the server has filled it in.
+/// A pod of about 2.4 KB after defaulting.
 fn pod(index: usize, scheduler: &str) -> Bytes {
     let env: Vec<String> = (0..8)
         .map(|n| format!("{{\"name\":\"VARIABLE_{n}\",\"value\":\"value-{n}-{index}\"}}"))
@@ -263,8 +262,8 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
             let mut lines = Lines::new(response.into_body());
             while let Some(line) = lines.next().await {
                 let added = line.starts_with(ADDED);
-                if let Some(asked) = watched(line).and_then(|n| sent.get(n)?.get()) {
-                    times.lock().push(asked.elapsed().as_secs_f64() * 1e3);
+                if let Some(sent_at) = watched(line).and_then(|n| sent.get(n)?.get()) {
+                    times.lock().push(sent_at.elapsed().as_secs_f64() * 1e3);
                 }
                 if added && delivered.fetch_add(1, Ordering::Relaxed) + 1 >= expected {
                     done.notify_one();
@@ -289,12 +288,12 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
     println!("{} {took} {p99}", delivered.load(Ordering::Relaxed));
 }
 
-/// Which of the watched objects a line is about.
+/// The index of the watched object that an event line refers to.
 fn watched(line: &[u8]) -> Option<usize> {
     number_after(line, b"\"name\":\"watched-")
 }
 
-/// The number behind the first occurrence of a text.
+/// Parses the number that follows the first occurrence of `text`.
 pub fn number_after(line: &[u8], text: &[u8]) -> Option<usize> {
     let at = memchr::memmem::find(line, text)? + text.len();
     let digits = line[at..].iter().take_while(|b| b.is_ascii_digit()).count();

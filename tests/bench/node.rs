@@ -17,16 +17,16 @@ const ROUNDS: usize = 20;
 const REPLICAS: usize = 20;
 const DEPLOYMENT_ROUNDS: usize = 5;
 /// Time for the agent to catch up after SIGCONT.
-const CATCH_UP: Duration = Duration::from_millis(200);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
 /// Time for a cluster to settle before it counts as idle.
-const SETTLE: Duration = Duration::from_secs(10);
-const IDLE: Duration = Duration::from_secs(30);
+const SETTLE_DELAY: Duration = Duration::from_secs(10);
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Starts and stops pods, singly and twenty at once. Each round follows the same round by plain CRI calls, so that
 /// noise affects both equally.
 pub fn pods() -> Vec<Measurement> {
     let up = Up::start();
-    let figures = block_on(async {
+    let results = block_on(async {
         let plain = Plain::new(&up.containerd(), up.cgroup()).await;
         let mut user = User::new(&up).await;
         let agent = up.agent();
@@ -43,13 +43,13 @@ pub fn pods() -> Vec<Measurement> {
             signal(agent, "-STOP");
             floor.push(plain.many(REPLICAS, 4).await.min(plain.many(REPLICAS, REPLICAS).await));
             signal(agent, "-CONT");
-            tokio::time::sleep(CATCH_UP).await;
+            tokio::time::sleep(CATCH_UP_DELAY).await;
             together.push(user.deployment().await);
         }
-        figures(up.ready_seconds, &floors, &rounds, (median(floor), median(together)))
+        to_measurements(up.ready_seconds, &floors, &rounds, (median(floor), median(together)))
     });
     up.stop();
-    figures
+    results
 }
 
 fn signal(pid: u32, name: &str) {
@@ -68,11 +68,11 @@ async fn plain_round(plain: &Plain, agent: u32, name: &str) -> (f64, f64) {
     plain.down(pod).await;
     let down = began.elapsed().as_secs_f64();
     signal(agent, "-CONT");
-    tokio::time::sleep(CATCH_UP).await;
+    tokio::time::sleep(CATCH_UP_DELAY).await;
     (up, down)
 }
 
-fn figures(
+fn to_measurements(
     ready: f64,
     floors: &[(f64, f64)],
     rounds: &[(f64, f64)],
@@ -114,13 +114,13 @@ impl User {
         let credentials = Credentials::read(&up.kubeconfig()).expect("a kubeconfig");
         let mut watch = credentials.connect().await;
         let path = format!("{PODS}?watch=true&timeoutSeconds=600");
-        let answer = watch.send("GET", &path, &[], Bytes::new()).await.expect("a watch");
-        assert_eq!(answer.status(), 200);
-        let pods = Lines::new(answer.into_body());
+        let response = watch.send("GET", &path, &[], Bytes::new()).await.expect("a watch");
+        assert_eq!(response.status(), 200);
+        let pods = Lines::new(response.into_body());
         User { connection: credentials.connect().await, pods, _watch: watch }
     }
 
-    /// The next event: its type and the pod.
+    /// Returns the type and the pod of the next watch event.
     async fn event(&mut self) -> (String, Value) {
         let line = self.pods.next().await.expect("an open watch");
         let mut event: Value = serde_json::from_slice(line).expect("JSON");
@@ -182,23 +182,23 @@ fn is_running(kind: &str, pod: &Value) -> bool {
     kind != "DELETED" && pod["status"]["phase"] == "Running"
 }
 
-/// Memory and CPU of control plane and agent when nothing happens.
+/// Measures the memory and CPU of an idle control plane and agent.
 pub fn idle() -> Vec<Measurement> {
     let up = Up::start();
-    let mut figures = quiet(&up, ["memory of an idle cluster", "its CPU"], 60.0);
+    let mut results = quiet(&up, ["memory of an idle cluster", "its CPU"], 60.0);
     load(&up.kubeconfig(), &["pods", "1000"]);
-    figures.extend(quiet(&up, ["the same with 1,000 pod objects", "its CPU then"], 120.0));
+    results.extend(quiet(&up, ["the same with 1,000 pod objects", "its CPU then"], 120.0));
     up.stop();
-    figures
+    results
 }
 
 fn quiet(up: &Up, names: [&'static str; 2], limit: f64) -> Vec<Measurement> {
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_DELAY);
     let (server, agent) = (up.server(), up.agent());
     let cpu = || cpu_us(server) + cpu_us(agent);
     let before = cpu();
-    std::thread::sleep(IDLE);
-    let percent = (cpu() - before) / (IDLE.as_secs_f64() * 1e6) * 100.0;
+    std::thread::sleep(IDLE_PERIOD);
+    let percent = (cpu() - before) / (IDLE_PERIOD.as_secs_f64() * 1e6) * 100.0;
     let memory = (resident_mb(server), resident_mb(agent));
     vec![
         Measurement {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 const NAMESPACES: usize = 100;
-/// Pods and policies of each namespace. One of its pods runs on the node.
+/// Pods and policies per namespace. One pod of each namespace runs on this node.
 const PODS: usize = 100;
 const POLICIES: usize = 10;
 const ROUNDS: usize = 50;
@@ -20,7 +20,7 @@ fn name(namespace: usize, name: usize) -> Name {
     (format!("team-{namespace}"), format!("o{name}"))
 }
 
-/// The pod with this number in a namespace, the first one on this node.
+/// Builds the pod with this number in a namespace. Only the first pod runs on this node.
 fn pod(namespace: usize, number: usize) -> Pod {
     let ip = match number {
         0 => format!("10.42.0.{}", namespace + 2),
@@ -81,7 +81,7 @@ pub fn one_pod_more() -> Vec<Measurement> {
         ("one more pod elsewhere, of 10,000: rules", PODS, "the same: nft"),
         ("one more pod on this node: rules", 0, "the same: nft "),
     ];
-    let mut figures = Vec::new();
+    let mut results = Vec::new();
     for (of_rules, number, of_kernel) in cases {
         let (mut deciding, mut writing) = (Vec::new(), Vec::new());
         for round in 0..ROUNDS {
@@ -107,8 +107,8 @@ pub fn one_pod_more() -> Vec<Measurement> {
             target: Target::Below(limit),
             note: "1,000 policies".into(),
         };
-        figures.push(figure(of_rules, deciding, 5.0));
-        figures.push(figure(of_kernel, writing, 50.0));
+        results.push(figure(of_rules, deciding, 5.0));
+        results.push(figure(of_kernel, writing, 50.0));
     }
-    figures
+    results
 }

@@ -20,13 +20,13 @@ pub fn rkube() -> &'static str {
 }
 
 impl Server {
-    /// Starts a server and returns once it is ready, with the time that took.
+    /// Starts a server and waits until it is ready. Also returns the startup time.
     pub fn start() -> (Self, Duration) {
         let dir = tempfile::tempdir().expect("a directory");
         Self::start_in(dir)
     }
 
-    /// The same on a data directory that may have been used before.
+    /// Like [`Self::start`], but with a data directory that may contain data.
     pub fn start_in(dir: tempfile::TempDir) -> (Self, Duration) {
         Self::start_with(dir, &[])
     }
@@ -111,7 +111,7 @@ impl Server {
     }
 }
 
-/// CPU that a process and all its threads have used, in microseconds.
+/// The CPU time of a process, including all its threads, in microseconds.
 pub fn cpu_us(pid: u32) -> f64 {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).expect("a running process");
     let nanoseconds: u64 = tasks
@@ -130,7 +130,7 @@ pub fn cpu_all_us(pid: u32) -> f64 {
         words.next().and_then(|n| n.parse().ok()).expect("a number")
     };
     let mut words = after_name.split_whitespace();
-    // What follows are user and system time.
+    // Skip to the `utime` and `stime` fields.
     words.nth(10).expect("more words");
     (ticks(&mut words) + ticks(&mut words)) * 10_000.0
 }

@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 /// Connections with one request in flight each.
 const CONNECTIONS: &str = "8";
 const REQUESTS: u32 = 10_000;
-const WARM: &str = "1000";
+const WARMUP_REQUESTS: &str = "1000";
 const LISTS: u32 = 20;
 const PODS: &str = "10000";
 
@@ -49,11 +49,11 @@ pub fn all() -> Vec<Measurement> {
     let write = measure(floor.child.id(), &floor.kubeconfig(), "constant-post");
     floor.stop();
     let (server, _) = Server::start();
-    let mut figures = Vec::new();
+    let mut results = Vec::new();
     for case in CASES {
         let base = if case.load == "get" { &read } else { &write };
         let measured = measure(server.pid(), &server.kubeconfig(), case.load);
-        figures.push(Measurement {
+        results.push(Measurement {
             name: case.name,
             value: measured.cpu,
             unit: "µs",
@@ -65,9 +65,9 @@ pub fn all() -> Vec<Measurement> {
         });
     }
     server.stop();
-    figures.push(list());
-    figures.extend(api::watch());
-    figures
+    results.push(list());
+    results.extend(api::watch());
+    results
 }
 
 /// The lifecycle of 20,000 unscheduled pods over 64 connections; then a single writer.
@@ -89,7 +89,7 @@ pub fn pods() -> Vec<Measurement> {
         Measurement { name, value, unit: "µs", target: Target::Below(limit), note }
     };
     let empty = resident_mb(server.pid());
-    let figures = vec![
+    let results = vec![
         run("create of a pod", "create-pod", 150.0),
         run("get of a pod", "get-pod", 20.0),
         Measurement {
@@ -104,7 +104,7 @@ pub fn pods() -> Vec<Measurement> {
         one_writer(&server),
     ];
     server.stop();
-    figures
+    results
 }
 
 fn one_writer(server: &Server) -> Measurement {
@@ -122,20 +122,20 @@ fn one_writer(server: &Server) -> Measurement {
 struct Measured {
     /// Server CPU, in microseconds per request.
     cpu: f64,
-    /// Milliseconds.
+    /// The p99 latency in milliseconds.
     p99: f64,
     rate: f64,
 }
 
 fn measure(pid: u32, kubeconfig: &Path, what: &str) -> Measured {
-    load(kubeconfig, &["requests", what, CONNECTIONS, WARM, "warm"]);
+    load(kubeconfig, &["requests", what, CONNECTIONS, WARMUP_REQUESTS, "warm"]);
     let before = cpu_us(pid);
     let numbers = load(kubeconfig, &["requests", what, CONNECTIONS, &REQUESTS.to_string(), "run"]);
     let cpu = (cpu_us(pid) - before) / f64::from(REQUESTS);
     Measured { cpu, rate: numbers[0], p99: numbers[1] }
 }
 
-/// Lists of 10,000 pods, and a constant body of as many bytes.
+/// Measures listing 10,000 pods, against a baseline that serves a constant body of the same size.
 fn list() -> Measurement {
     let (server, _) = Server::start();
     load(&server.kubeconfig(), &["pods", PODS]);
@@ -213,7 +213,7 @@ impl Constant {
     }
 }
 
-/// `constant-server DIR BYTES`: serves until it is killed; its first line is its port.
+/// `constant-server DIR BYTES`: prints its port, then serves until it is killed.
 pub fn serve(args: &[String]) {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let certificates = Certificates::in_dir(Path::new(&args[0]).join("tls"));

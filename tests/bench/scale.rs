@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 const NODES: usize = 1000;
 const PODS: usize = 10_000;
 
-/// From the first create to the last binding.
+/// Measures the time from the first pod create to the last binding, on hollow nodes.
 pub fn hollow() -> Vec<Measurement> {
     let (server, _) = Server::start();
     let began = Instant::now();
     let nodes = HollowNodes::start(&server, NODES);
     let registered = began.elapsed().as_secs_f64();
-    let mut figures = leases(&server);
+    let mut results = leases(&server);
     let (before, nodes_before) = (cpu_us(server.pid()), cpu_us(nodes.pid()));
     let numbers = load(&server.kubeconfig(), &["binds", &PODS.to_string()]);
     let cpu = (cpu_us(server.pid()) - before) / PODS as f64;
@@ -24,7 +24,7 @@ pub fn hollow() -> Vec<Measurement> {
     let memory = resident_mb(nodes.pid());
     nodes.stop();
     server.stop();
-    figures.push(Measurement {
+    results.push(Measurement {
         name: "pods from create to bound, 1,000 nodes",
         value: numbers[0],
         unit: "/s",
@@ -35,7 +35,7 @@ pub fn hollow() -> Vec<Measurement> {
             numbers[1]
         ),
     });
-    figures
+    results
 }
 
 /// The server's memory after a hundred pods were created and deleted.
@@ -77,7 +77,7 @@ fn leases(server: &Server) -> Vec<Measurement> {
     ]
 }
 
-/// Microseconds of CPU for a small durable write after a pause.
+/// The CPU time of a small durable write after an idle period, in microseconds.
 fn lone_sync() -> f64 {
     let (file, before) = (tempfile::tempfile().expect("a file"), cpu_us(std::process::id()));
     for _ in 0..200 {

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const INSIDE: &str = "RKUBE_BENCH_INSIDE";
+const INSIDE_ENV: &str = "RKUBE_BENCH_INSIDE";
 
 /// Whether this process runs in the namespaces that [`isolate`] created.
 pub fn is_isolated() -> bool {
-    std::env::var_os(INSIDE).is_some()
+    std::env::var_os(INSIDE_ENV).is_some()
 }
 
 /// Runs one benchmark group in a new process and new namespaces, so that nothing is left behind.
@@ -21,7 +21,7 @@ pub fn isolate(group: &str) {
         .args(flags.split(' '))
         .arg(std::env::current_exe().expect("a path of this program"))
         .arg(group)
-        .env(INSIDE, "1")
+        .env(INSIDE_ENV, "1")
         .status()
         .expect("unshare (it needs root)");
     assert!(status.success(), "{group}: {status}");
@@ -36,7 +36,7 @@ pub struct Up {
 }
 
 impl Up {
-    /// Starts it and returns once its node is Ready.
+    /// Starts `rkube up` and waits until its node is Ready.
     pub fn start() -> Self {
         let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
         assert!(status.expect("ip").success(), "no loopback");
@@ -94,7 +94,7 @@ impl Up {
         self.dir.path().join("data/nodes/node-1/agent")
     }
 
-    /// Where the node's containerd listens.
+    /// The socket path of the node's containerd.
     pub fn containerd(&self) -> PathBuf {
         self.node_dir().join("containerd/containerd.sock")
     }
@@ -103,7 +103,7 @@ impl Up {
         std::fs::read_to_string(self.dir.path().join("up.log")).unwrap_or_default()
     }
 
-    /// The agent's process.
+    /// The agent's PID.
     pub fn agent(&self) -> u32 {
         find(&["agent", "--node-name=node-1"])
     }
@@ -115,12 +115,12 @@ impl Up {
         given.expect("the agent's --cgroup-root").to_owned()
     }
 
-    /// The control plane's process.
+    /// The control plane's PID.
     pub fn server(&self) -> u32 {
         find(&["server", "--no-agent"])
     }
 
-    /// Ends it as Ctrl-C does.
+    /// Stops the cluster as Ctrl-C does.
     pub fn stop(mut self) {
         let _ = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
         let _ = self.child.wait();
@@ -145,14 +145,13 @@ fn arguments(pid: u32) -> Vec<String> {
     line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
 }
 
-/// Seconds since the machine's start.
+/// Seconds since boot.
 fn uptime() -> f64 {
     let text = std::fs::read_to_string("/proc/uptime").expect("/proc/uptime");
     text.split(' ').next().and_then(|n| n.parse().ok()).expect("a number")
 }
 
-/// When a process was started, in seconds since the machine's start; the kernel counts in
-/// hundredths.
+/// The start time of a process in seconds since boot, with a resolution of 10 ms.
 fn started_at(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("a running process");
     let after_name = stat.rsplit_once(") ").expect("a name").1;

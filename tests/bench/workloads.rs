@@ -13,8 +13,8 @@ const PODS: usize = 1000;
 const JOBS: usize = 1000;
 const CRON_JOBS: usize = 200;
 /// Time for the cluster to settle before it counts as idle.
-const SETTLE: Duration = Duration::from_secs(5);
-const IDLE: Duration = Duration::from_secs(10);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Time from creating the object until its status reports all pods running or finished.
 pub fn thousand_pods() -> Vec<Measurement> {
@@ -28,12 +28,12 @@ pub fn thousand_pods() -> Vec<Measurement> {
     let job = json!({
         "completions": PODS, "parallelism": PODS, "template": self::template(json!({"restartPolicy": "Never"})),
     });
-    let figures = [
+    let cases = [
         ("Deployment", "apps", spec, "readyReplicas"),
         ("StatefulSet", "apps", stateful, "readyReplicas"),
         ("Job", "batch", job, "succeeded"),
     ];
-    let figures = figures.map(|(kind, group, spec, counter)| {
+    let results = cases.map(|(kind, group, spec, counter)| {
         let before = cpu_us(server.pid());
         let seconds = block_on(rolled_out(&server, kind, group, &spec, counter));
         let cpu = (cpu_us(server.pid()) - before) / PODS as f64;
@@ -53,7 +53,7 @@ pub fn thousand_pods() -> Vec<Measurement> {
     });
     nodes.stop();
     server.stop();
-    figures.into()
+    results.into()
 }
 
 /// Resource usage with finished Jobs and idle nightly CronJobs.
@@ -79,10 +79,10 @@ pub fn finished_jobs() -> Vec<Measurement> {
         let events = read(&mut connection, "/api/v1/namespaces/default/events").await;
         2 * JOBS + CRON_JOBS + events["items"].as_array().expect("events").len()
     });
-    std::thread::sleep(SETTLE);
+    std::thread::sleep(SETTLE_DELAY);
     let memory = resident_mb(server.pid()) - before;
     let (began, start) = (cpu_us(server.pid()), Instant::now());
-    std::thread::sleep(IDLE);
+    std::thread::sleep(IDLE_PERIOD);
     let cpu = (cpu_us(server.pid()) - began) / start.elapsed().as_micros() as f64 * 100.0;
     nodes.stop();
     server.stop();

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 /// The scheduler's profiles: the default one, and `packed`.
 const SCHEDULER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../manifests/scheduler.yaml");
 
-/// The path of a binary that Cargo built for this test, which is itself in `deps` beside it.
+/// The path of a binary that Cargo built. The test executable is in the `deps` directory next to it.
 fn program(name: &str) -> String {
     let test = std::env::current_exe().expect("the path of this test");
     test.parent().expect("the deps directory").with_file_name(name).display().to_string()
 }
 
-/// A command that runs a shell's line at a new terminal.
+/// Builds a command that runs a shell line in a new pseudo-terminal.
 pub fn at_a_terminal(line: &str) -> Command {
     let mut script = Command::new("script");
     // Without SHELL, `script` would use the caller's shell.
@@ -24,7 +24,7 @@ pub fn at_a_terminal(line: &str) -> Command {
     script
 }
 
-/// Runs a shell's line at a new terminal that receives no input.
+/// Runs a shell line in a new pseudo-terminal that receives no input.
 pub fn run_at_a_terminal(line: &str) -> CommandOutput {
     let (input, _held_open) = std::io::pipe().expect("a pipe");
     finish(at_a_terminal(line).stdin(input), line)
@@ -59,7 +59,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster that is not started: its data directory may be filled before.
+    /// Creates a cluster without starting it, so that a test can populate its data directory first.
     pub fn stopped(nodes: usize, images: &Path) -> Self {
         let dir = tempfile::Builder::new().prefix("rkube-test-").tempdir().expect("a directory");
         Cluster {
@@ -140,7 +140,7 @@ impl Cluster {
         self.kubectl_with(program, args, "")
     }
 
-    /// Runs a kubectl with this on its standard input.
+    /// Runs a kubectl binary with `input` on stdin.
     pub fn kubectl_with(&self, program: &str, args: &[&str], input: &str) -> CommandOutput {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), input).expect("a file");
@@ -159,7 +159,7 @@ impl Cluster {
         self.kubectl_with(&program("rkubectl"), &["apply", "-f", "-"], manifest).ok()
     }
 
-    /// The value that a jsonpath finds, empty if the object is not there.
+    /// Evaluates a JSONPath on an object. Returns an empty string if the object does not exist.
     pub fn get(&self, what: &[&str], jsonpath: &str) -> String {
         let output = format!("jsonpath={jsonpath}");
         let mut args = vec!["get"];
@@ -190,14 +190,14 @@ impl Cluster {
         self.assert_nothing_left();
     }
 
-    /// kill -9 of the whole `rkube up`.
+    /// Kills all of `rkube up` with SIGKILL.
     pub fn kill_up(&self) {
         let mut child = self.up.lock().unwrap().take().expect("a running cluster");
         child.kill().expect("kill");
         child.wait().expect("wait");
     }
 
-    /// No process, mount, namespace, bridge, rule or cgroup of the cluster is left.
+    /// Asserts that the cluster left no process, mount, namespace, bridge, rule or cgroup behind.
     pub fn assert_nothing_left(&self) {
         let dir = self.data_dir().display().to_string();
         let none = |what: &str, found: String| assert!(found.trim().is_empty(), "{what}: {found}");
@@ -209,7 +209,7 @@ impl Cluster {
         none("rules", run("nft", &["list", "ruleset"]).stdout);
         let mounts = std::fs::read_to_string("/proc/mounts").expect("mounts");
         none("mounts", mounts.lines().filter(|l| l.contains(&dir)).collect());
-        // The cgroups of this cluster: another may run beside it.
+        // Match only this cluster's cgroups, because another cluster may be running.
         let path = format!("*/rkube-{}*", self.id());
         none("cgroups", run("find", &["/sys/fs/cgroup", "-type", "d", "-path", &path]).stdout);
     }

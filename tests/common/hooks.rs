@@ -66,7 +66,8 @@ impl HookServer {
         Self::with(Some(client_ca), Arc::new(move |request| Some(handler(request)))).await
     }
 
-    /// A webhook that allows everything, on all addresses and with one protocol: `h2` or `http/1.1`.
+    /// Starts a webhook that allows everything. It listens on all addresses and offers one protocol: `h2` or
+    /// `http/1.1`.
     pub async fn on_all_addresses(protocol: &str) -> Self {
         let handler = reviewing(|review| allowed(&review, &[]));
         Self::listen("0.0.0.0:0", &[protocol], None, handler).await
@@ -138,7 +139,7 @@ impl HookServer {
         })
     }
 
-    /// The last review.
+    /// The most recently received review.
     pub fn last(&self) -> Value {
         self.seen.lock().last().cloned().expect("a review")
     }
@@ -149,7 +150,7 @@ impl HookServer {
         seen.iter().rev().find(|review| holds(review)).cloned().expect("a review")
     }
 
-    /// The last request for a subresource.
+    /// The most recently received request for a subresource.
     pub fn last_for(&self, subresource: &str) -> Value {
         let seen = self.seen.lock();
         let found = seen.iter().rev().find(|r| r["request"]["subResource"] == subresource);
@@ -205,7 +206,7 @@ async fn respond(
         seen.lock().push(review);
     }
     match handler(Request::from_parts(parts, body)) {
-        Some(answer) => Ok(answer),
+        Some(response) => Ok(response),
         None => std::future::pending().await,
     }
 }

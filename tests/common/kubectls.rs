@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The oldest minor version that has to work.
-const OLDEST: u32 = 27;
+/// The oldest supported kubectl minor version.
+const MIN_MINOR_VERSION: u32 = 27;
 
 /// One kubectl of each minor version from 1.27 on, oldest first. They are the files that `RKUBE_TEST_KUBECTL`
 /// lists (colon-separated), and those in PATH, beside the target of a link in PATH, in `/usr/lib/*/bin` and from
@@ -16,9 +16,12 @@ pub fn kubectls() -> Vec<(u32, String)> {
     static FOUND: LazyLock<BTreeMap<u32, String>> = LazyLock::new(|| {
         let versioned = |path: PathBuf| Some((minor_version(&path)?, path.display().to_string()));
         let found = candidates().into_iter().rev().filter_map(versioned);
-        found.filter(|(minor, _)| *minor >= OLDEST).collect()
+        found.filter(|(minor, _)| *minor >= MIN_MINOR_VERSION).collect()
     });
-    assert!(!FOUND.is_empty(), "no kubectl of 1.{OLDEST} or newer: `make clients` installs one");
+    assert!(
+        !FOUND.is_empty(),
+        "no kubectl of 1.{MIN_MINOR_VERSION} or newer: `make clients` installs one"
+    );
     FOUND.clone().into_iter().collect()
 }
 

@@ -4,11 +4,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
-const INSIDE: &str = "RKUBE_TEST_INSIDE";
+const INSIDE_ENV: &str = "RKUBE_TEST_INSIDE";
 
 /// Whether this process runs in the namespaces that [`reexec_in_namespaces`] created.
 pub fn is_inside() -> bool {
-    std::env::var_os(INSIDE).is_some()
+    std::env::var_os(INSIDE_ENV).is_some()
 }
 
 /// Re-executes this binary as PID 1 of new namespaces, so that the kernel kills all other processes in them when it
@@ -20,7 +20,7 @@ pub fn reexec_in_namespaces() -> ExitCode {
         .args(flags.split(' '))
         .arg(own)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, "1")
+        .env(INSIDE_ENV, "1")
         .exec();
     eprintln!("these tests need root and util-linux's unshare: {error}");
     ExitCode::FAILURE
@@ -65,9 +65,9 @@ pub fn finish(command: &mut Command, what: &str) -> CommandOutput {
     }
 }
 
-/// Waits until `condition` gives a value; panics with `what` when it takes too long.
+/// Polls until `condition` returns a value, and panics with `what` on timeout.
 ///
-/// Most conditions start a process, so the pause between attempts grows with the time waited.
+/// Most conditions start a process, so the polling interval grows with the time waited.
 #[track_caller]
 pub fn eventually<T>(what: &str, seconds: u64, mut condition: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();

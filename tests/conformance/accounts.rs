@@ -1,7 +1,7 @@
 //! Authentication and authorization: service accounts and their tokens, certificates and reviews.
 
 use crate::wire::{Patch, at, code, pod, text, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -10,87 +10,87 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-auth] Certificates API [Privileged:ClusterAdmin] should support CSR API operations [Conformance]",
-        |scene| Box::pin(signing_requests(scene)),
+        |ctx| Box::pin(signing_requests(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts ServiceAccountIssuerDiscovery should support OIDC discovery of service account issuer [Conformance]",
-        |scene| Box::pin(issuer(scene)),
+        |ctx| Box::pin(issuer(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts should allow opting out of API token automount [Conformance]",
-        |scene| Box::pin(opting_out(scene)),
+        |ctx| Box::pin(opting_out(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts should create a serviceAccountToken and ensure a successful TokenReview [Conformance]",
-        |scene| Box::pin(token_review(scene)),
+        |ctx| Box::pin(token_review(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts should guarantee kube-root-ca.crt exist in any namespace [Conformance]",
-        |scene| Box::pin(root_ca(scene)),
+        |ctx| Box::pin(root_ca(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts should mount an API token into pods [Conformance]",
-        |scene| Box::pin(mounted(scene)),
+        |ctx| Box::pin(mounted(ctx)),
     ),
     Test::new(
         "[sig-auth] ServiceAccounts should mount projected service account token [Conformance]",
-        |scene| Box::pin(projected(scene)),
+        |ctx| Box::pin(projected(ctx)),
     ),
-    Test::new("[sig-auth] ServiceAccounts should update a ServiceAccount [Conformance]", |scene| {
-        Box::pin(updated(scene))
+    Test::new("[sig-auth] ServiceAccounts should update a ServiceAccount [Conformance]", |ctx| {
+        Box::pin(updated(ctx))
     }),
     Test::new(
         "[sig-auth] SubjectReview should support SubjectReview API operations [Conformance]",
-        |scene| Box::pin(subject_review(scene)),
+        |ctx| Box::pin(subject_review(ctx)),
     ),
 ];
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const MOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-async fn account(scene: &Scene<'_>, name: &str, automount: Option<bool>) -> Result<Value> {
+async fn account(ctx: &TestContext<'_>, name: &str, automount: Option<bool>) -> Result<Value> {
     let account = json!({"metadata": {"name": name}, "automountServiceAccountToken": automount});
-    scene.rest().create(&scene.path("v1", "serviceaccounts"), &account).await
+    ctx.rest().create(&ctx.path("v1", "serviceaccounts"), &account).await
 }
 
 /// Gets a token from the TokenRequest API.
-async fn token(scene: &Scene<'_>, name: &str) -> Result<String> {
-    let path = format!("{}/{name}/token", scene.path("v1", "serviceaccounts"));
-    let response = scene.rest().create(&path, &json!({"spec": {}})).await?;
+async fn token(ctx: &TestContext<'_>, name: &str) -> Result<String> {
+    let path = format!("{}/{name}/token", ctx.path("v1", "serviceaccounts"));
+    let response = ctx.rest().create(&path, &json!({"spec": {}})).await?;
     Ok(text(&response, "/status/token")?.to_owned())
 }
 
-async fn review(scene: &Scene<'_>, token: &str) -> Result<Value> {
+async fn review(ctx: &TestContext<'_>, token: &str) -> Result<Value> {
     let review = json!({"spec": {"token": token}});
     let response =
-        scene.rest().create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
+        ctx.rest().create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
     ensure!(response["status"]["authenticated"] == true, "{response}");
     ensure!(response["status"]["error"].is_null(), "{response}");
     Ok(response["status"]["user"].clone())
 }
 
-async fn token_review(scene: &Scene<'_>) -> Result<()> {
-    account(scene, "e2e", None).await?;
-    let user = review(scene, &token(scene, "e2e").await?).await?;
-    let name = format!("system:serviceaccount:{}:e2e", scene.namespace());
+async fn token_review(ctx: &TestContext<'_>) -> Result<()> {
+    account(ctx, "e2e", None).await?;
+    let user = review(ctx, &token(ctx, "e2e").await?).await?;
+    let name = format!("system:serviceaccount:{}:e2e", ctx.namespace());
     ensure!(user["username"] == name, "{user}");
     Ok(())
 }
 
-async fn updated(scene: &Scene<'_>) -> Result<()> {
-    let created = account(scene, "e2e", Some(false)).await?;
+async fn updated(ctx: &TestContext<'_>) -> Result<()> {
+    let created = account(ctx, "e2e", Some(false)).await?;
     ensure!(created["automountServiceAccountToken"] == false, "{created}");
-    let path = format!("{}/e2e", scene.path("v1", "serviceaccounts"));
+    let path = format!("{}/e2e", ctx.path("v1", "serviceaccounts"));
     let set = |account: &mut Value| account["automountServiceAccountToken"] = true.into();
-    let updated = scene.rest().update(&path, set).await?;
+    let updated = ctx.rest().update(&path, set).await?;
     ensure!(updated["automountServiceAccountToken"] == true, "{updated}");
     Ok(())
 }
 
 /// The ConfigMap is created, recreated after a deletion, and restored after a change.
-async fn root_ca(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = format!("{}/kube-root-ca.crt", scene.path("v1", "configmaps"));
+async fn root_ca(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = format!("{}/kube-root-ca.crt", ctx.path("v1", "configmaps"));
     let there = async || {
         until(async || match rest.get(&path).await {
             Ok(map) => Ok(map["data"]["ca.crt"].as_str().is_some_and(|ca| !ca.is_empty())),
@@ -107,9 +107,9 @@ async fn root_ca(scene: &Scene<'_>) -> Result<()> {
     there().await
 }
 
-async fn opting_out(scene: &Scene<'_>) -> Result<()> {
-    account(scene, "mount", Some(true)).await?;
-    account(scene, "nomount", Some(false)).await?;
+async fn opting_out(ctx: &TestContext<'_>) -> Result<()> {
+    account(ctx, "mount", Some(true)).await?;
+    account(ctx, "nomount", Some(false)).await?;
     for (account, own, expected) in
         [("default", None, true), ("mount", None, true), ("nomount", None, false)]
             .into_iter()
@@ -120,38 +120,38 @@ async fn opting_out(scene: &Scene<'_>) -> Result<()> {
         let mut pod = pod(&name);
         pod["spec"]["serviceAccountName"] = account.into();
         pod["spec"]["automountServiceAccountToken"] = json!(own);
-        let created = scene.rest().create(&scene.path("v1", "pods"), &pod).await?;
+        let created = ctx.rest().create(&ctx.path("v1", "pods"), &pod).await?;
         let mounts = created["spec"]["containers"][0]["volumeMounts"].as_array().cloned();
         let mounted = mounts.unwrap_or_default().iter().any(|mount| mount["mountPath"] == MOUNT);
         ensure!(mounted == expected, "{name}: {created}");
-        let path = format!("{}/{name}", scene.path("v1", "pods"));
-        scene.rest().delete(&path, &json!({"gracePeriodSeconds": 0})).await?;
+        let path = format!("{}/{name}", ctx.path("v1", "pods"));
+        ctx.rest().delete(&path, &json!({"gracePeriodSeconds": 0})).await?;
     }
     Ok(())
 }
 
 /// The mounted token belongs to the account, and identifies the pod and its node.
-async fn mounted(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    account(scene, "mount-test", None).await?;
+async fn mounted(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    account(ctx, "mount-test", None).await?;
     let mut pod = pod("mounted");
     pod["spec"]["serviceAccountName"] = "mount-test".into();
-    rest.create(&scene.path("v1", "pods"), &pod).await?;
-    let path = format!("{}/mounted", scene.path("v1", "pods"));
+    rest.create(&ctx.path("v1", "pods"), &pod).await?;
+    let path = format!("{}/mounted", ctx.path("v1", "pods"));
     let pod = rest.wait(&path, |pod| pod["status"]["phase"] == "Running").await?;
     let read = |file: &str| {
         let file = format!("{MOUNT}/{file}");
-        let args = ["-n", scene.namespace(), "exec", "mounted", "--", "cat", &file];
-        scene.cluster.rkubectl(&args).ok()
+        let args = ["-n", ctx.namespace(), "exec", "mounted", "--", "cat", &file];
+        ctx.cluster.rkubectl(&args).ok()
     };
-    let map = format!("{}/kube-root-ca.crt", scene.path("v1", "configmaps"));
+    let map = format!("{}/kube-root-ca.crt", ctx.path("v1", "configmaps"));
     let ca = rest.get(&map).await?;
     ensure!(read("ca.crt") == text(&ca, "/data/ca.crt")?, "another authority");
-    ensure!(read("namespace") == scene.namespace(), "another namespace");
-    let user = review(scene, &read("token")).await?;
-    let name = format!("system:serviceaccount:{}:mount-test", scene.namespace());
+    ensure!(read("namespace") == ctx.namespace(), "another namespace");
+    let user = review(ctx, &read("token")).await?;
+    let name = format!("system:serviceaccount:{}:mount-test", ctx.namespace());
     ensure!(user["username"] == name, "{user}");
-    let own = format!("system:serviceaccounts:{}", scene.namespace());
+    let own = format!("system:serviceaccounts:{}", ctx.namespace());
     for group in ["system:authenticated", "system:serviceaccounts", own.as_str()] {
         let groups = at(&user, "/groups")?.as_array().context("groups")?;
         ensure!(groups.iter().any(|found| found == group), "{group} in {user}");
@@ -172,8 +172,8 @@ async fn mounted(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn projected(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
+async fn projected(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
     let mut pod = pod("projected");
     pod["spec"]["restartPolicy"] = "Never".into();
     pod["spec"]["volumes"] = json!([{"name": "token", "projected": {"sources": [
@@ -183,23 +183,23 @@ async fn projected(scene: &Scene<'_>) -> Result<()> {
     container["command"] = json!(["/bin/cat", "/test-volume/token"]);
     container["volumeMounts"] =
         json!([{"name": "token", "mountPath": "/test-volume", "readOnly": true}]);
-    rest.create(&scene.path("v1", "pods"), &pod).await?;
-    let path = format!("{}/projected", scene.path("v1", "pods"));
+    rest.create(&ctx.path("v1", "pods"), &pod).await?;
+    let path = format!("{}/projected", ctx.path("v1", "pods"));
     rest.wait(&path, |pod| pod["status"]["phase"] == "Succeeded").await?;
     let log = rest.text(&format!("{path}/log")).await?;
-    review(scene, &log).await.map(drop)
+    review(ctx, &log).await.map(drop)
 }
 
 /// Upstream's test pod reaches the issuer through the `kubernetes` Service. This test reads the documents from the API
 /// directly, and checks that they suffice to verify a token.
-async fn issuer(scene: &Scene<'_>) -> Result<()> {
-    account(scene, "e2e", None).await?;
-    let token = token(scene, "e2e").await?;
+async fn issuer(ctx: &TestContext<'_>) -> Result<()> {
+    account(ctx, "e2e", None).await?;
+    let token = token(ctx, "e2e").await?;
     let part = |number: usize| -> Result<Value> {
         let part = token.split('.').nth(number).context("a part of the token")?;
         Ok(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part)?)?)
     };
-    let document = scene.rest().get("/.well-known/openid-configuration").await?;
+    let document = ctx.rest().get("/.well-known/openid-configuration").await?;
     ensure!(document["issuer"] == part(1)?["iss"], "{document}");
     let algorithms = at(&document, "/id_token_signing_alg_values_supported")?;
     let uses = |list: &Value| {
@@ -208,7 +208,7 @@ async fn issuer(scene: &Scene<'_>) -> Result<()> {
     };
     ensure!(uses(algorithms), "{document}");
     ensure!(text(&document, "/jwks_uri")?.ends_with("/openid/v1/jwks"), "{document}");
-    let keys = scene.rest().get("/openid/v1/jwks").await?;
+    let keys = ctx.rest().get("/openid/v1/jwks").await?;
     let keys = at(&keys, "/keys")?.as_array().context("keys")?;
     let kid = &part(0)?["kid"];
     ensure!(keys.iter().any(|key| key["kid"] == *kid && key["use"] == "sig"), "{kid} in {keys:?}");
@@ -216,10 +216,10 @@ async fn issuer(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// The result of a review matches the result of the actual request.
-async fn subject_review(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let created = account(scene, "e2e", None).await?;
-    let namespace = scene.namespace();
+async fn subject_review(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let created = account(ctx, "e2e", None).await?;
+    let namespace = ctx.namespace();
     let user = format!("system:serviceaccount:{namespace}:e2e");
     let groups = [
         "system:authenticated".to_owned(),
@@ -239,14 +239,14 @@ async fn subject_review(scene: &Scene<'_>) -> Result<()> {
     cluster_wide["metadata"] = json!({});
     let response = rest.create(path, &cluster_wide).await?;
     let allowed = at(&response, "/status/allowed")?.as_bool().context("status.allowed")?;
-    let path = scene.path("authorization.k8s.io/v1", "localsubjectaccessreviews");
+    let path = ctx.path("authorization.k8s.io/v1", "localsubjectaccessreviews");
     let response = rest.create(&path, &review("e2e")).await?;
     ensure!(response["status"]["allowed"] == allowed, "{response}");
-    let mut config = scene.config.clone();
+    let mut config = ctx.config.clone();
     config.auth_info.impersonate = Some(user);
     config.auth_info.impersonate_groups = Some(groups.to_vec());
     let other = crate::wire::Rest(kube::Client::try_from(config)?);
-    match other.get(&scene.path("v1", "configmaps")).await {
+    match other.get(&ctx.path("v1", "configmaps")).await {
         Ok(_) => ensure!(allowed, "the review denied the request"),
         Err(error) if code(&error) == 403 => ensure!(!allowed, "the review allowed the request"),
         Err(error) => return Err(error),
@@ -269,15 +269,15 @@ fn signing_request(signer: &str) -> Result<(Value, String)> {
     Ok((object, STANDARD.encode(certificate)))
 }
 
-async fn signing_requests(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
+async fn signing_requests(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
     let group = rest.get("/apis/certificates.k8s.io/v1").await?;
     let resources = at(&group, "/resources")?.as_array().context("resources")?;
     for name in ["", "/approval", "/status"] {
         let name = format!("certificatesigningrequests{name}");
         ensure!(resources.iter().any(|resource| resource["name"] == name), "{name}");
     }
-    let signer = format!("example.com/e2e-{}", scene.namespace());
+    let signer = format!("example.com/e2e-{}", ctx.namespace());
     let (object, certificate) = signing_request(&signer)?;
     let mut created = Value::Null;
     for _ in 0..3 {
@@ -298,8 +298,8 @@ async fn signing_requests(scene: &Scene<'_>) -> Result<()> {
     rest.update(&path, updated).await?;
     let seen = watch.expect("MODIFIED").await?;
     ensure!(seen["metadata"]["annotations"]["patched"] == "true", "{seen}");
-    approved(scene, &path).await?;
-    signed(scene, &path, &certificate).await?;
+    approved(ctx, &path).await?;
+    signed(ctx, &path, &certificate).await?;
     rest.delete(&path, &Value::Null).await?;
     crate::wire::rejected(rest.get(&path).await, 404)?;
     ensure!(rest.items(&selected).await?.len() == 2, "two are left");
@@ -308,8 +308,8 @@ async fn signing_requests(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn approved(scene: &Scene<'_>, path: &str) -> Result<()> {
-    let rest = scene.rest();
+async fn approved(ctx: &TestContext<'_>, path: &str) -> Result<()> {
+    let rest = ctx.rest();
     let path = format!("{path}/approval");
     let read = rest.get(&path).await?;
     ensure!(read["kind"] == "CertificateSigningRequest", "{read}");
@@ -329,8 +329,8 @@ async fn approved(scene: &Scene<'_>, path: &str) -> Result<()> {
     Ok(())
 }
 
-async fn signed(scene: &Scene<'_>, path: &str, certificate: &str) -> Result<()> {
-    let rest = scene.rest();
+async fn signed(ctx: &TestContext<'_>, path: &str, certificate: &str) -> Result<()> {
+    let rest = ctx.rest();
     let path = format!("{path}/status");
     let read = rest.get(&path).await?;
     ensure!(read["kind"] == "CertificateSigningRequest", "{read}");

@@ -7,7 +7,7 @@ use crate::image;
 use crate::pod_hooks::{serving_secret, until_endpoints};
 use crate::steps;
 use crate::wire::{self, Patch, Rest, code};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[Test::new(
     "[sig-api-machinery] Aggregator Should be able to support the 1.17 Sample API Server using the current Aggregator [LinuxOnly] [Conformance]",
-    |scene| Box::pin(a_sample_server(scene)),
+    |ctx| Box::pin(a_sample_server(ctx)),
 )];
 
 const GROUP: &str = "wardle.example.com";
@@ -29,20 +29,20 @@ const DEPLOYMENT: &str = "sample-apiserver-deployment";
 const SERVICE_PORT: u16 = 7443;
 const PORT: u16 = 8443;
 
-async fn a_sample_server(scene: &Scene<'_>) -> Result<()> {
-    let rest = Rest(scene.client.clone());
-    let ca = serve(scene).await?;
+async fn a_sample_server(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = Rest(ctx.client.clone());
+    let ca = serve(ctx).await?;
     let service = json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": API_SERVICE},
         "spec": {
-            "service": {"namespace": scene.namespace(), "name": SERVICE, "port": SERVICE_PORT},
+            "service": {"namespace": ctx.namespace(), "name": SERVICE, "port": SERVICE_PORT},
             "group": GROUP, "version": "v1alpha1", "caBundle": ca,
             "groupPriorityMinimum": 2000, "versionPriority": 200}});
     rest.create(API_SERVICES, &service).await?;
     until_available(&rest).await?;
     by_plain_requests(&rest).await?;
-    let flunders = flunders(scene).await?;
+    let flunders = flunders(ctx).await?;
     let flunder: DynamicObject = serde_json::from_value(flunder("dynamic-flunder"))?;
     flunders.create(&Default::default(), &flunder).await?;
     ensure!(flunders.list(&ListParams::default()).await?.items.len() == 1);
@@ -67,15 +67,15 @@ async fn a_sample_server(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Starts the server and returns its CA as base64-encoded PEM.
-async fn serve(scene: &Scene<'_>) -> Result<String> {
-    let (client, namespace) = (&scene.client, scene.namespace());
+async fn serve(ctx: &TestContext<'_>) -> Result<String> {
+    let (client, namespace) = (&ctx.client, ctx.namespace());
     let ca = serving_secret(client, namespace, "sample-apiserver-secret", &[SERVICE]).await?;
     let published: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let published = published.get("extension-apiserver-authentication").await?;
     let map = json!({"metadata": {"name": "authentication"}, "data": published.data});
-    steps::create::<ConfigMap>(scene, map).await?;
-    steps::create::<Deployment>(scene, deployment()).await?;
-    steps::wait::<Deployment>(scene, DEPLOYMENT, |deployment| {
+    steps::create::<ConfigMap>(ctx, map).await?;
+    steps::create::<Deployment>(ctx, deployment()).await?;
+    steps::wait::<Deployment>(ctx, DEPLOYMENT, |deployment| {
         deployment.status.as_ref().and_then(|s| s.available_replicas) == Some(1)
     })
     .await?;
@@ -83,7 +83,7 @@ async fn serve(scene: &Scene<'_>) -> Result<String> {
         "metadata": {"name": SERVICE, "labels": {"test": "aggregator"}},
         "spec": {"selector": {"apiserver": "true"},
             "ports": [{"protocol": "TCP", "port": SERVICE_PORT, "targetPort": PORT}]}});
-    steps::create::<Service>(scene, service).await?;
+    steps::create::<Service>(ctx, service).await?;
     until_endpoints(client, namespace, SERVICE).await?;
     Ok(ca)
 }
@@ -138,12 +138,12 @@ async fn by_plain_requests(rest: &Rest) -> Result<()> {
     Ok(())
 }
 
-/// The kind as discovery shows it.
-async fn flunders(scene: &Scene<'_>) -> Result<Api<DynamicObject>> {
-    let discovery = Discovery::new(scene.client.clone()).filter(&[GROUP]).run().await?;
+/// Returns a client for flunders, found through discovery.
+async fn flunders(ctx: &TestContext<'_>) -> Result<Api<DynamicObject>> {
+    let discovery = Discovery::new(ctx.client.clone()).filter(&[GROUP]).run().await?;
     let group = discovery.get(GROUP).context("the group is not in discovery")?;
     let found = group.recommended_kind("Flunder").context("the kind is not in discovery")?;
-    Ok(Api::namespaced_with(scene.client.clone(), scene.namespace(), &found.0))
+    Ok(Api::namespaced_with(ctx.client.clone(), ctx.namespace(), &found.0))
 }
 
 async fn the_api_service_changes(rest: &Rest) -> Result<()> {

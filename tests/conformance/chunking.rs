@@ -1,7 +1,7 @@
 //! Paginated lists.
 
 use crate::wire::{Rest, at, rejected, text};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] Servers with support for API chunking should return chunks of results for list calls [Conformance]",
-        |scene| Box::pin(chunks(scene)),
+        |ctx| Box::pin(chunks(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Servers with support for API chunking should support continue listing from the last key if the original version has been compacted away, though the list is inconsistent [Slow] [Conformance]",
-        |scene| Box::pin(after_compaction(scene)),
+        |ctx| Box::pin(after_compaction(ctx)),
     ),
 ];
 
@@ -27,8 +27,8 @@ struct Templates {
 }
 
 impl Templates {
-    async fn create(scene: &Scene<'_>) -> Result<Self> {
-        let templates = Self { rest: scene.rest(), path: scene.path("v1", "podtemplates") };
+    async fn create(ctx: &TestContext<'_>) -> Result<Self> {
+        let templates = Self { rest: ctx.rest(), path: ctx.path("v1", "podtemplates") };
         let one = |number: usize| {
             let template = json!({
                 "metadata": {"name": format!("template-{number:04}")},
@@ -83,8 +83,8 @@ impl Templates {
     }
 }
 
-async fn chunks(scene: &Scene<'_>) -> Result<()> {
-    let templates = Templates::create(scene).await?;
+async fn chunks(ctx: &TestContext<'_>) -> Result<()> {
+    let templates = Templates::create(ctx).await?;
     for limit in [7, 23, 40] {
         templates.rest_of(String::new(), limit, &mut 0).await?;
     }
@@ -94,8 +94,8 @@ async fn chunks(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Upstream waits for the token to expire, which takes minutes. This test backdates the token instead.
-async fn after_compaction(scene: &Scene<'_>) -> Result<()> {
-    let templates = Templates::create(scene).await?;
+async fn after_compaction(ctx: &TestContext<'_>) -> Result<()> {
+    let templates = Templates::create(ctx).await?;
     let (limit, mut found) = (TEMPLATES / 10, 0);
     let first = templates.page(limit, "", &mut found).await?;
     let token = aged(text(&first, "/metadata/continue")?)?;
@@ -108,7 +108,7 @@ async fn after_compaction(scene: &Scene<'_>) -> Result<()> {
     let token = metadata.continue_.clone().context("a token for the rest")?;
     // After a write, the remaining pages come from a newer revision.
     let touched = json!({"metadata": {"name": "touched"}});
-    templates.rest.create(&scene.path("v1", "configmaps"), &touched).await?;
+    templates.rest.create(&ctx.path("v1", "configmaps"), &touched).await?;
     let second = templates.page(limit, &token, &mut found).await?;
     let version = |list: &Value| list["metadata"]["resourceVersion"].clone();
     ensure!(version(&first) != version(&second), "the list is consistent");

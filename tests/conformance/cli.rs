@@ -3,7 +3,7 @@
 use crate::image::SERVER;
 use crate::steps::{IMAGE, KUBECTL, SECOND_IMAGE};
 use crate::wire::{pod, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::new(
             concat!("[sig-cli] Kubectl ", $title, " [Conformance]"),
-            |scene| Box::pin(async move { $run(&Kubectl { scene }).await }),
+            |ctx| Box::pin(async move { $run(&Kubectl { ctx }).await }),
         )),*];
     };
 }
@@ -36,18 +36,18 @@ tests! {
 
 /// Runs this machine's newest kubectl in the test's namespace.
 struct Kubectl<'a> {
-    scene: &'a Scene<'a>,
+    ctx: &'a TestContext<'a>,
 }
 
 impl Kubectl<'_> {
     fn namespace(&self) -> &str {
-        self.scene.namespace()
+        self.ctx.namespace()
     }
 
     /// Runs kubectl with this standard input and returns its output.
     fn with(&self, args: &[&str], input: &str) -> String {
         let args = [&["-n", self.namespace()], args].concat();
-        self.scene.cluster.kubectl_with(&KUBECTL, &args, input).ok()
+        self.ctx.cluster.kubectl_with(&KUBECTL, &args, input).ok()
     }
 
     fn run(&self, args: &[&str]) -> String {
@@ -55,8 +55,8 @@ impl Kubectl<'_> {
     }
 
     async fn running(&self, name: &str) -> Result<Value> {
-        let path = format!("{}/{name}", self.scene.path("v1", "pods"));
-        self.scene.rest().wait(&path, |pod| pod["status"]["phase"] == "Running").await
+        let path = format!("{}/{name}", self.ctx.path("v1", "pods"));
+        self.ctx.rest().wait(&path, |pod| pod["status"]["phase"] == "Running").await
     }
 
     /// Creates a ReplicationController with one pod, waits until the pod runs, and returns the pod's name.
@@ -73,10 +73,10 @@ impl Kubectl<'_> {
             }},
         });
         self.with(&["create", "-f", "-"], &controller.to_string());
-        let pods = format!("{}?labelSelector=app%3Dagnhost", self.scene.path("v1", "pods"));
+        let pods = format!("{}?labelSelector=app%3Dagnhost", self.ctx.path("v1", "pods"));
         let mut name = String::new();
         until(async || {
-            let running = self.scene.rest().items(&pods).await?;
+            let running = self.ctx.rest().items(&pods).await?;
             let running = running.iter().find(|pod| pod["status"]["phase"] == "Running");
             name = running.map(crate::wire::name).transpose()?.unwrap_or_default().to_owned();
             Ok(!name.is_empty())
@@ -225,7 +225,7 @@ async fn diff(kubectl: &Kubectl<'_>) -> Result<()> {
     kubectl.with(&["create", "-f", "-"], &deployment(IMAGE));
     let args = ["-n", kubectl.namespace(), "diff", "-f", "-"];
     let other = deployment(SECOND_IMAGE);
-    let ran = kubectl.scene.cluster.kubectl_with(&KUBECTL, &args, &other);
+    let ran = kubectl.ctx.cluster.kubectl_with(&KUBECTL, &args, &other);
     ensure!(ran.code == 1, "a difference is 1: {ran:?}");
     in_order(&ran.stdout, &["-", IMAGE, "+", SECOND_IMAGE])
 }
@@ -233,19 +233,19 @@ async fn diff(kubectl: &Kubectl<'_>) -> Result<()> {
 async fn expose(kubectl: &Kubectl<'_>) -> Result<()> {
     let pod = kubectl.controller().await?;
     let ip = kubectl.running(&pod).await?["status"]["podIP"].clone();
-    let rest = kubectl.scene.rest();
+    let rest = kubectl.ctx.rest();
     for (what, name, port) in [("rc", "rm2", 1234), ("service", "rm3", 2345)] {
         let of = if what == "rc" { "agnhost-primary" } else { "rm2" };
         let port_flag = format!("--port={port}");
         let name_flag = format!("--name={name}");
         kubectl.run(&["expose", what, of, &name_flag, &port_flag, "--target-port=6379"]);
-        let path = format!("{}/{name}", kubectl.scene.path("v1", "services"));
+        let path = format!("{}/{name}", kubectl.ctx.path("v1", "services"));
         let service = rest.get(&path).await?;
         let ports = service["spec"]["ports"].as_array().cloned().unwrap_or_default();
         ensure!(ports.len() == 1 && ports[0]["port"] == port, "{service}");
         ensure!(ports[0]["targetPort"] == 6379, "{service}");
         let selector = format!("labelSelector=kubernetes.io%2Fservice-name%3D{name}");
-        let slices = kubectl.scene.path("discovery.k8s.io/v1", "endpointslices");
+        let slices = kubectl.ctx.path("discovery.k8s.io/v1", "endpointslices");
         until(async || {
             let slices = rest.items(&format!("{slices}?{selector}")).await?;
             let to_pod = |slice: &Value| {
@@ -317,8 +317,8 @@ async fn dry_run(kubectl: &Kubectl<'_>) -> Result<()> {
 async fn run_pod(kubectl: &Kubectl<'_>) -> Result<()> {
     let image = format!("--image={}", IMAGE);
     kubectl.run(&["run", "e2e-test-httpd-pod", "--restart=Never", &image]);
-    let path = format!("{}/e2e-test-httpd-pod", kubectl.scene.path("v1", "pods"));
-    let pod = kubectl.scene.rest().get(&path).await?;
+    let path = format!("{}/e2e-test-httpd-pod", kubectl.ctx.path("v1", "pods"));
+    let pod = kubectl.ctx.rest().get(&path).await?;
     ensure!(pod["spec"]["containers"][0]["image"] == IMAGE, "{pod}");
     ensure!(pod["spec"]["restartPolicy"] == "Never", "{pod}");
     kubectl.run(&["delete", "pods", "e2e-test-httpd-pod", "--grace-period=1"]);
@@ -383,10 +383,10 @@ async fn shown(kubectl: &Kubectl<'_>, replicas: usize) -> Result<()> {
     for name in kubectl.run(&list).split_whitespace() {
         let image = kubectl.run(&["get", "pods", name, "-o", "template", IMAGES]);
         ensure!(image == IMAGE, "{image}");
-        let path = format!("{}/{name}/proxy/", kubectl.scene.path("v1", "pods"));
+        let path = format!("{}/{name}/proxy/", kubectl.ctx.path("v1", "pods"));
         // A running pod may not be listening yet.
         until(async || {
-            let page = kubectl.scene.rest().text(&path).await;
+            let page = kubectl.ctx.rest().text(&path).await;
             Ok(page.is_ok_and(|page| page.contains(&format!("Hello from {name}"))))
         })
         .await?;
@@ -441,11 +441,11 @@ async fn guestbook(kubectl: &Kubectl<'_>) -> Result<()> {
     for object in &parts {
         kubectl.with(&["create", "-f", "-"], &object.to_string());
     }
-    let frontend = kubectl.scene.path("v1", "services") + "/frontend/proxy/guestbook?key=messages";
+    let frontend = kubectl.ctx.path("v1", "services") + "/frontend/proxy/guestbook?key=messages";
     let responds = async |query: &str, wanted: Value| {
         // The tiers need some time to connect to each other.
         until(async || {
-            let page = kubectl.scene.rest().text(&format!("{frontend}&{query}")).await;
+            let page = kubectl.ctx.rest().text(&format!("{frontend}&{query}")).await;
             Ok(page.is_ok_and(|page| serde_json::from_str(&page).is_ok_and(|p: Value| p == wanted)))
         })
         .await

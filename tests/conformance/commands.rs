@@ -6,7 +6,7 @@ use crate::outputs::{env_of, pod, pod_logs, script, shows};
 use crate::steps::{
     IMAGE, api, container_status, create, exec, is_ready, phase, pod_spec, update, wait, web_pod,
 };
-use crate::world::{Scene, Test, tests};
+use crate::world::{Test, TestContext, tests};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -35,59 +35,59 @@ pub const TESTS: &[Test] = tests! { "[sig-node]", "[Conformance]";
     "Variable Expansion should succeed in writing subpaths in container" => written_sub_path;
 };
 
-async fn arguments(scene: &Scene<'_>) -> Result<()> {
+async fn arguments(ctx: &TestContext<'_>) -> Result<()> {
     // The image's entrypoint fails and logs the unknown first argument.
     let container = json!({"name": "main", "image": SERVER, "args": ["override", "arguments"]});
     let mut spec = pod_spec(json!([container]));
     spec["restartPolicy"] = "Never".into();
-    create::<Pod>(scene, json!({"metadata": {"name": "pod"}, "spec": spec})).await?;
+    create::<Pod>(ctx, json!({"metadata": {"name": "pod"}, "spec": spec})).await?;
     let failed = |pod: &Pod| phase(pod) == "Failed";
-    wait(scene, "pod", failed).await?;
-    let log = api::<Pod>(scene).logs("pod", &LogParams::default()).await?;
+    wait(ctx, "pod", failed).await?;
+    let log = api::<Pod>(ctx).logs("pod", &LogParams::default()).await?;
     ensure!(log.contains("not a server: Some(\"override\")"), "{log}");
     Ok(())
 }
 
-async fn image_defaults(scene: &Scene<'_>) -> Result<()> {
-    create::<Pod>(scene, web_pod("pod", json!({}))).await?;
-    wait(scene, "pod", is_ready).await?;
-    let program = exec(scene, "pod", "web", &["cat", "/proc/1/cmdline"]).await?;
+async fn image_defaults(ctx: &TestContext<'_>) -> Result<()> {
+    create::<Pod>(ctx, web_pod("pod", json!({}))).await?;
+    wait(ctx, "pod", is_ready).await?;
+    let program = exec(ctx, "pod", "web", &["cat", "/proc/1/cmdline"]).await?;
     ensure!(program.contains("/bin/web") || program.contains("httpd"), "{program:?}");
     Ok(())
 }
 
 /// Exposes an object's keys as environment variables, also with prefixes that are not valid in a shell.
-async fn prefixes(scene: &Scene<'_>, kind: &str) -> Result<()> {
+async fn prefixes(ctx: &TestContext<'_>, kind: &str) -> Result<()> {
     let metadata = json!({"name": "source"});
     if kind == "configMapRef" {
         let map = json!({"metadata": metadata, "data": {"data-1": "value-1", "1-a": "b"}});
-        create::<ConfigMap>(scene, map).await?;
+        create::<ConfigMap>(ctx, map).await?;
     } else {
         let secret = json!({"metadata": metadata, "stringData": {"data-1": "value-1", "1-a": "b"}});
-        create::<Secret>(scene, secret).await?;
+        create::<Secret>(ctx, secret).await?;
     }
     let mut container = env_of(&[]);
     container["envFrom"] = ["", "p-", "#?! "]
         .map(|prefix| json!({"prefix": prefix, kind: {"name": "source"}}))
         .into_iter()
         .collect();
-    shows(scene, container, &["\ndata-1=value-1", "1-a=b", "p-data-1=value-1", "#?! 1-a=b"]).await
+    shows(ctx, container, &["\ndata-1=value-1", "1-a=b", "p-data-1=value-1", "#?! 1-a=b"]).await
 }
 
-async fn updated_map(scene: &Scene<'_>) -> Result<()> {
-    create::<ConfigMap>(scene, json!({"metadata": {"name": "map"}, "data": {"data": "value"}}))
+async fn updated_map(ctx: &TestContext<'_>) -> Result<()> {
+    create::<ConfigMap>(ctx, json!({"metadata": {"name": "map"}, "data": {"data": "value"}}))
         .await?;
     let change = |map: &mut ConfigMap| {
         map.data.get_or_insert_default().insert("data".into(), "another".into());
     };
-    update(scene, "map", change).await?;
-    let map = api::<ConfigMap>(scene).get("map").await?;
+    update(ctx, "map", change).await?;
+    let map = api::<ConfigMap>(ctx).get("map").await?;
     ensure!(map.data.iter().flatten().any(|(_, value)| value == "another"), "{map:?}");
     Ok(())
 }
 
 /// Runs a container that fails once and then succeeds, under each restart policy.
-async fn exit_status(scene: &Scene<'_>) -> Result<()> {
+async fn exit_status(ctx: &TestContext<'_>) -> Result<()> {
     let line = "if [ -e /v/again ]; then exit 0; fi; touch /v/again; exit 1";
     let cases = [("Always", "Running", 1), ("OnFailure", "Succeeded", 1), ("Never", "Failed", 0)];
     let name = |policy: &str| format!("pod-{}", policy.to_lowercase());
@@ -97,53 +97,53 @@ async fn exit_status(scene: &Scene<'_>) -> Result<()> {
         let mut spec = pod_spec(json!([container]));
         spec["restartPolicy"] = policy.into();
         spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
-        create::<Pod>(scene, json!({"metadata": {"name": name(policy)}, "spec": spec})).await?;
+        create::<Pod>(ctx, json!({"metadata": {"name": name(policy)}, "spec": spec})).await?;
     }
     for (policy, wanted, restarts) in cases {
         let as_wanted = |pod: &Pod| {
             let count = container_status(pod, "main").map_or(0, |status| status.restart_count);
             phase(pod) == wanted && count >= restarts
         };
-        wait(scene, &name(policy), as_wanted).await.with_context(|| format!("policy {policy}"))?;
+        wait(ctx, &name(policy), as_wanted).await.with_context(|| format!("policy {policy}"))?;
     }
     Ok(())
 }
 
-async fn init_fails_again(scene: &Scene<'_>) -> Result<()> {
+async fn init_fails_again(ctx: &TestContext<'_>) -> Result<()> {
     let main = json!([containers::container("main", "sleep 600", json!({}))]);
     let init = [("init1", "false"), ("init2", "true")];
-    create::<Pod>(scene, containers::pod("Always", &init, main)).await?;
+    create::<Pod>(ctx, containers::pod("Always", &init, main)).await?;
     let again = |pod: &Pod| {
         let mut init = pod.status.iter().flat_map(|s| s.init_container_statuses.iter().flatten());
         init.next().is_some_and(|status| status.restart_count >= 1)
     };
-    let pod = wait(scene, "pod", again).await?;
+    let pod = wait(ctx, "pod", again).await?;
     let main = container_status(&pod, "main").context("a status")?;
     let waits = main.state.as_ref().is_some_and(|state| state.waiting.is_some());
     ensure!(phase(&pod) == "Pending" && waits && main.restart_count == 0, "{main:?}");
     Ok(())
 }
 
-async fn managed_hosts(scene: &Scene<'_>) -> Result<()> {
+async fn managed_hosts(ctx: &TestContext<'_>) -> Result<()> {
     // The header of a `hostNetwork` pod has additional text before the period.
     const MARK: &str = "# Kubernetes-managed hosts file.";
-    create::<Pod>(scene, web_pod("own", json!({}))).await?;
+    create::<Pod>(ctx, web_pod("own", json!({}))).await?;
     let mut on_node = pod(script("exec sleep 600"), json!({"hostNetwork": true}));
     on_node["metadata"]["name"] = "on-node".into();
-    create::<Pod>(scene, on_node).await?;
-    wait(scene, "own", is_ready).await?;
-    wait(scene, "on-node", is_ready).await?;
-    let own = exec(scene, "own", "web", &["cat", "/etc/hosts"]).await?;
+    create::<Pod>(ctx, on_node).await?;
+    wait(ctx, "own", is_ready).await?;
+    wait(ctx, "on-node", is_ready).await?;
+    let own = exec(ctx, "own", "web", &["cat", "/etc/hosts"]).await?;
     ensure!(own.contains(MARK), "{own}");
-    let nodes = exec(scene, "on-node", "main", &["cat", "/etc/hosts"]).await?;
+    let nodes = exec(ctx, "on-node", "main", &["cat", "/etc/hosts"]).await?;
     ensure!(!nodes.is_empty() && !nodes.contains(MARK), "{nodes}");
     Ok(())
 }
 
-async fn service_variables(scene: &Scene<'_>) -> Result<()> {
+async fn service_variables(ctx: &TestContext<'_>) -> Result<()> {
     let spec = json!({"ports": [{"port": 8765, "targetPort": 8080}], "selector": {"app": "none"}});
     let service = json!({"metadata": {"name": "foo-service"}, "spec": spec});
-    let service = create::<Service>(scene, service).await?;
+    let service = create::<Service>(ctx, service).await?;
     let ip = service.spec.and_then(|spec| spec.cluster_ip).context("an address")?;
     let lines = [
         format!("FOO_SERVICE_SERVICE_HOST={ip}"),
@@ -151,10 +151,10 @@ async fn service_variables(scene: &Scene<'_>) -> Result<()> {
         format!("FOO_SERVICE_PORT=tcp://{ip}:8765"),
         format!("FOO_SERVICE_PORT_8765_TCP_ADDR={ip}"),
     ];
-    pod_logs(scene, pod(env_of(&[]), json!({})), lines.into()).await
+    pod_logs(ctx, pod(env_of(&[]), json!({})), lines.into()).await
 }
 
-async fn pre_stop(scene: &Scene<'_>) -> Result<()> {
+async fn pre_stop(ctx: &TestContext<'_>) -> Result<()> {
     // A second container shares the volume and logs that the hook ran.
     let mount = json!([{"name": "v", "mountPath": "/v"}]);
     let hook = json!({"preStop": {"exec": {"command": ["touch", "/v/stopped"]}}});
@@ -165,10 +165,10 @@ async fn pre_stop(scene: &Scene<'_>) -> Result<()> {
         "volumeMounts": mount});
     let spec = json!({"terminationGracePeriodSeconds": 10, "containers": [tester, server],
         "volumes": [{"name": "v", "emptyDir": {}}]});
-    create::<Pod>(scene, json!({"metadata": {"name": "pod"}, "spec": spec})).await?;
-    wait(scene, "pod", is_ready).await?;
+    create::<Pod>(ctx, json!({"metadata": {"name": "pod"}, "spec": spec})).await?;
+    wait(ctx, "pod", is_ready).await?;
     let follow = LogParams { container: Some("server".into()), follow: true, ..Default::default() };
-    let pods = api::<Pod>(scene);
+    let pods = api::<Pod>(ctx);
     let log = pods.log_stream("pod", &follow).await?;
     pods.delete("pod", &DeleteParams::default()).await?;
     let mut text = String::new();
@@ -177,33 +177,33 @@ async fn pre_stop(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn runtime_class(scene: &Scene<'_>, overhead: Value) -> Result<()> {
-    let classes: Api<RuntimeClass> = Api::all(scene.client.clone());
-    let name = format!("{}-handler", scene.namespace());
+async fn runtime_class(ctx: &TestContext<'_>, overhead: Value) -> Result<()> {
+    let classes: Api<RuntimeClass> = Api::all(ctx.client.clone());
+    let name = format!("{}-handler", ctx.namespace());
     let class =
         json!({"metadata": {"name": name}, "handler": "test-handler", "overhead": overhead});
     classes.create(&PostParams::default(), &serde_json::from_value(class)?).await?;
     let mut requesting = web_pod("pod", json!({}));
     requesting["spec"]["runtimeClassName"] = name.as_str().into();
-    create::<Pod>(scene, requesting).await?;
+    create::<Pod>(ctx, requesting).await?;
     let placed = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-    let pod = wait(scene, "pod", placed).await?;
+    let pod = wait(ctx, "pod", placed).await?;
     classes.delete(&name, &DeleteParams::default()).await?;
     let found = json!(pod.spec.and_then(|spec| spec.overhead));
     ensure!(found == overhead["podFixed"], "{found}");
     Ok(())
 }
 
-async fn no_escalation(scene: &Scene<'_>) -> Result<()> {
+async fn no_escalation(ctx: &TestContext<'_>) -> Result<()> {
     let mut container = script("grep NoNewPrivs /proc/self/status");
     container["securityContext"] = json!({"allowPrivilegeEscalation": false, "runAsUser": 1000});
-    shows(scene, container, &["NoNewPrivs:\t1"]).await
+    shows(ctx, container, &["NoNewPrivs:\t1"]).await
 }
 
 /// A pod does not start if its `subPathExpr` expands to a path outside the volume.
-async fn bad_sub_path(scene: &Scene<'_>, value: &str) -> Result<()> {
+async fn bad_sub_path(ctx: &TestContext<'_>, value: &str) -> Result<()> {
     let container = in_sub_path("true", json!({"name": "WHERE", "value": value}));
-    rejected_sub_path(scene, pod(container, json!({}))).await
+    rejected_sub_path(ctx, pod(container, json!({}))).await
 }
 
 /// A container that mounts the volume's subdirectory named by the variable `WHERE`.
@@ -216,40 +216,40 @@ fn in_sub_path(line: &str, variable: Value) -> Value {
 }
 
 /// The variable comes from a pod annotation. The container starts once the annotation is corrected.
-async fn mended_sub_path(scene: &Scene<'_>) -> Result<()> {
+async fn mended_sub_path(ctx: &TestContext<'_>) -> Result<()> {
     let field = json!({"fieldRef": {"fieldPath": "metadata.annotations['where']"}});
     let container = in_sub_path("exec sleep 600", json!({"name": "WHERE", "valueFrom": field}));
     let mut pod = pod(container, json!({}));
     pod["metadata"]["annotations"] = json!({"where": "/absolute"});
-    rejected_sub_path(scene, pod).await?;
+    rejected_sub_path(ctx, pod).await?;
     let mend = |pod: &mut Pod| {
         pod.metadata.annotations.get_or_insert_default().insert("where".into(), "below".into());
     };
-    update(scene, "output", mend).await?;
-    wait(scene, "output", is_ready).await.map(drop)
+    update(ctx, "output", mend).await?;
+    wait(ctx, "output", is_ready).await.map(drop)
 }
 
-async fn rejected_sub_path(scene: &Scene<'_>, pod: Value) -> Result<()> {
-    create::<Pod>(scene, pod).await?;
+async fn rejected_sub_path(ctx: &TestContext<'_>, pod: Value) -> Result<()> {
+    create::<Pod>(ctx, pod).await?;
     let rejected = |pod: &Pod| {
         let state = container_status(pod, "main").and_then(|status| status.state.as_ref());
         let reason = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
         reason.as_deref() == Some("CreateContainerConfigError")
     };
-    wait(scene, "output", rejected).await.map(drop)
+    wait(ctx, "output", rejected).await.map(drop)
 }
 
-async fn written_sub_path(scene: &Scene<'_>) -> Result<()> {
+async fn written_sub_path(ctx: &TestContext<'_>) -> Result<()> {
     let mut writer = script("exec sleep 600");
     writer["env"] = json!([{"name": "POD_NAME", "value": "foo"}]);
     writer["volumeMounts"] = json!([
         {"name": "work", "mountPath": "/subpath_mount", "subPathExpr": "$(POD_NAME)"},
         {"name": "work", "mountPath": "/volume_mount"},
     ]);
-    create::<Pod>(scene, pod(writer, json!({}))).await?;
-    wait(scene, "output", is_ready).await?;
-    exec(scene, "output", "main", &["touch", "/subpath_mount/test.log"]).await?;
-    let found = exec(scene, "output", "main", &["ls", "/volume_mount/foo"]).await?;
+    create::<Pod>(ctx, pod(writer, json!({}))).await?;
+    wait(ctx, "output", is_ready).await?;
+    exec(ctx, "output", "main", &["touch", "/subpath_mount/test.log"]).await?;
+    let found = exec(ctx, "output", "main", &["ls", "/volume_mount/foo"]).await?;
     ensure!(found == "test.log\n", "{found:?}");
     Ok(())
 }

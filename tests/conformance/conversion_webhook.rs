@@ -2,7 +2,7 @@
 
 use crate::custom::{Custom, versions};
 use crate::pod_hooks::{CONVERSION, ca_bundle, client_config, pause};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] CustomResourceConversionWebhook [Privileged:ClusterAdmin] should be able to convert from CR v1 to CR v2 [Conformance]",
-        |scene| Box::pin(one_object(scene)),
+        |ctx| Box::pin(one_object(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceConversionWebhook [Privileged:ClusterAdmin] should be able to convert a non homogeneous list of CRs [Conformance]",
-        |scene| Box::pin(a_mixed_list(scene)),
+        |ctx| Box::pin(a_mixed_list(ctx)),
     ),
 ];
 
@@ -26,14 +26,14 @@ fn schemas() -> [Value; 2] {
     ]
 }
 
-/// Defines the kind and waits until objects are converted.
-async fn converted(scene: &Scene<'_>) -> Result<Custom> {
-    let ca_bundle = ca_bundle(scene).await?;
+/// Creates the CRD and waits until conversion works.
+async fn converted(ctx: &TestContext<'_>) -> Result<Custom> {
+    let ca_bundle = ca_bundle(ctx).await?;
     let conversion = json!({"strategy": "Webhook", "webhook": {
         "clientConfig": client_config(CONVERSION, "/crdconvert", Some(ca_bundle)),
         "conversionReviewVersions": ["v1", "v1beta1"]}});
-    let custom = Custom::define(scene, versions(schemas(), 0), conversion).await?;
-    let objects = custom.objects(scene, "v2");
+    let custom = Custom::define(ctx, versions(schemas(), 0), conversion).await?;
+    let objects = custom.objects(ctx, "v2");
     let stub = custom.object("v2", "stub", json!({}));
     while objects.create(&PostParams::default(), &stub).await.is_err() {
         pause().await;
@@ -56,17 +56,17 @@ fn is_v2(custom: &Custom, object: &DynamicObject) -> Result<()> {
     Ok(())
 }
 
-async fn one_object(scene: &Scene<'_>) -> Result<()> {
-    let custom = converted(scene).await?;
+async fn one_object(ctx: &TestContext<'_>) -> Result<()> {
+    let custom = converted(ctx).await?;
     let object = custom.object("v1", "cr-instance-1", json!({"hostPort": "localhost:8080"}));
-    custom.objects(scene, "v1").create(&PostParams::default(), &object).await?;
-    is_v2(&custom, &custom.objects(scene, "v2").get("cr-instance-1").await?)?;
+    custom.objects(ctx, "v1").create(&PostParams::default(), &object).await?;
+    is_v2(&custom, &custom.objects(ctx, "v2").get("cr-instance-1").await?)?;
     custom.remove().await
 }
 
-async fn a_mixed_list(scene: &Scene<'_>) -> Result<()> {
-    let custom = converted(scene).await?;
-    let (v1, v2) = (custom.objects(scene, "v1"), custom.objects(scene, "v2"));
+async fn a_mixed_list(ctx: &TestContext<'_>) -> Result<()> {
+    let custom = converted(ctx).await?;
+    let (v1, v2) = (custom.objects(ctx, "v1"), custom.objects(ctx, "v2"));
     let object = |name| custom.object("v1", name, json!({"hostPort": "localhost:8080"}));
     v1.create(&PostParams::default(), &object("cr-instance-1")).await?;
     let change = Patch::Merge(json!({"spec": {"versions": versions(schemas(), 1)}}));

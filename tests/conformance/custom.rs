@@ -1,7 +1,7 @@
 //! Per-test CustomResourceDefinitions for the webhook tests.
 
 use crate::pod_hooks::create;
-use crate::world::Scene;
+use crate::world::TestContext;
 use anyhow::Result;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject};
@@ -32,10 +32,10 @@ pub fn anything() -> Value {
 }
 
 impl Custom {
-    /// Defines the kind and waits until it is served.
-    pub async fn define(scene: &Scene<'_>, versions: Value, conversion: Value) -> Result<Self> {
-        let definitions: Api<CustomResourceDefinition> = Api::all(scene.client.clone());
-        let group = format!("{}.example.com", scene.namespace());
+    /// Creates the CRD and waits until it is served.
+    pub async fn define(ctx: &TestContext<'_>, versions: Value, conversion: Value) -> Result<Self> {
+        let definitions: Api<CustomResourceDefinition> = Api::all(ctx.client.clone());
+        let group = format!("{}.example.com", ctx.namespace());
         let custom =
             Custom { plural: "e2e-tests".into(), kind: "E2eTest".into(), group, definitions };
         let definition = json!({"metadata": {"name": custom.name()}, "spec": {
@@ -57,13 +57,13 @@ impl Custom {
     }
 
     /// The API for this version in the test's namespace.
-    pub fn objects(&self, scene: &Scene<'_>, version: &str) -> Api<DynamicObject> {
+    pub fn objects(&self, ctx: &TestContext<'_>, version: &str) -> Api<DynamicObject> {
         let kind = GroupVersionKind::gvk(&self.group, version, &self.kind);
         let resource = ApiResource::from_gvk_with_plural(&kind, &self.plural);
-        Api::namespaced_with(scene.client.clone(), scene.namespace(), &resource)
+        Api::namespaced_with(ctx.client.clone(), ctx.namespace(), &resource)
     }
 
-    /// An object with these fields.
+    /// Builds a custom object with these fields.
     pub fn object(&self, version: &str, name: &str, fields: Value) -> DynamicObject {
         let kind = GroupVersionKind::gvk(&self.group, version, &self.kind);
         let resource = ApiResource::from_gvk_with_plural(&kind, &self.plural);

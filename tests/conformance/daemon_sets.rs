@@ -2,7 +2,7 @@
 
 use crate::steps::{IMAGE, SECOND_IMAGE};
 use crate::wire::{Patch, Rest, name, pod, text, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::serial(
             concat!("[sig-apps] Daemon set [Serial] should ", $title, " [Conformance]"),
-            |scene| Box::pin(async move { $run(&Daemons::new(scene)).await }),
+            |ctx| Box::pin(async move { $run(&Daemons::new(ctx)).await }),
         )),*];
     };
 }
@@ -29,7 +29,7 @@ tests! {
 const NODES: &str = "/api/v1/nodes";
 
 struct Daemons<'a> {
-    scene: &'a Scene<'a>,
+    ctx: &'a TestContext<'a>,
     rest: Rest,
     sets: String,
     path: String,
@@ -50,10 +50,10 @@ fn set(spec: Value) -> Value {
 }
 
 impl<'a> Daemons<'a> {
-    fn new(scene: &'a Scene<'a>) -> Self {
-        let sets = scene.path("apps/v1", "daemonsets");
-        let (path, pods) = (format!("{sets}/daemon-set"), scene.path("v1", "pods"));
-        Daemons { scene, rest: scene.rest(), sets, path, pods }
+    fn new(ctx: &'a TestContext<'a>) -> Self {
+        let sets = ctx.path("apps/v1", "daemonsets");
+        let (path, pods) = (format!("{sets}/daemon-set"), ctx.path("v1", "pods"));
+        Daemons { ctx, rest: ctx.rest(), sets, path, pods }
     }
 
     async fn create(&self) -> Result<Value> {
@@ -152,7 +152,7 @@ async fn rolled(daemons: &Daemons<'_>) -> Result<()> {
     daemons.complete().await?;
     daemons.has_image(SECOND_IMAGE).await?;
     ensure!(hash().await? != first, "the template has changed and its hash has not");
-    let revisions = daemons.scene.path("apps/v1", "controllerrevisions");
+    let revisions = daemons.ctx.path("apps/v1", "controllerrevisions");
     ensure!(daemons.rest.items(&revisions).await?.len() == 2, "the former template is not kept");
     Ok(())
 }
@@ -188,7 +188,7 @@ async fn collection(daemons: &Daemons<'_>) -> Result<()> {
     daemons.create().await?;
     let selector = "labelSelector=daemonset-name%3Ddaemon-set";
     let everywhere = daemons.rest.items(&format!("/apis/apps/v1/daemonsets?{selector}")).await?;
-    let own = |set: &&Value| set["metadata"]["namespace"] == daemons.scene.namespace();
+    let own = |set: &&Value| set["metadata"]["namespace"] == daemons.ctx.namespace();
     ensure!(everywhere.iter().filter(own).count() == 1, "not in all namespaces");
     daemons.rest.delete(&format!("{}?{selector}", daemons.sets), &Value::Null).await?;
     daemons.rest.gone(&daemons.path).await?;

@@ -5,7 +5,7 @@ use crate::fixtures::{
     text, undefine,
 };
 use crate::rest::{self, unique, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, bail, ensure};
 use futures::{Stream, TryStreamExt};
 use kube::Api;
@@ -17,38 +17,38 @@ use std::pin::{Pin, pin};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] Simple CustomResourceDefinition creating/deleting custom resource definition objects works [Conformance]",
-        |scene| Box::pin(come_and_go(scene)),
+        |ctx| Box::pin(create_and_delete(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] Simple CustomResourceDefinition listing custom resource definition objects works [Conformance]",
-        |scene| Box::pin(lists(scene)),
+        |ctx| Box::pin(lists(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] Simple CustomResourceDefinition getting/updating/patching custom resource definition status sub-resource works [Conformance]",
-        |scene| Box::pin(status(scene)),
+        |ctx| Box::pin(status(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] custom resource defaulting for requests and from storage works [Conformance]",
-        |scene| Box::pin(defaulting(scene)),
+        |ctx| Box::pin(defaulting(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] should include custom resource definition resources in discovery documents [Conformance]",
-        |scene| Box::pin(in_discovery(scene)),
+        |ctx| Box::pin(in_discovery(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourceDefinition Watch [Privileged:ClusterAdmin] CustomResourceDefinition Watch watch on custom resource definition objects [Conformance]",
-        |scene| Box::pin(watches(scene)),
+        |ctx| Box::pin(watches(ctx)),
     ),
 ];
 
-async fn come_and_go(scene: &Scene<'_>) -> Result<()> {
+async fn create_and_delete(ctx: &TestContext<'_>) -> Result<()> {
     let definition = random();
-    define(&scene.client, &definition).await?;
-    undefine(&scene.client, &definition).await
+    define(&ctx.client, &definition).await?;
+    undefine(&ctx.client, &definition).await
 }
 
-async fn lists(scene: &Scene<'_>) -> Result<()> {
-    let (client, label) = (&scene.client, unique());
+async fn lists(ctx: &TestContext<'_>) -> Result<()> {
+    let (client, label) = (&ctx.client, unique());
     let mut created = Vec::new();
     for _ in 0..10 {
         let mut definition = random();
@@ -75,8 +75,8 @@ async fn lists(scene: &Scene<'_>) -> Result<()> {
     undefine(client, &other).await
 }
 
-async fn status(scene: &Scene<'_>) -> Result<()> {
-    let (client, definition) = (&scene.client, random());
+async fn status(ctx: &TestContext<'_>) -> Result<()> {
+    let (client, definition) = (&ctx.client, random());
     let created = define(client, &definition).await?;
     let status = format!("{}/status", path(&definition));
     let has = |object: &Value, message: &str| {
@@ -106,8 +106,8 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
     undefine(client, &definition).await
 }
 
-async fn defaulting(scene: &Scene<'_>) -> Result<()> {
-    let (client, mut definition) = (&scene.client, random());
+async fn defaulting(ctx: &TestContext<'_>) -> Result<()> {
+    let (client, mut definition) = (&ctx.client, random());
     let properties = "/spec/versions/0/schema/openAPIV3Schema/properties";
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
         json!({"a": {"type": "string"}, "b": {"type": "string"}});
@@ -142,8 +142,8 @@ async fn defaulting(scene: &Scene<'_>) -> Result<()> {
     undefine(client, &definition).await
 }
 
-async fn in_discovery(scene: &Scene<'_>) -> Result<()> {
-    let client = &scene.client;
+async fn in_discovery(ctx: &TestContext<'_>) -> Result<()> {
+    let client = &ctx.client;
     let has = |group: &Value| {
         let versions = group["versions"].as_array().cloned().unwrap_or_default();
         group["name"] == "apiextensions.k8s.io" && versions.iter().any(|v| v["version"] == "v1")
@@ -158,8 +158,8 @@ async fn in_discovery(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn watches(scene: &Scene<'_>) -> Result<()> {
-    let client = &scene.client;
+async fn watches(ctx: &TestContext<'_>) -> Result<()> {
+    let client = &ctx.client;
     let versions = json!([{"name": "v1beta1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": open_schema()}}]);
     let mut definition = definition("mygroup.example.com", "noxu", "Cluster", versions);

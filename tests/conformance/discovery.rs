@@ -2,7 +2,7 @@
 
 use crate::fixtures::{define, definition, open_schema, text, undefine};
 use crate::rest::{self, unique, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result};
 use http::Method;
 use serde_json::{Value, json};
@@ -10,35 +10,35 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] AggregatedDiscovery should support aggregated discovery interface [Conformance]",
-        |scene| Box::pin(aggregated(scene)),
+        |ctx| Box::pin(aggregated(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AggregatedDiscovery should support aggregated discovery interface for CRDs [Conformance]",
-        |scene| Box::pin(aggregated_custom(scene)),
+        |ctx| Box::pin(aggregated_custom(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AggregatedDiscovery should support raw aggregated discovery endpoint Accept headers [Conformance]",
-        |scene| Box::pin(raw(scene)),
+        |ctx| Box::pin(raw(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AggregatedDiscovery should support raw aggregated discovery request for CRDs [Conformance]",
-        |scene| Box::pin(raw_custom(scene)),
+        |ctx| Box::pin(raw_custom(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Discovery should locate the groupVersion and a resource within each APIGroup [Conformance]",
-        |scene| Box::pin(each_group(scene)),
+        |ctx| Box::pin(each_group(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Discovery should validate PreferredVersion for each APIGroup [Conformance]",
-        |scene| Box::pin(preferred(scene)),
+        |ctx| Box::pin(preferred(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Servers with support for Table transformation should return a 406 for a backend which does not implement metadata [Conformance]",
-        |scene| Box::pin(no_table(scene)),
+        |ctx| Box::pin(no_table(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] server version should find the server version [Conformance]",
-        |scene| Box::pin(version(scene)),
+        |ctx| Box::pin(version(ctx)),
     ),
 ];
 
@@ -69,15 +69,15 @@ const EXPECTED: [(&str, &str, &str); 18] = [
     ("storage.k8s.io", "v1", "csinodes"),
 ];
 
-async fn document(scene: &Scene<'_>, path: &str, accept: &str) -> Result<Value> {
+async fn document(ctx: &TestContext<'_>, path: &str, accept: &str) -> Result<Value> {
     let headers = [("accept", accept)];
-    let response = rest::send(&scene.client, Method::GET, path, &headers, "").await?;
+    let response = rest::send(&ctx.client, Method::GET, path, &headers, "").await?;
     let content = response.headers.get("content-type").context("a type")?.to_str()?.to_owned();
     assert_eq!(content, RAW);
     response.ok()
 }
 
-/// Whether an aggregated document has a resource.
+/// Whether an aggregated discovery document lists a resource.
 fn has(document: &Value, (group, version, resource): (&str, &str, &str)) -> bool {
     let groups = document["items"].as_array().into_iter().flatten();
     groups
@@ -88,50 +88,50 @@ fn has(document: &Value, (group, version, resource): (&str, &str, &str)) -> bool
         .any(|r| r["resource"] == resource)
 }
 
-async fn all_there(scene: &Scene<'_>, accept: &str) -> Result<()> {
-    let groups = document(scene, "/apis", accept).await?;
+async fn check_builtin_resources(ctx: &TestContext<'_>, accept: &str) -> Result<()> {
+    let groups = document(ctx, "/apis", accept).await?;
     EXPECTED.iter().for_each(|wanted| assert!(has(&groups, *wanted), "{wanted:?}"));
-    assert!(has(&document(scene, "/api", accept).await?, CORE));
+    assert!(has(&document(ctx, "/api", accept).await?, CORE));
     Ok(())
 }
 
-async fn custom_there(scene: &Scene<'_>, accept: &str) -> Result<()> {
+async fn check_custom_resource(ctx: &TestContext<'_>, accept: &str) -> Result<()> {
     let group = format!("group{}.example.com", unique());
     let versions = json!([{"name": "v1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": open_schema()}}]);
     let definition = definition(&group, "testcrd", "Namespaced", versions);
-    define(&scene.client, &definition).await?;
+    define(&ctx.client, &definition).await?;
     until("the kind in the document", async || {
-        let groups = document(scene, "/apis", accept).await?;
+        let groups = document(ctx, "/apis", accept).await?;
         Ok(has(&groups, (&group, "v1", "testcrds")).then_some(()))
     })
     .await?;
-    undefine(&scene.client, &definition).await
+    undefine(&ctx.client, &definition).await
 }
 
-async fn aggregated(scene: &Scene<'_>) -> Result<()> {
-    all_there(scene, CLIENT_GO).await
+async fn aggregated(ctx: &TestContext<'_>) -> Result<()> {
+    check_builtin_resources(ctx, CLIENT_GO).await
 }
 
-async fn aggregated_custom(scene: &Scene<'_>) -> Result<()> {
-    custom_there(scene, CLIENT_GO).await
+async fn aggregated_custom(ctx: &TestContext<'_>) -> Result<()> {
+    check_custom_resource(ctx, CLIENT_GO).await
 }
 
-async fn raw(scene: &Scene<'_>) -> Result<()> {
-    all_there(scene, RAW).await
+async fn raw(ctx: &TestContext<'_>) -> Result<()> {
+    check_builtin_resources(ctx, RAW).await
 }
 
-async fn raw_custom(scene: &Scene<'_>) -> Result<()> {
-    custom_there(scene, RAW).await
+async fn raw_custom(ctx: &TestContext<'_>) -> Result<()> {
+    check_custom_resource(ctx, RAW).await
 }
 
-async fn each_group(scene: &Scene<'_>) -> Result<()> {
+async fn each_group(ctx: &TestContext<'_>) -> Result<()> {
     for (group, version, resource) in EXPECTED.into_iter().chain([CORE]) {
         let (path, name) = match group {
             "" => (format!("/api/{version}"), version.to_owned()),
             _ => (format!("/apis/{group}/{version}"), format!("{group}/{version}")),
         };
-        let list = rest::get(&scene.client, &path).await?.ok()?;
+        let list = rest::get(&ctx.client, &path).await?.ok()?;
         assert_eq!(list["groupVersion"], name);
         let resources = list["resources"].as_array().context("resources")?;
         assert!(resources.iter().any(|r| r["name"] == resource), "{path}");
@@ -139,13 +139,13 @@ async fn each_group(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn preferred(scene: &Scene<'_>) -> Result<()> {
-    let list = rest::get(&scene.client, "/apis/").await?.ok()?;
+async fn preferred(ctx: &TestContext<'_>) -> Result<()> {
+    let list = rest::get(&ctx.client, "/apis/").await?.ok()?;
     let groups = list["groups"].as_array().context("groups")?;
     assert!(!groups.is_empty());
     // Concurrent tests add and remove groups under `example.com`.
     for group in groups.iter().map(|g| text(g, "/name")).filter(|g| !g.ends_with(".example.com")) {
-        let group = rest::get(&scene.client, &format!("/apis/{group}/")).await?.ok()?;
+        let group = rest::get(&ctx.client, &format!("/apis/{group}/")).await?.ok()?;
         let versions = group["versions"].as_array().context("versions")?;
         let preferred = &group["preferredVersion"]["groupVersion"];
         assert!(versions.iter().any(|v| v["groupVersion"] == *preferred), "{group}");
@@ -153,7 +153,7 @@ async fn preferred(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn no_table(scene: &Scene<'_>) -> Result<()> {
+async fn no_table(ctx: &TestContext<'_>) -> Result<()> {
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let headers = [
@@ -162,12 +162,12 @@ async fn no_table(scene: &Scene<'_>) -> Result<()> {
     ];
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let response =
-        rest::send(&scene.client, Method::POST, path, &headers, review.to_string()).await?;
+        rest::send(&ctx.client, Method::POST, path, &headers, review.to_string()).await?;
     response.fails(406).map(drop)
 }
 
-async fn version(scene: &Scene<'_>) -> Result<()> {
-    let version = rest::get(&scene.client, "/version").await?.ok()?;
+async fn version(ctx: &TestContext<'_>) -> Result<()> {
+    let version = rest::get(&ctx.client, "/version").await?.ok()?;
     let (major, minor) = (text(&version, "/major"), text(&version, "/minor"));
     assert!(major.len() == 1 && ('1'..='9').any(|c| major.starts_with(c)), "{version}");
     // Digits, optionally followed by a suffix.

@@ -3,7 +3,7 @@
 use crate::steps::{
     IMAGE, api, create, gone, is_ready, pod_spec, ready_pods, update, wait, web_pod,
 };
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, bail, ensure};
 use futures::TryStreamExt;
 use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -21,84 +21,84 @@ use std::pin::pin;
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-apps] DisruptionController should create a PodDisruptionBudget [Conformance]",
-        |scene| Box::pin(lifecycle(scene)),
+        |ctx| Box::pin(lifecycle(ctx)),
     ),
     Test::new(
         "[sig-apps] DisruptionController should observe PodDisruptionBudget status updated [Conformance]",
-        |scene| Box::pin(observes(scene)),
+        |ctx| Box::pin(observes(ctx)),
     ),
     Test::new(
         "[sig-apps] DisruptionController should update/patch PodDisruptionBudget status [Conformance]",
-        |scene| Box::pin(status(scene)),
+        |ctx| Box::pin(status(ctx)),
     ),
     Test::new(
         "[sig-apps] DisruptionController should block an eviction until the PDB is updated to allow it [Conformance]",
-        |scene| Box::pin(blocks(scene)),
+        |ctx| Box::pin(blocks(ctx)),
     ),
 ];
 
 const NAME: &str = "foo";
-const SELECTED: &str = "foo=bar";
+const SELECTOR: &str = "foo=bar";
 
-/// Creates a budget for the pods `foo=bar` and waits until the controller has seen it.
-async fn budget(scene: &Scene<'_>, least: Value) -> Result<()> {
+/// Creates a PodDisruptionBudget that selects `foo=bar`, and waits until the controller has observed it.
+async fn budget(ctx: &TestContext<'_>, least: Value) -> Result<()> {
     let spec = json!({"selector": {"matchLabels": {"foo": "bar"}}, "minAvailable": least});
     let object = json!({"metadata": {"name": NAME, "labels": {"foo": "bar"}}, "spec": spec});
-    create::<PodDisruptionBudget>(scene, object).await?;
-    processed(scene).await
+    create::<PodDisruptionBudget>(ctx, object).await?;
+    processed(ctx).await
 }
 
 /// Waits until the controller has observed the budget's current generation.
-async fn processed(scene: &Scene<'_>) -> Result<()> {
+async fn processed(ctx: &TestContext<'_>) -> Result<()> {
     let seen = |budget: &PodDisruptionBudget| {
         let observed = budget.status.as_ref().and_then(|status| status.observed_generation);
         observed >= budget.metadata.generation
     };
-    wait(scene, NAME, seen).await.map(drop)
+    wait(ctx, NAME, seen).await.map(drop)
 }
 
-async fn create_pods(scene: &Scene<'_>, count: usize) -> Result<()> {
+async fn create_pods(ctx: &TestContext<'_>, count: usize) -> Result<()> {
     for number in 0..count {
         let pod = web_pod(&format!("pod-{number}"), json!({"foo": "bar"}));
-        create::<Pod>(scene, pod).await?;
+        create::<Pod>(ctx, pod).await?;
     }
-    ready_pods(scene, SELECTED).await.map(drop)
+    ready_pods(ctx, SELECTOR).await.map(drop)
 }
 
-async fn lifecycle(scene: &Scene<'_>) -> Result<()> {
+async fn lifecycle(ctx: &TestContext<'_>) -> Result<()> {
     let share = |budget: &PodDisruptionBudget| {
         budget.spec.as_ref().and_then(|spec| spec.min_available.clone())
     };
     let percent = |text: &str| Some(IntOrString::String(text.into()));
-    budget(scene, "1%".into()).await?;
-    let updated = update(scene, NAME, |budget: &mut PodDisruptionBudget| {
+    budget(ctx, "1%".into()).await?;
+    let updated = update(ctx, NAME, |budget: &mut PodDisruptionBudget| {
         budget.spec.get_or_insert_default().min_available = percent("2%");
     });
     ensure!(share(&updated.await?) == percent("2%"));
-    processed(scene).await?;
-    let budgets = api::<PodDisruptionBudget>(scene);
+    processed(ctx).await?;
+    let budgets = api::<PodDisruptionBudget>(ctx);
     let patch = Patch::Merge(json!({"spec": {"minAvailable": "3%"}}));
     let patched = budgets.patch(NAME, &PatchParams::default(), &patch).await?;
     ensure!(share(&patched) == percent("3%"));
-    processed(scene).await?;
+    processed(ctx).await?;
     budgets.delete(NAME, &DeleteParams::default()).await?;
-    gone::<PodDisruptionBudget>(scene, NAME).await
+    gone::<PodDisruptionBudget>(ctx, NAME).await
 }
 
-async fn observes(scene: &Scene<'_>) -> Result<()> {
-    budget(scene, 1.into()).await?;
-    create_pods(scene, 3).await?;
+async fn observes(ctx: &TestContext<'_>) -> Result<()> {
+    budget(ctx, 1.into()).await?;
+    create_pods(ctx, 3).await?;
     let allows = |budget: &PodDisruptionBudget| {
         let allowed = budget.status.as_ref().and_then(|status| status.disruptions_allowed);
         allowed.is_some_and(|allowed| allowed > 0)
     };
-    wait(scene, NAME, allows).await.map(drop)
+    wait(ctx, NAME, allows).await.map(drop)
 }
 
-async fn status(scene: &Scene<'_>) -> Result<()> {
-    budget(scene, 1.into()).await?;
-    create_pods(scene, 1).await?;
-    let budgets = api::<PodDisruptionBudget>(scene);
+async fn status(ctx: &TestContext<'_>) -> Result<()> {
+    budget(ctx, 1.into()).await?;
+    create_pods(ctx, 1).await?;
+    let budgets = api::<PodDisruptionBudget>(ctx);
     loop {
         let mut budget = budgets.get(NAME).await?;
         let second = Timestamp::from_second(Timestamp::now().as_second())?;
@@ -109,7 +109,7 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
             done => break done.map(drop)?,
         }
     }
-    processed(scene).await?;
+    processed(ctx).await?;
     let noted = |budget: PodDisruptionBudget| budget.status.and_then(|s| s.disrupted_pods);
     let kept = noted(budgets.get_status(NAME).await?).unwrap_or_default();
     ensure!(kept.contains_key("pod-0"), "{kept:?}");
@@ -120,11 +120,11 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Checks that the budget blocks the eviction of a pod.
-async fn eviction_is_blocked(scene: &Scene<'_>, pod: &str) -> Result<()> {
+async fn eviction_is_blocked(ctx: &TestContext<'_>, pod: &str) -> Result<()> {
     // By default the client would keep retrying on 429.
-    let mut config = scene.config.clone();
+    let mut config = ctx.config.clone();
     config.default_retry = false;
-    let pods: Api<Pod> = Api::namespaced(Client::try_from(config)?, scene.namespace());
+    let pods: Api<Pod> = Api::namespaced(Client::try_from(config)?, ctx.namespace());
     match pods.evict(pod, &EvictParams::default()).await {
         Err(kube::Error::Api(status)) => {
             ensure!(status.code == 429, "{status:?}");
@@ -137,11 +137,11 @@ async fn eviction_is_blocked(scene: &Scene<'_>, pod: &str) -> Result<()> {
 }
 
 /// Waits until `count` pods of the set are ready, and returns the name of one.
-async fn one_of(scene: &Scene<'_>, count: usize) -> Result<String> {
-    let config = watcher::Config::default().labels(SELECTED);
-    let mut events = pin!(watcher(api::<Pod>(scene), config));
+async fn one_of(ctx: &TestContext<'_>, count: usize) -> Result<String> {
+    let config = watcher::Config::default().labels(SELECTOR);
+    let mut events = pin!(watcher(api::<Pod>(ctx), config));
     while let Some(_changed) = events.try_next().await? {
-        let pods = crate::steps::pods(scene, SELECTED).await?;
+        let pods = crate::steps::pods(ctx, SELECTOR).await?;
         let ready: Vec<&Pod> = pods.iter().filter(|pod| is_ready(pod)).collect();
         if ready.len() >= count {
             return Ok(ready[0].name_any());
@@ -151,16 +151,16 @@ async fn one_of(scene: &Scene<'_>, count: usize) -> Result<String> {
 }
 
 /// Waits until the budget's status has these `currentHealthy` and `desiredHealthy` values.
-async fn counts(scene: &Scene<'_>, healthy: i32, desired: i32) -> Result<()> {
+async fn counts(ctx: &TestContext<'_>, healthy: i32, desired: i32) -> Result<()> {
     let so_many = |budget: &PodDisruptionBudget| {
         let status = budget.status.clone().unwrap_or_default();
         status.current_healthy == Some(healthy) && status.desired_healthy == Some(desired)
     };
-    wait(scene, NAME, so_many).await.map(drop)
+    wait(ctx, NAME, so_many).await.map(drop)
 }
 
-async fn blocks(scene: &Scene<'_>) -> Result<()> {
-    budget(scene, 3.into()).await?;
+async fn blocks(ctx: &TestContext<'_>) -> Result<()> {
+    budget(ctx, 3.into()).await?;
     let labels = json!({"foo": "bar"});
     let spec = json!({
         "replicas": 3,
@@ -170,28 +170,28 @@ async fn blocks(scene: &Scene<'_>) -> Result<()> {
             "spec": pod_spec(json!([{"name": "web", "image": IMAGE}])),
         },
     });
-    create::<ReplicaSet>(scene, json!({"metadata": {"name": "rs"}, "spec": spec})).await?;
-    let pod = one_of(scene, 3).await?;
-    eviction_is_blocked(scene, &pod).await?;
+    create::<ReplicaSet>(ctx, json!({"metadata": {"name": "rs"}, "spec": spec})).await?;
+    let pod = one_of(ctx, 3).await?;
+    eviction_is_blocked(ctx, &pod).await?;
 
     let two = |budget: &mut PodDisruptionBudget| {
         budget.spec.get_or_insert_default().min_available = Some(IntOrString::Int(2));
     };
-    update(scene, NAME, two).await?;
-    processed(scene).await?;
-    counts(scene, 3, 2).await?;
-    let (pods, how) = (api::<Pod>(scene), EvictParams::default());
+    update(ctx, NAME, two).await?;
+    processed(ctx).await?;
+    counts(ctx, 3, 2).await?;
+    let (pods, how) = (api::<Pod>(ctx), EvictParams::default());
     pods.evict(&pod, &how).await?;
 
-    let budgets = api::<PodDisruptionBudget>(scene);
+    let budgets = api::<PodDisruptionBudget>(ctx);
     let none = Patch::Merge(json!({"spec": {"minAvailable": null, "maxUnavailable": 0}}));
     budgets.patch(NAME, &PatchParams::default(), &none).await?;
-    processed(scene).await?;
-    let pod = one_of(scene, 3).await?;
-    eviction_is_blocked(scene, &pod).await?;
+    processed(ctx).await?;
+    let pod = one_of(ctx, 3).await?;
+    eviction_is_blocked(ctx, &pod).await?;
 
     budgets.delete(NAME, &DeleteParams::default()).await?;
-    gone::<PodDisruptionBudget>(scene, NAME).await?;
+    gone::<PodDisruptionBudget>(ctx, NAME).await?;
     pods.evict(&pod, &how).await?;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::steps::IMAGE;
 use crate::wire::{Rest, until};
-use crate::world::{Scene, Test, tests};
+use crate::world::{Test, TestContext, tests};
 use anyhow::Result;
 use serde_json::{Value, json};
 
@@ -14,20 +14,20 @@ pub const TESTS: &[Test] = tests! {
     "EndpointsController should create and delete Endpoints for a Service with a selector that matches no pods" => matching_none;
 };
 
-struct Written {
+struct EndpointsApi {
     rest: Rest,
     services: String,
     endpoints: String,
     slices: String,
 }
 
-impl Written {
-    fn new(scene: &Scene<'_>) -> Self {
-        Written {
-            rest: scene.rest(),
-            services: scene.path("v1", "services"),
-            endpoints: scene.path("v1", "endpoints"),
-            slices: scene.path("discovery.k8s.io/v1", "endpointslices"),
+impl EndpointsApi {
+    fn new(ctx: &TestContext<'_>) -> Self {
+        EndpointsApi {
+            rest: ctx.rest(),
+            services: ctx.path("v1", "services"),
+            endpoints: ctx.path("v1", "endpoints"),
+            slices: ctx.path("discovery.k8s.io/v1", "endpointslices"),
         }
     }
 
@@ -35,7 +35,7 @@ impl Written {
         self.rest.create(&self.services, &json!({"metadata": {"name": name}, "spec": spec})).await
     }
 
-    /// A Service's slices, each as its first port and its addresses, sorted.
+    /// Returns the first port and the addresses of each EndpointSlice of a Service, sorted.
     async fn slices(&self, service: &str) -> Result<Vec<(u64, Vec<String>)>> {
         let selector = format!("labelSelector=kubernetes.io/service-name%3D{service}");
         let slices = self.rest.items(&format!("{}?{selector}", self.slices)).await?;
@@ -69,9 +69,9 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     items
 }
 
-/// Two pods give the same name to different ports, so a Service of both has two groups of endpoints.
-async fn matching(scene: &Scene<'_>) -> Result<()> {
-    let (written, pods) = (Written::new(scene), scene.path("v1", "pods"));
+/// Two pods use the same port name for different ports, so a Service that selects both has two groups of endpoints.
+async fn matching(ctx: &TestContext<'_>) -> Result<()> {
+    let (written, pods) = (EndpointsApi::new(ctx), ctx.path("v1", "pods"));
     let port = |target: Value| json!([{"name": "web", "port": 80, "targetPort": target}]);
     for (name, selector, target) in [
         ("both", json!({"group": "one"}), "example".into()),
@@ -105,8 +105,8 @@ async fn matching(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn matching_none(scene: &Scene<'_>) -> Result<()> {
-    let written = Written::new(scene);
+async fn matching_none(ctx: &TestContext<'_>) -> Result<()> {
+    let written = EndpointsApi::new(ctx);
     let ports = json!([{"name": "web", "port": 80}]);
     written.service("empty", json!({"selector": {"no": "pod"}, "ports": ports})).await?;
     let empty = vec![(0, Vec::new())];

@@ -1,7 +1,7 @@
-//! Containers that are added to a running pod.
+//! Conformance tests for ephemeral containers.
 
 use crate::steps::{IMAGE, api, create, exec, is_ready, pod_spec, runs, wait};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, bail, ensure};
 use futures::{AsyncBufReadExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{EphemeralContainer, Pod};
@@ -12,43 +12,47 @@ use std::pin::pin;
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-node] Ephemeral Containers [NodeConformance] will start an ephemeral container in an existing pod [Conformance]",
-        |scene| Box::pin(starts(scene)),
+        |ctx| Box::pin(starts(ctx)),
     ),
     Test::new(
         "[sig-node] Ephemeral Containers [NodeConformance] should update the ephemeral containers in an existing pod [Conformance]",
-        |scene| Box::pin(updates(scene)),
+        |ctx| Box::pin(updates(ctx)),
     ),
 ];
 
 const POD: &str = "ephemeral-containers-target-pod";
-const ADDED: &str = "debugger";
+const EPHEMERAL_CONTAINER: &str = "debugger";
 
 /// Adds an ephemeral container to a pod, and checks exec and logs.
-async fn starts(scene: &Scene<'_>) -> Result<()> {
+async fn starts(ctx: &TestContext<'_>) -> Result<()> {
     let main = json!({
         "name": "test-container-1", "image": IMAGE, "command": ["sleep"], "args": ["10000"],
     });
     let pod = json!({"metadata": {"name": POD}, "spec": pod_spec(json!([main]))});
-    let pod: Pod = create(scene, pod).await?;
+    let pod: Pod = create(ctx, pod).await?;
     ensure!(pod.metadata.generation == Some(1), "{:?}", pod.metadata.generation);
-    wait(scene, POD, is_ready).await?;
+    wait(ctx, POD, is_ready).await?;
     let added = json!({
-        "name": ADDED, "image": IMAGE, "stdin": true, "tty": true,
+        "name": EPHEMERAL_CONTAINER, "image": IMAGE, "stdin": true, "tty": true,
         "command": ["sh", "-c", "trap exit TERM; while true; do echo polo; sleep 2; done"],
         "targetContainerName": "test-container-1",
     });
     let patch = Patch::Strategic(json!({"spec": {"ephemeralContainers": [added]}}));
-    let pods = api::<Pod>(scene);
+    let pods = api::<Pod>(ctx);
     pods.patch_ephemeral_containers(POD, &PatchParams::default(), &patch).await?;
-    let pod = wait(scene, POD, |pod: &Pod| runs(pod, ADDED)).await?;
+    let pod = wait(ctx, POD, |pod: &Pod| runs(pod, EPHEMERAL_CONTAINER)).await?;
     ensure!(pod.metadata.generation == Some(2), "{:?}", pod.metadata.generation);
     ensure!(is_ready(&pod), "an ephemeral container must not affect readiness");
 
-    let output = exec(scene, POD, ADDED, &["/bin/echo", "marco"]).await?;
+    let output = exec(ctx, POD, EPHEMERAL_CONTAINER, &["/bin/echo", "marco"]).await?;
     ensure!(output.contains("marco"), "{output}");
-    let processes = exec(scene, POD, ADDED, &["ps", "-o", "args"]).await?;
+    let processes = exec(ctx, POD, EPHEMERAL_CONTAINER, &["ps", "-o", "args"]).await?;
     ensure!(processes.contains("sleep 10000"), "not the target's processes: {processes}");
-    let follow = LogParams { container: Some(ADDED.into()), follow: true, ..LogParams::default() };
+    let follow = LogParams {
+        container: Some(EPHEMERAL_CONTAINER.into()),
+        follow: true,
+        ..LogParams::default()
+    };
     let mut lines = pin!(pods.log_stream(POD, &follow).await?.lines());
     while let Some(line) = lines.try_next().await? {
         if line.contains("polo") {
@@ -62,9 +66,9 @@ fn added(pod: &Pod) -> usize {
     pod.spec.as_ref().map_or(0, |spec| spec.ephemeral_containers.iter().flatten().count())
 }
 
-async fn updates(scene: &Scene<'_>) -> Result<()> {
-    starts(scene).await?;
-    let pods = api::<Pod>(scene);
+async fn updates(ctx: &TestContext<'_>) -> Result<()> {
+    starts(ctx).await?;
+    let pods = api::<Pod>(ctx);
     ensure!(added(&pods.get_ephemeral_containers(POD).await?) == 1);
     loop {
         let mut pod = pods.get(POD).await?;

@@ -1,26 +1,26 @@
-//! Events, which are the same objects under `v1` and `events.k8s.io/v1`.
+//! Conformance tests for Events. `v1` and `events.k8s.io/v1` serve the same objects.
 
 use crate::wire::{Patch, Rest};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-instrumentation] Events API should ensure that an event can be fetched, patched, deleted, and listed [Conformance]",
-        |scene| Box::pin(one_event(scene)),
+        |ctx| Box::pin(one_event(ctx)),
     ),
     Test::new(
         "[sig-instrumentation] Events API should delete a collection of events [Conformance]",
-        |scene| Box::pin(collection(scene, "events.k8s.io/v1", event)),
+        |ctx| Box::pin(collection(ctx, "events.k8s.io/v1", event)),
     ),
     Test::new(
         "[sig-instrumentation] Events should manage the lifecycle of an event [Conformance]",
-        |scene| Box::pin(one_core_event(scene)),
+        |ctx| Box::pin(one_core_event(ctx)),
     ),
     Test::new(
         "[sig-instrumentation] Events should delete a collection of events [Conformance]",
-        |scene| Box::pin(collection(scene, "v1", core_event)),
+        |ctx| Box::pin(collection(ctx, "v1", core_event)),
     ),
 ];
 
@@ -51,11 +51,11 @@ fn settled(mut object: Value) -> Value {
     object
 }
 
-async fn one_event(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("events.k8s.io/v1", "events");
-    rest.create(&path, &event(scene.namespace(), "event-test")).await?;
-    let core = scene.path("v1", "events");
+async fn one_event(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("events.k8s.io/v1", "events");
+    rest.create(&path, &event(ctx.namespace(), "event-test")).await?;
+    let core = ctx.path("v1", "events");
     for selected in [
         format!("{core}?fieldSelector=source%3Dtest-controller"),
         format!("{core}?fieldSelector=reportingComponent%3Dtest-controller"),
@@ -66,25 +66,30 @@ async fn one_event(scene: &Scene<'_>) -> Result<()> {
     }
     // In this version, only the series of an event may change.
     let patch = json!({"series": {"count": 2, "lastObservedTime": TIME}});
-    lives(scene, &rest, "events.k8s.io/v1", patch).await
+    check_lifecycle(ctx, &rest, "events.k8s.io/v1", patch).await
 }
 
-async fn one_core_event(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("v1", "events");
-    rest.create(&path, &core_event(scene.namespace(), "event-test")).await?;
-    lives(scene, &rest, "v1", json!({"message": "This is a test event - patched"})).await
+async fn one_core_event(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "events");
+    rest.create(&path, &core_event(ctx.namespace(), "event-test")).await?;
+    check_lifecycle(ctx, &rest, "v1", json!({"message": "This is a test event - patched"})).await
 }
 
 /// Lists, patches, updates and deletes an event, and checks that no other field changes.
-async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, patch: Value) -> Result<()> {
-    let label = format!("labelSelector=testevent%3D{}", scene.namespace());
+async fn check_lifecycle(
+    ctx: &TestContext<'_>,
+    rest: &Rest,
+    version: &str,
+    patch: Value,
+) -> Result<()> {
+    let label = format!("labelSelector=testevent%3D{}", ctx.namespace());
     let everywhere = format!("{}?{label}", crate::wire::collection(version, "", "events"));
-    let here = format!("{}?{label}", scene.path(version, "events"));
+    let here = format!("{}?{label}", ctx.path(version, "events"));
     for list in [&everywhere, &here] {
         ensure!(rest.items(list).await?.len() == 1, "one is in {list}");
     }
-    let path = format!("{}/event-test", scene.path(version, "events"));
+    let path = format!("{}/event-test", ctx.path(version, "events"));
     let mut wanted = rest.get(&path).await?;
     rest.patch(&path, Patch::Strategic, &patch).await?;
     for (field, value) in patch.as_object().into_iter().flatten() {
@@ -105,17 +110,17 @@ async fn lives(scene: &Scene<'_>, rest: &Rest, version: &str, patch: Value) -> R
 }
 
 async fn collection(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     version: &str,
     event: fn(&str, &str) -> Value,
 ) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path(version, "events");
+    let rest = ctx.rest();
+    let path = ctx.path(version, "events");
     for number in 1..=3 {
         let name = format!("test-event-{number}");
-        rest.create(&path, &event(scene.namespace(), &name)).await?;
+        rest.create(&path, &event(ctx.namespace(), &name)).await?;
     }
-    let selected = format!("{path}?labelSelector=testevent%3D{}", scene.namespace());
+    let selected = format!("{path}?labelSelector=testevent%3D{}", ctx.namespace());
     ensure!(rest.items(&selected).await?.len() == 3, "three are there");
     rest.delete(&selected, &Value::Null).await?;
     ensure!(rest.items(&selected).await?.is_empty(), "none is left");

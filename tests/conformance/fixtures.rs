@@ -64,7 +64,7 @@ pub fn served(definition: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Creates a definition and waits until discovery has every version of its kind.
+/// Creates a CRD and waits until discovery lists all its versions.
 pub async fn define(client: &Client, definition: &Value) -> Result<Value> {
     let created = rest::post(client, DEFINITIONS, definition).await?.ok()?;
     for version in served(definition) {
@@ -75,7 +75,7 @@ pub async fn define(client: &Client, definition: &Value) -> Result<Value> {
     Ok(created)
 }
 
-/// Deletes a definition and waits until discovery has no version of its kind.
+/// Deletes a CRD and waits until discovery lists none of its versions.
 pub async fn undefine(client: &Client, definition: &Value) -> Result<()> {
     rest::delete(client, &path(definition)).await?.ok()?;
     for version in served(definition) {
@@ -98,7 +98,7 @@ async fn is_discovered(client: &Client, definition: &Value, version: &str) -> Re
     Ok(resources.as_array().is_some_and(|all| all.iter().any(|r| r["name"] == plural)))
 }
 
-/// The kind of a definition in one of its versions.
+/// The API resource of one version of a CRD.
 pub fn resource(definition: &Value, version: &str) -> ApiResource {
     let (group, kind) = (text(definition, "/spec/group"), text(definition, "/spec/names/kind"));
     let kind = GroupVersionKind::gvk(group, version, kind);

@@ -2,7 +2,7 @@
 
 use crate::fixtures::text;
 use crate::rest::{self, unique, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, bail};
 use futures::TryStreamExt;
 use kube::Api;
@@ -14,27 +14,27 @@ use std::pin::pin;
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] API priority and fairness should support FlowSchema API operations [Conformance]",
-        |scene| Box::pin(flow_schemas(scene)),
+        |ctx| Box::pin(flow_schemas(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] API priority and fairness should support PriorityLevelConfiguration API operations [Conformance]",
-        |scene| Box::pin(priority_levels(scene)),
+        |ctx| Box::pin(priority_levels(ctx)),
     ),
 ];
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 
-/// What the two kinds differ in.
+/// The parameters that differ between FlowSchema and PriorityLevelConfiguration.
 struct Subject {
     kind: &'static str,
     plural: &'static str,
     spec: Value,
-    /// A field below `spec`, and the number that a patch and an update write there.
+    /// A field under `spec` that the patch and the update set to `numbers`.
     field: &'static str,
     numbers: [i64; 2],
 }
 
-async fn flow_schemas(scene: &Scene<'_>) -> Result<()> {
+async fn flow_schemas(ctx: &TestContext<'_>) -> Result<()> {
     let spec = json!({
         "matchingPrecedence": 10000,
         "priorityLevelConfiguration": {"name": "global-default"},
@@ -45,15 +45,15 @@ async fn flow_schemas(scene: &Scene<'_>) -> Result<()> {
     });
     let (field, numbers) = ("/matchingPrecedence", [9999, 9000]);
     let subject = Subject { kind: "FlowSchema", plural: "flowschemas", spec, field, numbers };
-    operations(scene, &subject).await
+    operations(ctx, &subject).await
 }
 
-async fn priority_levels(scene: &Scene<'_>) -> Result<()> {
+async fn priority_levels(ctx: &TestContext<'_>) -> Result<()> {
     let (kind, plural) = ("PriorityLevelConfiguration", "prioritylevelconfigurations");
     let spec = json!({"type": "Limited", "limited": {
         "nominalConcurrencyShares": 2, "limitResponse": {"type": "Reject"}}});
     let (field, numbers) = ("/limited/nominalConcurrencyShares", [4, 6]);
-    operations(scene, &Subject { kind, plural, spec, field, numbers }).await
+    operations(ctx, &Subject { kind, plural, spec, field, numbers }).await
 }
 
 /// Builds a merge patch for `spec` that sets the number at a JSON pointer.
@@ -61,16 +61,16 @@ fn nested(pointer: &str, number: i64) -> Value {
     pointer.rsplit('/').filter(|k| !k.is_empty()).fold(json!(number), |v, key| json!({key: v}))
 }
 
-async fn discovered(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
-    let all = rest::get(&scene.client, "/apis").await?.ok()?;
+async fn discovered(ctx: &TestContext<'_>, subject: &Subject) -> Result<()> {
+    let all = rest::get(&ctx.client, "/apis").await?.ok()?;
     let groups = all["groups"].as_array().context("groups")?;
     let listed = groups.iter().find(|g| g["name"] == GROUP).context("the group")?;
-    let group = rest::get(&scene.client, &format!("/apis/{GROUP}")).await?.ok()?;
+    let group = rest::get(&ctx.client, &format!("/apis/{GROUP}")).await?.ok()?;
     for group in [listed, &group] {
         let versions = group["versions"].as_array().context("versions")?;
         assert!(versions.iter().any(|v| v["version"] == "v1"), "{group}");
     }
-    let list = rest::get(&scene.client, &format!("/apis/{GROUP}/v1")).await?.ok()?;
+    let list = rest::get(&ctx.client, &format!("/apis/{GROUP}/v1")).await?.ok()?;
     let resources = list["resources"].as_array().context("resources")?;
     for name in [subject.plural.to_owned(), format!("{}/status", subject.plural)] {
         assert!(resources.iter().any(|r| r["name"] == name), "{name}");
@@ -78,9 +78,9 @@ async fn discovered(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
     Ok(())
 }
 
-async fn operations(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
-    discovered(scene, subject).await?;
-    let client = &scene.client;
+async fn operations(ctx: &TestContext<'_>, subject: &Subject) -> Result<()> {
+    discovered(ctx, subject).await?;
+    let client = &ctx.client;
     let (all, label) = (format!("/apis/{GROUP}/v1/{}", subject.plural), unique());
     let selected = format!("{all}?labelSelector=example-e2e%3D{label}");
     let template = json!({"apiVersion": format!("{GROUP}/v1"), "kind": subject.kind,
@@ -101,7 +101,7 @@ async fn operations(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
     let api: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
     let params = WatchParams::default().labels(&format!("example-e2e={label}"));
     let mut watch = pin!(api.watch(&params, text(&list, "/metadata/resourceVersion")).await?);
-    changes(scene, subject, &one, &created).await?;
+    changes(ctx, subject, &one, &created).await?;
     loop {
         let event = watch.try_next().await?;
         let Some(WatchEvent::Modified(seen)) = event else { bail!("{event:?}") };
@@ -110,7 +110,7 @@ async fn operations(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
             break;
         }
     }
-    status(scene, subject, &one, &created).await?;
+    status(ctx, subject, &one, &created).await?;
 
     rest::delete(client, &one).await?.ok()?;
     rest::get(client, &one).await?.fails(404)?;
@@ -124,8 +124,13 @@ async fn operations(scene: &Scene<'_>, subject: &Subject) -> Result<()> {
     Ok(())
 }
 
-async fn changes(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Value) -> Result<()> {
-    let client = &scene.client;
+async fn changes(
+    ctx: &TestContext<'_>,
+    subject: &Subject,
+    one: &str,
+    created: &Value,
+) -> Result<()> {
+    let client = &ctx.client;
     let [patched_to, updated_to] = subject.numbers;
     let patch = json!({"metadata": {"annotations": {"patched": "true"}},
         "spec": nested(subject.field, patched_to)});
@@ -134,7 +139,7 @@ async fn changes(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Valu
     assert_eq!(patched["spec"].pointer(subject.field), Some(&json!(patched_to)));
     let version = |o: &Value| text(o, "/metadata/resourceVersion").parse::<u64>();
     assert!(version(created)? < version(&patched)?);
-    let updated = unless_conflict(scene, one, one, |object| {
+    let updated = unless_conflict(ctx, one, one, |object| {
         object["metadata"]["annotations"]["updated"] = "true".into();
         if let Some(field) = object["spec"].pointer_mut(subject.field) {
             *field = updated_to.into();
@@ -146,8 +151,13 @@ async fn changes(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Valu
     Ok(())
 }
 
-async fn status(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Value) -> Result<()> {
-    let (client, status) = (&scene.client, format!("{one}/status"));
+async fn status(
+    ctx: &TestContext<'_>,
+    subject: &Subject,
+    one: &str,
+    created: &Value,
+) -> Result<()> {
+    let (client, status) = (&ctx.client, format!("{one}/status"));
     let read = rest::get(client, &status).await?.ok()?;
     assert_eq!(read["apiVersion"], format!("{GROUP}/v1"));
     assert_eq!(read["kind"], subject.kind);
@@ -160,7 +170,7 @@ async fn status(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Value
         {"type": "PatchStatusFailed", "status": "False", "reason": "e2e"}]}});
     let patched = rest::patch(client, &status, "merge-patch", &patch).await?.ok()?;
     assert!(has(&patched, "PatchStatusFailed"), "{patched}");
-    let updated = unless_conflict(scene, one, &status, |object| {
+    let updated = unless_conflict(ctx, one, &status, |object| {
         let condition = json!({"type": "StatusUpdateFailed", "status": "False", "reason": "E2E",
             "message": "Set from an e2e test", "lastTransitionTime": null});
         if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
@@ -174,15 +184,15 @@ async fn status(scene: &Scene<'_>, subject: &Subject, one: &str, created: &Value
 
 /// Reads, changes and replaces an object, retrying on conflict.
 async fn unless_conflict(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     read: &str,
     write: &str,
     change: impl Fn(&mut Value),
 ) -> Result<Value> {
     until("an update without conflict", async || {
-        let mut object = rest::get(&scene.client, read).await?.ok()?;
+        let mut object = rest::get(&ctx.client, read).await?.ok()?;
         change(&mut object);
-        let response = rest::put(&scene.client, write, &object).await?;
+        let response = rest::put(&ctx.client, write, &object).await?;
         if response.status == 409 { Ok(None) } else { response.ok().map(Some) }
     })
     .await

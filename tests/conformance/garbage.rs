@@ -1,7 +1,7 @@
 //! The garbage collector: background and foreground deletion, and orphaning.
 
 use crate::wire::{Rest, code, pod, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
@@ -9,17 +9,17 @@ macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::new(
             concat!("[sig-api-machinery] Garbage collector should ", $title, " [Conformance]"),
-            |scene| Box::pin($run(scene)),
+            |ctx| Box::pin($run(ctx)),
         )),*];
     };
 }
 
 tests! {
-    "delete RS created by deployment when not orphaning" => |scene| deployment(scene, "Background");
-    "orphan RS created by deployment when deleteOptions.PropagationPolicy is Orphan" => |scene| deployment(scene, "Orphan");
-    "delete pods created by rc when not orphaning" => |scene| controller(scene, "Background");
-    "orphan pods created by rc if delete options say so [Serial]" => |scene| controller(scene, "Orphan");
-    "keep the rc around until all its pods are deleted if the deleteOptions says so [Serial]" => |scene| controller(scene, "Foreground");
+    "delete RS created by deployment when not orphaning" => |ctx| deployment(ctx, "Background");
+    "orphan RS created by deployment when deleteOptions.PropagationPolicy is Orphan" => |ctx| deployment(ctx, "Orphan");
+    "delete pods created by rc when not orphaning" => |ctx| controller(ctx, "Background");
+    "orphan pods created by rc if delete options say so [Serial]" => |ctx| controller(ctx, "Orphan");
+    "keep the rc around until all its pods are deleted if the deleteOptions says so [Serial]" => |ctx| controller(ctx, "Foreground");
     "not delete dependents that have both valid owner and owner that's waiting for dependents to be deleted [Serial]" => two_owners;
     "not be blocked by dependency circle" => circle;
 }
@@ -46,16 +46,16 @@ fn delete_options(policy: &str, uid: &Value) -> Value {
     json!({"propagationPolicy": policy, "preconditions": {"uid": uid}})
 }
 
-async fn deployment(scene: &Scene<'_>, policy: &str) -> Result<()> {
-    let rest = scene.rest();
+async fn deployment(ctx: &TestContext<'_>, policy: &str) -> Result<()> {
+    let rest = ctx.rest();
     let labels = json!({"app": "gc"});
     let object = json!({"metadata": {"name": "gc"}, "spec": {
         "replicas": 2, "selector": {"matchLabels": labels}, "template": template(&labels),
     }});
-    let created = rest.create(&scene.path("apps/v1", "deployments"), &object).await?;
-    let sets = scene.path("apps/v1", "replicasets");
+    let created = rest.create(&ctx.path("apps/v1", "deployments"), &object).await?;
+    let sets = ctx.path("apps/v1", "replicasets");
     until(async || Ok(!owned(&rest, &sets, &created).await?.is_empty())).await?;
-    let path = format!("{}/gc", scene.path("apps/v1", "deployments"));
+    let path = format!("{}/gc", ctx.path("apps/v1", "deployments"));
     rest.delete(&path, &delete_options(policy, &created["metadata"]["uid"])).await?;
     rest.gone(&path).await?;
     if policy == "Orphan" {
@@ -67,24 +67,28 @@ async fn deployment(scene: &Scene<'_>, policy: &str) -> Result<()> {
     }
 }
 
-async fn replication_controller(scene: &Scene<'_>, name: &str, replicas: usize) -> Result<Value> {
-    let rest = scene.rest();
+async fn replication_controller(
+    ctx: &TestContext<'_>,
+    name: &str,
+    replicas: usize,
+) -> Result<Value> {
+    let rest = ctx.rest();
     let labels = json!({"app": name});
     let object = json!({"metadata": {"name": name}, "spec": {
         "replicas": replicas, "selector": labels, "template": template(&labels),
     }});
-    let created = rest.create(&scene.path("v1", "replicationcontrollers"), &object).await?;
-    let pods = scene.path("v1", "pods");
+    let created = rest.create(&ctx.path("v1", "replicationcontrollers"), &object).await?;
+    let pods = ctx.path("v1", "pods");
     until(async || Ok(owned(&rest, &pods, &created).await?.len() == replicas)).await?;
     Ok(created)
 }
 
-async fn controller(scene: &Scene<'_>, policy: &str) -> Result<()> {
+async fn controller(ctx: &TestContext<'_>, policy: &str) -> Result<()> {
     const REPLICAS: usize = 3;
-    let rest = scene.rest();
-    let created = replication_controller(scene, "gc", REPLICAS).await?;
-    let pods = scene.path("v1", "pods");
-    let path = format!("{}/gc", scene.path("v1", "replicationcontrollers"));
+    let rest = ctx.rest();
+    let created = replication_controller(ctx, "gc", REPLICAS).await?;
+    let pods = ctx.path("v1", "pods");
+    let path = format!("{}/gc", ctx.path("v1", "replicationcontrollers"));
     rest.delete(&path, &delete_options(policy, &created["metadata"]["uid"])).await?;
     if policy == "Foreground" {
         // The pods may exist as long as their controller does, but must not outlive it.
@@ -113,12 +117,12 @@ async fn controller(scene: &Scene<'_>, policy: &str) -> Result<()> {
     }
 }
 
-async fn two_owners(scene: &Scene<'_>) -> Result<()> {
+async fn two_owners(ctx: &TestContext<'_>) -> Result<()> {
     const REPLICAS: usize = 4;
-    let rest = scene.rest();
-    let deleted = replication_controller(scene, "to-be-deleted", REPLICAS).await?;
-    let staying = replication_controller(scene, "to-stay", 0).await?;
-    let pods = scene.path("v1", "pods");
+    let rest = ctx.rest();
+    let deleted = replication_controller(ctx, "to-be-deleted", REPLICAS).await?;
+    let staying = replication_controller(ctx, "to-stay", 0).await?;
+    let pods = ctx.path("v1", "pods");
     let reference = json!({
         "apiVersion": "v1", "kind": "ReplicationController", "name": "to-stay",
         "uid": staying["metadata"]["uid"],
@@ -133,7 +137,7 @@ async fn two_owners(scene: &Scene<'_>) -> Result<()> {
         };
         rest.update(&path, add).await?;
     }
-    let path = format!("{}/to-be-deleted", scene.path("v1", "replicationcontrollers"));
+    let path = format!("{}/to-be-deleted", ctx.path("v1", "replicationcontrollers"));
     rest.delete(&path, &delete_options("Foreground", &deleted["metadata"]["uid"])).await?;
     rest.gone(&path).await?;
     let left = rest.items(&pods).await?;
@@ -146,9 +150,9 @@ async fn two_owners(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn circle(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let pods = scene.path("v1", "pods");
+async fn circle(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let pods = ctx.path("v1", "pods");
     let mut created = Vec::new();
     for name in ["pod1", "pod2", "pod3"] {
         created.push(rest.create(&pods, &pod(name)).await?);

@@ -1,7 +1,7 @@
 //! `kubectl proxy` on a TCP port and on a Unix socket.
 
 use crate::run::run;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -10,11 +10,11 @@ use std::process::{Child, Command, Stdio};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-cli] Kubectl client Proxy server should support proxy with --port 0 [Conformance]",
-        |scene| Box::pin(async move { at_a_port(scene) }),
+        |ctx| Box::pin(async move { on_port(ctx) }),
     ),
     Test::new(
         "[sig-cli] Kubectl client Proxy server should support --unix-socket=/path [Conformance]",
-        |scene| Box::pin(async move { at_a_socket(scene) }),
+        |ctx| Box::pin(async move { on_unix_socket(ctx) }),
     ),
 ];
 
@@ -29,11 +29,11 @@ impl Drop for Proxy {
 }
 
 /// Starts a proxy and returns it with the address that it serves on.
-fn start(scene: &Scene<'_>, args: &[&str]) -> Result<(Proxy, String)> {
+fn start(ctx: &TestContext<'_>, args: &[&str]) -> Result<(Proxy, String)> {
     let mut child = Command::new(env!("CARGO_BIN_EXE_rkubectl"))
         .arg("proxy")
         .args(args)
-        .env("KUBECONFIG", scene.cluster.kubeconfig())
+        .env("KUBECONFIG", ctx.cluster.kubeconfig())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()?;
@@ -52,15 +52,15 @@ fn is_api(text: &str) -> Result<()> {
     Ok(())
 }
 
-fn at_a_port(scene: &Scene<'_>) -> Result<()> {
-    let (_proxy, place) = start(scene, &["-p", "0", "--disable-filter"])?;
+fn on_port(ctx: &TestContext<'_>) -> Result<()> {
+    let (_proxy, place) = start(ctx, &["-p", "0", "--disable-filter"])?;
     is_api(&run("curl", &["--silent", "--fail", &format!("http://{place}/api/")]).ok())
 }
 
-fn at_a_socket(scene: &Scene<'_>) -> Result<()> {
+fn on_unix_socket(ctx: &TestContext<'_>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("test").display().to_string();
-    let (_proxy, place) = start(scene, &[&format!("--unix-socket={path}")])?;
+    let (_proxy, place) = start(ctx, &[&format!("--unix-socket={path}")])?;
     ensure!(place == path, "{place}");
     let url = "http://localhost/api/";
     is_api(&run("curl", &["--silent", "--fail", "--unix-socket", &path, url]).ok())

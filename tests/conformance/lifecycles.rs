@@ -2,89 +2,89 @@
 //! others.
 
 use crate::wire::{Patch, code, pod, rejected, text, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-node] ConfigMap should fail to create ConfigMap with empty key [Conformance]",
-        |scene| Box::pin(empty_key(scene, "configmaps", "value-1")),
+        |ctx| Box::pin(empty_key(ctx, "configmaps", "value-1")),
     ),
     Test::new(
         "[sig-node] Secrets should fail to create secret due to empty secret key [Conformance]",
-        |scene| Box::pin(empty_key(scene, "secrets", "dmFsdWUtMQ0K")),
+        |ctx| Box::pin(empty_key(ctx, "secrets", "dmFsdWUtMQ0K")),
     ),
     Test::new(
         "[sig-storage] ConfigMap should be immutable if `immutable` field is set [Conformance]",
-        |scene| Box::pin(immutable(scene, "configmaps", ["value-1", "value-2"])),
+        |ctx| Box::pin(immutable(ctx, "configmaps", ["value-1", "value-2"])),
     ),
     Test::new(
         "[sig-storage] Secrets should be immutable if `immutable` field is set [Conformance]",
-        |scene| Box::pin(immutable(scene, "secrets", ["dmFsdWUtMQ==", "dmFsdWUtMg=="])),
+        |ctx| Box::pin(immutable(ctx, "secrets", ["dmFsdWUtMQ==", "dmFsdWUtMg=="])),
     ),
-    Test::new("[sig-node] PodTemplates should replace a pod template [Conformance]", |scene| {
-        Box::pin(template_replaced(scene))
+    Test::new("[sig-node] PodTemplates should replace a pod template [Conformance]", |ctx| {
+        Box::pin(template_replaced(ctx))
     }),
     Test::new(
         "[sig-node] PodTemplates should delete a collection of pod templates [Conformance]",
-        |scene| Box::pin(templates_deleted(scene)),
+        |ctx| Box::pin(templates_deleted(ctx)),
     ),
     Test::serial(
         "[sig-node] Node Lifecycle should run through the lifecycle of a node [Conformance]",
-        |scene| Box::pin(node(scene)),
+        |ctx| Box::pin(node(ctx)),
     ),
     Test::new(
         "[sig-network] Endpoints should test the lifecycle of an Endpoint [Conformance]",
-        |scene| Box::pin(endpoints(scene)),
+        |ctx| Box::pin(endpoints(ctx)),
     ),
     Test::new(
         "[sig-network] ServiceCIDR and IPAddress API should support ServiceCIDR API operations [Conformance]",
-        |scene| Box::pin(range(scene)),
+        |ctx| Box::pin(range(ctx)),
     ),
     Test::new(
         "[sig-network] API Server should provide secure master service [Conformance]",
-        |scene| Box::pin(secure_service(scene)),
+        |ctx| Box::pin(secure_service(ctx)),
     ),
     Test::new(
         "[sig-network] API Server should have Endpoints and EndpointSlices pointing to API Server [Conformance]",
-        |scene| Box::pin(own_endpoints(scene)),
+        |ctx| Box::pin(own_endpoints(ctx)),
     ),
     Test::new(
         "[sig-network] Services should find a service from listing all namespaces [Conformance]",
-        |scene| Box::pin(found_service(scene)),
+        |ctx| Box::pin(found_service(ctx)),
     ),
     Test::new(
         "[sig-network] Services should complete a service status lifecycle [Conformance]",
-        |scene| Box::pin(service_status(scene)),
+        |ctx| Box::pin(service_status(ctx)),
     ),
     Test::new(
         "[sig-scheduling] LimitRange should create a LimitRange with defaults and ensure pod has those defaults applied. [Conformance]",
-        |scene| Box::pin(limit_range(scene)),
+        |ctx| Box::pin(limit_range(ctx)),
     ),
     Test::new(
         "[sig-storage] CSIInlineVolumes should support CSIVolumeSource in Pod API [Conformance]",
-        |scene| Box::pin(inline_volume(scene)),
+        |ctx| Box::pin(inline_volume(ctx)),
     ),
     Test::new(
         "[sig-storage] PersistentVolumes CSI Conformance should run through the lifecycle of a PV and a PVC [Conformance]",
-        |scene| Box::pin(volumes(scene)),
+        |ctx| Box::pin(volumes(ctx)),
     ),
     Test::new(
         "[sig-storage] PersistentVolumes CSI Conformance should apply changes to a pv/pvc status [Conformance]",
-        |scene| Box::pin(volume_statuses(scene)),
+        |ctx| Box::pin(volume_statuses(ctx)),
     ),
 ];
 
-async fn empty_key(scene: &Scene<'_>, plural: &str, value: &str) -> Result<()> {
+async fn empty_key(ctx: &TestContext<'_>, plural: &str, value: &str) -> Result<()> {
     let object = json!({"metadata": {"name": "empty-key"}, "data": {"": value}});
-    rejected(scene.rest().create(&scene.path("v1", plural), &object).await, 422).map(drop)
+    rejected(ctx.rest().create(&ctx.path("v1", plural), &object).await, 422).map(drop)
 }
 
 /// Everything may change until the object is immutable, and after that only its metadata.
-async fn immutable(scene: &Scene<'_>, plural: &str, [first, second]: [&str; 2]) -> Result<()> {
-    let rest = scene.rest();
-    let collection = scene.path("v1", plural);
+async fn immutable(ctx: &TestContext<'_>, plural: &str, [first, second]: [&str; 2]) -> Result<()> {
+    let rest = ctx.rest();
+    let collection = ctx.path("v1", plural);
     let path = format!("{collection}/immutable");
     let object = json!({"metadata": {"name": "immutable"}, "data": {"data-1": first}});
     rest.create(&collection, &object).await?;
@@ -111,9 +111,9 @@ fn template(name: &str, labels: Value) -> Value {
     })
 }
 
-async fn template_replaced(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("v1", "podtemplates");
+async fn template_replaced(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "podtemplates");
     rest.create(&path, &template("e2e", json!({}))).await?;
     let replace = |object: &mut Value| {
         object["metadata"]["annotations"] = json!({"updated": "true"});
@@ -123,9 +123,9 @@ async fn template_replaced(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn templates_deleted(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("v1", "podtemplates");
+async fn templates_deleted(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "podtemplates");
     for name in ["test-podtemplate-1", "test-podtemplate-2", "test-podtemplate-3"] {
         rest.create(&path, &template(name, json!({"podtemplate-set": "true"}))).await?;
     }
@@ -136,14 +136,14 @@ async fn templates_deleted(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn node(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let label = format!("labelSelector=e2e%3D{}", scene.namespace());
-    let name = format!("e2e-fake-node-{}", scene.namespace());
+async fn node(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let label = format!("labelSelector=e2e%3D{}", ctx.namespace());
+    let name = format!("e2e-fake-node-{}", ctx.namespace());
     let path = format!("/api/v1/nodes/{name}");
     let mut watch = rest.watch(&format!("/api/v1/nodes?{label}")).await?;
     let node = json!({
-        "metadata": {"name": name, "labels": {"e2e": scene.namespace()}},
+        "metadata": {"name": name, "labels": {"e2e": ctx.namespace()}},
         "spec": {"unschedulable": true},
         "status": {
             "phase": "Running",
@@ -174,12 +174,12 @@ async fn node(scene: &Scene<'_>) -> Result<()> {
     rest.gone(&path).await
 }
 
-async fn endpoints(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("v1", "endpoints");
-    let label = format!("labelSelector=test-endpoint-static%3D{}", scene.namespace());
+async fn endpoints(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "endpoints");
+    let label = format!("labelSelector=test-endpoint-static%3D{}", ctx.namespace());
     let object = json!({
-        "metadata": {"name": "testservice", "labels": {"test-endpoint-static": scene.namespace()}},
+        "metadata": {"name": "testservice", "labels": {"test-endpoint-static": ctx.namespace()}},
         "subsets": [{
             "addresses": [{"ip": "10.0.0.24"}],
             "ports": [{"name": "http", "port": 80, "protocol": "TCP"}],
@@ -215,8 +215,8 @@ async fn endpoints(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// The default ServiceCIDR, which every cluster has.
-async fn range(scene: &Scene<'_>) -> Result<()> {
-    let (rest, ranges) = (scene.rest(), "/apis/networking.k8s.io/v1/servicecidrs");
+async fn range(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, ranges) = (ctx.rest(), "/apis/networking.k8s.io/v1/servicecidrs");
     let path = format!("{ranges}/kubernetes");
     let patch = json!({"metadata": {"annotations": {"patched": "true"}}});
     let patched = rest.patch(&path, Patch::Merge, &patch).await?;
@@ -228,13 +228,13 @@ async fn range(scene: &Scene<'_>) -> Result<()> {
     rest.watch(ranges).await?.expect("ADDED").await.map(drop)
 }
 
-async fn secure_service(scene: &Scene<'_>) -> Result<()> {
+async fn secure_service(ctx: &TestContext<'_>) -> Result<()> {
     let path = "/api/v1/namespaces/default/services/kubernetes";
-    scene.rest().get(path).await.map(drop)
+    ctx.rest().get(path).await.map(drop)
 }
 
-async fn own_endpoints(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
+async fn own_endpoints(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
     let path = "/api/v1/namespaces/default/endpoints/kubernetes";
     let endpoints = rest.get(path).await?;
     let subset = &endpoints["subsets"][0];
@@ -251,8 +251,8 @@ async fn own_endpoints(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn found_service(scene: &Scene<'_>) -> Result<()> {
-    let services = scene.rest().items("/api/v1/services").await?;
+async fn found_service(ctx: &TestContext<'_>) -> Result<()> {
+    let services = ctx.rest().items("/api/v1/services").await?;
     let own = |service: &Value| {
         service["metadata"]["name"] == "kubernetes" && service["metadata"]["namespace"] == "default"
     };
@@ -260,9 +260,9 @@ async fn found_service(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn service_status(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = scene.path("v1", "services");
+async fn service_status(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "services");
     let service = json!({
         "metadata": {"name": "test-service", "labels": {"test-service-static": "true"}},
         "spec": {"type": "LoadBalancer", "ports": [
@@ -296,8 +296,8 @@ async fn service_status(scene: &Scene<'_>) -> Result<()> {
     watch.until(|kind, _| kind == "DELETED").await.map(drop)
 }
 
-async fn limit_range(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
+async fn limit_range(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
     let list = |cpu: &str, memory: &str, storage: &str| json!({"cpu": cpu, "memory": memory, "ephemeral-storage": storage});
     let range = json!({"metadata": {"name": "limit-range"}, "spec": {"limits": [{
         "type": "Container",
@@ -305,7 +305,7 @@ async fn limit_range(scene: &Scene<'_>) -> Result<()> {
         "default": list("500m", "500Mi", "500Gi"),
         "defaultRequest": list("100m", "200Mi", "200Gi"),
     }]}});
-    let (ranges, pods) = (scene.path("v1", "limitranges"), scene.path("v1", "pods"));
+    let (ranges, pods) = (ctx.path("v1", "limitranges"), ctx.path("v1", "pods"));
     rest.create(&ranges, &range).await?;
     let requesting = |name: &str, requests: Value, limits: Value| {
         let mut pod = pod(name);
@@ -349,9 +349,9 @@ async fn limit_range(scene: &Scene<'_>) -> Result<()> {
     rest.gone(&path).await
 }
 
-async fn inline_volume(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let driver = format!("inline-driver-{}", scene.namespace());
+async fn inline_volume(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let driver = format!("inline-driver-{}", ctx.namespace());
     let drivers = "/apis/storage.k8s.io/v1/csidrivers";
     let modes =
         json!({"metadata": {"name": driver}, "spec": {"volumeLifecycleModes": ["Ephemeral"]}});
@@ -360,7 +360,7 @@ async fn inline_volume(scene: &Scene<'_>) -> Result<()> {
     pod["metadata"]["labels"] = json!({"inline": "true"});
     pod["spec"]["nodeSelector"] = json!({"nowhere": "true"});
     pod["spec"]["volumes"] = json!([{"name": "inline", "csi": {"driver": driver}}]);
-    let path = scene.path("v1", "pods");
+    let path = ctx.path("v1", "pods");
     rest.create(&path, &pod).await?;
     let read = rest.get(&format!("{path}/inline")).await?;
     let volumes = read["spec"]["volumes"].as_array().cloned().unwrap_or_default();
@@ -375,9 +375,9 @@ async fn inline_volume(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Creates a volume and a claim of different classes without a provisioner, so that they are never bound.
-async fn volume_and_claim(scene: &Scene<'_>, number: usize) -> Result<(String, String)> {
-    let name = format!("{}-{number}", scene.namespace());
-    let class = scene.namespace();
+async fn volume_and_claim(ctx: &TestContext<'_>, number: usize) -> Result<(String, String)> {
+    let name = format!("{}-{number}", ctx.namespace());
+    let class = ctx.namespace();
     let volume = json!({
         "metadata": {"name": name, "labels": {"e2e-pv": class}},
         "spec": {
@@ -390,19 +390,19 @@ async fn volume_and_claim(scene: &Scene<'_>, number: usize) -> Result<(String, S
         "accessModes": ["ReadWriteOnce"], "storageClassName": format!("{class}-other"),
         "resources": {"requests": {"storage": "2Gi"}},
     }});
-    let rest = scene.rest();
+    let rest = ctx.rest();
     rest.create("/api/v1/persistentvolumes", &volume).await?;
-    let claims = scene.path("v1", "persistentvolumeclaims");
+    let claims = ctx.path("v1", "persistentvolumeclaims");
     rest.create(&claims, &claim).await?;
     Ok((format!("/api/v1/persistentvolumes/{name}"), format!("{claims}/{name}")))
 }
 
-async fn volumes(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let (volume, claim) = volume_and_claim(scene, 1).await?;
-    let claims = scene.path("v1", "persistentvolumeclaims");
+async fn volumes(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let (volume, claim) = volume_and_claim(ctx, 1).await?;
+    let claims = ctx.path("v1", "persistentvolumeclaims");
     let of_volumes =
-        format!("/api/v1/persistentvolumes?labelSelector=e2e-pv%3D{}", scene.namespace());
+        format!("/api/v1/persistentvolumes?labelSelector=e2e-pv%3D{}", ctx.namespace());
     ensure!(rest.items(&of_volumes).await?.len() == 1, "one volume is there");
     ensure!(rest.items(&claims).await?.len() == 1, "one claim is there");
     for path in [&claim, &volume] {
@@ -413,14 +413,13 @@ async fn volumes(scene: &Scene<'_>) -> Result<()> {
         rest.delete(path, &Value::Null).await?;
         rest.gone(path).await?;
     }
-    let (volume, claim) = volume_and_claim(scene, 2).await?;
-    let label = format!("labelSelector=e2e%3D{}", scene.namespace());
+    let (volume, claim) = volume_and_claim(ctx, 2).await?;
+    let label = format!("labelSelector=e2e%3D{}", ctx.namespace());
     for (path, collection, everywhere) in [
         (&claim, claims.as_str(), "/api/v1/persistentvolumeclaims"),
         (&volume, "/api/v1/persistentvolumes", "/api/v1/persistentvolumes"),
     ] {
-        let set =
-            |object: &mut Value| object["metadata"]["labels"]["e2e"] = scene.namespace().into();
+        let set = |object: &mut Value| object["metadata"]["labels"]["e2e"] = ctx.namespace().into();
         rest.update(path, set).await?;
         ensure!(rest.items(&format!("{everywhere}?{label}")).await?.len() == 1, "one is there");
         rest.delete(&format!("{collection}?{label}"), &Value::Null).await?;
@@ -429,9 +428,9 @@ async fn volumes(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn volume_statuses(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let (volume, claim) = volume_and_claim(scene, 1).await?;
+async fn volume_statuses(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let (volume, claim) = volume_and_claim(ctx, 1).await?;
     let condition = |kind: &str| {
         json!({
             "type": kind, "status": "True", "reason": "E2E", "message": "Set from an e2e test",

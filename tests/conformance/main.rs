@@ -66,7 +66,7 @@ use rkube_testing::{cluster, hooks, kubectls, run};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Arc;
-use world::{Test, World};
+use world::{SharedState, Test};
 
 /// The tests, grouped by area.
 const GROUPS: &[&[Test]] = &[
@@ -135,7 +135,8 @@ fn main() -> ExitCode {
     assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
     let images = image::all();
     let cluster = Arc::new(Cluster::with_images(1, images.path()));
-    let conclusion = libtest_mimic::run(&arguments, trials(Some(World::new(cluster.clone()))));
+    let conclusion =
+        libtest_mimic::run(&arguments, trials(Some(SharedState::new(cluster.clone()))));
     if conclusion.has_failed() {
         cluster.show_logs();
     }
@@ -147,7 +148,7 @@ fn tests() -> impl Iterator<Item = &'static Test> {
     GROUPS.iter().chain(volumes::GROUPS).flat_map(|tests| tests.iter())
 }
 
-fn trials(world: Option<World>) -> Vec<libtest_mimic::Trial> {
+fn trials(world: Option<SharedState>) -> Vec<libtest_mimic::Trial> {
     tests().map(|test| test.trial(world.clone())).collect()
 }
 

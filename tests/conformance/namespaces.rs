@@ -1,38 +1,38 @@
 //! Namespaces: ordered deletion of their contents, labels, status and finalizers.
 
 use crate::wire::{Patch, Rest, code, pod, rejected};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should ensure that all pods are removed when a namespace is deleted [Conformance]",
-        |scene| Box::pin(pods_are_removed(scene)),
+        |ctx| Box::pin(pods_are_removed(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should ensure that all services are removed when a namespace is deleted [Conformance]",
-        |scene| Box::pin(services_are_removed(scene)),
+        |ctx| Box::pin(services_are_removed(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should patch a Namespace [Conformance]",
-        |scene| Box::pin(patched(scene)),
+        |ctx| Box::pin(patched(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should apply changes to a namespace status [Conformance]",
-        |scene| Box::pin(status(scene)),
+        |ctx| Box::pin(status(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should apply an update to a Namespace [Conformance]",
-        |scene| Box::pin(updated(scene)),
+        |ctx| Box::pin(updated(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Namespaces [Serial] should apply a finalizer to a Namespace [Conformance]",
-        |scene| Box::pin(finalizer(scene)),
+        |ctx| Box::pin(finalizer(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] OrderedNamespaceDeletion namespace deletion should delete pod first [Conformance]",
-        |scene| Box::pin(pods_first(scene)),
+        |ctx| Box::pin(pods_first(ctx)),
     ),
 ];
 
@@ -44,10 +44,10 @@ struct SecondNamespace {
 }
 
 impl SecondNamespace {
-    async fn create(scene: &Scene<'_>) -> Result<Self> {
-        let name = format!("{}-second", scene.namespace());
+    async fn create(ctx: &TestContext<'_>) -> Result<Self> {
+        let name = format!("{}-second", ctx.namespace());
         let path = format!("/api/v1/namespaces/{name}");
-        let another = Self { rest: scene.rest(), name, path };
+        let another = Self { rest: ctx.rest(), name, path };
         another.again().await?;
         Ok(another)
     }
@@ -69,25 +69,25 @@ impl SecondNamespace {
     }
 }
 
-async fn pods_are_removed(scene: &Scene<'_>) -> Result<()> {
-    removed(scene, "pods", pod("test"), |pod| pod["status"]["phase"] == "Running").await
+async fn pods_are_removed(ctx: &TestContext<'_>) -> Result<()> {
+    removed(ctx, "pods", pod("test"), |pod| pod["status"]["phase"] == "Running").await
 }
 
-async fn services_are_removed(scene: &Scene<'_>) -> Result<()> {
+async fn services_are_removed(ctx: &TestContext<'_>) -> Result<()> {
     let service = json!({"metadata": {"name": "test"}, "spec": {
         "selector": {"foo": "bar", "baz": "blah"}, "ports": [{"port": 80, "targetPort": 80}],
     }});
-    removed(scene, "services", service, |_| true).await
+    removed(ctx, "services", service, |_| true).await
 }
 
 /// A recreated namespace contains nothing from its predecessor.
 async fn removed(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     plural: &str,
     object: Value,
     ready: fn(&Value) -> bool,
 ) -> Result<()> {
-    let another = SecondNamespace::create(scene).await?;
+    let another = SecondNamespace::create(ctx).await?;
     let path = format!("{}/{plural}", another.path);
     another.rest.create(&path, &object).await?;
     another.rest.wait(&format!("{path}/test"), ready).await?;
@@ -98,27 +98,27 @@ async fn removed(
     another.delete().await
 }
 
-async fn patched(scene: &Scene<'_>) -> Result<()> {
-    let path = format!("/api/v1/namespaces/{}", scene.namespace());
+async fn patched(ctx: &TestContext<'_>) -> Result<()> {
+    let path = format!("/api/v1/namespaces/{}", ctx.namespace());
     let patch = json!({"metadata": {"labels": {"testLabel": "testValue"}}});
-    scene.rest().patch(&path, Patch::Strategic, &patch).await?;
-    let read = scene.rest().get(&path).await?;
+    ctx.rest().patch(&path, Patch::Strategic, &patch).await?;
+    let read = ctx.rest().get(&path).await?;
     ensure!(read["metadata"]["labels"]["testLabel"] == "testValue", "{read}");
     Ok(())
 }
 
-async fn updated(scene: &Scene<'_>) -> Result<()> {
-    let path = format!("/api/v1/namespaces/{}", scene.namespace());
-    let label = scene.namespace();
+async fn updated(ctx: &TestContext<'_>) -> Result<()> {
+    let path = format!("/api/v1/namespaces/{}", ctx.namespace());
+    let label = ctx.namespace();
     let set = |namespace: &mut Value| namespace["metadata"]["labels"][label] = "updated".into();
-    let updated = scene.rest().update(&path, set).await?;
+    let updated = ctx.rest().update(&path, set).await?;
     ensure!(updated["metadata"]["labels"][label] == "updated", "{updated}");
     Ok(())
 }
 
-async fn status(scene: &Scene<'_>) -> Result<()> {
-    let path = format!("/api/v1/namespaces/{}/status", scene.namespace());
-    let read = scene.rest().get(&path).await?;
+async fn status(ctx: &TestContext<'_>) -> Result<()> {
+    let path = format!("/api/v1/namespaces/{}/status", ctx.namespace());
+    let read = ctx.rest().get(&path).await?;
     ensure!(read["status"]["phase"] == "Active", "{read}");
     let condition = |kind: &str, message: &str| {
         json!({
@@ -127,12 +127,12 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
         })
     };
     let patch = json!({
-        "metadata": {"annotations": {"e2e-patched-ns-status": scene.namespace()}},
+        "metadata": {"annotations": {"e2e-patched-ns-status": ctx.namespace()}},
         "status": {"conditions": [condition("StatusPatch", "Patched by an e2e test")]},
     });
-    let patched = scene.rest().patch(&path, Patch::Merge, &patch).await?;
+    let patched = ctx.rest().patch(&path, Patch::Merge, &patch).await?;
     let annotation = &patched["metadata"]["annotations"]["e2e-patched-ns-status"];
-    ensure!(annotation == scene.namespace(), "{patched}");
+    ensure!(annotation == ctx.namespace(), "{patched}");
     ensure!(patched["status"]["conditions"][0]["reason"] == "E2E", "{patched}");
     let more = condition("StatusUpdate", "Updated by an e2e test");
     let add = |namespace: &mut Value| {
@@ -141,16 +141,16 @@ async fn status(scene: &Scene<'_>) -> Result<()> {
         list.push(more.clone());
         *conditions = list.into();
     };
-    let updated = scene.rest().update(&path, add).await?;
+    let updated = ctx.rest().update(&path, add).await?;
     let last = updated["status"]["conditions"].as_array().and_then(|list| list.last()).cloned();
     let last = last.unwrap_or_default();
     ensure!(last["type"] == "StatusUpdate" && last["message"] == "Updated by an e2e test");
     Ok(())
 }
 
-async fn finalizer(scene: &Scene<'_>) -> Result<()> {
+async fn finalizer(ctx: &TestContext<'_>) -> Result<()> {
     const FAKE: &str = "e2e.example.com/fakeFinalizer";
-    let another = SecondNamespace::create(scene).await?;
+    let another = SecondNamespace::create(ctx).await?;
     let finalize = async |wanted: Value| {
         loop {
             let mut namespace = another.rest.get(&another.path).await?;
@@ -158,7 +158,7 @@ async fn finalizer(scene: &Scene<'_>) -> Result<()> {
             let path = format!("{}/finalize", another.path);
             match another.rest.replace(&path, &namespace).await {
                 Err(error) if code(&error) == 409 => {}
-                answer => return answer,
+                result => return result,
             }
         }
     };
@@ -170,8 +170,8 @@ async fn finalizer(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// While a finalizer blocks a pod's deletion, the other objects in its namespace are kept.
-async fn pods_first(scene: &Scene<'_>) -> Result<()> {
-    let another = SecondNamespace::create(scene).await?;
+async fn pods_first(ctx: &TestContext<'_>) -> Result<()> {
+    let another = SecondNamespace::create(ctx).await?;
     let rest = &another.rest;
     let mut held = pod("test-pod");
     held["metadata"]["finalizers"] = json!(["e2e.example.com/finalizer"]);

@@ -3,7 +3,7 @@
 //! specifies the differences.
 
 use crate::wire::{Patch, Rest, at, code, collection, name, text};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ struct Operations {
     namespaced: bool,
     /// Builds the `number`-th object of the kind. It has no metadata, except for a name if the kind cannot use a
     /// generated one.
-    object: fn(scene: &Scene<'_>, number: usize) -> Value,
+    object: fn(ctx: &TestContext<'_>, number: usize) -> Value,
     /// A merge patch of mutable fields, or null if there are none.
     change: fn() -> Value,
     /// A merge patch of `status`, or null if there is no such subresource.
@@ -26,7 +26,7 @@ impl Operations {
     const fn new(
         version: &'static str,
         plural: &'static str,
-        object: fn(&Scene<'_>, usize) -> Value,
+        object: fn(&TestContext<'_>, usize) -> Value,
     ) -> Self {
         Self {
             version,
@@ -53,27 +53,27 @@ impl Operations {
         self
     }
 
-    async fn run(&self, scene: &Scene<'_>) -> Result<()> {
-        let rest = scene.rest();
+    async fn run(&self, ctx: &TestContext<'_>) -> Result<()> {
+        let rest = ctx.rest();
         let run = Run {
             kind: self,
             rest: &rest,
             path: collection(
                 self.version,
-                if self.namespaced { scene.namespace() } else { "" },
+                if self.namespaced { ctx.namespace() } else { "" },
                 self.plural,
             ),
-            selector: format!("labelSelector=special%3D{}", scene.namespace()),
+            selector: format!("labelSelector=special%3D{}", ctx.namespace()),
         };
         run.discovered().await?;
-        let created = run.created(scene).await?;
+        let created = run.created(ctx).await?;
         run.changed(&created).await?;
         run.given_a_status(&created).await?;
         run.removed(&created).await
     }
 }
 
-/// One kind under test.
+/// A run of the operations against one kind.
 struct Run<'a> {
     kind: &'a Operations,
     rest: &'a Rest,
@@ -118,11 +118,11 @@ impl Run<'_> {
     }
 
     /// Creates three objects, reads the last one and lists them.
-    async fn created(&self, scene: &Scene<'_>) -> Result<Value> {
+    async fn created(&self, ctx: &TestContext<'_>) -> Result<Value> {
         let mut last = Value::Null;
         for number in 0..3 {
-            let mut object = (self.kind.object)(scene, number);
-            object["metadata"]["labels"]["special"] = scene.namespace().into();
+            let mut object = (self.kind.object)(ctx, number);
+            object["metadata"]["labels"]["special"] = ctx.namespace().into();
             if object["metadata"]["name"].is_null() {
                 object["metadata"]["generateName"] = "e2e-example-".into();
             }
@@ -231,9 +231,9 @@ fn is_in(object: &Value, patch: &Value) -> Result<()> {
 
 macro_rules! operations {
     ($($title:literal => $row:expr;)*) => {
-        pub const TESTS: &[Test] = &[$(Test::new($title, |scene| {
+        pub const TESTS: &[Test] = &[$(Test::new($title, |ctx| {
             const ROW: Operations = $row;
-            Box::pin(ROW.run(scene))
+            Box::pin(ROW.run(ctx))
         })),*];
     };
 }
@@ -302,8 +302,8 @@ operations! {
         }))
             .cluster_scoped();
     "[sig-node] RuntimeClass should support RuntimeClasses API operations [Conformance]" =>
-        Operations::new("node.k8s.io/v1", "runtimeclasses", |scene, number| json!({
-            "metadata": {"name": format!("{}-{number}", scene.namespace())},
+        Operations::new("node.k8s.io/v1", "runtimeclasses", |ctx, number| json!({
+            "metadata": {"name": format!("{}-{number}", ctx.namespace())},
             "handler": "e2e-handler",
         }))
             .cluster_scoped();
@@ -432,14 +432,14 @@ fn deployments_rule() -> Value {
     }])
 }
 
-fn validating_policy(_: &Scene<'_>, _: usize) -> Value {
+fn validating_policy(_: &TestContext<'_>, _: usize) -> Value {
     json!({"spec": {
         "matchConstraints": {"resourceRules": deployments_rule()},
         "validations": [{"expression": "object.spec.replicas <= 100"}],
     }})
 }
 
-fn mutating_policy(_: &Scene<'_>, _: usize) -> Value {
+fn mutating_policy(_: &TestContext<'_>, _: usize) -> Value {
     let set = r#"Object{metadata: Object.metadata{annotations: {"my-foo-annotation": "myAnnotationValue"}}}"#;
     json!({"spec": {
         "reinvocationPolicy": "Never",
@@ -454,13 +454,13 @@ fn device_request() -> Value {
     }})
 }
 
-fn volume_attachment(_: &Scene<'_>, _: usize) -> Value {
+fn volume_attachment(_: &TestContext<'_>, _: usize) -> Value {
     json!({"spec": {
         "attacher": "e2e-test", "nodeName": "e2e-node",
         "source": {"persistentVolumeName": "e2e-volume"},
     }})
 }
 
-fn pod_template(_: &Scene<'_>, _: usize) -> Value {
+fn pod_template(_: &TestContext<'_>, _: usize) -> Value {
     json!({"template": {"spec": {"containers": [{"name": "nginx", "image": "nginx"}]}}})
 }

@@ -1,7 +1,7 @@
 //! The environment, user and files of a container. Each test runs one pod to completion and reads its log.
 
 use crate::steps::{IMAGE, api, create, pod_spec, wait};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use kube::api::{Api, ListParams, LogParams};
@@ -10,34 +10,32 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-node] Downward API should provide pod name, namespace and IP address as env vars [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let env = [
                 field("POD_NAME", "metadata.name"),
                 field("POD_NAMESPACE", "metadata.namespace"),
                 field("POD_IP", "status.podIP"),
             ];
-            let namespace = format!("POD_NAMESPACE={}", scene.namespace());
+            let namespace = format!("POD_NAMESPACE={}", ctx.namespace());
             let lines = vec!["POD_NAME=output".to_owned(), namespace, "POD_IP=10.42.".to_owned()];
-            Box::pin(container_logs(scene, env_of(&env), lines))
+            Box::pin(container_logs(ctx, env_of(&env), lines))
         },
     ),
     Test::new(
         "[sig-node] Downward API should provide host IP as an env var [NodeConformance] [Conformance]",
-        |scene| shows(scene, env_of(&[field("HOST_IP", "status.hostIP")]), &["HOST_IP=10.99.0.11"]),
+        |ctx| shows(ctx, env_of(&[field("HOST_IP", "status.hostIP")]), &["HOST_IP=10.99.0.11"]),
     ),
     Test::new(
         "[sig-node] Downward API should provide hostIPs as an env var [NodeConformance] [Conformance]",
-        |scene| {
-            shows(scene, env_of(&[field("HOST_IPS", "status.hostIPs")]), &["HOST_IPS=10.99.0.11"])
-        },
+        |ctx| shows(ctx, env_of(&[field("HOST_IPS", "status.hostIPs")]), &["HOST_IPS=10.99.0.11"]),
     ),
     Test::new(
         "[sig-node] Downward API should provide pod UID as env vars [NodeConformance] [Conformance]",
-        |scene| Box::pin(uid(scene)),
+        |ctx| Box::pin(uid(ctx)),
     ),
     Test::new(
         "[sig-node] Downward API should provide container's limits.cpu/memory and requests.cpu/memory as env vars [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = env_of(&resource_fields());
             container["resources"] = json!({
                 "requests": {"cpu": "250m", "memory": "32Mi"},
@@ -49,139 +47,139 @@ pub const TESTS: &[Test] = &[
                 "MEMORY_LIMIT=67108864",
                 "MEMORY_REQUEST=33554432",
             ];
-            shows(scene, container, &lines)
+            shows(ctx, container, &lines)
         },
     ),
     Test::new(
         "[sig-node] Downward API should provide default limits.cpu/memory from node allocatable [NodeConformance] [Conformance]",
-        |scene| Box::pin(no_limits(scene)),
+        |ctx| Box::pin(no_limits(ctx)),
     ),
     Test::new(
         "[sig-node] Variable Expansion should allow composing env vars into new env vars [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let env = [
                 json!({"name": "FOO", "value": "foo-value"}),
                 json!({"name": "BAR", "value": "bar-value"}),
                 json!({"name": "FOOBAR", "value": "$(FOO);;$(BAR)"}),
             ];
             let lines = ["FOO=foo-value", "BAR=bar-value", "FOOBAR=foo-value;;bar-value"];
-            shows(scene, env_of(&env), &lines)
+            shows(ctx, env_of(&env), &lines)
         },
     ),
     Test::new(
         "[sig-node] Variable Expansion should allow substituting values in a container's command [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("TEST_VAR=wrong echo \"$(TEST_VAR)\"");
             container["env"] = json!([{"name": "TEST_VAR", "value": "test-value"}]);
-            shows(scene, container, &["test-value"])
+            shows(ctx, container, &["test-value"])
         },
     ),
     Test::new(
         "[sig-node] Variable Expansion should allow substituting values in a container's args [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let container = json!({
                 "command": ["sh", "-c"], "args": ["TEST_VAR=wrong echo \"$(TEST_VAR)\""],
                 "env": [{"name": "TEST_VAR", "value": "test-value"}],
             });
-            shows(scene, container, &["test-value"])
+            shows(ctx, container, &["test-value"])
         },
     ),
     Test::new(
         "[sig-node] Variable Expansion should allow substituting values in a volume subpath [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("test -d /testcontainer/output; echo found $?");
             container["env"] = json!([field("POD_NAME", "metadata.name")]);
             container["volumeMounts"] = json!([
                 {"name": "work", "mountPath": "/logscontainer", "subPathExpr": "$(POD_NAME)"},
                 {"name": "work", "mountPath": "/testcontainer"},
             ]);
-            shows(scene, container, &["found 0"])
+            shows(ctx, container, &["found 0"])
         },
     ),
     Test::new(
         "[sig-node] ConfigMap should be consumable via environment variable [NodeConformance] [Conformance]",
-        |scene| Box::pin(environment(scene, Source::ConfigMap, How::OneKey)),
+        |ctx| Box::pin(environment(ctx, Source::ConfigMap, KeySelection::OneKey)),
     ),
     Test::new(
         "[sig-node] ConfigMap should be consumable via the environment [NodeConformance] [Conformance]",
-        |scene| Box::pin(environment(scene, Source::ConfigMap, How::All)),
+        |ctx| Box::pin(environment(ctx, Source::ConfigMap, KeySelection::All)),
     ),
     Test::new(
         "[sig-node] Secrets should be consumable from pods in env vars [NodeConformance] [Conformance]",
-        |scene| Box::pin(environment(scene, Source::Secret, How::OneKey)),
+        |ctx| Box::pin(environment(ctx, Source::Secret, KeySelection::OneKey)),
     ),
     Test::new(
         "[sig-node] Secrets should be consumable via the environment [NodeConformance] [Conformance]",
-        |scene| Box::pin(environment(scene, Source::Secret, How::All)),
+        |ctx| Box::pin(environment(ctx, Source::Secret, KeySelection::All)),
     ),
     Test::new(
         "[sig-node] Security Context When creating a container with runAsUser should run the container with uid 65534 [LinuxOnly] [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("test $(id -u) -eq 65534 && echo as wanted");
             container["securityContext"] = json!({"runAsUser": 65534});
-            shows(scene, container, &["as wanted"])
+            shows(ctx, container, &["as wanted"])
         },
     ),
     Test::new(
         "[sig-node] Security Context When creating a pod with privileged should run the container as unprivileged when false [LinuxOnly] [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("ip link add dummy0 type dummy 2>&1 || true");
             container["securityContext"] = json!({"privileged": false});
-            shows(scene, container, &["Operation not permitted"])
+            shows(ctx, container, &["Operation not permitted"])
         },
     ),
     Test::new(
         "[sig-node] Security Context When creating a pod with readOnlyRootFilesystem should run the container with writable rootfs when readOnlyRootFilesystem=false [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("touch checkfile && echo written");
             container["securityContext"] = json!({"readOnlyRootFilesystem": false});
-            shows(scene, container, &["written"])
+            shows(ctx, container, &["written"])
         },
     ),
     Test::new(
         "[sig-node] Security Context should support container.SecurityContext.RunAsUser And container.SecurityContext.RunAsGroup [LinuxOnly] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("id");
             container["securityContext"] = json!({"runAsUser": 1001, "runAsGroup": 2002});
-            shows(scene, container, &["uid=1001", "gid=2002"])
+            shows(ctx, container, &["uid=1001", "gid=2002"])
         },
     ),
     Test::new(
         "[sig-node] Security Context should support pod.Spec.SecurityContext.RunAsUser And pod.Spec.SecurityContext.RunAsGroup [LinuxOnly] [Conformance]",
-        |scene| {
+        |ctx| {
             let security = json!({"runAsUser": 1001, "runAsGroup": 2002});
             let pod = pod(script("id"), json!({"securityContext": security}));
-            Box::pin(pod_logs(scene, pod, vec!["uid=1001".into(), "gid=2002".into()]))
+            Box::pin(pod_logs(ctx, pod, vec!["uid=1001".into(), "gid=2002".into()]))
         },
     ),
     Test::new(
         "[sig-node] Sysctls [LinuxOnly] [NodeConformance] should support sysctls [Environment:NotInUserNS] [Conformance]",
-        |scene| {
+        |ctx| {
             let sysctls = json!([{"name": "kernel.shm_rmid_forced", "value": "1"}]);
             let container = script("echo forced $(cat /proc/sys/kernel/shm_rmid_forced)");
             let pod = pod(container, json!({"securityContext": {"sysctls": sysctls}}));
-            Box::pin(pod_logs(scene, pod, vec!["forced 1".into()]))
+            Box::pin(pod_logs(ctx, pod, vec!["forced 1".into()]))
         },
     ),
     Test::new(
         "[sig-node] Kubelet when scheduling a busybox command in a pod should print the output to logs [NodeConformance] [Conformance]",
-        |scene| shows(scene, script("echo 'Hello World'"), &["Hello World"]),
+        |ctx| shows(ctx, script("echo 'Hello World'"), &["Hello World"]),
     ),
     Test::new(
         "[sig-node] Kubelet when scheduling a read only busybox container should not write to root filesystem [LinuxOnly] [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let mut container = script("echo test 2>&1 > /file || true");
             container["securityContext"] = json!({"readOnlyRootFilesystem": true});
-            shows(scene, container, &["Read-only file system"])
+            shows(ctx, container, &["Read-only file system"])
         },
     ),
     Test::new(
         "[sig-node] Kubelet when scheduling an agnhost Pod with hostAliases should write entries to /etc/hosts [NodeConformance] [Conformance]",
-        |scene| {
+        |ctx| {
             let aliases = json!([{"ip": "123.45.67.89", "hostnames": ["foo", "bar"]}]);
             let pod = pod(script("cat /etc/hosts"), json!({"hostAliases": aliases}));
             let lines = ["# Entries added by HostAliases.", "123.45.67.89\tfoo\tbar"];
-            Box::pin(pod_logs(scene, pod, lines.map(str::to_owned).into()))
+            Box::pin(pod_logs(ctx, pod, lines.map(str::to_owned).into()))
         },
     ),
 ];
@@ -212,7 +210,7 @@ fn resource_fields() -> [Value; 4] {
     ]
 }
 
-/// A pod that runs this container once; `more` goes into its spec.
+/// Builds a pod that runs this container once. `more` is merged into its spec.
 pub fn pod(mut container: Value, more: Value) -> Value {
     container["name"] = "main".into();
     container["image"] = IMAGE.into();
@@ -226,21 +224,17 @@ pub fn pod(mut container: Value, more: Value) -> Value {
 }
 
 /// Runs a container to success and checks that its log contains all `lines`.
-pub fn shows<'a>(scene: &'a Scene<'a>, container: Value, lines: &[&str]) -> Running<'a> {
-    Box::pin(container_logs(
-        scene,
-        container,
-        lines.iter().map(|line| (*line).to_owned()).collect(),
-    ))
+pub fn shows<'a>(ctx: &'a TestContext<'a>, container: Value, lines: &[&str]) -> Running<'a> {
+    Box::pin(container_logs(ctx, container, lines.iter().map(|line| (*line).to_owned()).collect()))
 }
 
-async fn container_logs(scene: &Scene<'_>, container: Value, lines: Vec<String>) -> Result<()> {
-    pod_logs(scene, pod(container, json!({})), lines).await
+async fn container_logs(ctx: &TestContext<'_>, container: Value, lines: Vec<String>) -> Result<()> {
+    pod_logs(ctx, pod(container, json!({})), lines).await
 }
 
 /// Runs a pod to success and checks that its log contains all `lines`.
-pub async fn pod_logs(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> Result<()> {
-    let log = output(scene, pod).await?;
+pub async fn pod_logs(ctx: &TestContext<'_>, pod: Value, lines: Vec<String>) -> Result<()> {
+    let log = output(ctx, pod).await?;
     for line in lines {
         ensure!(log.contains(&line), "not in the log: {line:?}\n{log}");
     }
@@ -248,35 +242,35 @@ pub async fn pod_logs(scene: &Scene<'_>, pod: Value, lines: Vec<String>) -> Resu
 }
 
 /// Runs a pod to completion and returns its log.
-async fn output(scene: &Scene<'_>, pod: Value) -> Result<String> {
-    create::<Pod>(scene, pod).await?;
+async fn output(ctx: &TestContext<'_>, pod: Value) -> Result<String> {
+    create::<Pod>(ctx, pod).await?;
     let phase = |pod: &Pod| pod.status.as_ref().and_then(|status| status.phase.clone());
     let ended = |pod: &Pod| matches!(phase(pod).as_deref(), Some("Succeeded" | "Failed"));
-    let ended = wait(scene, "output", ended).await?;
+    let ended = wait(ctx, "output", ended).await?;
     let of_main = LogParams { container: Some("main".into()), ..Default::default() };
-    let log = api::<Pod>(scene).logs("output", &of_main).await?;
+    let log = api::<Pod>(ctx).logs("output", &of_main).await?;
     ensure!(phase(&ended).as_deref() == Some("Succeeded"), "{log}");
     Ok(log)
 }
 
-async fn uid(scene: &Scene<'_>) -> Result<()> {
-    let log = output(scene, pod(env_of(&[field("POD_UID", "metadata.uid")]), json!({}))).await?;
-    let uid = api::<Pod>(scene).get("output").await?.metadata.uid.unwrap_or_default();
+async fn uid(ctx: &TestContext<'_>) -> Result<()> {
+    let log = output(ctx, pod(env_of(&[field("POD_UID", "metadata.uid")]), json!({}))).await?;
+    let uid = api::<Pod>(ctx).get("output").await?.metadata.uid.unwrap_or_default();
     ensure!(log.contains(&format!("POD_UID={uid}")), "{log}");
     Ok(())
 }
 
 /// The limits of a container default to the node's allocatable resources.
-async fn no_limits(scene: &Scene<'_>) -> Result<()> {
+async fn no_limits(ctx: &TestContext<'_>) -> Result<()> {
     let [cpu, memory, ..] = resource_fields();
-    let cpu_line = format!("CPU_LIMIT={}", allocatable(scene, "cpu").await?);
-    let memory_line = format!("MEMORY_LIMIT={}", allocatable(scene, "memory").await?);
-    container_logs(scene, env_of(&[cpu, memory]), vec![cpu_line, memory_line]).await
+    let cpu_line = format!("CPU_LIMIT={}", allocatable(ctx, "cpu").await?);
+    let memory_line = format!("MEMORY_LIMIT={}", allocatable(ctx, "memory").await?);
+    container_logs(ctx, env_of(&[cpu, memory]), vec![cpu_line, memory_line]).await
 }
 
 /// The node's allocatable amount of a resource, as an integer.
-pub async fn allocatable(scene: &Scene<'_>, what: &str) -> Result<i64> {
-    let nodes: Api<Node> = Api::all(scene.client.clone());
+pub async fn allocatable(ctx: &TestContext<'_>, what: &str) -> Result<i64> {
+    let nodes: Api<Node> = Api::all(ctx.client.clone());
     let node = nodes.list(&ListParams::default()).await?.items.pop().context("a node")?;
     let allocatable = node.status.and_then(|status| status.allocatable).unwrap_or_default();
     let quantity = rkube_api::quantity::Quantity::parse(&allocatable.get(what).context("none")?.0);
@@ -288,37 +282,37 @@ enum Source {
     Secret,
 }
 
-enum How {
+enum KeySelection {
     OneKey,
     All,
 }
 
-/// A container gets variables from an object, one of them or all, with and without a prefix.
-async fn environment(scene: &Scene<'_>, source: Source, how: How) -> Result<()> {
+/// Checks environment variables from a ConfigMap or Secret: one key, or all keys with and without a prefix.
+async fn environment(ctx: &TestContext<'_>, source: Source, how: KeySelection) -> Result<()> {
     let metadata = json!({"name": "source"});
     let data = json!({"data_1": "value-1", "data_2": "value-2"});
     let (kind, key) = match source {
         Source::ConfigMap => {
-            create::<ConfigMap>(scene, json!({"metadata": metadata, "data": data})).await?;
+            create::<ConfigMap>(ctx, json!({"metadata": metadata, "data": data})).await?;
             ("configMapRef", "configMapKeyRef")
         }
         Source::Secret => {
-            create::<Secret>(scene, json!({"metadata": metadata, "stringData": data})).await?;
+            create::<Secret>(ctx, json!({"metadata": metadata, "stringData": data})).await?;
             ("secretRef", "secretKeyRef")
         }
     };
     let (container, lines) = match how {
-        How::OneKey => {
+        KeySelection::OneKey => {
             let from = json!({key: {"name": "source", "key": "data_1"}});
             let env = json!({"name": "FROM_SOURCE", "valueFrom": from});
             (env_of(&[env]), vec!["FROM_SOURCE=value-1"])
         }
-        How::All => {
+        KeySelection::All => {
             let mut container = env_of(&[]);
             let source = json!({"name": "source"});
             container["envFrom"] = json!([{kind: source}, {"prefix": "p-", kind: source}]);
             (container, vec!["data_1=value-1", "data_2=value-2", "p-data_1=value-1"])
         }
     };
-    container_logs(scene, container, lines.into_iter().map(str::to_owned).collect()).await
+    container_logs(ctx, container, lines.into_iter().map(str::to_owned).collect()).await
 }

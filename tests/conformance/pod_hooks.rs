@@ -3,7 +3,7 @@
 
 use crate::cluster::Namespace;
 use crate::image;
-use crate::world::Scene;
+use crate::world::TestContext;
 use anyhow::{Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -38,8 +38,8 @@ pub const DISALLOWED: (&str, &str) = ("webhook-e2e-test", "webhook-disallow");
 static CA_BUNDLE: OnceCell<String> = OnceCell::const_new();
 
 /// Returns the servers' CA as base64-encoded PEM. The first call starts them.
-pub async fn ca_bundle(scene: &Scene<'_>) -> Result<&'static str> {
-    Ok(CA_BUNDLE.get_or_try_init(|| start(&scene.client)).await?)
+pub async fn ca_bundle(ctx: &TestContext<'_>) -> Result<&'static str> {
+    Ok(CA_BUNDLE.get_or_try_init(|| start(&ctx.client)).await?)
 }
 
 /// A `clientConfig` for a path on the servers.
@@ -149,20 +149,20 @@ pub async fn pause() {
 
 /// A test with webhooks that apply to its namespace. A configuration is known to be in effect once a marker ConfigMap
 /// is denied in the markers' namespace.
-pub struct Hooked<'a> {
-    pub scene: &'a Scene<'a>,
+pub struct WebhookFixture<'a> {
+    pub ctx: &'a TestContext<'a>,
     pub ca_bundle: &'static str,
     markers: Namespace<'a>,
     /// The number of ConfigMaps that the test has tried to create.
     made: AtomicUsize,
 }
 
-impl<'a> Hooked<'a> {
-    pub async fn new(scene: &'a Scene<'a>) -> Result<Self> {
-        let ca_bundle = ca_bundle(scene).await?;
-        let label = scene.namespace();
-        let markers = scene.cluster.namespace(&format!("{label}-markers"));
-        let hooked = Hooked { scene, ca_bundle, markers, made: AtomicUsize::default() };
+impl<'a> WebhookFixture<'a> {
+    pub async fn new(ctx: &'a TestContext<'a>) -> Result<Self> {
+        let ca_bundle = ca_bundle(ctx).await?;
+        let label = ctx.namespace();
+        let markers = ctx.cluster.namespace(&format!("{label}-markers"));
+        let hooked = WebhookFixture { ctx, ca_bundle, markers, made: AtomicUsize::default() };
         hooked.label(label, json!({label: "true"})).await?;
         let name = hooked.markers.name.clone();
         hooked.label(&name, json!({name.clone(): "true"})).await?;
@@ -171,11 +171,11 @@ impl<'a> Hooked<'a> {
 
     /// The label key that this test's webhooks select on. It also serves as a unique name.
     pub fn label_key(&self) -> &str {
-        self.scene.namespace()
+        self.ctx.namespace()
     }
 
     async fn label(&self, namespace: &str, labels: Value) -> Result<()> {
-        let namespaces: Api<NamespaceObject> = Api::all(self.scene.client.clone());
+        let namespaces: Api<NamespaceObject> = Api::all(self.ctx.client.clone());
         let patch = Patch::Merge(json!({"metadata": {"labels": labels}}));
         namespaces.patch(namespace, &PatchParams::default(), &patch).await?;
         Ok(())
@@ -184,12 +184,12 @@ impl<'a> Hooked<'a> {
     /// Creates another namespace that the webhooks apply to, with an additional label.
     pub async fn namespace(&self, suffix: &str, label: &str) -> Result<Namespace<'a>> {
         let key = self.label_key();
-        let namespace = self.scene.cluster.namespace(&format!("{key}-{suffix}"));
+        let namespace = self.ctx.cluster.namespace(&format!("{key}-{suffix}"));
         self.label(&namespace.name, json!({key: "true", label: "yes"})).await?;
         Ok(namespace)
     }
 
-    /// A webhook at a path of the admission servers, for these operations on this resource.
+    /// Builds a webhook that calls `path` on the admission servers for these operations on this resource.
     pub fn hook(&self, name: &str, path: &str, rule: (&[&str], [&str; 3])) -> Value {
         let (operations, [group, version, resource]) = rule;
         json!({
@@ -233,11 +233,11 @@ impl<'a> Hooked<'a> {
     }
 
     pub fn validating(&self) -> Api<ValidatingWebhookConfiguration> {
-        Api::all(self.scene.client.clone())
+        Api::all(self.ctx.client.clone())
     }
 
     pub fn mutating(&self) -> Api<MutatingWebhookConfiguration> {
-        Api::all(self.scene.client.clone())
+        Api::all(self.ctx.client.clone())
     }
 
     /// Registers validating webhooks and waits until they take effect.
@@ -263,7 +263,7 @@ impl<'a> Hooked<'a> {
     }
 
     pub async fn until_used(&self) -> Result<()> {
-        let maps: Api<ConfigMap> = Api::namespaced(self.scene.client.clone(), &self.markers.name);
+        let maps: Api<ConfigMap> = Api::namespaced(self.ctx.client.clone(), &self.markers.name);
         let marker = json!({"metadata": {"generateName": "marker-",
             "labels": {self.label_key(): "true"}}});
         loop {
@@ -276,7 +276,7 @@ impl<'a> Hooked<'a> {
     }
 
     pub fn maps(&self) -> Api<ConfigMap> {
-        Api::namespaced(self.scene.client.clone(), self.scene.namespace())
+        Api::namespaced(self.ctx.client.clone(), self.ctx.namespace())
     }
 
     /// Creates a ConfigMap, deletes it, and returns its data as admitted.

@@ -2,76 +2,76 @@
 
 use crate::steps::SECOND_IMAGE;
 use crate::wire::{Patch, Rest, pod, rejected};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
-    Test::new("[sig-node] Pods should patch a pod status [Conformance]", |scene| {
-        Box::pin(patched_status(scene))
+    Test::new("[sig-node] Pods should patch a pod status [Conformance]", |ctx| {
+        Box::pin(patched_status(ctx))
     }),
-    Test::new("[sig-node] Pods should delete a collection of pods [Conformance]", |scene| {
-        Box::pin(collection(scene))
+    Test::new("[sig-node] Pods should delete a collection of pods [Conformance]", |ctx| {
+        Box::pin(collection(ctx))
     }),
     Test::new(
         "[sig-node] Pods should run through the lifecycle of Pods and PodStatus [Conformance]",
-        |scene| Box::pin(life(scene)),
+        |ctx| Box::pin(lifecycle(ctx)),
     ),
-    Test::new("[sig-node] Pods should be updated [NodeConformance] [Conformance]", |scene| {
-        Box::pin(updated(scene))
+    Test::new("[sig-node] Pods should be updated [NodeConformance] [Conformance]", |ctx| {
+        Box::pin(updated(ctx))
     }),
     Test::new(
         "[sig-node] Pods should be submitted and removed [NodeConformance] [Conformance]",
-        |scene| Box::pin(submitted(scene)),
+        |ctx| Box::pin(submitted(ctx)),
     ),
     Test::new(
         "[sig-node] Pods should allow activeDeadlineSeconds to be updated [NodeConformance] [Conformance]",
-        |scene| Box::pin(deadline(scene)),
+        |ctx| Box::pin(deadline(ctx)),
     ),
-    Test::new("[sig-node] Pods should get a host IP [NodeConformance] [Conformance]", |scene| {
-        Box::pin(host_ip(scene))
+    Test::new("[sig-node] Pods should get a host IP [NodeConformance] [Conformance]", |ctx| {
+        Box::pin(host_ip(ctx))
     }),
     Test::new(
         "[sig-node] Pods Extended Pods Set QOS Class should be set on Pods with matching resource requests and limits for memory and cpu [Conformance]",
-        |scene| Box::pin(quality(scene)),
+        |ctx| Box::pin(qos_class(ctx)),
     ),
     Test::new(
         "[sig-node] Pods Extended (pod generation) Pod Generation pod generation should start at 1 and increment per update [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(generation(scene)),
+        |ctx| Box::pin(generation(ctx)),
     ),
     Test::new(
         "[sig-node] Pods Extended (pod generation) Pod Generation issue 500 podspec updates and verify generation and observedGeneration eventually converge [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(many_generations(scene)),
+        |ctx| Box::pin(many_generations(ctx)),
     ),
     Test::new(
         "[sig-node] Pods Extended (pod generation) Pod Generation custom-set generation on new pods and graceful delete [Conformance]",
-        |scene| Box::pin(own_generation(scene)),
+        |ctx| Box::pin(own_generation(ctx)),
     ),
     Test::new(
         "[sig-node] RuntimeClass should reject a Pod requesting a non-existent RuntimeClass [NodeConformance] [Conformance]",
-        |scene| Box::pin(no_runtime_class(scene)),
+        |ctx| Box::pin(no_runtime_class(ctx)),
     ),
     Test::new(
         "[sig-node] RuntimeClass should reject a Pod requesting a deleted RuntimeClass [NodeConformance] [Conformance]",
-        |scene| Box::pin(deleted_runtime_class(scene)),
+        |ctx| Box::pin(deleted_runtime_class(ctx)),
     ),
     Test::new(
         "[sig-node] Sysctls [LinuxOnly] [NodeConformance] should reject invalid sysctls [Conformance]",
-        |scene| Box::pin(bad_sysctls(scene)),
+        |ctx| Box::pin(bad_sysctls(ctx)),
     ),
 ];
 
 /// Creates a pod, waits until it runs, and returns its path.
-async fn running(scene: &Scene<'_>, pod: Value) -> Result<(Rest, String)> {
-    let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
+async fn running(ctx: &TestContext<'_>, pod: Value) -> Result<(Rest, String)> {
+    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
     let created = rest.create(&path, &pod).await?;
     let path = format!("{path}/{}", crate::wire::name(&created)?);
     rest.wait(&path, |pod| pod["status"]["phase"] == "Running").await?;
     Ok((rest, path))
 }
 
-async fn patched_status(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = running(scene, pod("test")).await?;
+async fn patched_status(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = running(ctx, pod("test")).await?;
     let patch = json!({
         "metadata": {"annotations": {"patchedstatus": "true"}},
         "status": {"message": "Patched by e2e test", "reason": "E2E"},
@@ -84,8 +84,8 @@ async fn patched_status(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn collection(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
+async fn collection(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
     for name in ["test-pod-1", "test-pod-2", "test-pod-3"] {
         let mut pod = pod(name);
         pod["metadata"]["labels"] = json!({"type": "Testing"});
@@ -97,8 +97,8 @@ async fn collection(scene: &Scene<'_>) -> Result<()> {
     crate::wire::until(async || Ok(rest.items(&selected).await?.is_empty())).await
 }
 
-async fn life(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
+async fn lifecycle(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
     let mut watch = rest.watch(&format!("{path}?labelSelector=test-pod-static%3Dtrue")).await?;
     let mut pod = pod("pod-test");
     pod["metadata"]["labels"] = json!({"test-pod-static": "true"});
@@ -136,19 +136,19 @@ async fn life(scene: &Scene<'_>) -> Result<()> {
     rejected(rest.get(&one).await, 404).map(drop)
 }
 
-async fn updated(scene: &Scene<'_>) -> Result<()> {
+async fn updated(ctx: &TestContext<'_>) -> Result<()> {
     let mut pod = pod("update");
     pod["metadata"]["labels"] = json!({"name": "foo", "time": "first"});
-    let (rest, path) = running(scene, pod).await?;
-    let selected = format!("{}?labelSelector=time%3Dsecond", scene.path("v1", "pods"));
+    let (rest, path) = running(ctx, pod).await?;
+    let selected = format!("{}?labelSelector=time%3Dsecond", ctx.path("v1", "pods"));
     ensure!(rest.items(&selected).await?.is_empty(), "none yet");
     rest.update(&path, |pod| pod["metadata"]["labels"]["time"] = "second".into()).await?;
     ensure!(rest.items(&selected).await?.len() == 1, "one by now");
     Ok(())
 }
 
-async fn submitted(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
+async fn submitted(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
     let selected = format!("{path}?labelSelector=time%3Dnow");
     let list = rest.get(&selected).await?;
     let version = crate::wire::text(&list, "/metadata/resourceVersion")?;
@@ -167,8 +167,8 @@ async fn submitted(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn deadline(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = running(scene, pod("deadline")).await?;
+async fn deadline(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = running(ctx, pod("deadline")).await?;
     rest.update(&path, |pod| pod["spec"]["activeDeadlineSeconds"] = 1.into()).await?;
     let late = |pod: &Value| {
         pod["status"]["phase"] == "Failed" && pod["status"]["reason"] == "DeadlineExceeded"
@@ -176,8 +176,8 @@ async fn deadline(scene: &Scene<'_>) -> Result<()> {
     rest.wait(&path, late).await.map(drop)
 }
 
-async fn host_ip(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = running(scene, pod("hostip")).await?;
+async fn host_ip(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = running(ctx, pod("hostip")).await?;
     rest.wait(&path, |pod| pod["status"]["hostIP"].is_string()).await.map(drop)
 }
 
@@ -188,8 +188,8 @@ fn unscheduled(name: &str) -> Value {
     pod
 }
 
-async fn quality(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = (scene.rest(), scene.path("v1", "pods"));
+async fn qos_class(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
     let mut pod = unscheduled("quality");
     let list = json!({"cpu": "100m", "memory": "100Mi"});
     pod["spec"]["containers"][0]["resources"] = json!({"requests": list, "limits": list});
@@ -202,8 +202,8 @@ async fn quality(scene: &Scene<'_>) -> Result<()> {
 /// A change to a pod.
 type Change = fn(&mut Value);
 
-async fn generation(scene: &Scene<'_>) -> Result<()> {
-    let (rest, path) = running(scene, pod("generation")).await?;
+async fn generation(ctx: &TestContext<'_>) -> Result<()> {
+    let (rest, path) = running(ctx, pod("generation")).await?;
     ensure!(rest.get(&path).await?["metadata"]["generation"] == 1, "it begins at one");
     let changes: [(Change, u64); 4] = [
         (|pod| pod["spec"]["activeDeadlineSeconds"] = 3000.into(), 2),
@@ -227,9 +227,9 @@ async fn generation(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn many_generations(scene: &Scene<'_>) -> Result<()> {
+async fn many_generations(ctx: &TestContext<'_>) -> Result<()> {
     const UPDATES: u32 = 500;
-    let (rest, path) = running(scene, pod("generation")).await?;
+    let (rest, path) = running(ctx, pod("generation")).await?;
     for left in (0..UPDATES).rev() {
         // `activeDeadlineSeconds` may only decrease.
         let patch = json!({"spec": {"activeDeadlineSeconds": 10_000 + left}});
@@ -239,11 +239,11 @@ async fn many_generations(scene: &Scene<'_>) -> Result<()> {
     rest.wait(&path, |pod| pod["status"]["observedGeneration"] == UPDATES + 1).await.map(drop)
 }
 
-async fn own_generation(scene: &Scene<'_>) -> Result<()> {
+async fn own_generation(ctx: &TestContext<'_>) -> Result<()> {
     let mut pod = pod("generation");
     pod["metadata"]["generation"] = 100.into();
     pod["metadata"]["finalizers"] = json!(["e2e.example.com/finalizer"]);
-    let (rest, path) = running(scene, pod).await?;
+    let (rest, path) = running(ctx, pod).await?;
     ensure!(rest.get(&path).await?["metadata"]["generation"] == 1, "the server counts");
     rest.delete(&path, &Value::Null).await?;
     ensure!(rest.get(&path).await?["metadata"]["generation"] == 2, "a deletion counts");
@@ -251,17 +251,17 @@ async fn own_generation(scene: &Scene<'_>) -> Result<()> {
     rest.gone(&path).await
 }
 
-async fn no_runtime_class(scene: &Scene<'_>) -> Result<()> {
+async fn no_runtime_class(ctx: &TestContext<'_>) -> Result<()> {
     let mut pod = pod("runtime-class");
-    pod["spec"]["runtimeClassName"] = format!("{}-nonexistent", scene.namespace()).into();
-    let message = rejected(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 403)?;
+    pod["spec"]["runtimeClassName"] = format!("{}-nonexistent", ctx.namespace()).into();
+    let message = rejected(ctx.rest().create(&ctx.path("v1", "pods"), &pod).await, 403)?;
     ensure!(message.contains("pod rejected: RuntimeClass"), "{message}");
     Ok(())
 }
 
-async fn deleted_runtime_class(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let name = format!("{}-deleted", scene.namespace());
+async fn deleted_runtime_class(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let name = format!("{}-deleted", ctx.namespace());
     let classes = "/apis/node.k8s.io/v1/runtimeclasses";
     let class = json!({"metadata": {"name": name}, "handler": "runc"});
     rest.create(classes, &class).await?;
@@ -269,12 +269,12 @@ async fn deleted_runtime_class(scene: &Scene<'_>) -> Result<()> {
     rest.gone(&format!("{classes}/{name}")).await?;
     let mut pod = pod("runtime-class");
     pod["spec"]["runtimeClassName"] = name.into();
-    let message = rejected(rest.create(&scene.path("v1", "pods"), &pod).await, 403)?;
+    let message = rejected(rest.create(&ctx.path("v1", "pods"), &pod).await, 403)?;
     ensure!(message.contains("pod rejected: RuntimeClass"), "{message}");
     Ok(())
 }
 
-async fn bad_sysctls(scene: &Scene<'_>) -> Result<()> {
+async fn bad_sysctls(ctx: &TestContext<'_>) -> Result<()> {
     let mut pod = pod("sysctls");
     pod["spec"]["securityContext"] = json!({"sysctls": [
         {"name": "foo-", "value": "bar"},
@@ -282,7 +282,7 @@ async fn bad_sysctls(scene: &Scene<'_>) -> Result<()> {
         {"name": "safe-and-unsafe", "value": "100000000"},
         {"name": "bar..", "value": "42"},
     ]});
-    let message = rejected(scene.rest().create(&scene.path("v1", "pods"), &pod).await, 422)?;
+    let message = rejected(ctx.rest().create(&ctx.path("v1", "pods"), &pod).await, 422)?;
     for bad in ["foo-", "bar.."] {
         ensure!(message.contains(&format!("Invalid value: \"{bad}\"")), "{message}");
     }

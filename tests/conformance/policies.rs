@@ -1,26 +1,26 @@
 //! Validating and mutating CEL admission policies.
 
 use crate::wire::{code, rejected, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] ValidatingAdmissionPolicy [Privileged:ClusterAdmin] should validate against a Deployment [Conformance]",
-        |scene| Box::pin(validates(scene)),
+        |ctx| Box::pin(validates(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] ValidatingAdmissionPolicy [Privileged:ClusterAdmin] should allow expressions to refer variables. [Conformance]",
-        |scene| Box::pin(variables(scene)),
+        |ctx| Box::pin(variables(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] MutatingAdmissionPolicy [Privileged:ClusterAdmin] should mutate a Deployment with annotations [Conformance]",
-        |scene| Box::pin(annotated(scene)),
+        |ctx| Box::pin(annotated(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] MutatingAdmissionPolicy [Privileged:ClusterAdmin] should mutate a Deployment [Conformance]",
-        |scene| Box::pin(scaled(scene)),
+        |ctx| Box::pin(scaled(ctx)),
     ),
 ];
 
@@ -28,13 +28,13 @@ const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 
 /// Runs `test` with a bound policy for Deployments in the test's namespace, and then deletes the policy.
 async fn with_policy(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     which: &str,
     mut spec: Value,
     test: impl AsyncFnOnce() -> Result<()>,
 ) -> Result<()> {
-    let (rest, name) = (scene.rest(), format!("{}.policy.example.com", scene.namespace()));
-    let own = json!({"matchLabels": {"kubernetes.io/metadata.name": scene.namespace()}});
+    let (rest, name) = (ctx.rest(), format!("{}.policy.example.com", ctx.namespace()));
+    let own = json!({"matchLabels": {"kubernetes.io/metadata.name": ctx.namespace()}});
     spec["matchConstraints"] = json!({
         "namespaceSelector": own,
         "resourceRules": [{
@@ -70,15 +70,15 @@ fn workload(name: &str, replicas: u32) -> Value {
 }
 
 /// Creates a workload as a dry run: only the policy matters, and real pods would disturb other tests.
-async fn create(scene: &Scene<'_>, plural: &str, name: &str, replicas: u32) -> Result<Value> {
-    let path = format!("{}?dryRun=All", scene.path("apps/v1", plural));
-    scene.rest().create(&path, &workload(name, replicas)).await
+async fn create(ctx: &TestContext<'_>, plural: &str, name: &str, replicas: u32) -> Result<Value> {
+    let path = format!("{}?dryRun=All", ctx.path("apps/v1", plural));
+    ctx.rest().create(&path, &workload(name, replicas)).await
 }
 
 /// Waits until a Deployment that violates the policy is denied, and returns the message.
-async fn denied(scene: &Scene<'_>, name: &str, replicas: u32) -> Result<String> {
+async fn denied(ctx: &TestContext<'_>, name: &str, replicas: u32) -> Result<String> {
     let mut message = String::new();
-    until(async || match create(scene, "deployments", name, replicas).await {
+    until(async || match create(ctx, "deployments", name, replicas).await {
         Ok(_) => Ok(false),
         Err(error) if code(&error) == 422 => {
             message = rejected::<()>(Err(error), 422)?;
@@ -90,7 +90,7 @@ async fn denied(scene: &Scene<'_>, name: &str, replicas: u32) -> Result<String> 
     Ok(message)
 }
 
-async fn validates(scene: &Scene<'_>) -> Result<()> {
+async fn validates(ctx: &TestContext<'_>) -> Result<()> {
     let spec = json!({"validations": [
         {
             "expression": "object.spec.replicas > 1",
@@ -101,16 +101,16 @@ async fn validates(scene: &Scene<'_>) -> Result<()> {
             "message": "Internal error! Other namespace should not be allowed.",
         },
     ]});
-    with_policy(scene, "validating", spec, async || {
-        let message = denied(scene, "marker", 1).await?;
+    with_policy(ctx, "validating", spec, async || {
+        let message = denied(ctx, "marker", 1).await?;
         ensure!(message.contains("wants replicas > 1, got 1"), "{message}");
-        create(scene, "deployments", "replicated", 2).await?;
-        create(scene, "replicasets", "non-replicated", 1).await.map(drop)
+        create(ctx, "deployments", "replicated", 2).await?;
+        create(ctx, "replicasets", "non-replicated", 1).await.map(drop)
     })
     .await
 }
 
-async fn variables(scene: &Scene<'_>) -> Result<()> {
+async fn variables(ctx: &TestContext<'_>) -> Result<()> {
     let spec = json!({
         "variables": [
             {"name": "replicas", "expression": "object.spec.replicas"},
@@ -121,11 +121,11 @@ async fn variables(scene: &Scene<'_>) -> Result<()> {
             {"expression": "variables.oddReplicas"},
         ],
     });
-    with_policy(scene, "validating", spec, async || {
-        let message = denied(scene, "marker", 1).await?;
+    with_policy(ctx, "validating", spec, async || {
+        let message = denied(ctx, "marker", 1).await?;
         ensure!(message.contains("failed expression: variables.replicas > 1"), "{message}");
-        create(scene, "deployments", "replicated", 3).await?;
-        let message = denied(scene, "even", 4).await?;
+        create(ctx, "deployments", "replicated", 3).await?;
+        let message = denied(ctx, "even", 4).await?;
         ensure!(message.contains("failed expression: variables.oddReplicas"), "{message}");
         Ok(())
     })
@@ -133,20 +133,24 @@ async fn variables(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Binds a mutating policy and waits until new Deployments satisfy `wanted`.
-async fn mutated(scene: &Scene<'_>, expression: &str, wanted: fn(&Value) -> bool) -> Result<()> {
+async fn mutated(
+    ctx: &TestContext<'_>,
+    expression: &str,
+    wanted: fn(&Value) -> bool,
+) -> Result<()> {
     let spec = json!({
         "reinvocationPolicy": "Never",
         "mutations": [{
             "patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression},
         }],
     });
-    with_policy(scene, "mutating", spec, async || {
-        until(async || Ok(wanted(&create(scene, "deployments", "marker", 1).await?))).await
+    with_policy(ctx, "mutating", spec, async || {
+        until(async || Ok(wanted(&create(ctx, "deployments", "marker", 1).await?))).await
     })
     .await
 }
 
-async fn annotated(scene: &Scene<'_>) -> Result<()> {
+async fn annotated(ctx: &TestContext<'_>) -> Result<()> {
     let set = r#"
         Object{
             metadata: Object.metadata{
@@ -155,11 +159,11 @@ async fn annotated(scene: &Scene<'_>) -> Result<()> {
                 }
             }
         }"#;
-    mutated(scene, set, |d| d["metadata"]["annotations"]["mutated-by"] == "admission-policy").await
+    mutated(ctx, set, |d| d["metadata"]["annotations"]["mutated-by"] == "admission-policy").await
 }
 
-async fn scaled(scene: &Scene<'_>) -> Result<()> {
-    mutated(scene, "Object{spec: Object.spec{replicas: 1337}}", |deployment| {
+async fn scaled(ctx: &TestContext<'_>) -> Result<()> {
+    mutated(ctx, "Object{spec: Object.spec{replicas: 1337}}", |deployment| {
         deployment["spec"]["replicas"] == 1337
     })
     .await

@@ -1,8 +1,8 @@
-//! The proxies of pods and services.
+//! Conformance tests for the `proxy` subresource of pods and Services.
 
 use crate::image;
 use crate::pod_hooks::{create, until_endpoints};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use http::{Request, StatusCode};
@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-network] Proxy version v1 should proxy through a service and a pod [Conformance]",
-        |scene| Box::pin(through_a_service_and_a_pod(scene)),
+        |ctx| Box::pin(through_a_service_and_a_pod(ctx)),
     ),
     Test::new(
         "[sig-network] Proxy version v1 A set of valid responses are returned for both pod and service ProxyWithPath [Conformance]",
-        |scene| Box::pin(all_methods_with_a_path(scene)),
+        |ctx| Box::pin(all_methods_with_a_path(ctx)),
     ),
     Test::new(
         "[sig-network] Proxy version v1 A set of valid responses are returned for both pod and service Proxy [Conformance]",
-        |scene| Box::pin(all_methods(scene)),
+        |ctx| Box::pin(all_methods(ctx)),
     ),
 ];
 
@@ -34,18 +34,18 @@ const ROUNDS: usize = 4;
 
 /// Sends a request and returns the response's head and body.
 async fn send(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     method: &str,
     path: &str,
 ) -> Result<(http::response::Parts, String)> {
     let request = Request::builder().method(method).uri(path).body(Body::empty())?;
-    let (head, body) = scene.client.send(request).await?.into_parts();
+    let (head, body) = ctx.client.send(request).await?.into_parts();
     let bytes = body.collect().await?.to_bytes();
     Ok((head, String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-async fn through_a_service_and_a_pod(scene: &Scene<'_>) -> Result<()> {
-    let (ns, client) = (scene.namespace(), &scene.client);
+async fn through_a_service_and_a_pod(ctx: &TestContext<'_>) -> Result<()> {
+    let (ns, client) = (ctx.namespace(), &ctx.client);
     let labels = json!({"proxy-service-target": "true"});
     let port = |name: &str, port: u16, target: Value| json!({"name": name, "port": port, "targetPort": target});
     let services: Api<Service> = Api::namespaced(client.clone(), ns);
@@ -67,7 +67,7 @@ async fn through_a_service_and_a_pod(scene: &Scene<'_>) -> Result<()> {
     let wanted = expected_bodies(ns, &name, &pod);
     for _ in 0..ROUNDS {
         let requests = wanted.iter().map(|(path, wanted)| async move {
-            let (head, text) = send(scene, "GET", path).await?;
+            let (head, text) = send(ctx, "GET", path).await?;
             ensure!(head.status == StatusCode::OK && text == *wanted, "{path}: {head:?} {text}");
             Ok::<_, anyhow::Error>(())
         });
@@ -139,8 +139,8 @@ fn expected_bodies(ns: &str, service: &str, pod: &str) -> Vec<(String, String)> 
 }
 
 /// Creates a pod that echoes the request method, and a Service for it. Returns their proxy paths.
-async fn echoing(scene: &Scene<'_>) -> Result<[String; 2]> {
-    let (ns, client) = (scene.namespace(), &scene.client);
+async fn echoing(ctx: &TestContext<'_>) -> Result<[String; 2]> {
+    let (ns, client) = (ctx.namespace(), &ctx.client);
     let pods: Api<Pod> = Api::namespaced(client.clone(), ns);
     let container = json!({"name": "agnhost", "image": image::SERVER,
         "args": ["porter", "--json-response"],
@@ -161,9 +161,9 @@ async fn echoing(scene: &Scene<'_>) -> Result<[String; 2]> {
 }
 
 /// Retries until the server responds, as upstream does, because a running pod may not be listening yet.
-async fn until_served(scene: &Scene<'_>, method: &str, path: &str) -> Result<()> {
+async fn until_served(ctx: &TestContext<'_>, method: &str, path: &str) -> Result<()> {
     loop {
-        let (head, text) = send(scene, method, path).await?;
+        let (head, text) = send(ctx, method, path).await?;
         if head.status == StatusCode::SERVICE_UNAVAILABLE {
             crate::pod_hooks::pause().await;
             continue;
@@ -177,22 +177,22 @@ async fn until_served(scene: &Scene<'_>, method: &str, path: &str) -> Result<()>
     }
 }
 
-async fn all_methods_with_a_path(scene: &Scene<'_>) -> Result<()> {
-    for proxy in echoing(scene).await? {
+async fn all_methods_with_a_path(ctx: &TestContext<'_>) -> Result<()> {
+    for proxy in echoing(ctx).await? {
         for method in ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"] {
-            until_served(scene, method, &format!("{proxy}/some/path/with/{method}")).await?;
+            until_served(ctx, method, &format!("{proxy}/some/path/with/{method}")).await?;
         }
     }
     Ok(())
 }
 
-async fn all_methods(scene: &Scene<'_>) -> Result<()> {
-    for proxy in echoing(scene).await? {
+async fn all_methods(ctx: &TestContext<'_>) -> Result<()> {
+    for proxy in echoing(ctx).await? {
         for method in ["DELETE", "OPTIONS", "PATCH", "POST", "PUT"] {
-            until_served(scene, method, &format!("{proxy}?method={method}")).await?;
+            until_served(ctx, method, &format!("{proxy}?method={method}")).await?;
         }
         for method in ["GET", "HEAD"] {
-            let (head, _) = send(scene, method, &format!("{proxy}?method={method}")).await?;
+            let (head, _) = send(ctx, method, &format!("{proxy}?method={method}")).await?;
             ensure!(head.status == StatusCode::MOVED_PERMANENTLY, "{method}: {head:?}");
             let target = head.headers["location"].to_str()?;
             ensure!(target == format!("{proxy}/?method={method}"), "{target}");

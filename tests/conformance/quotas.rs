@@ -1,7 +1,7 @@
 //! ResourceQuota: usage is counted promptly, and limits are enforced.
 
 use crate::wire::{Patch, Rest, rejected, text};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use rkube_api::quantity::Quantity;
 use serde_json::{Map, Value, json};
@@ -10,7 +10,7 @@ macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::new(
             concat!("[sig-api-machinery] ResourceQuota should ", $title, " [Conformance]"),
-            |scene| Box::pin($run(scene)),
+            |ctx| Box::pin($run(ctx)),
         )),*];
     };
 }
@@ -32,18 +32,18 @@ tests! {
 
 /// The quotas of the test's namespace.
 struct Quotas<'a> {
-    scene: &'a Scene<'a>,
+    ctx: &'a TestContext<'a>,
     rest: Rest,
 }
 
 impl<'a> Quotas<'a> {
-    fn new(scene: &'a Scene<'a>) -> Self {
-        Self { scene, rest: scene.rest() }
+    fn new(ctx: &'a TestContext<'a>) -> Self {
+        Self { ctx, rest: ctx.rest() }
     }
 
     /// Creates upstream's test quota, with the additional limits in `more`.
-    async fn with_test_quota(scene: &'a Scene<'a>, more: Value) -> Result<Self> {
-        let quotas = Self::new(scene);
+    async fn with_test_quota(ctx: &'a TestContext<'a>, more: Value) -> Result<Self> {
+        let quotas = Self::new(ctx);
         let mut hard = json!({
             "pods": "5", "services": "10", "services.nodeports": "1",
             "services.loadbalancers": "1", "replicationcontrollers": "10",
@@ -62,11 +62,11 @@ impl<'a> Quotas<'a> {
 
     async fn create(&self, name: &str, spec: Value) -> Result<Value> {
         let quota = json!({"metadata": {"name": name}, "spec": spec});
-        self.rest.create(&self.scene.path("v1", "resourcequotas"), &quota).await
+        self.rest.create(&self.ctx.path("v1", "resourcequotas"), &quota).await
     }
 
     fn path(&self, name: &str) -> String {
-        format!("{}/{name}", self.scene.path("v1", "resourcequotas"))
+        format!("{}/{name}", self.ctx.path("v1", "resourcequotas"))
     }
 
     /// Waits until the quota's status reports this usage.
@@ -101,8 +101,8 @@ fn nothing(of: &Value) -> Value {
     Value::Object(names.map(|(name, _)| (name.clone(), "0".into())).collect::<Map<_, _>>())
 }
 
-async fn promptly(scene: &Scene<'_>) -> Result<()> {
-    Quotas::with_test_quota(scene, json!({})).await.map(drop)
+async fn promptly(ctx: &TestContext<'_>) -> Result<()> {
+    Quotas::with_test_quota(ctx, json!({})).await.map(drop)
 }
 
 fn service(name: &str, kind: &str, node_ports: bool) -> Value {
@@ -112,9 +112,9 @@ fn service(name: &str, kind: &str, node_ports: bool) -> Value {
     }})
 }
 
-async fn services(scene: &Scene<'_>) -> Result<()> {
-    let quotas = Quotas::with_test_quota(scene, json!({})).await?;
-    let path = scene.path("v1", "services");
+async fn services(ctx: &TestContext<'_>) -> Result<()> {
+    let quotas = Quotas::with_test_quota(ctx, json!({})).await?;
+    let path = ctx.path("v1", "services");
     for (name, kind) in [("test-service", "ClusterIP"), ("test-service-np", "NodePort")] {
         quotas.rest.create(&path, &service(name, kind, false)).await?;
     }
@@ -128,16 +128,16 @@ async fn services(scene: &Scene<'_>) -> Result<()> {
     quotas.used("test-quota", json!({"services": "0", "services.nodeports": "0"})).await
 }
 
-/// An object of a kind is counted under this name from its creation to its deletion.
-async fn life(
-    scene: &Scene<'_>,
+/// Checks that an object counts against a quota resource from its creation until its deletion.
+async fn check_counted(
+    ctx: &TestContext<'_>,
     counted: &str,
     (version, plural): (&str, &str),
     object: Value,
 ) -> Result<()> {
-    let path = scene.path(version, plural);
-    let before = scene.rest().items(&path).await?.len();
-    let quotas = Quotas::with_test_quota(scene, json!({counted: "10"})).await?;
+    let path = ctx.path(version, plural);
+    let before = ctx.rest().items(&path).await?.len();
+    let quotas = Quotas::with_test_quota(ctx, json!({counted: "10"})).await?;
     quotas.used("test-quota", json!({counted: before})).await?;
     let created = quotas.rest.create(&path, &object).await?;
     quotas.used("test-quota", json!({counted: before + 1})).await?;
@@ -146,16 +146,16 @@ async fn life(
     quotas.used("test-quota", json!({counted: before})).await
 }
 
-async fn secrets(scene: &Scene<'_>) -> Result<()> {
+async fn secrets(ctx: &TestContext<'_>) -> Result<()> {
     let secret = json!({"metadata": {"name": "test-secret"}, "data": {"data-1": "dmFsdWUtMQ0K"}});
-    life(scene, "secrets", ("v1", "secrets"), secret).await
+    check_counted(ctx, "secrets", ("v1", "secrets"), secret).await
 }
 
-async fn config_maps(scene: &Scene<'_>) -> Result<()> {
-    let ca = format!("{}/kube-root-ca.crt", scene.path("v1", "configmaps"));
-    scene.rest().wait(&ca, |_| true).await?;
+async fn config_maps(ctx: &TestContext<'_>) -> Result<()> {
+    let ca = format!("{}/kube-root-ca.crt", ctx.path("v1", "configmaps"));
+    ctx.rest().wait(&ca, |_| true).await?;
     let map = json!({"metadata": {"name": "test-configmap"}, "data": {"a": "b"}});
-    life(scene, "configmaps", ("v1", "configmaps"), map).await
+    check_counted(ctx, "configmaps", ("v1", "configmaps"), map).await
 }
 
 fn replicated(name: &str, selector: Value) -> Value {
@@ -168,14 +168,14 @@ fn replicated(name: &str, selector: Value) -> Value {
     }})
 }
 
-async fn controllers(scene: &Scene<'_>) -> Result<()> {
+async fn controllers(ctx: &TestContext<'_>) -> Result<()> {
     let object = replicated("test-rc", json!({"name": "test-rc"}));
-    life(scene, "replicationcontrollers", ("v1", "replicationcontrollers"), object).await
+    check_counted(ctx, "replicationcontrollers", ("v1", "replicationcontrollers"), object).await
 }
 
-async fn replica_sets(scene: &Scene<'_>) -> Result<()> {
+async fn replica_sets(ctx: &TestContext<'_>) -> Result<()> {
     let object = replicated("test-rs", json!({"matchLabels": {"name": "test-rs"}}));
-    life(scene, "count/replicasets.apps", ("apps/v1", "replicasets"), object).await
+    check_counted(ctx, "count/replicasets.apps", ("apps/v1", "replicasets"), object).await
 }
 
 /// An unschedulable pod with these resources.
@@ -189,9 +189,9 @@ fn pod(name: &str, requests: &Value, limits: &Value) -> Value {
     }})
 }
 
-async fn pods(scene: &Scene<'_>) -> Result<()> {
-    let quotas = Quotas::with_test_quota(scene, json!({})).await?;
-    let path = scene.path("v1", "pods");
+async fn pods(ctx: &TestContext<'_>) -> Result<()> {
+    let quotas = Quotas::with_test_quota(ctx, json!({})).await?;
+    let path = ctx.path("v1", "pods");
     let dongles = json!({"example.com/dongle": "2"});
     let mut requests = json!({"cpu": "500m", "memory": "252Mi", "ephemeral-storage": "30Gi"});
     merge(&mut requests, dongles.clone());
@@ -224,13 +224,13 @@ async fn pods(scene: &Scene<'_>) -> Result<()> {
 
 /// Each pod counts only against the quota of its own scope.
 async fn two_scopes(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     hard: Value,
     [(first, first_pod), (second, second_pod)]: [(&str, Value); 2],
     used: Value,
 ) -> Result<()> {
-    let quotas = Quotas::new(scene);
-    let path = scene.path("v1", "pods");
+    let quotas = Quotas::new(ctx);
+    let path = ctx.path("v1", "pods");
     for scope in [first, second] {
         let spec = json!({"hard": hard.clone(), "scopes": [scope]});
         quotas.create(&scope.to_lowercase(), spec).await?;
@@ -247,7 +247,7 @@ async fn two_scopes(
     Ok(())
 }
 
-async fn terminating(scene: &Scene<'_>) -> Result<()> {
+async fn terminating(ctx: &TestContext<'_>) -> Result<()> {
     let hard = json!({
         "pods": "5", "requests.cpu": "1", "requests.memory": "500Mi", "limits.cpu": "2",
         "limits.memory": "1Gi",
@@ -261,20 +261,20 @@ async fn terminating(scene: &Scene<'_>) -> Result<()> {
     let long = pod("test-pod", &requests, &limits);
     let mut ending = pod("terminating-pod", &requests, &limits);
     ending["spec"]["activeDeadlineSeconds"] = 3600.into();
-    two_scopes(scene, hard, [("NotTerminating", long), ("Terminating", ending)], used).await
+    two_scopes(ctx, hard, [("NotTerminating", long), ("Terminating", ending)], used).await
 }
 
-async fn best_effort(scene: &Scene<'_>) -> Result<()> {
+async fn best_effort(ctx: &TestContext<'_>) -> Result<()> {
     let none = pod("besteffort-pod", &json!({}), &json!({}));
     let (requests, limits) =
         (json!({"cpu": "500m", "memory": "200Mi"}), json!({"cpu": "1", "memory": "400Mi"}));
     let some = pod("burstable-pod", &requests, &limits);
     let scopes = [("BestEffort", none), ("NotBestEffort", some)];
-    two_scopes(scene, json!({"pods": "5"}), scopes, json!({"pods": "1"})).await
+    two_scopes(ctx, json!({"pods": "5"}), scopes, json!({"pods": "1"})).await
 }
 
-async fn update_and_delete(scene: &Scene<'_>) -> Result<()> {
-    let quotas = Quotas::new(scene);
+async fn update_and_delete(ctx: &TestContext<'_>) -> Result<()> {
+    let quotas = Quotas::new(ctx);
     let created =
         quotas.create("test-quota", json!({"hard": {"cpu": "1", "memory": "500Mi"}})).await?;
     let path = quotas.path("test-quota");
@@ -288,16 +288,16 @@ async fn update_and_delete(scene: &Scene<'_>) -> Result<()> {
     rejected(quotas.rest.get(&path).await, 404).map(drop)
 }
 
-async fn lifecycle(scene: &Scene<'_>) -> Result<()> {
-    let quotas = Quotas::new(scene);
-    let label = json!({"e2e-test": scene.namespace()});
+async fn lifecycle(ctx: &TestContext<'_>) -> Result<()> {
+    let quotas = Quotas::new(ctx);
+    let label = json!({"e2e-test": ctx.namespace()});
     let quota = json!({
         "metadata": {"name": "quota", "labels": label},
         "spec": {"hard": {"cpu": "1", "memory": "500Mi"}},
     });
-    let path = scene.path("v1", "resourcequotas");
+    let path = ctx.path("v1", "resourcequotas");
     quotas.rest.create(&path, &quota).await?;
-    let everywhere = format!("/api/v1/resourcequotas?labelSelector=e2e-test={}", scene.namespace());
+    let everywhere = format!("/api/v1/resourcequotas?labelSelector=e2e-test={}", ctx.namespace());
     ensure!(quotas.rest.items(&everywhere).await?.len() == 1, "one is there");
     let patch = json!({
         "metadata": {"labels": {"patched": "true"}}, "spec": {"hard": {"memory": "750Mi"}},
@@ -312,9 +312,9 @@ async fn lifecycle(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// The status keeps what a client writes until the controller corrects it.
-async fn status(scene: &Scene<'_>) -> Result<()> {
-    let quotas = Quotas::new(scene);
-    let collection = scene.path("v1", "resourcequotas");
+async fn status(ctx: &TestContext<'_>) -> Result<()> {
+    let quotas = Quotas::new(ctx);
+    let collection = ctx.path("v1", "resourcequotas");
     let start = quotas.rest.get(&collection).await?;
     let version = text(&start, "/metadata/resourceVersion")?;
     let mut watch = quotas.rest.watch(&format!("{collection}?resourceVersion={version}")).await?;

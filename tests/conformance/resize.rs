@@ -1,7 +1,7 @@
 //! In-place resizing of a running pod's CPU and memory.
 
 use crate::steps::{IMAGE, api, container_status, create, exec, is_ready, wait};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use kube::Client;
@@ -11,33 +11,33 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-node] Pod InPlace Resize Container guaranteed pods with multiple containers 3 containers - increase cpu & mem on c1, c2, decrease cpu & mem on c3 - net increase [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(guaranteed(scene, &[(25, 40), (27, 42), (19, 34)])),
+        |ctx| Box::pin(guaranteed(ctx, &[(25, 40), (27, 42), (19, 34)])),
     ),
     Test::new(
         "[sig-node] Pod InPlace Resize Container guaranteed pods with multiple containers 3 containers - increase cpu & mem on c1, decrease cpu & mem on c2, c3 - net decrease [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(guaranteed(scene, &[(25, 40), (17, 32), (19, 34)])),
+        |ctx| Box::pin(guaranteed(ctx, &[(25, 40), (17, 32), (19, 34)])),
     ),
     Test::new(
         "[sig-node] Pod InPlace Resize Container guaranteed pods with multiple containers 3 containers - increase: CPU (c1,c3), memory (c2, c3) ; decrease: CPU (c2) [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(guaranteed(scene, &[(25, 35), (17, 42), (29, 44)])),
+        |ctx| Box::pin(guaranteed(ctx, &[(25, 35), (17, 42), (29, 44)])),
     ),
     Test::new(
         "[sig-node] Pod InPlace Resize Container burstable pods - extended 6 containers - various operations performed (including adding limits and requests) [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| {
+        |ctx| {
             let before =
                 [[20, 0, 0, 0], [0, 0, 35, 0], [20, 0, 35, 0], [20, 0, 0, 0], [0, 0, 35, 0]];
             let after =
                 [[25, 35, 0, 0], [0, 0, 30, 50], [20, 0, 30, 0], [15, 0, 35, 0], [20, 0, 40, 0]];
-            Box::pin(async move { there(scene, &before, &after).await })
+            Box::pin(async move { create_and_resize(ctx, &before, &after).await })
         },
     ),
     Test::new(
         "[sig-node] Pod InPlace Resize Container burstable pods - extended resize with equivalents [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(there_and_back(scene, &[[2, 10, 0, 0]], &[[1, 5, 0, 0]])),
+        |ctx| Box::pin(resize_and_revert(ctx, &[[2, 10, 0, 0]], &[[1, 5, 0, 0]])),
     ),
     Test::new(
         "[sig-node] Pod InPlace Resize Container resize pod via the replace endpoint [MinimumKubeletVersion:1.34] [Conformance]",
-        |scene| Box::pin(replaced(scene)),
+        |ctx| Box::pin(replaced(ctx)),
     ),
 ];
 
@@ -79,17 +79,17 @@ fn containers(of: &[Amounts]) -> Vec<Value> {
     of.iter().enumerate().map(container).collect()
 }
 
-async fn created(scene: &Scene<'_>, of: &[Amounts]) -> Result<Pod> {
+async fn created(ctx: &TestContext<'_>, of: &[Amounts]) -> Result<Pod> {
     let spec = json!({
         "restartPolicy": "OnFailure", "terminationGracePeriodSeconds": 0,
         "containers": containers(of),
     });
-    create::<Pod>(scene, json!({"metadata": {"name": POD}, "spec": spec})).await?;
-    actuated(scene, of).await
+    create::<Pod>(ctx, json!({"metadata": {"name": POD}, "spec": spec})).await?;
+    actuated(ctx, of).await
 }
 
 /// Waits until the container statuses report these amounts, and verifies them against the cgroups.
-async fn actuated(scene: &Scene<'_>, of: &[Amounts]) -> Result<Pod> {
+async fn actuated(ctx: &TestContext<'_>, of: &[Amounts]) -> Result<Pod> {
     let wanted: Vec<ResourceRequirements> =
         of.iter().map(|of| serde_json::from_value(resources(*of))).collect::<Result<_, _>>()?;
     let has_all = |pod: &Pod| {
@@ -101,19 +101,19 @@ async fn actuated(scene: &Scene<'_>, of: &[Amounts]) -> Result<Pod> {
         let resizes = conditions.into_iter().any(|c| c.type_.starts_with("PodResize"));
         is_ready(pod) && !resizes && wanted.iter().enumerate().all(has)
     };
-    let pod = wait(scene, POD, has_all).await?;
+    let pod = wait(ctx, POD, has_all).await?;
     for (index, of) in of.iter().enumerate() {
-        in_the_kernel(scene, &format!("c{}", index + 1), *of).await?;
+        check_cgroup(ctx, &format!("c{}", index + 1), *of).await?;
     }
     Ok(pod)
 }
 
 /// Checks the container's cgroup settings, under cgroup v1 or v2.
-async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Amounts) -> Result<()> {
+async fn check_cgroup(ctx: &TestContext<'_>, container: &str, of: Amounts) -> Result<()> {
     let [cpu, cpu_limit, _, memory_limit] = of;
     let read = async |v1: &str, v2: &str| -> Result<String> {
         let script = format!("cd /sys/fs/cgroup; cat {v1} 2>/dev/null || cat {v2}");
-        Ok(exec(scene, POD, container, &["sh", "-c", &script]).await?.trim().to_owned())
+        Ok(exec(ctx, POD, container, &["sh", "-c", &script]).await?.trim().to_owned())
     };
     if memory_limit > 0 {
         let limit = read("memory/memory.limit_in_bytes", "memory.max").await?;
@@ -134,18 +134,22 @@ async fn in_the_kernel(scene: &Scene<'_>, container: &str, of: Amounts) -> Resul
     Ok(())
 }
 
-async fn there(scene: &Scene<'_>, before: &[Amounts], after: &[Amounts]) -> Result<()> {
-    let pod = created(scene, before).await?;
+async fn create_and_resize(
+    ctx: &TestContext<'_>,
+    before: &[Amounts],
+    after: &[Amounts],
+) -> Result<()> {
+    let pod = created(ctx, before).await?;
     ensure!(pod.metadata.generation == Some(1), "{:?}", pod.metadata.generation);
-    resize(scene, after).await?;
-    actuated(scene, after).await.map(drop)
+    resize(ctx, after).await?;
+    actuated(ctx, after).await.map(drop)
 }
 
-async fn resize(scene: &Scene<'_>, of: &[Amounts]) -> Result<()> {
+async fn resize(ctx: &TestContext<'_>, of: &[Amounts]) -> Result<()> {
     let only = |(index, of): (usize, &Amounts)| json!({"name": format!("c{}", index + 1), "resources": resources(*of)});
     let all: Vec<Value> = of.iter().enumerate().map(only).collect();
     let patch = Patch::Strategic(json!({"spec": {"containers": all}}));
-    let patched = api::<Pod>(scene).patch_resize(POD, &PatchParams::default(), &patch).await?;
+    let patched = api::<Pod>(ctx).patch_resize(POD, &PatchParams::default(), &patch).await?;
     let spec = patched.spec.unwrap_or_default();
     for (container, of) in spec.containers.iter().zip(of) {
         let wanted: ResourceRequirements = serde_json::from_value(resources(*of))?;
@@ -154,23 +158,27 @@ async fn resize(scene: &Scene<'_>, of: &[Amounts]) -> Result<()> {
     Ok(())
 }
 
-async fn there_and_back(scene: &Scene<'_>, before: &[Amounts], after: &[Amounts]) -> Result<()> {
-    there(scene, before, after).await?;
-    resize(scene, before).await?;
-    actuated(scene, before).await.map(drop)
+async fn resize_and_revert(
+    ctx: &TestContext<'_>,
+    before: &[Amounts],
+    after: &[Amounts],
+) -> Result<()> {
+    create_and_resize(ctx, before, after).await?;
+    resize(ctx, before).await?;
+    actuated(ctx, before).await.map(drop)
 }
 
-async fn guaranteed(scene: &Scene<'_>, after: &[(i64, i64)]) -> Result<()> {
+async fn guaranteed(ctx: &TestContext<'_>, after: &[(i64, i64)]) -> Result<()> {
     let both = |(cpu, memory): &(i64, i64)| [*cpu, *cpu, *memory, *memory];
     let before: Vec<Amounts> = [(20, 35), (22, 37), (24, 39)].iter().map(both).collect();
     let after: Vec<Amounts> = after.iter().map(both).collect();
-    there_and_back(scene, &before, &after).await
+    resize_and_revert(ctx, &before, &after).await
 }
 
-async fn replaced(scene: &Scene<'_>) -> Result<()> {
-    created(scene, &[[20, 0, 35, 0]]).await?;
-    let (pods, after) = (api::<Pod>(scene), [25, 0, 40, 0]);
-    let path = format!("/api/v1/namespaces/{}/pods/{POD}/resize", scene.namespace());
+async fn replaced(ctx: &TestContext<'_>) -> Result<()> {
+    created(ctx, &[[20, 0, 35, 0]]).await?;
+    let (pods, after) = (api::<Pod>(ctx), [25, 0, 40, 0]);
+    let path = format!("/api/v1/namespaces/{}/pods/{POD}/resize", ctx.namespace());
     loop {
         let mut pod = pods.get(POD).await?;
         if let Some(spec) = &mut pod.spec {
@@ -178,15 +186,15 @@ async fn replaced(scene: &Scene<'_>) -> Result<()> {
         }
         let request = http::Request::put(&path).header("content-type", "application/json");
         let request = request.body(serde_json::to_vec(&pod)?)?;
-        match scene.client.request::<Pod>(request).await {
+        match ctx.client.request::<Pod>(request).await {
             Err(kube::Error::Api(status)) if status.reason == "Conflict" => {}
             done => break done.map(drop)?,
         }
     }
-    let pod = actuated(scene, &[after]).await?;
+    let pod = actuated(ctx, &[after]).await?;
     ensure!(pod.metadata.generation == Some(2), "{:?}", pod.metadata.generation);
     // The `resize` subresource returns the same pod.
-    let client: &Client = &scene.client;
+    let client: &Client = &ctx.client;
     let request = http::Request::get(&path).body(Vec::new())?;
     let shown: Pod = client.request(request).await?;
     ensure!(shown.spec == pod.spec && shown.metadata.uid == pod.metadata.uid);

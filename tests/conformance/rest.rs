@@ -8,7 +8,7 @@ use kube::client::Body;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// How long a condition may take to come true.
+/// How long to wait for a condition.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A response with its complete body.
@@ -34,7 +34,7 @@ impl ApiResponse {
     }
 }
 
-/// Sends a request; `headers` may name the body's type.
+/// Sends a request. `headers` may set the content type.
 pub async fn send(
     client: &Client,
     method: Method,
@@ -72,13 +72,13 @@ pub async fn delete(client: &Client, path: &str) -> Result<ApiResponse> {
     send(client, Method::DELETE, path, &[], "").await
 }
 
-/// A patch of this type: `merge-patch`, `json-patch`.
+/// Sends a patch of type `kind`, such as `merge-patch` or `json-patch`.
 pub async fn patch(client: &Client, path: &str, kind: &str, body: &Value) -> Result<ApiResponse> {
     let content = format!("application/{kind}+json");
     send(client, Method::PATCH, path, &[("content-type", &content)], body.to_string()).await
 }
 
-/// A server-side apply of a manifest, strict about fields.
+/// Applies a manifest server-side with strict field validation.
 pub async fn apply(client: &Client, path: &str, manifest: &str) -> Result<ApiResponse> {
     let path = format!("{path}?fieldManager=field_validation_mgr&fieldValidation=Strict");
     let yaml = [("content-type", "application/apply-patch+yaml")];

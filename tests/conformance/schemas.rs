@@ -4,7 +4,7 @@ use crate::fixtures::{self, definition, name, open_schema, path, text, undefine}
 use crate::rest::{self, unique, until};
 use crate::run::CommandOutput;
 use crate::steps::KUBECTL;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -12,39 +12,39 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for CRD with validation schema [Conformance]",
-        |scene| Box::pin(with_schema(scene)),
+        |ctx| Box::pin(with_schema(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for CRD without validation schema [Conformance]",
-        |scene| Box::pin(without_schema(scene)),
+        |ctx| Box::pin(without_schema(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for CRD preserving unknown fields at the schema root [Conformance]",
-        |scene| Box::pin(open_root(scene)),
+        |ctx| Box::pin(open_root(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for CRD preserving unknown fields in an embedded object [Conformance]",
-        |scene| Box::pin(open_inside(scene)),
+        |ctx| Box::pin(open_inside(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for multiple CRDs of different groups [Conformance]",
-        |scene| Box::pin(groups(scene)),
+        |ctx| Box::pin(groups(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for multiple CRDs of same group but different versions [Conformance]",
-        |scene| Box::pin(versions(scene)),
+        |ctx| Box::pin(versions(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] works for multiple CRDs of same group and version but different kinds [Conformance]",
-        |scene| Box::pin(kinds(scene)),
+        |ctx| Box::pin(kinds(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] updates the published spec when one version gets renamed [Conformance]",
-        |scene| Box::pin(renamed(scene)),
+        |ctx| Box::pin(renamed(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] CustomResourcePublishOpenAPI [Privileged:ClusterAdmin] removes definition from spec when one version gets changed to not be served [Conformance]",
-        |scene| Box::pin(not_served(scene)),
+        |ctx| Box::pin(not_served(ctx)),
     ),
 ];
 
@@ -80,7 +80,7 @@ fn waldo() -> Value {
 /// Defines a kind with a schema in these versions and waits until OpenAPI publishes them all. They must equal
 /// `expected`, if it is given.
 async fn publish(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     schema: &Value,
     expected: Option<&Value>,
     group: &str,
@@ -94,16 +94,16 @@ async fn publish(
     };
     let versions = versions.iter().map(entry).collect();
     let definition = definition(&group, &kind, "Namespaced", versions);
-    fixtures::define(&scene.client, &definition).await?;
-    shown(scene, &definition, expected).await?;
+    fixtures::define(&ctx.client, &definition).await?;
+    shown(ctx, &definition, expected).await?;
     Ok(definition)
 }
 
-/// Removes a definition and waits until OpenAPI has none of its versions.
-async fn clean_up(scene: &Scene<'_>, definition: &Value) -> Result<()> {
-    undefine(&scene.client, definition).await?;
+/// Deletes a CRD and waits until the OpenAPI document has none of its versions.
+async fn clean_up(ctx: &TestContext<'_>, definition: &Value) -> Result<()> {
+    undefine(&ctx.client, definition).await?;
     for version in fixtures::served(definition) {
-        gone(scene, &title(definition, &version)).await?;
+        gone(ctx, &title(definition, &version)).await?;
     }
     Ok(())
 }
@@ -116,16 +116,16 @@ fn title(definition: &Value, version: &str) -> String {
 }
 
 /// The published OpenAPI definition of a kind.
-async fn published(scene: &Scene<'_>, title: &str) -> Result<Option<Value>> {
-    let document = rest::get(&scene.client, "/openapi/v2").await?.ok()?;
+async fn published(ctx: &TestContext<'_>, title: &str) -> Result<Option<Value>> {
+    let document = rest::get(&ctx.client, "/openapi/v2").await?.ok()?;
     Ok(document["definitions"].get(title).cloned())
 }
 
 /// Waits until all served versions are published, and compares them with `expected`.
-async fn shown(scene: &Scene<'_>, definition: &Value, expected: Option<&Value>) -> Result<()> {
+async fn shown(ctx: &TestContext<'_>, definition: &Value, expected: Option<&Value>) -> Result<()> {
     for version in fixtures::served(definition) {
         let title = title(definition, &version);
-        let mut found = until(&title, async || published(scene, &title).await).await?;
+        let mut found = until(&title, async || published(ctx, &title).await).await?;
         let Some(expected) = expected else { continue };
         // Like upstream, ignore the fields that every kind has.
         let out = found.as_object_mut().context("a schema")?;
@@ -139,31 +139,31 @@ async fn shown(scene: &Scene<'_>, definition: &Value, expected: Option<&Value>) 
     Ok(())
 }
 
-async fn gone(scene: &Scene<'_>, title: &str) -> Result<()> {
+async fn gone(ctx: &TestContext<'_>, title: &str) -> Result<()> {
     let what = format!("{title} gone");
-    until(&what, async || Ok(published(scene, title).await?.is_none().then_some(()))).await
+    until(&what, async || Ok(published(ctx, title).await?.is_none().then_some(()))).await
 }
 
 /// Runs kubectl on one custom resource.
 struct Kubectl<'a> {
-    scene: &'a Scene<'a>,
+    ctx: &'a TestContext<'a>,
     plural: &'a str,
     /// The JSON fields `kind`, `apiVersion` and `metadata` of an object.
     head: String,
 }
 
 impl<'a> Kubectl<'a> {
-    fn new(scene: &'a Scene<'a>, definition: &'a Value, name: &str) -> Self {
+    fn new(ctx: &'a TestContext<'a>, definition: &'a Value, name: &str) -> Self {
         let kind = text(definition, "/spec/names/kind");
         let version = fixtures::served(definition).remove(0);
         let head =
             format!(r#""kind":"{kind}","apiVersion":"{version}","metadata":{{"name":"{name}"}}"#);
-        Kubectl { scene, plural: text(definition, "/spec/names/plural"), head }
+        Kubectl { ctx, plural: text(definition, "/spec/names/plural"), head }
     }
 
     fn run(&self, args: &[&str], input: &str) -> CommandOutput {
-        let args = [&["--namespace", self.scene.namespace()], args].concat();
-        self.scene.cluster.kubectl_with(&KUBECTL, &args, input)
+        let args = [&["--namespace", self.ctx.namespace()], args].concat();
+        self.ctx.cluster.kubectl_with(&KUBECTL, &args, input)
     }
 
     /// Runs a command with an object on standard input.
@@ -194,9 +194,9 @@ impl<'a> Kubectl<'a> {
     }
 }
 
-async fn with_schema(scene: &Scene<'_>) -> Result<()> {
-    let definition = publish(scene, &foo(), Some(&foo()), "foo", &["v1"]).await?;
-    let kubectl = Kubectl::new(scene, &definition, "test-foo");
+async fn with_schema(ctx: &TestContext<'_>) -> Result<()> {
+    let definition = publish(ctx, &foo(), Some(&foo()), "foo", &["v1"]).await?;
+    let kubectl = Kubectl::new(ctx, &definition, "test-foo");
     kubectl.accepts("test-foo", r#""spec":{"bars":[{"name":"test-bar"}]}"#);
     kubectl.rejects(
         r#""spec":{"bars":[{"name":"test-bar","feeling":"NonExistentValue"}]}"#,
@@ -214,95 +214,95 @@ async fn with_schema(scene: &Scene<'_>) -> Result<()> {
     let missing = format!("{}.spec.bars2", kubectl.plural);
     let message = kubectl.run(&["explain", &missing], "").fails();
     assert!(message.contains(r#"field "bars2" does not exist"#), "{message}");
-    clean_up(scene, &definition).await
+    clean_up(ctx, &definition).await
 }
 
-async fn without_schema(scene: &Scene<'_>) -> Result<()> {
+async fn without_schema(ctx: &TestContext<'_>) -> Result<()> {
     let shown = json!({"type": "object"});
-    let definition = publish(scene, &open_schema(), Some(&shown), "empty", &["v1"]).await?;
-    let kubectl = Kubectl::new(scene, &definition, "test-cr");
+    let definition = publish(ctx, &open_schema(), Some(&shown), "empty", &["v1"]).await?;
+    let kubectl = Kubectl::new(ctx, &definition, "test-cr");
     kubectl.accepts("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
     kubectl.explains("", "(?s)DESCRIPTION:.*<empty>")?;
-    clean_up(scene, &definition).await
+    clean_up(ctx, &definition).await
 }
 
-async fn open_root(scene: &Scene<'_>) -> Result<()> {
+async fn open_root(ctx: &TestContext<'_>) -> Result<()> {
     let mut schema = waldo();
     schema["description"] = "preserve-unknown-properties at root for Testing".into();
     schema["x-kubernetes-preserve-unknown-fields"] = true.into();
-    let definition = publish(scene, &schema, None, "unknown-at-root", &["v1"]).await?;
-    let kubectl = Kubectl::new(scene, &definition, "test-cr");
+    let definition = publish(ctx, &schema, None, "unknown-at-root", &["v1"]).await?;
+    let kubectl = Kubectl::new(ctx, &definition, "test-cr");
     kubectl.accepts("test-cr", r#""a":{"b":[{"c":"d"}]}"#);
     let kind = text(&definition, "/spec/names/kind");
     kubectl.explains("", &format!("(?s)KIND:.*{kind}"))?;
-    clean_up(scene, &definition).await
+    clean_up(ctx, &definition).await
 }
 
-async fn open_inside(scene: &Scene<'_>) -> Result<()> {
+async fn open_inside(ctx: &TestContext<'_>) -> Result<()> {
     let mut schema = waldo();
     schema["description"] = "preserve-unknown-properties in nested field for Testing".into();
     schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
-    let definition = publish(scene, &schema, None, "unknown-in-nested", &["v1"]).await?;
-    let kubectl = Kubectl::new(scene, &definition, "test-cr");
+    let definition = publish(ctx, &schema, None, "unknown-in-nested", &["v1"]).await?;
+    let kubectl = Kubectl::new(ctx, &definition, "test-cr");
     kubectl.accepts("test-cr", r#""spec":{"a":null,"b":[{"c":"d"}]}"#);
     kubectl.explains(
         "",
         "(?s)DESCRIPTION:.*preserve-unknown-properties in nested field for Testing",
     )?;
-    clean_up(scene, &definition).await
+    clean_up(ctx, &definition).await
 }
 
-/// Two definitions at once, of Foo and of Waldo, each in a group and a version.
-async fn both(scene: &Scene<'_>, foo_in: [&str; 2], waldo_in: [&str; 2]) -> Result<()> {
-    let first = publish(scene, &foo(), Some(&foo()), foo_in[0], &[foo_in[1]]).await?;
-    let second = publish(scene, &waldo(), Some(&waldo()), waldo_in[0], &[waldo_in[1]]).await?;
-    shown(scene, &second, Some(&waldo())).await?;
-    shown(scene, &first, Some(&foo())).await?;
-    clean_up(scene, &first).await?;
-    clean_up(scene, &second).await
+/// Publishes the Foo and Waldo CRDs at the same time, each in the given group and version.
+async fn both(ctx: &TestContext<'_>, foo_in: [&str; 2], waldo_in: [&str; 2]) -> Result<()> {
+    let first = publish(ctx, &foo(), Some(&foo()), foo_in[0], &[foo_in[1]]).await?;
+    let second = publish(ctx, &waldo(), Some(&waldo()), waldo_in[0], &[waldo_in[1]]).await?;
+    shown(ctx, &second, Some(&waldo())).await?;
+    shown(ctx, &first, Some(&foo())).await?;
+    clean_up(ctx, &first).await?;
+    clean_up(ctx, &second).await
 }
 
-async fn groups(scene: &Scene<'_>) -> Result<()> {
-    both(scene, ["foo", "v1"], ["waldo", "v1beta1"]).await
+async fn groups(ctx: &TestContext<'_>) -> Result<()> {
+    both(ctx, ["foo", "v1"], ["waldo", "v1beta1"]).await
 }
 
-async fn versions(scene: &Scene<'_>) -> Result<()> {
-    let definition = publish(scene, &foo(), Some(&foo()), "multi-ver", &["v2", "v3"]).await?;
-    clean_up(scene, &definition).await?;
-    both(scene, ["common-group", "v4"], ["common-group", "v5"]).await
+async fn versions(ctx: &TestContext<'_>) -> Result<()> {
+    let definition = publish(ctx, &foo(), Some(&foo()), "multi-ver", &["v2", "v3"]).await?;
+    clean_up(ctx, &definition).await?;
+    both(ctx, ["common-group", "v4"], ["common-group", "v5"]).await
 }
 
-async fn kinds(scene: &Scene<'_>) -> Result<()> {
-    both(scene, ["common-group", "v6"], ["common-group", "v6"]).await
+async fn kinds(ctx: &TestContext<'_>) -> Result<()> {
+    both(ctx, ["common-group", "v6"], ["common-group", "v6"]).await
 }
 
-async fn renamed(scene: &Scene<'_>) -> Result<()> {
-    let mut definition = publish(scene, &foo(), Some(&foo()), "multi-ver", &["v2", "v3"]).await?;
+async fn renamed(ctx: &TestContext<'_>) -> Result<()> {
+    let mut definition = publish(ctx, &foo(), Some(&foo()), "multi-ver", &["v2", "v3"]).await?;
     let old = fixtures::served(&definition).remove(1);
     let patch = json!([
         {"op": "test", "path": "/spec/versions/1/name", "value": "v3"},
         {"op": "replace", "path": "/spec/versions/1/name", "value": "v4"}]);
-    rest::patch(&scene.client, &path(&definition), "json-patch", &patch).await?.ok()?;
+    rest::patch(&ctx.client, &path(&definition), "json-patch", &patch).await?.ok()?;
     definition["spec"]["versions"][1]["name"] = "v4".into();
-    shown(scene, &definition, Some(&foo())).await?;
-    gone(scene, &title(&definition, &old)).await?;
-    shown(scene, &definition, Some(&foo())).await?;
-    clean_up(scene, &definition).await
+    shown(ctx, &definition, Some(&foo())).await?;
+    gone(ctx, &title(&definition, &old)).await?;
+    shown(ctx, &definition, Some(&foo())).await?;
+    clean_up(ctx, &definition).await
 }
 
-async fn not_served(scene: &Scene<'_>) -> Result<()> {
+async fn not_served(ctx: &TestContext<'_>) -> Result<()> {
     let versions = ["v5", "v6alpha1"];
-    let definition = publish(scene, &foo(), Some(&foo()), "multi-to-single-ver", &versions).await?;
+    let definition = publish(ctx, &foo(), Some(&foo()), "multi-to-single-ver", &versions).await?;
     let old = fixtures::served(&definition).remove(1);
     let changed = until("an update without conflict", async || {
-        let mut read = rest::get(&scene.client, &path(&definition)).await?.ok()?;
+        let mut read = rest::get(&ctx.client, &path(&definition)).await?.ok()?;
         read["spec"]["versions"][1]["served"] = false.into();
-        let response = rest::put(&scene.client, &path(&definition), &read).await?;
+        let response = rest::put(&ctx.client, &path(&definition), &read).await?;
         if response.status == 409 { Ok(None) } else { response.ok().map(Some) }
     })
     .await?;
     assert_eq!(name(&changed), name(&definition));
-    gone(scene, &title(&definition, &old)).await?;
-    shown(scene, &changed, Some(&foo())).await?;
-    clean_up(scene, &changed).await
+    gone(ctx, &title(&definition, &old)).await?;
+    shown(ctx, &changed, Some(&foo())).await?;
+    clean_up(ctx, &changed).await
 }

@@ -2,7 +2,7 @@
 
 use crate::outputs::{pod, pod_logs, script};
 use crate::steps::{IMAGE, create};
-use crate::world::{Scene, Test, tests};
+use crate::world::{Test, TestContext, tests};
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::json;
@@ -29,23 +29,23 @@ pub const TESTS: &[Test] = tests! { "[sig-storage] EmptyDir", "[Conformance]";
 /// A command that prints "in memory" if the volume is a tmpfs.
 const IN_MEMORY: &str = "grep -q ' /v tmpfs ' /proc/mounts && echo in memory";
 
-async fn writes(scene: &Scene<'_>, user: u32, mode: &str, medium: &str) -> Result<()> {
+async fn writes(ctx: &TestContext<'_>, user: u32, mode: &str, medium: &str) -> Result<()> {
     let line = format!(
         "echo content > /v/file && chmod {mode} /v/file && cat /v/file && stat -c '%a %u' /v/file; \
          {IN_MEMORY}; true"
     );
     let mut container = script(&line);
     container["securityContext"] = json!({"runAsUser": user});
-    ends(scene, container, medium, format!("content\n{} {user}", &mode[1..])).await
+    ends(ctx, container, medium, format!("content\n{} {user}", &mode[1..])).await
 }
 
-async fn has_mode(scene: &Scene<'_>, medium: &str) -> Result<()> {
+async fn has_mode(ctx: &TestContext<'_>, medium: &str) -> Result<()> {
     let container = script(&format!("stat -c %a /v; {IN_MEMORY}; true"));
-    ends(scene, container, medium, "777".into()).await
+    ends(ctx, container, medium, "777".into()).await
 }
 
 async fn ends(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     mut container: serde_json::Value,
     medium: &str,
     wanted: String,
@@ -56,10 +56,10 @@ async fn ends(
     if medium == "Memory" {
         lines.push("in memory".into());
     }
-    pod_logs(scene, pod(container, json!({"volumes": volumes})), lines).await
+    pod_logs(ctx, pod(container, json!({"volumes": volumes})), lines).await
 }
 
-async fn shared(scene: &Scene<'_>) -> Result<()> {
+async fn shared(ctx: &TestContext<'_>) -> Result<()> {
     let mount = json!([{"name": "v", "mountPath": "/v"}]);
     let mut reader = script("until [ -s /v/told ]; do sleep 0.1; done; cat /v/told");
     reader["volumeMounts"] = mount.clone();
@@ -69,17 +69,17 @@ async fn shared(scene: &Scene<'_>) -> Result<()> {
     if let Some(containers) = pod["spec"]["containers"].as_array_mut() {
         containers.push(writer);
     }
-    pod_logs(scene, pod, vec!["Hello from the other".into()]).await
+    pod_logs(ctx, pod, vec!["Hello from the other".into()]).await
 }
 
-async fn beside_others(scene: &Scene<'_>) -> Result<()> {
+async fn beside_others(ctx: &TestContext<'_>) -> Result<()> {
     let metadata = json!({"name": "source"});
-    create::<Secret>(scene, json!({"metadata": metadata, "stringData": {"a": "1"}})).await?;
-    create::<ConfigMap>(scene, json!({"metadata": metadata, "data": {"b": "2"}})).await?;
+    create::<Secret>(ctx, json!({"metadata": metadata, "stringData": {"a": "1"}})).await?;
+    create::<ConfigMap>(ctx, json!({"metadata": metadata, "data": {"b": "2"}})).await?;
     let mut container = script("cat /secret/a /map/b");
     container["volumeMounts"] = json!([{"name": "secret", "mountPath": "/secret"},
         {"name": "map", "mountPath": "/map"}]);
     let volumes = json!([{"name": "secret", "secret": {"secretName": "source"}},
         {"name": "map", "configMap": {"name": "source"}}]);
-    pod_logs(scene, pod(container, json!({"volumes": volumes})), vec!["12".into()]).await
+    pod_logs(ctx, pod(container, json!({"volumes": volumes})), vec!["12".into()]).await
 }

@@ -1,11 +1,11 @@
-//! Field selectors of custom kinds, across versions that a webhook converts.
+//! Field selectors on custom resources, across versions that a webhook converts.
 //!
 //! Upstream's webhook is a pod behind a Service. This one runs in the test process.
 
 use crate::fixtures::{define, definition, object, resource, undefine};
 use crate::hooks::HookServer;
 use crate::rest::unique;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result};
 use futures::{Stream, StreamExt, TryStreamExt};
 use kube::Api;
@@ -18,10 +18,10 @@ use std::pin::Pin;
 
 pub const TESTS: &[Test] = &[Test::new(
     "[sig-api-machinery] CustomResourceFieldSelectors [Privileged:ClusterAdmin] CustomResourceFieldSelectors MUST list and watch custom resources matching the field selector [Conformance]",
-    |scene| Box::pin(selected(scene)),
+    |ctx| Box::pin(selected(ctx)),
 )];
 
-/// v1 has `hostPort: a:1`, v2 has `host: a` and `port: 1`.
+/// Converts between v1 (`hostPort: a:1`) and v2 (`host: a`, `port: 1`).
 fn convert(review: &Value) -> Value {
     let request = &review["request"];
     let wanted = request["desiredAPIVersion"].as_str().unwrap_or_default();
@@ -120,14 +120,14 @@ async fn expect(
     Ok(())
 }
 
-async fn selected(scene: &Scene<'_>) -> Result<()> {
+async fn selected(ctx: &TestContext<'_>) -> Result<()> {
     let hook = HookServer::start(|review| convert(&review)).await;
     let definition = two_versions(&hook);
-    define(&scene.client, &definition).await?;
+    define(&ctx.client, &definition).await?;
     let kind = resource(&definition, "v2");
     let api = |version: &str| -> Api<DynamicObject> {
         let kind = resource(&definition, version);
-        Api::namespaced_with(scene.client.clone(), scene.namespace(), &kind)
+        Api::namespaced_with(ctx.client.clone(), ctx.namespace(), &kind)
     };
     let (one, two) = (api("v1"), api("v2"));
     let (host, both, joined) = ("host=host1", "host=host1,port=80", "hostPort=host1:80");
@@ -170,5 +170,5 @@ async fn selected(scene: &Scene<'_>) -> Result<()> {
     for stream in &mut of_both {
         expect(stream, false, &[&names[0]]).await?;
     }
-    undefine(&scene.client, &definition).await
+    undefine(&ctx.client, &definition).await
 }

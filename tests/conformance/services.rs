@@ -4,7 +4,7 @@ use crate::image::SERVER;
 use crate::pod_hooks::until_endpoints;
 use crate::steps::{api, create, exec, is_ready, update, wait, web_pod};
 use crate::wire::until;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{EndpointSubset, Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -17,7 +17,7 @@ macro_rules! tests {
     ($($title:literal => $run:expr;)*) => {
         pub const TESTS: &[Test] = &[$(Test::new(
             concat!("[sig-network] ", $title, " [Conformance]"),
-            |scene| Box::pin(async move { $run(&Asker::new(scene).await?).await }),
+            |ctx| Box::pin(async move { $run(&ClientPod::new(ctx).await?).await }),
         )),*];
     };
 }
@@ -43,21 +43,21 @@ tests! {
 pub const ROUNDS: usize = 15;
 
 /// A client pod that sends HTTP requests and DNS queries.
-pub struct Asker<'a> {
-    pub scene: &'a Scene<'a>,
+pub struct ClientPod<'a> {
+    pub ctx: &'a TestContext<'a>,
 }
 
-impl<'a> Asker<'a> {
-    pub async fn new(scene: &'a Scene<'a>) -> Result<Self> {
-        create::<Pod>(scene, web_pod("asker", json!({}))).await?;
-        wait::<Pod>(scene, "asker", is_ready).await?;
-        Ok(Asker { scene })
+impl<'a> ClientPod<'a> {
+    pub async fn new(ctx: &'a TestContext<'a>) -> Result<Self> {
+        create::<Pod>(ctx, web_pod("asker", json!({}))).await?;
+        wait::<Pod>(ctx, "asker", is_ready).await?;
+        Ok(ClientPod { ctx })
     }
 
     /// Fetches `/hostname` from `place`. Returns an empty string on failure.
     pub async fn page(&self, place: &str) -> Result<String> {
         let url = format!("http://{place}/hostname");
-        exec(self.scene, "asker", "web", &["wget", "-q", "-O", "-", &url]).await
+        exec(self.ctx, "asker", "web", &["wget", "-q", "-O", "-", &url]).await
     }
 
     pub async fn until_page(&self, place: &str, wanted: &str) -> Result<()> {
@@ -69,10 +69,10 @@ impl<'a> Asker<'a> {
     /// Looks up a fully qualified name in cluster DNS.
     async fn look_up(&self, kind: &str, name: &str) -> Result<String> {
         let kind = format!("-type={kind}");
-        exec(self.scene, "asker", "web", &["nslookup", &kind, name]).await
+        exec(self.ctx, "asker", "web", &["nslookup", &kind, name]).await
     }
 
-    pub async fn until_known(&self, kind: &str, name: &str, wanted: &str) -> Result<()> {
+    pub async fn until_resolves(&self, kind: &str, name: &str, wanted: &str) -> Result<()> {
         until(async || Ok(self.look_up(kind, name).await?.contains(wanted)))
             .await
             .with_context(|| format!("{name} ({kind}) does not lead to {wanted}"))
@@ -80,7 +80,7 @@ impl<'a> Asker<'a> {
 
     /// The fully qualified name of a Service in the test's namespace.
     pub fn name(&self, service: &str) -> String {
-        format!("{service}.{}.svc.cluster.local", self.scene.namespace())
+        format!("{service}.{}.svc.cluster.local", self.ctx.namespace())
     }
 
     /// Creates pods that serve their hostnames on this port, and waits until they are ready.
@@ -91,21 +91,21 @@ impl<'a> Asker<'a> {
                 "readinessProbe": {"tcpSocket": {"port": port}, "periodSeconds": 1}});
             let pod = json!({"metadata": {"name": name, "labels": labels},
                 "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]}});
-            create::<Pod>(self.scene, pod).await?;
+            create::<Pod>(self.ctx, pod).await?;
         }
         for name in names {
-            wait::<Pod>(self.scene, name, is_ready).await?;
+            wait::<Pod>(self.ctx, name, is_ready).await?;
         }
         Ok(())
     }
 
     pub async fn service(&self, name: &str, spec: Value) -> Result<Service> {
-        create(self.scene, json!({"metadata": {"name": name}, "spec": spec})).await
+        create(self.ctx, json!({"metadata": {"name": name}, "spec": spec})).await
     }
 
     /// Waits until a pod is ready and returns its IP.
     async fn address(&self, pod: &str) -> Result<String> {
-        let pod = wait::<Pod>(self.scene, pod, is_ready).await?;
+        let pod = wait::<Pod>(self.ctx, pod, is_ready).await?;
         pod.status.and_then(|s| s.pod_ip).context("an address")
     }
 
@@ -118,11 +118,11 @@ impl<'a> Asker<'a> {
             "endpoints": [{"addresses": [self.address(pod).await?]}],
             "ports": [{"name": port.0, "port": port.1}],
         });
-        create::<EndpointSlice>(self.scene, slice).await.map(drop)
+        create::<EndpointSlice>(self.ctx, slice).await.map(drop)
     }
 
     pub async fn until_endpoints(&self, service: &str) -> Result<()> {
-        until_endpoints(&self.scene.client, self.scene.namespace(), service).await
+        until_endpoints(&self.ctx.client, self.ctx.namespace(), service).await
     }
 }
 
@@ -132,202 +132,202 @@ fn reversed(ip: &str) -> String {
     format!("{}.in-addr.arpa", parts.join("."))
 }
 
-async fn basic(asker: &Asker<'_>) -> Result<()> {
+async fn basic(client: &ClientPod<'_>) -> Result<()> {
     let spec = json!({"selector": {"app": "basic"}, "ports": [{"port": 80, "targetPort": 8080}]});
-    let service = asker.service("basic", spec).await?;
+    let service = client.service("basic", spec).await?;
     let ip = service.spec.and_then(|s| s.cluster_ip).context("an address")?;
-    // Without an endpoint a connection is refused, not left waiting.
-    ensure!(asker.page(&ip).await?.is_empty(), "a Service without endpoints responded");
-    asker.pods(&["one", "two"], json!({"app": "basic"}), 8080).await?;
+    // Without endpoints, a connection is refused instead of timing out.
+    ensure!(client.page(&ip).await?.is_empty(), "a Service without endpoints responded");
+    client.pods(&["one", "two"], json!({"app": "basic"}), 8080).await?;
     let mut seen = BTreeSet::new();
     until(async || {
-        seen.insert(asker.page(&ip).await?);
+        seen.insert(client.page(&ip).await?);
         Ok(seen.contains("one") && seen.contains("two"))
     })
     .await?;
-    let pods: Api<Pod> = Api::namespaced(asker.scene.client.clone(), asker.scene.namespace());
+    let pods: Api<Pod> = Api::namespaced(client.ctx.client.clone(), client.ctx.namespace());
     pods.delete("one", &Default::default()).await?;
     until(async || {
         let mut all = true;
         for _ in 0..ROUNDS {
-            all &= asker.page(&ip).await? == "two";
+            all &= client.page(&ip).await? == "two";
         }
         Ok(all)
     })
     .await
 }
 
-async fn multiport(asker: &Asker<'_>) -> Result<()> {
+async fn multiport(client: &ClientPod<'_>) -> Result<()> {
     let ports = json!([{"name": "one", "port": 80, "targetPort": 100},
         {"name": "two", "port": 81, "targetPort": 101}]);
-    asker.service("multi", json!({"selector": {"app": "multi"}, "ports": ports})).await?;
-    asker.pods(&["first"], json!({"app": "multi"}), 100).await?;
-    asker.until_page("multi", "first").await?;
-    asker.pods(&["second"], json!({"app": "multi"}), 101).await?;
-    // Both pods are behind both ports, and each listens on one.
-    asker.until_page("multi", "first").await?;
-    asker.until_page("multi:81", "second").await
+    client.service("multi", json!({"selector": {"app": "multi"}, "ports": ports})).await?;
+    client.pods(&["first"], json!({"app": "multi"}), 100).await?;
+    client.until_page("multi", "first").await?;
+    client.pods(&["second"], json!({"app": "multi"}), 101).await?;
+    // Both pods back both Service ports, but each pod listens on only one.
+    client.until_page("multi", "first").await?;
+    client.until_page("multi:81", "second").await
 }
 
-async fn several_slices(asker: &Asker<'_>) -> Result<()> {
-    asker.pods(&["one", "two"], json!({}), 8080).await?;
-    asker.service("sliced", json!({"ports": [{"name": "web", "port": 80}]})).await?;
+async fn several_slices(client: &ClientPod<'_>) -> Result<()> {
+    client.pods(&["one", "two"], json!({}), 8080).await?;
+    client.service("sliced", json!({"ports": [{"name": "web", "port": 80}]})).await?;
     for pod in ["one", "two"] {
-        asker.slice("sliced", pod, ("web", 8080)).await?;
+        client.slice("sliced", pod, ("web", 8080)).await?;
     }
     let mut seen = BTreeSet::new();
     until(async || {
-        seen.insert(asker.page("sliced").await?);
+        seen.insert(client.page("sliced").await?);
         Ok(seen.contains("one") && seen.contains("two"))
     })
     .await
 }
 
-async fn slices_by_port(asker: &Asker<'_>) -> Result<()> {
+async fn slices_by_port(client: &ClientPod<'_>) -> Result<()> {
     let ports = json!([{"name": "first", "port": 80}, {"name": "second", "port": 81}]);
-    asker.service("sliced", json!({ "ports": ports })).await?;
-    asker.pods(&["one"], json!({}), 8080).await?;
-    asker.pods(&["two"], json!({}), 9090).await?;
-    asker.slice("sliced", "one", ("first", 8080)).await?;
-    asker.slice("sliced", "two", ("second", 9090)).await?;
-    asker.until_page("sliced", "one").await?;
-    asker.until_page("sliced:81", "two").await
+    client.service("sliced", json!({ "ports": ports })).await?;
+    client.pods(&["one"], json!({}), 8080).await?;
+    client.pods(&["two"], json!({}), 9090).await?;
+    client.slice("sliced", "one", ("first", 8080)).await?;
+    client.slice("sliced", "two", ("second", 9090)).await?;
+    client.until_page("sliced", "one").await?;
+    client.until_page("sliced:81", "two").await
 }
 
 /// Traffic follows the Endpoints object until it is deleted.
-async fn mirrored(asker: &Asker<'_>) -> Result<()> {
-    asker.pods(&["one", "two"], json!({}), 8080).await?;
-    asker.service("custom", json!({"ports": [{"port": 80}]})).await?;
-    let (first, second) = (asker.address("one").await?, asker.address("two").await?);
+async fn mirrored(client: &ClientPod<'_>) -> Result<()> {
+    client.pods(&["one", "two"], json!({}), 8080).await?;
+    client.service("custom", json!({"ports": [{"port": 80}]})).await?;
+    let (first, second) = (client.address("one").await?, client.address("two").await?);
     let subsets = |ip: String| json!([{"addresses": [{"ip": ip}], "ports": [{"port": 8080}]}]);
     let endpoints = json!({"metadata": {"name": "custom"}, "subsets": subsets(first)});
-    create::<Endpoints>(asker.scene, endpoints).await?;
-    asker.until_page("custom", "one").await?;
+    create::<Endpoints>(client.ctx, endpoints).await?;
+    client.until_page("custom", "one").await?;
     let subsets: Vec<EndpointSubset> = serde_json::from_value(subsets(second))?;
-    update::<Endpoints>(asker.scene, "custom", |all| all.subsets = Some(subsets.clone())).await?;
-    asker.until_page("custom", "two").await?;
-    api::<Endpoints>(asker.scene).delete("custom", &Default::default()).await?;
-    asker.until_page("custom", "").await
+    update::<Endpoints>(client.ctx, "custom", |all| all.subsets = Some(subsets.clone())).await?;
+    client.until_page("custom", "two").await?;
+    api::<Endpoints>(client.ctx).delete("custom", &Default::default()).await?;
+    client.until_page("custom", "").await
 }
 
-async fn node_port(asker: &Asker<'_>) -> Result<()> {
-    asker.pods(&["server"], json!({"app": "node-port"}), 80).await?;
+async fn node_port(client: &ClientPod<'_>) -> Result<()> {
+    client.pods(&["server"], json!({"app": "node-port"}), 80).await?;
     let spec =
         json!({"type": "NodePort", "selector": {"app": "node-port"}, "ports": [{"port": 80}]});
-    let service = asker.service("node-port", spec).await?;
+    let service = client.service("node-port", spec).await?;
     let port = service.spec.and_then(|s| s.ports?.first()?.node_port).context("a port")?;
-    let nodes: Api<Node> = Api::all(asker.scene.client.clone());
+    let nodes: Api<Node> = Api::all(client.ctx.client.clone());
     for node in nodes.list(&ListParams::default()).await? {
         let addresses = node.status.and_then(|s| s.addresses).unwrap_or_default();
         let ip = addresses.iter().find(|a| a.type_ == "InternalIP").context("an address")?;
-        asker.until_page(&format!("{}:{port}", ip.address), "server").await?;
+        client.until_page(&format!("{}:{port}", ip.address), "server").await?;
     }
-    asker.until_page("node-port", "server").await
+    client.until_page("node-port", "server").await
 }
 
-async fn dns_of_the_cluster(asker: &Asker<'_>) -> Result<()> {
+async fn dns_of_the_cluster(client: &ClientPod<'_>) -> Result<()> {
     let kubernetes = "kubernetes.default.svc.cluster.local";
-    asker.until_known("a", kubernetes, "10.43.0.1").await?;
-    asker.until_known("ptr", &reversed("10.43.0.1"), kubernetes).await?;
-    let unknown = asker.look_up("a", &asker.name("nobody")).await?;
+    client.until_resolves("a", kubernetes, "10.43.0.1").await?;
+    client.until_resolves("ptr", &reversed("10.43.0.1"), kubernetes).await?;
+    let unknown = client.look_up("a", &client.name("nobody")).await?;
     ensure!(unknown.contains("NXDOMAIN"), "{unknown}");
     Ok(())
 }
 
-async fn dns_of_services(asker: &Asker<'_>) -> Result<()> {
-    asker.pods(&["server"], json!({"app": "named"}), 80).await?;
+async fn dns_of_services(client: &ClientPod<'_>) -> Result<()> {
+    client.pods(&["server"], json!({"app": "named"}), 80).await?;
     let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
     let spec = json!({"selector": {"app": "named"}, "ports": ports});
-    let service = asker.service("named", spec.clone()).await?;
+    let service = client.service("named", spec.clone()).await?;
     let ip = service.spec.and_then(|s| s.cluster_ip).context("an address")?;
-    let name = asker.name("named");
-    asker.until_known("a", &name, &ip).await?;
-    asker.until_known("srv", &format!("_http._tcp.{name}"), &name).await?;
-    asker.until_known("ptr", &reversed(&ip), &name).await?;
+    let name = client.name("named");
+    client.until_resolves("a", &name, &ip).await?;
+    client.until_resolves("srv", &format!("_http._tcp.{name}"), &name).await?;
+    client.until_resolves("ptr", &reversed(&ip), &name).await?;
     let mut headless = spec;
     headless["clusterIP"] = "None".into();
-    asker.service("headless", headless).await?;
-    let pod = wait::<Pod>(asker.scene, "server", is_ready).await?;
+    client.service("headless", headless).await?;
+    let pod = wait::<Pod>(client.ctx, "server", is_ready).await?;
     let ip = pod.status.and_then(|s| s.pod_ip).context("an address")?;
-    asker.until_known("a", &asker.name("headless"), &ip).await?;
-    let srv = format!("_http._tcp.{}", asker.name("headless"));
-    asker.until_known("srv", &srv, &ip.replace('.', "-")).await?;
-    let pod = format!("{}.{}.pod.cluster.local", ip.replace('.', "-"), asker.scene.namespace());
-    asker.until_known("a", &pod, &ip).await
+    client.until_resolves("a", &client.name("headless"), &ip).await?;
+    let srv = format!("_http._tcp.{}", client.name("headless"));
+    client.until_resolves("srv", &srv, &ip.replace('.', "-")).await?;
+    let pod = format!("{}.{}.pod.cluster.local", ip.replace('.', "-"), client.ctx.namespace());
+    client.until_resolves("a", &pod, &ip).await
 }
 
-async fn external_name(asker: &Asker<'_>) -> Result<()> {
+async fn external_name(client: &ClientPod<'_>) -> Result<()> {
     let kubernetes = "kubernetes.default.svc.cluster.local";
-    asker.service("away", json!({"type": "ExternalName", "externalName": kubernetes})).await?;
-    asker.until_known("cname", &asker.name("away"), kubernetes).await?;
+    client.service("away", json!({"type": "ExternalName", "externalName": kubernetes})).await?;
+    client.until_resolves("cname", &client.name("away"), kubernetes).await?;
     // The answer contains the whole CNAME chain.
-    asker.until_known("a", &asker.name("away"), "10.43.0.1").await
+    client.until_resolves("a", &client.name("away"), "10.43.0.1").await
 }
 
 /// Creates a pod with a hostname under a headless Service, and returns its IP.
-async fn named_pod(asker: &Asker<'_>) -> Result<String> {
+async fn named_pod(client: &ClientPod<'_>) -> Result<String> {
     let spec = json!({"clusterIP": "None", "selector": {"app": "host"}, "ports": [{"port": 80}]});
-    asker.service("below", spec).await?;
+    client.service("below", spec).await?;
     let mut pod = web_pod("named-pod", json!({"app": "host"}));
     pod["spec"]["hostname"] = "querier".into();
     pod["spec"]["subdomain"] = "below".into();
-    let pod = create::<Pod>(asker.scene, pod).await?;
-    let pod = wait::<Pod>(asker.scene, &pod.name_any(), is_ready).await?;
+    let pod = create::<Pod>(client.ctx, pod).await?;
+    let pod = wait::<Pod>(client.ctx, &pod.name_any(), is_ready).await?;
     pod.status.and_then(|s| s.pod_ip).context("an address")
 }
 
-async fn hostname(asker: &Asker<'_>) -> Result<()> {
-    let ip = named_pod(asker).await?;
-    let name = format!("querier.{}", asker.name("below"));
-    asker.until_known("a", &name, &ip).await?;
-    let hosts = exec(asker.scene, "named-pod", "web", &["cat", "/etc/hosts"]).await?;
+async fn hostname(client: &ClientPod<'_>) -> Result<()> {
+    let ip = named_pod(client).await?;
+    let name = format!("querier.{}", client.name("below"));
+    client.until_resolves("a", &name, &ip).await?;
+    let hosts = exec(client.ctx, "named-pod", "web", &["cat", "/etc/hosts"]).await?;
     ensure!(hosts.contains(&name), "{hosts}");
     Ok(())
 }
 
 /// A pod resolves its own name from `/etc/hosts`.
-async fn own_entries(asker: &Asker<'_>) -> Result<()> {
-    let ip = named_pod(asker).await?;
-    let hosts = exec(asker.scene, "named-pod", "web", &["cat", "/etc/hosts"]).await?;
-    let name = format!("querier.{}", asker.name("below"));
+async fn own_entries(client: &ClientPod<'_>) -> Result<()> {
+    let ip = named_pod(client).await?;
+    let hosts = exec(client.ctx, "named-pod", "web", &["cat", "/etc/hosts"]).await?;
+    let name = format!("querier.{}", client.name("below"));
     let mut lines = hosts.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     ensure!(lines.any(|line| line == [ip.as_str(), name.as_str(), "querier"]), "{hosts}");
-    let page = exec(asker.scene, "named-pod", "web", &["wget", "-qO-", "http://querier:8080/"]);
+    let page = exec(client.ctx, "named-pod", "web", &["wget", "-qO-", "http://querier:8080/"]);
     ensure!(page.await?.contains("from querier"), "another pod responded");
     Ok(())
 }
 
 /// A pod with `dnsPolicy: None` has only the name servers that it specifies.
-async fn name_servers(asker: &Asker<'_>) -> Result<()> {
+async fn name_servers(client: &ClientPod<'_>) -> Result<()> {
     let mut pod = web_pod("own-servers", json!({}));
     pod["spec"]["dnsPolicy"] = "None".into();
     pod["spec"]["dnsConfig"] =
         json!({"nameservers": ["192.0.2.53"], "searches": ["resolv.conf.local"]});
-    create::<Pod>(asker.scene, pod).await?;
-    wait::<Pod>(asker.scene, "own-servers", is_ready).await?;
-    let conf = exec(asker.scene, "own-servers", "web", &["cat", "/etc/resolv.conf"]).await?;
+    create::<Pod>(client.ctx, pod).await?;
+    wait::<Pod>(client.ctx, "own-servers", is_ready).await?;
+    let conf = exec(client.ctx, "own-servers", "web", &["cat", "/etc/resolv.conf"]).await?;
     let lines: BTreeSet<&str> = conf.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
     ensure!(lines == ["nameserver 192.0.2.53", "search resolv.conf.local"].into(), "{conf}");
     Ok(())
 }
 
-async fn hostname_of_no_service(asker: &Asker<'_>) -> Result<()> {
-    let ip = named_pod(asker).await?;
-    asker.until_known("a", &asker.name("below"), &ip).await?;
-    let strange = asker.look_up("a", &format!("strange.{}", asker.name("below"))).await?;
-    ensure!(strange.contains("NXDOMAIN"), "{strange}");
+async fn hostname_of_no_service(client: &ClientPod<'_>) -> Result<()> {
+    let ip = named_pod(client).await?;
+    client.until_resolves("a", &client.name("below"), &ip).await?;
+    let unknown = client.look_up("a", &format!("strange.{}", client.name("below"))).await?;
+    ensure!(unknown.contains("NXDOMAIN"), "{unknown}");
     Ok(())
 }
 
-async fn partial_names(asker: &Asker<'_>) -> Result<()> {
-    asker.pods(&["server"], json!({"app": "partial"}), 80).await?;
+async fn partial_names(client: &ClientPod<'_>) -> Result<()> {
+    client.pods(&["server"], json!({"app": "partial"}), 80).await?;
     let spec = json!({"selector": {"app": "partial"}, "ports": [{"port": 80}]});
-    asker.service("partial", spec).await?;
-    let namespace = asker.scene.namespace();
+    client.service("partial", spec).await?;
+    let namespace = client.ctx.namespace();
     for name in
         ["partial".to_owned(), format!("partial.{namespace}"), format!("partial.{namespace}.svc")]
     {
-        asker.until_page(&name, "server").await?;
+        client.until_page(&name, "server").await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Streams over WebSocket: a command's output, a log, a watch.
+//! Conformance tests for exec, logs and watches over WebSocket.
 
 use crate::wire::pod;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use http::{Request, header};
@@ -17,17 +17,17 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-node] Pods should support remote command execution over websockets [NodeConformance] [Conformance]",
-        |scene| Box::pin(command(scene)),
+        |ctx| Box::pin(command(ctx)),
     ),
     Test::new(
         "[sig-node] Pods should support retrieving logs from the container over websockets [NodeConformance] [Conformance]",
-        |scene| Box::pin(log(scene)),
+        |ctx| Box::pin(log(ctx)),
     ),
 ];
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn open(scene: &Scene<'_>, path: &str, protocol: &str) -> Result<Socket> {
+async fn open(ctx: &TestContext<'_>, path: &str, protocol: &str) -> Result<Socket> {
     let request = Request::get(path)
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, "websocket")
@@ -35,7 +35,7 @@ async fn open(scene: &Scene<'_>, path: &str, protocol: &str) -> Result<Socket> {
         .header(header::SEC_WEBSOCKET_KEY, generate_key())
         .header(header::SEC_WEBSOCKET_PROTOCOL, protocol)
         .body(Body::empty())?;
-    let response = scene.client.send(request).await?;
+    let response = ctx.client.send(request).await?;
     ensure!(response.status() == 101, "{}", response.status());
     ensure!(response.headers()[header::SEC_WEBSOCKET_PROTOCOL] == protocol, "another protocol");
     let connection = TokioIo::new(hyper::upgrade::on(response).await?);
@@ -43,22 +43,22 @@ async fn open(scene: &Scene<'_>, path: &str, protocol: &str) -> Result<Socket> {
 }
 
 /// Starts a pod that logs one line, and returns its path.
-async fn start_pod(scene: &Scene<'_>) -> Result<String> {
-    let path = scene.path("v1", "pods");
+async fn start_pod(ctx: &TestContext<'_>) -> Result<String> {
+    let path = ctx.path("v1", "pods");
     let mut pod = pod("speaker");
     let script = "echo container is alive; sleep 10000";
     pod["spec"]["containers"][0]["command"] = json!(["/bin/sh", "-c", script]);
-    scene.rest().create(&path, &pod).await?;
+    ctx.rest().create(&path, &pod).await?;
     let path = format!("{path}/speaker");
-    scene.rest().wait(&path, |pod| pod["status"]["phase"] == "Running").await?;
+    ctx.rest().wait(&path, |pod| pod["status"]["phase"] == "Running").await?;
     Ok(path)
 }
 
-async fn command(scene: &Scene<'_>) -> Result<()> {
-    let pod = start_pod(scene).await?;
+async fn command(ctx: &TestContext<'_>) -> Result<()> {
+    let pod = start_pod(ctx).await?;
     let command = "command=echo&command=remote+execution+test";
     let query = format!("container=main&stdout=1&stderr=1&{command}");
-    let mut socket = open(scene, &format!("{pod}/exec?{query}"), "channel.k8s.io").await?;
+    let mut socket = open(ctx, &format!("{pod}/exec?{query}"), "channel.k8s.io").await?;
     let mut output = String::new();
     while let Some(message) = socket.next().await {
         let bytes = match message? {
@@ -78,23 +78,23 @@ async fn command(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn log(scene: &Scene<'_>) -> Result<()> {
-    let pod = start_pod(scene).await?;
+async fn log(ctx: &TestContext<'_>) -> Result<()> {
+    let pod = start_pod(ctx).await?;
     let path = format!("{pod}/log?container=main&follow=1");
-    let mut socket = open(scene, &path, "binary.k8s.io").await?;
+    let mut socket = open(ctx, &path, "binary.k8s.io").await?;
     let mut output = String::new();
     while !output.contains('\n') {
         let message = socket.next().await.context("the socket is closed")??;
         output.push_str(message.to_text()?);
     }
     ensure!(output == "container is alive\n", "{output:?}");
-    watched(scene).await
+    watched(ctx).await
 }
 
 /// Watches over a WebSocket. Upstream does not test this, but browsers use it.
-async fn watched(scene: &Scene<'_>) -> Result<()> {
-    let path = format!("{}?watch=1", scene.path("v1", "pods"));
-    let mut socket = open(scene, &path, "any.example.com").await?;
+async fn watched(ctx: &TestContext<'_>) -> Result<()> {
+    let path = format!("{}?watch=1", ctx.path("v1", "pods"));
+    let mut socket = open(ctx, &path, "any.example.com").await?;
     let message = socket.next().await.context("the socket is closed")??;
     let event: Value = serde_json::from_str(message.to_text()?)?;
     ensure!(event["type"] == "ADDED", "{event}");

@@ -4,7 +4,7 @@
 use crate::steps::{IMAGE, SECOND_IMAGE, exec};
 use crate::wire::{self, Patch, Rest, Watch, name, text};
 use crate::workloads;
-use crate::world::{Scene, Test, tests};
+use crate::world::{Test, TestContext, tests};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -23,10 +23,10 @@ pub const TESTS: &[Test] = tests! {
 
 pub const REVISIONS: &[Test] = &[Test::serial(
     "[sig-apps] ControllerRevision [Serial] should manage the lifecycle of a ControllerRevision [Conformance]",
-    |scene| Box::pin(revisions(scene)),
+    |ctx| Box::pin(revisions(ctx)),
 )];
 
-/// A set whose pods are ready as long as a file is there.
+/// Builds a StatefulSet whose pods are ready while `/tmp/ready` exists.
 fn set(replicas: u32, policy: &str) -> Value {
     let run = "touch /tmp/ready; trap exit TERM; while :; do sleep 1000 & wait; done";
     let probe = json!({
@@ -51,18 +51,18 @@ fn set(replicas: u32, policy: &str) -> Value {
 
 /// A test's StatefulSet and the operations on it.
 struct Set<'a> {
-    scene: &'a Scene<'a>,
+    ctx: &'a TestContext<'a>,
     rest: Rest,
     path: String,
     pods: String,
 }
 
 impl<'a> Set<'a> {
-    async fn create(scene: &'a Scene<'a>, object: &Value) -> Result<Self> {
-        let (rest, sets) = (scene.rest(), scene.path("apps/v1", "statefulsets"));
+    async fn create(ctx: &'a TestContext<'a>, object: &Value) -> Result<Self> {
+        let (rest, sets) = (ctx.rest(), ctx.path("apps/v1", "statefulsets"));
         rest.create(&sets, object).await?;
-        let pods = scene.path("v1", "pods");
-        Ok(Set { scene, rest, path: format!("{sets}/ss"), pods })
+        let pods = ctx.path("v1", "pods");
+        Ok(Set { ctx, rest, path: format!("{sets}/ss"), pods })
     }
 
     /// Waits until the controller has observed the current spec and the status satisfies `wanted`.
@@ -95,13 +95,13 @@ impl<'a> Set<'a> {
 
     /// Makes a pod unready and waits until its status shows that.
     async fn break_pod(&self, pod: &str) -> Result<()> {
-        exec(self.scene, pod, "web", &["rm", "-f", "/tmp/ready"]).await?;
+        exec(self.ctx, pod, "web", &["rm", "-f", "/tmp/ready"]).await?;
         let unready = |pod: &Value| !is_ready(pod);
         self.rest.wait(&format!("{}/{pod}", self.pods), unready).await.map(drop)
     }
 
     async fn restore_pod(&self, pod: &str) -> Result<()> {
-        exec(self.scene, pod, "web", &["touch", "/tmp/ready"]).await.map(drop)
+        exec(self.ctx, pod, "web", &["touch", "/tmp/ready"]).await.map(drop)
     }
 
     /// Each pod's image, in order.
@@ -138,16 +138,16 @@ async fn next(watch: &mut Watch, kind: &str, count: usize) -> Result<Vec<String>
 }
 
 /// A pod that its node rejects is recreated until the node admits it.
-async fn evicted(scene: &Scene<'_>) -> Result<()> {
+async fn evicted(ctx: &TestContext<'_>) -> Result<()> {
     const PORT: u16 = 21_017;
-    let rest = scene.rest();
+    let rest = ctx.rest();
     let nodes = rest.items("/api/v1/nodes").await?;
     let spec = json!({
         "nodeName": name(&nodes[0])?,
         "terminationGracePeriodSeconds": 0,
         "containers": [{"name": "web", "image": IMAGE, "ports": [{"containerPort": PORT, "hostPort": PORT}]}],
     });
-    let pods = scene.path("v1", "pods");
+    let pods = ctx.path("v1", "pods");
     rest.create(&pods, &json!({"metadata": {"name": "first"}, "spec": spec})).await?;
     rest.wait(&format!("{pods}/first"), is_ready).await?;
     let mut object = set(1, "OrderedReady");
@@ -155,7 +155,7 @@ async fn evicted(scene: &Scene<'_>) -> Result<()> {
     let list = rest.get(&pods).await?;
     let from = text(&list, "/metadata/resourceVersion")?.to_owned();
     let mut watch = rest.watch(&format!("{pods}?resourceVersion={from}")).await?;
-    let set = Set::create(scene, &object).await?;
+    let set = Set::create(ctx, &object).await?;
     let rejected = watch.until(|_, pod| pod["status"]["reason"] == "NodePorts").await?;
     ensure!(rejected["status"]["phase"] == "Failed", "{rejected}");
     watch
@@ -167,8 +167,8 @@ async fn evicted(scene: &Scene<'_>) -> Result<()> {
     set.ready(1).await.map(drop)
 }
 
-async fn rolled(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(3, "OrderedReady")).await?;
+async fn rolled(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(3, "OrderedReady")).await?;
     let first = set.ready(3).await?;
     ensure!(first["currentRevision"] == first["updateRevision"], "{first}");
     let mut before = first["currentRevision"].clone();
@@ -190,8 +190,8 @@ async fn rolled(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn phased(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(3, "OrderedReady")).await?;
+async fn phased(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(3, "OrderedReady")).await?;
     set.ready(3).await?;
     // A partition beyond the last ordinal updates no pod.
     set.set_partition(3).await?;
@@ -220,8 +220,8 @@ async fn phased(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn in_order(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(1, "OrderedReady")).await?;
+async fn in_order(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(1, "OrderedReady")).await?;
     set.ready(1).await?;
     set.break_pod("ss-0").await?;
     let mut watch = set.watch_pods().await?;
@@ -272,8 +272,8 @@ async fn until(
     }
 }
 
-async fn burst(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(1, "Parallel")).await?;
+async fn burst(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(1, "Parallel")).await?;
     set.ready(1).await?;
     set.break_pod("ss-0").await?;
     set.patch(json!({"replicas": 3})).await?;
@@ -287,16 +287,16 @@ async fn burst(scene: &Scene<'_>) -> Result<()> {
     set.ready(0).await.map(drop)
 }
 
-async fn scale(scene: &Scene<'_>) -> Result<()> {
-    workloads::scale(scene, "statefulsets").await
+async fn scale(ctx: &TestContext<'_>) -> Result<()> {
+    workloads::scale(ctx, "statefulsets").await
 }
 
-async fn status(scene: &Scene<'_>) -> Result<()> {
-    workloads::status(scene, "statefulsets").await
+async fn status(ctx: &TestContext<'_>) -> Result<()> {
+    workloads::status(ctx, "statefulsets").await
 }
 
-async fn collection(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(1, "OrderedReady")).await?;
+async fn collection(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(1, "OrderedReady")).await?;
     set.ready(1).await?;
     let patch = json!({
         "metadata": {"labels": {"test-ss": "patched"}},
@@ -308,19 +308,19 @@ async fn collection(scene: &Scene<'_>) -> Result<()> {
     set.rest.patch(&set.path, Patch::Strategic, &patch).await?;
     set.wait(|s| s["updatedReplicas"] == 2 && s["readyReplicas"] == 2).await?;
     ensure!(set.images().await? == [SECOND_IMAGE; 2]);
-    let own = |set: &Value| set["metadata"]["namespace"] == scene.namespace();
+    let own = |set: &Value| set["metadata"]["namespace"] == ctx.namespace();
     let everywhere = "/apis/apps/v1/statefulsets?labelSelector=test-ss%3Dpatched";
     ensure!(set.rest.items(everywhere).await?.iter().filter(|set| own(set)).count() == 1);
-    let here = scene.path("apps/v1", "statefulsets");
+    let here = ctx.path("apps/v1", "statefulsets");
     set.rest.delete(&format!("{here}?labelSelector=test-ss%3Dpatched"), &Value::Null).await?;
     set.rest.gone(&set.path).await
 }
 
 /// Upstream tests the revisions of a DaemonSet. Those of a StatefulSet behave the same.
-async fn revisions(scene: &Scene<'_>) -> Result<()> {
-    let set = Set::create(scene, &set(1, "OrderedReady")).await?;
+async fn revisions(ctx: &TestContext<'_>) -> Result<()> {
+    let set = Set::create(ctx, &set(1, "OrderedReady")).await?;
     set.ready(1).await?;
-    let (rest, all) = (&set.rest, scene.path("apps/v1", "controllerrevisions"));
+    let (rest, all) = (&set.rest, ctx.path("apps/v1", "controllerrevisions"));
     let are = async |count: usize| {
         wire::until(async || Ok(rest.items(&all).await?.len() == count)).await?;
         rest.items(&all).await

@@ -1,7 +1,7 @@
 //! Steps that many tests share: creating objects from JSON, waiting for conditions, and working with pods.
 
 use crate::kubectls;
-use crate::world::Scene;
+use crate::world::TestContext;
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::{NamespaceResourceScope, serde_json};
@@ -48,39 +48,39 @@ impl<K> Namespaced for K where
 }
 
 /// The kind's API in the test's namespace.
-pub fn api<K: Namespaced>(scene: &Scene<'_>) -> Api<K> {
-    Api::namespaced(scene.client.clone(), scene.namespace())
+pub fn api<K: Namespaced>(ctx: &TestContext<'_>) -> Api<K> {
+    Api::namespaced(ctx.client.clone(), ctx.namespace())
 }
 
-pub async fn create<K: Namespaced>(scene: &Scene<'_>, object: Value) -> Result<K> {
+pub async fn create<K: Namespaced>(ctx: &TestContext<'_>, object: Value) -> Result<K> {
     let object: K = serde_json::from_value(object)?;
-    Ok(api(scene).create(&PostParams::default(), &object).await?)
+    Ok(api(ctx).create(&PostParams::default(), &object).await?)
 }
 
 /// Waits until an object satisfies `wanted`, and returns it.
 pub async fn wait<K: Namespaced>(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     name: &str,
     wanted: impl Fn(&K) -> bool,
 ) -> Result<K> {
     let wanted = |object: Option<&K>| object.is_some_and(&wanted);
-    let found = await_condition(api(scene), name, wanted).await?;
+    let found = await_condition(api(ctx), name, wanted).await?;
     found.with_context(|| format!("{name} is gone"))
 }
 
-/// Waits until there is no object of this name.
-pub async fn gone<K: Namespaced>(scene: &Scene<'_>, name: &str) -> Result<()> {
-    await_condition(api::<K>(scene), name, |object: Option<&K>| object.is_none()).await?;
+/// Waits until the named object no longer exists.
+pub async fn gone<K: Namespaced>(ctx: &TestContext<'_>, name: &str) -> Result<()> {
+    await_condition(api::<K>(ctx), name, |object: Option<&K>| object.is_none()).await?;
     Ok(())
 }
 
 /// Reads, changes and replaces an object, retrying on conflict.
 pub async fn update<K: Namespaced>(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     name: &str,
     change: impl Fn(&mut K),
 ) -> Result<K> {
-    let api = api::<K>(scene);
+    let api = api::<K>(ctx);
     loop {
         let mut object = api.get(name).await?;
         change(&mut object);
@@ -102,7 +102,6 @@ pub fn web_pod(name: &str, labels: Value) -> Value {
     json!({"metadata": {"name": name, "labels": labels}, "spec": spec})
 }
 
-/// The phase that a pod is in.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
@@ -115,28 +114,28 @@ pub fn is_ready(pod: &Pod) -> bool {
 }
 
 /// The pods in the test's namespace that match a selector.
-pub async fn pods(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
-    Ok(api::<Pod>(scene).list(&ListParams::default().labels(selector)).await?.items)
+pub async fn pods(ctx: &TestContext<'_>, selector: &str) -> Result<Vec<Pod>> {
+    Ok(api::<Pod>(ctx).list(&ListParams::default().labels(selector)).await?.items)
 }
 
 /// Waits until each pod that matches a selector is ready, and returns them.
-pub async fn ready_pods(scene: &Scene<'_>, selector: &str) -> Result<Vec<Pod>> {
+pub async fn ready_pods(ctx: &TestContext<'_>, selector: &str) -> Result<Vec<Pod>> {
     let mut ready = Vec::new();
-    for pod in pods(scene, selector).await? {
-        ready.push(wait(scene, &pod.name_any(), is_ready).await?);
+    for pod in pods(ctx, selector).await? {
+        ready.push(wait(ctx, &pod.name_any(), is_ready).await?);
     }
     Ok(ready)
 }
 
 /// Runs a command in a container and returns its standard output.
 pub async fn exec(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     pod: &str,
     container: &str,
     command: &[&str],
 ) -> Result<String> {
     let params = AttachParams::default().container(container).stderr(true);
-    let mut attached = api::<Pod>(scene).exec(pod, command.to_vec(), &params).await?;
+    let mut attached = api::<Pod>(ctx).exec(pod, command.to_vec(), &params).await?;
     let mut output = String::new();
     let mut stdout = attached.stdout().context("a stream")?;
     stdout.read_to_string(&mut output).await?;
@@ -152,7 +151,7 @@ pub fn container_status<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerSta
     all.find(|container| container.name == name)
 }
 
-/// Whether a container runs.
+/// Whether the named container is running.
 pub fn runs(pod: &Pod, container: &str) -> bool {
     let state = container_status(pod, container).and_then(|status| status.state.as_ref());
     state.is_some_and(|state| state.running.is_some())

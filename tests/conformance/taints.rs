@@ -2,7 +2,7 @@
 
 use crate::steps::{api, create, is_ready, wait, web_pod};
 use crate::wire::{Patch, Rest, name, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::serial(
         "[sig-node] NoExecuteTaintManager Single Pod [Serial] removing taint cancels eviction [Disruptive] [Conformance]",
-        |scene| Box::pin(with_node(scene, cancelled)),
+        |ctx| Box::pin(with_node(ctx, cancelled)),
     ),
     Test::serial(
         "[sig-node] NoExecuteTaintManager Multiple Pods [Serial] evicts pods with minTolerationSeconds [Disruptive] [Conformance]",
-        |scene| Box::pin(with_node(scene, one_after_the_other)),
+        |ctx| Box::pin(with_node(ctx, one_after_the_other)),
     ),
 ];
 
@@ -35,13 +35,13 @@ impl Node {
 
 /// Runs `test` and removes the node's taints afterwards, even if it fails.
 async fn with_node(
-    scene: &Scene<'_>,
-    test: impl AsyncFnOnce(&Scene<'_>, &Node) -> Result<()>,
+    ctx: &TestContext<'_>,
+    test: impl AsyncFnOnce(&TestContext<'_>, &Node) -> Result<()>,
 ) -> Result<()> {
-    let rest = scene.rest();
+    let rest = ctx.rest();
     let node = rest.items("/api/v1/nodes").await?.pop().context("a node")?;
     let node = Node(rest, format!("/api/v1/nodes/{}", name(&node)?));
-    let done = test(scene, &node).await;
+    let done = test(ctx, &node).await;
     node.taint(&[]).await?;
     done
 }
@@ -52,44 +52,44 @@ fn tolerates(key: &str, seconds: Option<u32>) -> Value {
 }
 
 /// Creates a pod and waits until it is ready.
-async fn start(scene: &Scene<'_>, name: &str, tolerations: Value) -> Result<()> {
+async fn start(ctx: &TestContext<'_>, name: &str, tolerations: Value) -> Result<()> {
     let mut pod = web_pod(name, json!({}));
     pod["spec"]["tolerations"] = tolerations;
-    create::<Pod>(scene, pod).await?;
-    wait(scene, name, is_ready).await.map(drop)
+    create::<Pod>(ctx, pod).await?;
+    wait(ctx, name, is_ready).await.map(drop)
 }
 
-async fn leaves(scene: &Scene<'_>, name: &str) -> Result<()> {
+async fn leaves(ctx: &TestContext<'_>, name: &str) -> Result<()> {
     until(async || {
-        let pod = api::<Pod>(scene).get_opt(name).await?;
+        let pod = api::<Pod>(ctx).get_opt(name).await?;
         Ok(pod.is_none_or(|pod| pod.metadata.deletion_timestamp.is_some()))
     })
     .await
 }
 
 /// The second pod is evicted later than the first would have been if its taint had stayed.
-async fn cancelled(scene: &Scene<'_>, node: &Node) -> Result<()> {
-    start(scene, "stays", json!([tolerates(FIRST, Some(5)), tolerates(SECOND, None)])).await?;
-    start(scene, "leaves", json!([tolerates(FIRST, None), tolerates(SECOND, Some(6))])).await?;
+async fn cancelled(ctx: &TestContext<'_>, node: &Node) -> Result<()> {
+    start(ctx, "stays", json!([tolerates(FIRST, Some(5)), tolerates(SECOND, None)])).await?;
+    start(ctx, "leaves", json!([tolerates(FIRST, None), tolerates(SECOND, Some(6))])).await?;
     node.taint(&[FIRST]).await?;
     node.taint(&[SECOND]).await?;
-    leaves(scene, "leaves").await?;
-    let stays = api::<Pod>(scene).get("stays").await?;
+    leaves(ctx, "leaves").await?;
+    let stays = api::<Pod>(ctx).get("stays").await?;
     ensure!(is_ready(&stays), "{stays:?}");
     Ok(())
 }
 
 /// The shortest of a pod's `tolerationSeconds` applies.
-async fn one_after_the_other(scene: &Scene<'_>, node: &Node) -> Result<()> {
-    start(scene, "soon", json!([tolerates(FIRST, Some(600)), tolerates(FIRST, Some(1))])).await?;
-    start(scene, "later", json!([tolerates(FIRST, Some(6))])).await?;
-    start(scene, "never", json!([tolerates(FIRST, None)])).await?;
+async fn one_after_the_other(ctx: &TestContext<'_>, node: &Node) -> Result<()> {
+    start(ctx, "soon", json!([tolerates(FIRST, Some(600)), tolerates(FIRST, Some(1))])).await?;
+    start(ctx, "later", json!([tolerates(FIRST, Some(6))])).await?;
+    start(ctx, "never", json!([tolerates(FIRST, None)])).await?;
     node.taint(&[FIRST]).await?;
-    leaves(scene, "soon").await?;
-    let later = api::<Pod>(scene).get("later").await?;
+    leaves(ctx, "soon").await?;
+    let later = api::<Pod>(ctx).get("later").await?;
     ensure!(is_ready(&later), "{later:?}");
-    leaves(scene, "later").await?;
-    let never = api::<Pod>(scene).get("never").await?;
+    leaves(ctx, "later").await?;
+    let never = api::<Pod>(ctx).get("never").await?;
     ensure!(is_ready(&never), "{never:?}");
     Ok(())
 }

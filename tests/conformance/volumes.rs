@@ -3,7 +3,7 @@
 use crate::outputs::{pod, pod_logs, script};
 use crate::steps::{api, create, exec, is_ready, update, wait};
 use crate::wire::until;
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
@@ -26,7 +26,7 @@ macro_rules! tests {
     ($prefix:literal, $volume:expr, $($title:literal => $run:expr;)*) => {
         &[$(Test::new(
             concat!("[sig-storage] ", $prefix, " ", $title, " [Conformance]"),
-            |scene| Box::pin(async move { $run(scene, $volume).await }),
+            |ctx| Box::pin(async move { $run(ctx, $volume).await }),
         )),*]
     };
 }
@@ -94,7 +94,7 @@ pub const GROUPS: &[&[Test]] = &[
         "should not cause race condition when used for configmaps [Serial]" => many_at_once;
     },
     tests! { "Secrets", Volume(Kind::Secret, false),
-        "should be able to mount in a volume regardless of a different secret existing with same name in different namespace [NodeConformance]" => namesake;
+        "should be able to mount in a volume regardless of a different secret existing with same name in different namespace [NodeConformance]" => same_name_in_other_namespace;
     },
     tests! { "Projected combined", Volume(Kind::ConfigMap, true),
         "should project all components that make up the projection API [Projection] [NodeConformance]" => combined;
@@ -109,7 +109,7 @@ pub const GROUPS: &[&[Test]] = &[
 ];
 
 impl Volume {
-    /// The volume `name` with this object's keys; `more` are fields of its source.
+    /// Builds the volume `name` from the keys of `object`. `more` holds additional fields of the volume source.
     fn of(self, name: &str, object: &str, mut more: Value) -> Value {
         let Volume(kind, projected) = self;
         let source = match kind {
@@ -130,46 +130,46 @@ impl Volume {
     }
 
     /// Creates an object whose key `data-1` has this value, with two more keys.
-    async fn create_source(self, scene: &Scene<'_>, name: &str, value: &str) -> Result<()> {
+    async fn create_source(self, ctx: &TestContext<'_>, name: &str, value: &str) -> Result<()> {
         let metadata = json!({"name": name});
         let data = json!({"data-1": value, "data-2": "value-2", "data-3": "value-3"});
         match self.0 {
             Kind::ConfigMap => {
-                create::<ConfigMap>(scene, json!({"metadata": metadata, "data": data})).await?;
+                create::<ConfigMap>(ctx, json!({"metadata": metadata, "data": data})).await?;
             }
             Kind::Secret => {
-                create::<Secret>(scene, json!({"metadata": metadata, "stringData": data})).await?;
+                create::<Secret>(ctx, json!({"metadata": metadata, "stringData": data})).await?;
             }
             Kind::Downward => {}
         }
         Ok(())
     }
 
-    async fn change(self, scene: &Scene<'_>, name: &str, value: &str) -> Result<()> {
+    async fn change(self, ctx: &TestContext<'_>, name: &str, value: &str) -> Result<()> {
         let key = "data-1".to_owned();
         if self.0 == Kind::ConfigMap {
             let change = |map: &mut ConfigMap| {
                 map.data.get_or_insert_default().insert(key.clone(), value.into());
             };
-            return update(scene, name, change).await.map(drop);
+            return update(ctx, name, change).await.map(drop);
         }
         let change = |secret: &mut Secret| {
             secret.data.get_or_insert_default().insert(key.clone(), ByteString(value.into()));
         };
-        update(scene, name, change).await.map(drop)
+        update(ctx, name, change).await.map(drop)
     }
 
-    async fn remove(self, scene: &Scene<'_>, name: &str) -> Result<()> {
+    async fn remove(self, ctx: &TestContext<'_>, name: &str) -> Result<()> {
         let options = DeleteParams::default();
         match self.0 {
-            Kind::ConfigMap => api::<ConfigMap>(scene).delete(name, &options).await.map(drop)?,
-            _ => api::<Secret>(scene).delete(name, &options).await.map(drop)?,
+            Kind::ConfigMap => api::<ConfigMap>(ctx).delete(name, &options).await.map(drop)?,
+            _ => api::<Secret>(ctx).delete(name, &options).await.map(drop)?,
         }
         Ok(())
     }
 }
 
-/// A pod whose container has these volumes below `/v`; `more` goes into the pod's spec.
+/// Builds a pod that mounts these volumes under `/v`. `more` is merged into the pod's spec.
 fn with(line: &str, volumes: &[Value], more: Value) -> Value {
     let mut container = script(line);
     let mount = |v: &Value| {
@@ -182,44 +182,44 @@ fn with(line: &str, volumes: &[Value], more: Value) -> Value {
     pod
 }
 
-async fn logs(scene: &Scene<'_>, pod: Value, wanted: &str) -> Result<()> {
-    pod_logs(scene, pod, vec![wanted.into()]).await
+async fn logs(ctx: &TestContext<'_>, pod: Value, wanted: &str) -> Result<()> {
+    pod_logs(ctx, pod, vec![wanted.into()]).await
 }
 
-/// Reads one file of a volume made of an object with these fields; `more` goes into the pod's spec.
+/// Reads one file from a volume whose source has these fields. `more` is merged into the pod's spec.
 async fn reads(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     volume: Volume,
     (path, wanted): (&str, &str),
     fields: Value,
     more: Value,
 ) -> Result<()> {
-    volume.create_source(scene, "source", "value-1").await?;
+    volume.create_source(ctx, "source", "value-1").await?;
     let line = format!("cat /v/a/{path}; stat -L -c :%a /v/a/{path}");
-    logs(scene, with(&line, &[volume.of("a", "source", fields)], more), wanted).await
+    logs(ctx, with(&line, &[volume.of("a", "source", fields)], more), wanted).await
 }
 
-async fn plain(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    reads(scene, volume, ("data-1", "value-1:644"), json!({}), json!({})).await
+async fn plain(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    reads(ctx, volume, ("data-1", "value-1:644"), json!({}), json!({})).await
 }
 
-async fn default_mode(scene: &Scene<'_>, volume: Volume) -> Result<()> {
+async fn default_mode(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
     let fields = json!({"defaultMode": 0o400});
-    reads(scene, volume, ("data-1", "value-1:400"), fields, json!({})).await
+    reads(ctx, volume, ("data-1", "value-1:400"), fields, json!({})).await
 }
 
 fn user() -> Value {
     json!({"securityContext": {"runAsUser": 1000}})
 }
 
-async fn not_as_root(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    reads(scene, volume, ("data-1", "value-1:644"), json!({}), user()).await
+async fn not_as_root(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    reads(ctx, volume, ("data-1", "value-1:644"), json!({}), user()).await
 }
 
-async fn by_group(scene: &Scene<'_>, volume: Volume) -> Result<()> {
+async fn by_group(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
     let security = json!({"securityContext": {"runAsUser": 1000, "fsGroup": 1001}});
     let fields = json!({"defaultMode": 0o440});
-    reads(scene, volume, ("data-1", "value-1:440"), fields, security).await
+    reads(ctx, volume, ("data-1", "value-1:440"), fields, security).await
 }
 
 fn items(mode: Value) -> Value {
@@ -228,82 +228,83 @@ fn items(mode: Value) -> Value {
 
 const MAPPED: &str = "path/to/data-2";
 
-async fn mapped(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    reads(scene, volume, (MAPPED, "value-2:644"), items(Value::Null), json!({})).await
+async fn mapped(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    reads(ctx, volume, (MAPPED, "value-2:644"), items(Value::Null), json!({})).await
 }
 
-async fn mapped_not_as_root(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    reads(scene, volume, (MAPPED, "value-2:644"), items(Value::Null), user()).await
+async fn mapped_not_as_root(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    reads(ctx, volume, (MAPPED, "value-2:644"), items(Value::Null), user()).await
 }
 
-async fn item_mode(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    reads(scene, volume, (MAPPED, "value-2:400"), items(0o400.into()), json!({})).await
+async fn item_mode(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    reads(ctx, volume, (MAPPED, "value-2:400"), items(0o400.into()), json!({})).await
 }
 
-async fn twice(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.create_source(scene, "source", "value-1").await?;
+async fn twice(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    volume.create_source(ctx, "source", "value-1").await?;
     let volumes = ["a", "b"].map(|name| volume.of(name, "source", json!({})));
     let line = "cat /v/a/data-1; echo -n +; cat /v/b/data-1";
-    logs(scene, with(line, &volumes, json!({})), "value-1+value-1").await
+    logs(ctx, with(line, &volumes, json!({})), "value-1+value-1").await
 }
 
-async fn namesake(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    let other = scene.cluster.namespace(&format!("{}-other", scene.namespace()));
-    let secrets: Api<Secret> = Api::namespaced(scene.client.clone(), &other.name);
+async fn same_name_in_other_namespace(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    let other = ctx.cluster.namespace(&format!("{}-other", ctx.namespace()));
+    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &other.name);
     let secret = json!({"metadata": {"name": "source"}, "stringData": {"data-1": "not this"}});
     secrets.create(&Default::default(), &serde_json::from_value(secret)?).await?;
-    plain(scene, volume).await
+    plain(ctx, volume).await
 }
 
 /// Starts a long-running pod with these volumes and waits until it is ready.
-async fn staying(scene: &Scene<'_>, volumes: &[Value]) -> Result<()> {
-    create::<Pod>(scene, with("exec sleep 600", volumes, json!({}))).await?;
-    wait(scene, "output", is_ready).await.map(drop)
+async fn start_idle_pod(ctx: &TestContext<'_>, volumes: &[Value]) -> Result<()> {
+    create::<Pod>(ctx, with("exec sleep 600", volumes, json!({}))).await?;
+    wait(ctx, "output", is_ready).await.map(drop)
 }
 
 /// Waits until a file in the pod has this content. An empty string stands for a missing file.
-async fn until_file_is(scene: &Scene<'_>, file: &str, wanted: &str) -> Result<()> {
-    until(async || Ok(exec(scene, "output", "main", &["cat", file]).await? == wanted)).await
+async fn until_file_is(ctx: &TestContext<'_>, file: &str, wanted: &str) -> Result<()> {
+    until(async || Ok(exec(ctx, "output", "main", &["cat", file]).await? == wanted)).await
 }
 
-async fn updated(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.create_source(scene, "source", "value-1").await?;
-    staying(scene, &[volume.of("a", "source", json!({}))]).await?;
-    until_file_is(scene, "/v/a/data-1", "value-1").await?;
-    volume.change(scene, "source", "value-4").await?;
-    until_file_is(scene, "/v/a/data-1", "value-4").await
+async fn updated(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    volume.create_source(ctx, "source", "value-1").await?;
+    start_idle_pod(ctx, &[volume.of("a", "source", json!({}))]).await?;
+    until_file_is(ctx, "/v/a/data-1", "value-1").await?;
+    volume.change(ctx, "source", "value-4").await?;
+    until_file_is(ctx, "/v/a/data-1", "value-4").await
 }
 
-async fn optional(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.create_source(scene, "gone", "value-1").await?;
-    volume.create_source(scene, "changed", "value-1").await?;
+async fn optional(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    volume.create_source(ctx, "gone", "value-1").await?;
+    volume.create_source(ctx, "changed", "value-1").await?;
     let volumes = ["gone", "changed", "made"];
-    staying(scene, &volumes.map(|name| volume.of(name, name, json!({"optional": true})))).await?;
-    until_file_is(scene, "/v/gone/data-1", "value-1").await?;
-    until_file_is(scene, "/v/made/data-1", "").await?;
-    volume.remove(scene, "gone").await?;
-    volume.change(scene, "changed", "value-4").await?;
-    volume.create_source(scene, "made", "value-5").await?;
-    until_file_is(scene, "/v/made/data-1", "value-5").await?;
-    until_file_is(scene, "/v/changed/data-1", "value-4").await?;
-    until_file_is(scene, "/v/gone/data-1", "").await
+    start_idle_pod(ctx, &volumes.map(|name| volume.of(name, name, json!({"optional": true}))))
+        .await?;
+    until_file_is(ctx, "/v/gone/data-1", "value-1").await?;
+    until_file_is(ctx, "/v/made/data-1", "").await?;
+    volume.remove(ctx, "gone").await?;
+    volume.change(ctx, "changed", "value-4").await?;
+    volume.create_source(ctx, "made", "value-5").await?;
+    until_file_is(ctx, "/v/made/data-1", "value-5").await?;
+    until_file_is(ctx, "/v/changed/data-1", "value-4").await?;
+    until_file_is(ctx, "/v/gone/data-1", "").await
 }
 
-async fn binary(scene: &Scene<'_>, volume: Volume) -> Result<()> {
+async fn binary(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
     let map = json!({"metadata": {"name": "source"}, "data": {"data-1": "value-1"},
         "binaryData": {"dump.bin": "3q2+7w=="}});
-    create::<ConfigMap>(scene, map).await?;
+    create::<ConfigMap>(ctx, map).await?;
     let line = "cat /v/a/data-1; od -An -tx1 /v/a/dump.bin";
     let pod = with(line, &[volume.of("a", "source", json!({}))], json!({}));
-    logs(scene, pod, "value-1 de ad be ef").await
+    logs(ctx, pod, "value-1 de ad be ef").await
 }
 
 /// Starts several pods at once, each with many volumes. None may block another.
-async fn many_at_once(scene: &Scene<'_>, volume: Volume) -> Result<()> {
+async fn many_at_once(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
     const VOLUMES: usize = 50;
     let name = |n: usize| format!("source-{n}");
     for n in 0..VOLUMES {
-        volume.create_source(scene, &name(n), "value-1").await?;
+        volume.create_source(ctx, &name(n), "value-1").await?;
     }
     let volumes: Vec<Value> =
         (0..VOLUMES).map(|n| volume.of(&name(n), &name(n), json!({}))).collect();
@@ -311,19 +312,19 @@ async fn many_at_once(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     for pod in pods {
         let mut all = with("exec sleep 600", &volumes, json!({}));
         all["metadata"]["name"] = pod.into();
-        create::<Pod>(scene, all).await?;
+        create::<Pod>(ctx, all).await?;
     }
     for pod in pods {
-        wait(scene, pod, is_ready).await?;
-        let found = exec(scene, pod, "main", &["sh", "-c", "cat /v/*/data-1"]).await?;
+        wait(ctx, pod, is_ready).await?;
+        let found = exec(ctx, pod, "main", &["sh", "-c", "cat /v/*/data-1"]).await?;
         ensure!(found == "value-1".repeat(VOLUMES), "{pod}: {found}");
     }
     Ok(())
 }
 
-async fn combined(scene: &Scene<'_>, _: Volume) -> Result<()> {
-    Volume(Kind::ConfigMap, true).create_source(scene, "map", "value-1").await?;
-    Volume(Kind::Secret, true).create_source(scene, "secret", "value-1").await?;
+async fn combined(ctx: &TestContext<'_>, _: Volume) -> Result<()> {
+    Volume(Kind::ConfigMap, true).create_source(ctx, "map", "value-1").await?;
+    Volume(Kind::Secret, true).create_source(ctx, "secret", "value-1").await?;
     let item = |path: &str| json!([{"key": "data-1", "path": path}]);
     let own = json!([{"path": "podname", "fieldRef": {"fieldPath": "metadata.name"}}]);
     let sources = json!([{"configMap": {"name": "map", "items": item("from-map")}},
@@ -331,7 +332,7 @@ async fn combined(scene: &Scene<'_>, _: Volume) -> Result<()> {
         {"downwardAPI": {"items": own}}]);
     let volume = json!({"name": "a", "projected": {"sources": sources}});
     let line = "cd /v/a; cat podname from-map from-secret";
-    logs(scene, with(line, &[volume], json!({})), "outputvalue-1value-1").await
+    logs(ctx, with(line, &[volume], json!({})), "outputvalue-1value-1").await
 }
 
 /// A downward API source with one file for a field of the pod.
@@ -339,8 +340,8 @@ fn own_field(path: &str, field: &str) -> Value {
     json!({"items": [{"path": path, "fieldRef": {"fieldPath": field}}]})
 }
 
-async fn sub_path(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.create_source(scene, "source", "output").await?;
+async fn sub_path(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    volume.create_source(ctx, "source", "output").await?;
     let fields = match volume.0 {
         Kind::Downward => own_field("data-1", "metadata.name"),
         _ => json!({}),
@@ -348,31 +349,31 @@ async fn sub_path(scene: &Scene<'_>, volume: Volume) -> Result<()> {
     let mut pod = with("cat /v/file", &[volume.of("a", "source", fields)], json!({}));
     pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "a", "mountPath": "/v/file", "subPath": "data-1"}]);
-    logs(scene, pod, "output").await
+    logs(ctx, pod, "output").await
 }
 
-async fn over_a_file(scene: &Scene<'_>, volume: Volume) -> Result<()> {
-    volume.create_source(scene, "source", "value-1").await?;
+async fn over_a_file(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
+    volume.create_source(ctx, "source", "value-1").await?;
     let mut pod = with("cat /etc/passwd", &[volume.of("a", "source", json!({}))], json!({}));
     pod["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "a", "mountPath": "/etc/passwd", "subPath": "data-1"}]);
-    logs(scene, pod, "value-1").await
+    logs(ctx, pod, "value-1").await
 }
 
-async fn name(scene: &Scene<'_>, volume: Volume) -> Result<()> {
+async fn name(ctx: &TestContext<'_>, volume: Volume) -> Result<()> {
     let fields = own_field("podname", "metadata.name");
-    reads(scene, volume, ("podname", "output:644"), fields, json!({})).await
+    reads(ctx, volume, ("podname", "output:644"), fields, json!({})).await
 }
 
 async fn name_with_mode(
-    scene: &Scene<'_>,
+    ctx: &TestContext<'_>,
     volume: Volume,
     mut fields: Value,
     item: Value,
 ) -> Result<()> {
     fields["items"] = own_field("podname", "metadata.name")["items"].take();
     fields["items"][0]["mode"] = item["mode"].clone();
-    reads(scene, volume, ("podname", "output:400"), fields, json!({})).await
+    reads(ctx, volume, ("podname", "output:400"), fields, json!({})).await
 }
 
 fn resource(field: &str) -> Value {
@@ -380,29 +381,29 @@ fn resource(field: &str) -> Value {
     json!({"items": [{"path": "amount", "resourceFieldRef": source}]})
 }
 
-async fn amount(scene: &Scene<'_>, volume: Volume, field: &str, wanted: &str) -> Result<()> {
+async fn amount(ctx: &TestContext<'_>, volume: Volume, field: &str, wanted: &str) -> Result<()> {
     let line = "echo \"<$(cat /v/a/amount)>\"";
     let mut pod = with(line, &[volume.of("a", "", resource(field))], json!({}));
     pod["spec"]["containers"][0]["resources"] = json!({
         "requests": {"cpu": "250m", "memory": "32Mi"}, "limits": {"cpu": "1250m", "memory": "64Mi"}});
-    logs(scene, pod, &format!("<{wanted}>")).await
+    logs(ctx, pod, &format!("<{wanted}>")).await
 }
 
-async fn allocatable(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()> {
-    let amount = crate::outputs::allocatable(scene, what).await?;
+async fn allocatable(ctx: &TestContext<'_>, volume: Volume, what: &str) -> Result<()> {
+    let amount = crate::outputs::allocatable(ctx, what).await?;
     let line = "echo \"<$(cat /v/a/amount)>\"";
     let pod = with(line, &[volume.of("a", "", resource(&format!("limits.{what}")))], json!({}));
-    logs(scene, pod, &format!("<{amount}>")).await
+    logs(ctx, pod, &format!("<{amount}>")).await
 }
 
-async fn own_change(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()> {
+async fn own_change(ctx: &TestContext<'_>, volume: Volume, what: &str) -> Result<()> {
     let fields = own_field("told", &format!("metadata.{what}"));
     let mut pod = with("exec sleep 600", &[volume.of("a", "", fields)], json!({}));
     pod["metadata"][what] = json!({"key": "value1"});
-    create::<Pod>(scene, pod).await?;
-    wait(scene, "output", is_ready).await?;
-    until_has_line(scene, "key=\"value1\"").await?;
-    update::<Pod>(scene, "output", |pod| {
+    create::<Pod>(ctx, pod).await?;
+    wait(ctx, "output", is_ready).await?;
+    until_has_line(ctx, "key=\"value1\"").await?;
+    update::<Pod>(ctx, "output", |pod| {
         let map = match what {
             "labels" => &mut pod.metadata.labels,
             _ => &mut pod.metadata.annotations,
@@ -410,12 +411,12 @@ async fn own_change(scene: &Scene<'_>, volume: Volume, what: &str) -> Result<()>
         map.get_or_insert_default().insert("key".into(), "value2".into());
     })
     .await?;
-    until_has_line(scene, "key=\"value2\"").await
+    until_has_line(ctx, "key=\"value2\"").await
 }
 
-async fn until_has_line(scene: &Scene<'_>, wanted: &str) -> Result<()> {
+async fn until_has_line(ctx: &TestContext<'_>, wanted: &str) -> Result<()> {
     until(async || {
-        let text = exec(scene, "output", "main", &["cat", "/v/a/told"]).await?;
+        let text = exec(ctx, "output", "main", &["cat", "/v/a/told"]).await?;
         Ok(text.lines().any(|line| line == wanted))
     })
     .await

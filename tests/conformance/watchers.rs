@@ -1,7 +1,7 @@
 //! Watches: start versions, resuming, selectors and event order.
 
 use crate::wire::{Patch, Rest, Watch, text};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
@@ -9,23 +9,23 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] Watchers should observe add, update, and delete watch notifications on configmaps [Conformance]",
-        |scene| Box::pin(three_watches(scene)),
+        |ctx| Box::pin(three_watches(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Watchers should be able to start watching from a specific resource version [Conformance]",
-        |scene| Box::pin(from_a_version(scene)),
+        |ctx| Box::pin(from_a_version(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Watchers should be able to restart watching from the last resource version observed by the previous watch [Conformance]",
-        |scene| Box::pin(restarted(scene)),
+        |ctx| Box::pin(restarted(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Watchers should observe an object deletion if it stops meeting the requirements of the selector [Conformance]",
-        |scene| Box::pin(label_changed(scene)),
+        |ctx| Box::pin(label_changed(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] Watchers should receive events on concurrent watches in same order [Conformance]",
-        |scene| Box::pin(same_order(scene)),
+        |ctx| Box::pin(same_order(ctx)),
     ),
 ];
 
@@ -38,8 +38,8 @@ struct Maps {
 }
 
 impl Maps {
-    fn new(scene: &Scene<'_>) -> Self {
-        Self { rest: scene.rest(), path: scene.path("v1", "configmaps") }
+    fn new(ctx: &TestContext<'_>) -> Self {
+        Self { rest: ctx.rest(), path: ctx.path("v1", "configmaps") }
     }
 
     async fn create(&self, name: &str, label: &str) -> Result<Value> {
@@ -80,8 +80,8 @@ async fn expect(watch: &mut Watch, kind: &str, object: &Value) -> Result<()> {
 }
 
 /// Each watch sees only its own objects: any other event would arrive before the expected one.
-async fn three_watches(scene: &Scene<'_>) -> Result<()> {
-    let maps = Maps::new(scene);
+async fn three_watches(ctx: &TestContext<'_>) -> Result<()> {
+    let maps = Maps::new(ctx);
     let mut a = maps.watch("a", "").await?;
     let mut b = maps.watch("b", "").await?;
     let mut both = maps.watch("a,b", "").await?;
@@ -106,8 +106,8 @@ async fn three_watches(scene: &Scene<'_>) -> Result<()> {
     expect(&mut a, "ADDED", &last).await
 }
 
-async fn from_a_version(scene: &Scene<'_>) -> Result<()> {
-    let maps = Maps::new(scene);
+async fn from_a_version(ctx: &TestContext<'_>) -> Result<()> {
+    let maps = Maps::new(ctx);
     maps.create("watched", "from").await?;
     let first = maps.mutate("watched", "1").await?;
     let second = maps.mutate("watched", "2").await?;
@@ -117,8 +117,8 @@ async fn from_a_version(scene: &Scene<'_>) -> Result<()> {
     watch.expect("DELETED").await.map(drop)
 }
 
-async fn restarted(scene: &Scene<'_>) -> Result<()> {
-    let maps = Maps::new(scene);
+async fn restarted(ctx: &TestContext<'_>) -> Result<()> {
+    let maps = Maps::new(ctx);
     let mut broken = maps.watch("restarted", "").await?;
     let created = maps.create("watched", "restarted").await?;
     maps.mutate("watched", "1").await?;
@@ -132,8 +132,8 @@ async fn restarted(scene: &Scene<'_>) -> Result<()> {
     watch.expect("DELETED").await.map(drop)
 }
 
-async fn label_changed(scene: &Scene<'_>) -> Result<()> {
-    let maps = Maps::new(scene);
+async fn label_changed(ctx: &TestContext<'_>) -> Result<()> {
+    let maps = Maps::new(ctx);
     let mut watch = maps.watch("kept", "").await?;
     let created = maps.create("watched", "kept").await?;
     let first = maps.mutate("watched", "1").await?;
@@ -151,9 +151,9 @@ async fn label_changed(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Starts a watch at every version that the first watch reports, and checks that all report the same order.
-async fn same_order(scene: &Scene<'_>) -> Result<()> {
+async fn same_order(ctx: &TestContext<'_>) -> Result<()> {
     const EVENTS: usize = 40;
-    let maps = Maps::new(scene);
+    let maps = Maps::new(ctx);
     let path = format!("{}?labelSelector={LABEL}", maps.path);
     let start = maps.rest.get(&path).await?;
     let from = |version: &str| format!("{path}&resourceVersion={version}");

@@ -1,8 +1,8 @@
-//! Admission webhooks in a pod: what they deny and change.
+//! Conformance tests for validating and mutating admission webhooks that run in a pod.
 
 use crate::image;
-use crate::pod_hooks::{DISALLOWED, Hooked, client_config, create, pause, rejected};
-use crate::world::{Scene, Test};
+use crate::pod_hooks::{DISALLOWED, WebhookFixture, client_config, create, pause, rejected};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -13,43 +13,43 @@ use serde_json::{Value, json};
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should be able to deny pod and configmap creation [Conformance]",
-        |scene| Box::pin(denies(scene)),
+        |ctx| Box::pin(denies(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should be able to deny attaching pod [Conformance]",
-        |scene| Box::pin(denies_attaching(scene)),
+        |ctx| Box::pin(denies_attaching(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should unconditionally reject operations on fail closed webhook [Conformance]",
-        |scene| Box::pin(fails_closed(scene)),
+        |ctx| Box::pin(fails_closed(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should mutate configmap [Conformance]",
-        |scene| Box::pin(mutates_in_order(scene)),
+        |ctx| Box::pin(mutates_in_order(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should mutate pod and apply defaults after mutation [Conformance]",
-        |scene| Box::pin(mutates_pods(scene)),
+        |ctx| Box::pin(mutates_pods(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] should honor timeout [Conformance]",
-        |scene| Box::pin(honors_timeouts(scene)),
+        |ctx| Box::pin(honors_timeouts(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] patching/updating a validating webhook should work [Conformance]",
-        |scene| Box::pin(a_validating_one_changes(scene)),
+        |ctx| Box::pin(updates_validating_webhook(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] patching/updating a mutating webhook should work [Conformance]",
-        |scene| Box::pin(a_mutating_one_changes(scene)),
+        |ctx| Box::pin(updates_mutating_webhook(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] listing validating webhooks should work [Conformance]",
-        |scene| Box::pin(many_validating_ones(scene)),
+        |ctx| Box::pin(lists_validating_webhooks(ctx)),
     ),
     Test::new(
         "[sig-api-machinery] AdmissionWebhook [Privileged:ClusterAdmin] listing mutating webhooks should work [Conformance]",
-        |scene| Box::pin(many_mutating_ones(scene)),
+        |ctx| Box::pin(lists_mutating_webhooks(ctx)),
     ),
 ];
 
@@ -67,21 +67,21 @@ fn pod(name: &str, container: &str, labels: Value) -> Value {
 }
 
 /// A webhook that cannot be called because it has no CA bundle.
-fn failing(hooked: &Hooked<'_>, name: &str, policy: &str) -> Value {
+fn failing(hooked: &WebhookFixture<'_>, name: &str, policy: &str) -> Value {
     let mut hook = hooked.hook(name, "/configmaps", (&["CREATE"], CONFIGMAPS));
     hook["clientConfig"] = client_config(crate::pod_hooks::ADMISSION, "/configmaps", None);
     hook["failurePolicy"] = policy.into();
     hook
 }
 
-async fn denies(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn denies(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let deny_pods =
         hooked.hook("deny-unwanted-pod-container-name-and-label", "/pods", (&["CREATE"], PODS));
     let hooks = [deny_pods, hooked.deny_configmaps(), failing(&hooked, "fail-open", "Ignore")];
     let name = hooked.label_key().to_owned();
     hooked.validate(&name, &hooks).await?;
-    let pods: Api<Pod> = Api::namespaced(scene.client.clone(), scene.namespace());
+    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), ctx.namespace());
     let bad = pod("disallowed-pod", DISALLOWED.1, bad_data());
     rejected(create(&pods, bad.clone()).await, "the pod contains unwanted container name")?;
     rejected(create(&pods, bad).await, "the pod contains unwanted label")?;
@@ -103,34 +103,34 @@ async fn denies(scene: &Scene<'_>) -> Result<()> {
     let patched = maps.patch("allowed-configmap", &PatchParams::default(), &patch).await;
     rejected(patched.map_err(Into::into), UNWANTED)?;
     let exempt = hooked.namespace("exempted", "skip-webhook-admission").await?;
-    create(&Api::<ConfigMap>::namespaced(scene.client.clone(), &exempt.name), bad).await?;
+    create(&Api::<ConfigMap>::namespaced(ctx.client.clone(), &exempt.name), bad).await?;
     hooked.validating().delete(&name, &DeleteParams::default()).await?;
     Ok(())
 }
 
-async fn denies_attaching(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn denies_attaching(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let rule = (&["CONNECT"][..], ["", "v1", "pods/attach"]);
     let hook = hooked.hook("deny-attaching-pod", "/pods/attach", rule);
     hooked.validate(hooked.label_key(), &[hook]).await?;
-    let pods: Api<Pod> = Api::namespaced(scene.client.clone(), scene.namespace());
+    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), ctx.namespace());
     create(&pods, pod("to-be-attached-pod", "container1", json!({}))).await?;
     await_condition(pods, "to-be-attached-pod", is_pod_running()).await?;
-    let attach = ["attach", "-n", scene.namespace(), "to-be-attached-pod", "-i", "-c=container1"];
-    let message = scene.cluster.rkubectl(&attach).fails();
+    let attach = ["attach", "-n", ctx.namespace(), "to-be-attached-pod", "-i", "-c=container1"];
+    let message = ctx.cluster.rkubectl(&attach).fails();
     ensure!(message.contains("attaching to pod 'to-be-attached-pod' is not allowed"), "{message}");
     hooked.validating().delete(hooked.label_key(), &DeleteParams::default()).await?;
     Ok(())
 }
 
-async fn fails_closed(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn fails_closed(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let mut hook = failing(&hooked, "fail-closed", "Fail");
     hook["namespaceSelector"]["matchExpressions"] =
         json!([{"key": "fail-closed-webhook", "operator": "In", "values": ["yes"]}]);
     hooked.validate(hooked.label_key(), &[hook]).await?;
     let closed = hooked.namespace("fail-closed", "fail-closed-webhook").await?;
-    let maps: Api<ConfigMap> = Api::namespaced(scene.client.clone(), &closed.name);
+    let maps: Api<ConfigMap> = Api::namespaced(ctx.client.clone(), &closed.name);
     let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "foo"}}))?;
     match maps.create(&PostParams::default(), &map).await {
         Err(kube::Error::Api(status)) => {
@@ -142,8 +142,8 @@ async fn fails_closed(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn mutates_in_order(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn mutates_in_order(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let hooks = [hooked.mutate_configmaps(1), hooked.mutate_configmaps(2)];
     hooked.mutate(hooked.label_key(), &hooks).await?;
     let created = hooked.made_of(json!({"mutation-start": "yes"})).await?;
@@ -154,11 +154,11 @@ async fn mutates_in_order(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn mutates_pods(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn mutates_pods(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let hook = hooked.hook("adding-init-container", "/mutating-pods", (&["CREATE"], PODS));
     hooked.mutate(hooked.label_key(), &[hook]).await?;
-    let pods: Api<Pod> = Api::namespaced(scene.client.clone(), scene.namespace());
+    let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), ctx.namespace());
     let created = create(&pods, pod("webhook-to-be-mutated", "example", json!({}))).await?;
     let added = created.spec.and_then(|spec| spec.init_containers).unwrap_or_default();
     ensure!(added.len() == 1, "{added:?}");
@@ -168,8 +168,8 @@ async fn mutates_pods(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn honors_timeouts(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn honors_timeouts(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     for (policy, seconds, fails) in [
         ("Fail", Some(1), true),
         ("Ignore", Some(1), false),
@@ -199,7 +199,7 @@ async fn honors_timeouts(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Waits until disallowed ConfigMaps are denied (`wanted`) or admitted.
-async fn until_denied(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
+async fn until_denied(hooked: &WebhookFixture<'_>, wanted: bool) -> Result<()> {
     loop {
         match hooked.made_of(bad_data()).await {
             Err(error) if !error.to_string().contains("denied") => return Err(error),
@@ -210,7 +210,7 @@ async fn until_denied(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
 }
 
 /// Waits until ConfigMaps are mutated (`wanted`) or left unchanged.
-async fn until_marked(hooked: &Hooked<'_>, wanted: bool) -> Result<()> {
+async fn until_marked(hooked: &WebhookFixture<'_>, wanted: bool) -> Result<()> {
     loop {
         let created = hooked.made_of(json!({"mutation-start": "yes"})).await?;
         if created["mutation-stage-1"].is_string() == wanted {
@@ -227,8 +227,8 @@ fn create_again() -> Result<Patch<()>> {
     Ok(Patch::Json(serde_json::from_value(patch)?))
 }
 
-async fn a_validating_one_changes(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn updates_validating_webhook(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let (api, name) = (hooked.validating(), hooked.label_key());
     hooked.validate(name, &[hooked.deny_configmaps()]).await?;
     until_denied(&hooked, true).await?;
@@ -243,8 +243,8 @@ async fn a_validating_one_changes(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn a_mutating_one_changes(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn updates_mutating_webhook(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     let (api, name) = (hooked.mutating(), hooked.label_key());
     hooked.mutate(name, &[hooked.mutate_configmaps(1)]).await?;
     let mut known = api.get(name).await?;
@@ -258,8 +258,8 @@ async fn a_mutating_one_changes(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn many_validating_ones(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn lists_validating_webhooks(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     for number in 0..10 {
         let name = format!("{}-{number}", hooked.label_key());
         hooked.validate(&name, &[hooked.deny_configmaps()]).await?;
@@ -271,8 +271,8 @@ async fn many_validating_ones(scene: &Scene<'_>) -> Result<()> {
     until_denied(&hooked, false).await
 }
 
-async fn many_mutating_ones(scene: &Scene<'_>) -> Result<()> {
-    let hooked = Hooked::new(scene).await?;
+async fn lists_mutating_webhooks(ctx: &TestContext<'_>) -> Result<()> {
+    let hooked = WebhookFixture::new(ctx).await?;
     for number in 0..10 {
         let name = format!("{}-{number}", hooked.label_key());
         hooked.mutate(&name, &[hooked.mutate_configmaps(1)]).await?;

@@ -1,7 +1,7 @@
 //! An untyped JSON client, so that a test sends exactly what it specifies and no field is lost in a typed struct.
 
 use crate::rest::{self, TIMEOUT};
-use crate::world::Scene;
+use crate::world::TestContext;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::stream::BoxStream;
 use futures::{AsyncBufReadExt, StreamExt};
@@ -66,7 +66,7 @@ impl Rest {
         self.send(Method::PATCH, path, media_type, patch).await
     }
 
-    /// Deletes what is at the path, with these `DeleteOptions` (null for none).
+    /// Deletes the object or collection at `path` with these `DeleteOptions` (null for none).
     pub async fn delete(&self, path: &str, options: &Value) -> Result<Value> {
         self.send(Method::DELETE, path, "application/json", options).await
     }
@@ -115,7 +115,7 @@ impl Rest {
         Ok(last)
     }
 
-    /// Waits until nothing is at the path any more.
+    /// Waits until the object at `path` no longer exists.
     pub async fn gone(&self, path: &str) -> Result<()> {
         let gone = until(async || match self.get(path).await {
             Ok(_) => Ok(false),
@@ -144,12 +144,14 @@ pub fn rejected<T>(result: Result<T>, status: u16) -> Result<String> {
     let error =
         result.err().with_context(|| format!("the request succeeded, expected status {status}"))?;
     match error.downcast_ref::<kube::Error>() {
-        Some(kube::Error::Api(answer)) if answer.code == status => Ok(answer.message.clone()),
+        Some(kube::Error::Api(rejection)) if rejection.code == status => {
+            Ok(rejection.message.clone())
+        }
         _ => Err(error.context(format!("expected status {status}"))),
     }
 }
 
-/// A watch's events.
+/// A stream of watch events.
 pub struct Watch(BoxStream<'static, Result<Value>>);
 
 impl Watch {
@@ -186,7 +188,7 @@ impl Watch {
     }
 }
 
-/// The path of a collection: of `version` ("v1", "apps/v1"), in a namespace or of the whole cluster.
+/// The URL path of a collection in `version` (`v1`, `apps/v1`), namespaced or cluster-wide.
 pub fn collection(version: &str, namespace: &str, plural: &str) -> String {
     let root = if version.contains('/') { "/apis" } else { "/api" };
     match namespace {
@@ -195,17 +197,16 @@ pub fn collection(version: &str, namespace: &str, plural: &str) -> String {
     }
 }
 
-/// A field by its JSON pointer; an error where there is none.
+/// Returns the field at a JSON pointer, or an error if it is missing.
 pub fn at<'a>(object: &'a Value, pointer: &str) -> Result<&'a Value> {
     object.pointer(pointer).ok_or_else(|| anyhow!("nothing at {pointer} in {object}"))
 }
 
-/// The text in a field.
+/// Returns the string at a JSON pointer.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> Result<&'a str> {
     at(object, pointer)?.as_str().with_context(|| format!("no text at {pointer} in {object}"))
 }
 
-/// The object's name.
 pub fn name(object: &Value) -> Result<&str> {
     text(object, "/metadata/name")
 }
@@ -224,7 +225,7 @@ pub fn pod(name: &str) -> Value {
     })
 }
 
-impl Scene<'_> {
+impl TestContext<'_> {
     pub fn rest(&self) -> Rest {
         Rest(self.client.clone())
     }

@@ -2,56 +2,56 @@
 
 use crate::steps::SECOND_IMAGE;
 use crate::wire::{Patch, Rest, pod, text, until};
-use crate::world::{Scene, Test};
+use crate::world::{Test, TestContext};
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 pub const TESTS: &[Test] = &[
     Test::new(
         "[sig-apps] Deployment should run the lifecycle of a Deployment [Conformance]",
-        |scene| Box::pin(deployment(scene)),
+        |ctx| Box::pin(deployment(ctx)),
     ),
     Test::new(
         "[sig-apps] Deployment should validate Deployment Status endpoints [Conformance]",
-        |scene| Box::pin(status(scene, "deployments")),
+        |ctx| Box::pin(status(ctx, "deployments")),
     ),
     Test::new(
         "[sig-apps] Deployment Deployment should have a working scale subresource [Conformance]",
-        |scene| Box::pin(scale(scene, "deployments")),
+        |ctx| Box::pin(scale(ctx, "deployments")),
     ),
     Test::new(
         "[sig-apps] Deployment RollingUpdateDeployment should delete old pods and create new ones [Conformance]",
-        |scene| Box::pin(rolled(scene)),
+        |ctx| Box::pin(rolled(ctx)),
     ),
     Test::new(
         "[sig-apps] Deployment RecreateDeployment should delete old pods and create new ones [Conformance]",
-        |scene| Box::pin(recreated(scene)),
+        |ctx| Box::pin(recreated(ctx)),
     ),
     Test::new(
         "[sig-apps] Deployment deployment should delete old replica sets [Conformance]",
-        |scene| Box::pin(without_history(scene)),
+        |ctx| Box::pin(without_history(ctx)),
     ),
-    Test::new("[sig-apps] Deployment deployment should support rollover [Conformance]", |scene| {
-        Box::pin(rolled_over(scene))
+    Test::new("[sig-apps] Deployment deployment should support rollover [Conformance]", |ctx| {
+        Box::pin(rolled_over(ctx))
     }),
     Test::new(
         "[sig-apps] Deployment deployment should support proportional scaling [Conformance]",
-        |scene| Box::pin(scaled_in_proportion(scene)),
+        |ctx| Box::pin(scaled_in_proportion(ctx)),
     ),
     Test::new(
         "[sig-apps] ReplicaSet should validate Replicaset Status endpoints [Conformance]",
-        |scene| Box::pin(status(scene, "replicasets")),
+        |ctx| Box::pin(status(ctx, "replicasets")),
     ),
     Test::new(
         "[sig-apps] ReplicaSet Replicaset should have a working scale subresource [Conformance]",
-        |scene| Box::pin(scale(scene, "replicasets")),
+        |ctx| Box::pin(scale(ctx, "replicasets")),
     ),
-    Test::new("[sig-apps] ReplicaSet Replace and Patch tests [Conformance]", |scene| {
-        Box::pin(replaced(scene))
+    Test::new("[sig-apps] ReplicaSet Replace and Patch tests [Conformance]", |ctx| {
+        Box::pin(replaced(ctx))
     }),
     Test::new(
         "[sig-apps] ReplicaSet should list and delete a collection of ReplicaSets [Conformance]",
-        |scene| Box::pin(collection(scene)),
+        |ctx| Box::pin(collection(ctx)),
     ),
 ];
 
@@ -67,9 +67,9 @@ fn workload(name: &str, replicas: u32) -> Value {
     })
 }
 
-async fn create(scene: &Scene<'_>, plural: &str, replicas: u32) -> Result<String> {
-    let path = scene.path("apps/v1", plural);
-    scene.rest().create(&path, &workload("test", replicas)).await?;
+async fn create(ctx: &TestContext<'_>, plural: &str, replicas: u32) -> Result<String> {
+    let path = ctx.path("apps/v1", plural);
+    ctx.rest().create(&path, &workload("test", replicas)).await?;
     Ok(format!("{path}/test"))
 }
 
@@ -83,11 +83,11 @@ async fn ready(rest: &Rest, path: &str, replicas: u32) -> Result<Value> {
     rest.wait(path, all).await
 }
 
-async fn deployment(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let collection = scene.path("apps/v1", "deployments");
+async fn deployment(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let collection = ctx.path("apps/v1", "deployments");
     let mut watch = rest.watch(&format!("{collection}?labelSelector=e2e%3Dtest")).await?;
-    let path = create(scene, "deployments", 2).await?;
+    let path = create(ctx, "deployments", 2).await?;
     watch.expect("ADDED").await?;
     ready(&rest, &path, 2).await?;
     let patch = json!({
@@ -104,7 +104,7 @@ async fn deployment(scene: &Scene<'_>) -> Result<()> {
     ensure!(spec["containers"][0]["image"] == SECOND_IMAGE, "{patched}");
     ensure!(spec["terminationGracePeriodSeconds"] == 2, "{patched}");
     let everywhere = "/apis/apps/v1/deployments?labelSelector=test-deployment%3Dpatched";
-    let own = |d: &Value| d["metadata"]["namespace"] == scene.namespace();
+    let own = |d: &Value| d["metadata"]["namespace"] == ctx.namespace();
     ensure!(rest.items(everywhere).await?.iter().any(own), "not in all namespaces");
     let mut whole = workload("test", 2);
     whole["metadata"]["labels"]["test-deployment"] = "updated".into();
@@ -123,9 +123,9 @@ async fn deployment(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// Custom conditions are kept, whether they are written by update or by patch.
-pub async fn status(scene: &Scene<'_>, plural: &str) -> Result<()> {
-    let rest = scene.rest();
-    let path = create(scene, plural, 1).await?;
+pub async fn status(ctx: &TestContext<'_>, plural: &str) -> Result<()> {
+    let rest = ctx.rest();
+    let path = create(ctx, plural, 1).await?;
     let before = ready(&rest, &path, 1).await?;
     let sub = format!("{path}/status");
     ensure!(rest.get(&sub).await?["metadata"]["uid"] == before["metadata"]["uid"]);
@@ -134,7 +134,7 @@ pub async fn status(scene: &Scene<'_>, plural: &str) -> Result<()> {
         "message": "Set from an e2e test",
     });
     let version = text(&before, "/metadata/resourceVersion")?;
-    let watched = scene.path("apps/v1", plural);
+    let watched = ctx.path("apps/v1", plural);
     let mut watch = rest.watch(&format!("{watched}?resourceVersion={version}")).await?;
     let add = |object: &mut Value| {
         let mut list = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -154,9 +154,9 @@ pub async fn status(scene: &Scene<'_>, plural: &str) -> Result<()> {
     watch.until(has("StatusPatched")).await.map(drop)
 }
 
-pub async fn scale(scene: &Scene<'_>, plural: &str) -> Result<()> {
-    let rest = scene.rest();
-    let path = create(scene, plural, 1).await?;
+pub async fn scale(ctx: &TestContext<'_>, plural: &str) -> Result<()> {
+    let rest = ctx.rest();
+    let path = create(ctx, plural, 1).await?;
     let sub = format!("{path}/scale");
     let mut scale = rest.get(&sub).await?;
     ensure!(scale["kind"] == "Scale" && scale["spec"]["replicas"] == 1, "{scale}");
@@ -172,9 +172,9 @@ pub async fn scale(scene: &Scene<'_>, plural: &str) -> Result<()> {
     Ok(())
 }
 
-async fn replaced(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = create(scene, "replicasets", 1).await?;
+async fn replaced(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = create(ctx, "replicasets", 1).await?;
     ready(&rest, &path, 1).await?;
     let scaled = json!({"spec": {"replicas": 2}});
     rest.patch(&format!("{path}/scale"), Patch::Merge, &scaled).await?;
@@ -194,31 +194,31 @@ async fn replaced(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn collection(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = create(scene, "replicasets", 2).await?;
+async fn collection(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = create(ctx, "replicasets", 2).await?;
     ready(&rest, &path, 2).await?;
-    let own = |object: &Value| object["metadata"]["namespace"] == scene.namespace();
+    let own = |object: &Value| object["metadata"]["namespace"] == ctx.namespace();
     let everywhere = rest.items("/apis/apps/v1/replicasets?labelSelector=e2e%3Dtest").await?;
     ensure!(everywhere.iter().any(own), "not in all namespaces");
-    let selected = format!("{}?labelSelector=e2e%3Dtest", scene.path("apps/v1", "replicasets"));
+    let selected = format!("{}?labelSelector=e2e%3Dtest", ctx.path("apps/v1", "replicasets"));
     rest.delete(&selected, &Value::Null).await?;
     ensure!(rest.items(&selected).await?.is_empty(), "one is left");
-    let pods = scene.path("v1", "pods");
+    let pods = ctx.path("v1", "pods");
     until(async || Ok(rest.items(&pods).await?.is_empty())).await
 }
 
 /// A Deployment adopts a ReplicaSet with the same selector and replaces its pods.
-async fn rolled(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let sets = scene.path("apps/v1", "replicasets");
+async fn rolled(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let sets = ctx.path("apps/v1", "replicasets");
     let mut old = workload("test", 1);
     old["metadata"]["annotations"] = json!({REVISION: "3546343826724305832"});
     rest.create(&sets, &old).await?;
     ready(&rest, &format!("{sets}/test"), 1).await?;
     let mut new = workload("test", 1);
     new["spec"]["template"]["spec"]["containers"][0]["image"] = SECOND_IMAGE.into();
-    let deployments = scene.path("apps/v1", "deployments");
+    let deployments = ctx.path("apps/v1", "deployments");
     rest.create(&deployments, &new).await?;
     let path = format!("{deployments}/test");
     let next = |d: &Value| d["metadata"]["annotations"][REVISION] == "3546343826724305833";
@@ -243,9 +243,9 @@ async fn completed(rest: &Rest, path: &str, replicas: u64) -> Result<()> {
     rest.wait(path, done).await.map(drop)
 }
 
-async fn recreated(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let deployments = scene.path("apps/v1", "deployments");
+async fn recreated(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let deployments = ctx.path("apps/v1", "deployments");
     let mut object = workload("test", 1);
     object["spec"]["strategy"] = json!({"type": "Recreate"});
     rest.create(&deployments, &object).await?;
@@ -253,7 +253,7 @@ async fn recreated(scene: &Scene<'_>) -> Result<()> {
     completed(&rest, &path, 1).await?;
     let first = rest.get(&path).await?;
     ensure!(first["metadata"]["annotations"][REVISION] == "1", "{first}");
-    let pods = scene.path("v1", "pods");
+    let pods = ctx.path("v1", "pods");
     let list = rest.get(&pods).await?;
     let version = text(&list, "/metadata/resourceVersion")?;
     let mut watch = rest.watch(&format!("{pods}?resourceVersion={version}")).await?;
@@ -262,7 +262,7 @@ async fn recreated(scene: &Scene<'_>) -> Result<()> {
     ]}}}});
     rest.patch(&path, Patch::Strategic, &patch).await?;
     completed(&rest, &path, 1).await?;
-    // No new pod is there before the old one has ended.
+    // The new pod must not appear before the old one has terminated.
     let mut ended = false;
     watch
         .until(|kind, pod| {
@@ -275,15 +275,15 @@ async fn recreated(scene: &Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn without_history(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let sets = scene.path("apps/v1", "replicasets");
+async fn without_history(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let sets = ctx.path("apps/v1", "replicasets");
     rest.create(&sets, &workload("test", 1)).await?;
     ready(&rest, &format!("{sets}/test"), 1).await?;
     let mut new = workload("test", 1);
     new["spec"]["revisionHistoryLimit"] = 0.into();
     new["spec"]["template"]["spec"]["containers"][0]["image"] = SECOND_IMAGE.into();
-    let deployments = scene.path("apps/v1", "deployments");
+    let deployments = ctx.path("apps/v1", "deployments");
     rest.create(&deployments, &new).await?;
     until(async || {
         let all = rest.items(&sets).await?;
@@ -293,43 +293,43 @@ async fn without_history(scene: &Scene<'_>) -> Result<()> {
 }
 
 /// The replica counts of the ReplicaSets, ordered by revision.
-async fn replicas(scene: &Scene<'_>) -> Result<Vec<u64>> {
+async fn replicas(ctx: &TestContext<'_>) -> Result<Vec<u64>> {
     let revision = |set: &Value| -> Option<u64> {
         set["metadata"]["annotations"][REVISION].as_str()?.parse().ok()
     };
-    let mut sets = scene.rest().items(&scene.path("apps/v1", "replicasets")).await?;
+    let mut sets = ctx.rest().items(&ctx.path("apps/v1", "replicasets")).await?;
     sets.sort_by_key(revision);
     Ok(sets.iter().filter_map(|set| set["spec"]["replicas"].as_u64()).collect())
 }
 
 /// A third template replaces both a template that cannot start and its predecessor.
-async fn rolled_over(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
-    let path = create(scene, "deployments", 1).await?;
+async fn rolled_over(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
+    let path = create(ctx, "deployments", 1).await?;
     ready(&rest, &path, 1).await?;
     let image = |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "main", "image": image}]}}}});
     rest.patch(&path, Patch::Strategic, &image("registry.rkube.local/none:1")).await?;
-    until(async || Ok(replicas(scene).await? == [1, 1])).await?;
+    until(async || Ok(replicas(ctx).await? == [1, 1])).await?;
     rest.patch(&path, Patch::Strategic, &image(SECOND_IMAGE)).await?;
     completed(&rest, &path, 1).await?;
-    until(async || Ok(replicas(scene).await? == [0, 0, 1])).await
+    until(async || Ok(replicas(ctx).await? == [0, 0, 1])).await
 }
 
 /// Scaling during a rollout grows the old and the new ReplicaSet proportionally.
-async fn scaled_in_proportion(scene: &Scene<'_>) -> Result<()> {
-    let rest = scene.rest();
+async fn scaled_in_proportion(ctx: &TestContext<'_>) -> Result<()> {
+    let rest = ctx.rest();
     let mut object = workload("test", 10);
     object["spec"]["strategy"] =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
-    let collection = scene.path("apps/v1", "deployments");
+    let collection = ctx.path("apps/v1", "deployments");
     rest.create(&collection, &object).await?;
     let path = format!("{collection}/test");
     ready(&rest, &path, 10).await?;
     let containers = json!([{"name": "main", "image": "registry.rkube.local/none:1"}]);
     let broken = json!({"spec": {"template": {"spec": {"containers": containers}}}});
     rest.patch(&path, Patch::Strategic, &broken).await?;
-    until(async || Ok(replicas(scene).await? == [8, 5])).await?;
+    until(async || Ok(replicas(ctx).await? == [8, 5])).await?;
     let larger = json!({"spec": {"replicas": 30}});
     rest.patch(&path, Patch::Strategic, &larger).await?;
-    until(async || Ok(replicas(scene).await? == [20, 13])).await
+    until(async || Ok(replicas(ctx).await? == [20, 13])).await
 }

@@ -15,7 +15,7 @@ use tokio::sync::RwLock;
 /// How long a test may take. Upstream's timeouts are longer.
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
-type Run = for<'a> fn(&'a Scene<'a>) -> LocalBoxFuture<'a, Result<()>>;
+type Run = for<'a> fn(&'a TestContext<'a>) -> LocalBoxFuture<'a, Result<()>>;
 
 /// A test with its upstream name.
 pub struct Test {
@@ -34,7 +34,7 @@ impl Test {
         Self { name, run, alone: true }
     }
 
-    pub fn trial(&self, world: Option<World>) -> Trial {
+    pub fn trial(&self, world: Option<SharedState>) -> Trial {
         let (run, alone) = (self.run, self.alone);
         Trial::test(self.name, move || {
             let world = world.ok_or_else(|| Failed::from("no cluster"))?;
@@ -48,7 +48,7 @@ macro_rules! tests {
     ($before:literal, $behind:literal; $($title:literal => $run:expr;)*) => {
         &[$($crate::world::Test::new(
             concat!($before, " ", $title, " ", $behind),
-            |scene| Box::pin(async move { $run(scene).await }),
+            |ctx| Box::pin(async move { $run(ctx).await }),
         )),*]
     };
 }
@@ -56,7 +56,7 @@ pub(crate) use tests;
 
 /// The state that all tests share.
 #[derive(Clone)]
-pub struct World {
+pub struct SharedState {
     cluster: Arc<Cluster>,
     runtime: Arc<Runtime>,
     /// Serial tests hold this lock for writing, and all others for reading.
@@ -64,7 +64,7 @@ pub struct World {
     number: Arc<AtomicUsize>,
 }
 
-impl World {
+impl SharedState {
     pub fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             cluster,
@@ -84,13 +84,13 @@ impl World {
             let kubeconfig = Kubeconfig::read_from(self.cluster.kubeconfig())?;
             let config =
                 Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-            let scene = Scene {
+            let ctx = TestContext {
                 cluster: &self.cluster,
                 config: config.clone(),
                 client: Client::try_from(config)?,
                 namespace: self.cluster.namespace(&name),
             };
-            tokio::time::timeout(TEST_TIMEOUT, run(&scene))
+            tokio::time::timeout(TEST_TIMEOUT, run(&ctx))
                 .await
                 .context("not within the time limit")?
         };
@@ -99,7 +99,7 @@ impl World {
 }
 
 /// The context of one test.
-pub struct Scene<'a> {
+pub struct TestContext<'a> {
     /// The cluster, for kubectl and rkubectl.
     pub cluster: &'a Cluster,
     /// The administrator's client configuration.
@@ -109,7 +109,7 @@ pub struct Scene<'a> {
     namespace: Namespace<'a>,
 }
 
-impl Scene<'_> {
+impl TestContext<'_> {
     /// The test's namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace.name

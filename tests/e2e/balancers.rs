@@ -21,7 +21,7 @@ pub const TESTS: &[Test] = &[
     ("address_of_a_dead_node_is_removed", dead_node),
 ];
 
-/// A web server, and a load balancer in front of it.
+/// Creates a web server and a LoadBalancer Service in front of it.
 pub fn serve(cluster: &Cluster, ns: &str, name: &str, port: u16, more: &str) {
     cluster.apply(&format!(
         "apiVersion: apps/v1
@@ -46,7 +46,7 @@ spec: {{type: LoadBalancer, selector: {{app: {name}}}, ports: [{{port: {port}, t
     cluster.rkubectl(&["-n", ns, "rollout", "status", &deployment, "--timeout=60s"]).ok();
 }
 
-/// Waits until the Service has so many addresses, and gives them.
+/// Waits until the Service has `count` addresses, and returns them.
 pub fn addresses(cluster: &Cluster, ns: &str, name: &str, count: usize) -> Vec<String> {
     eventually(&format!("{name} has {count} addresses"), 60, || {
         let found = cluster.get(&["-n", ns, "svc", name], "{.status.loadBalancer.ingress[*].ip}");
@@ -57,15 +57,15 @@ pub fn addresses(cluster: &Cluster, ns: &str, name: &str, count: usize) -> Vec<S
 
 /// The HTTP response from the address `place`; empty on failure.
 pub fn page(place: &str) -> String {
-    let ask = || -> std::io::Result<String> {
+    let fetch = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(place)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
-    ask().unwrap_or_default()
+    fetch().unwrap_or_default()
 }
 
 pub fn until_page(what: &str, wanted: &str, page: impl Fn() -> String) {
@@ -219,9 +219,9 @@ fn local(cluster: &Cluster) {
     // Only clients in the source ranges may connect.
     let patch = r#"{"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}}"#;
     cluster.rkubectl(&["-n", ns, "patch", "svc", "web", "-p", patch]).ok();
-    let ask = format!("http://{ip}:8103/");
+    let url = format!("http://{ip}:8103/");
     eventually("other clients are blocked", 30, || {
-        (run("curl", &["-s", "--max-time", "1", &ask]).code == 28).then_some(())
+        (run("curl", &["-s", "--max-time", "1", &url]).code == 28).then_some(())
     });
 }
 
@@ -240,14 +240,14 @@ fn host_ports(cluster: &Cluster) {
     }
     until_page("localhost of this machine", "Hello from ", || page("127.0.0.1:8105"));
     // Regardless of the client's source address.
-    let ask = ["-s", "--max-time", "5", "--interface", &ip, "http://127.0.0.1:8105/"];
-    assert!(on_node(cluster, "node-2", || run("curl", &ask).ok()).starts_with("Hello from "));
+    let curl_args = ["-s", "--max-time", "5", "--interface", &ip, "http://127.0.0.1:8105/"];
+    assert!(on_node(cluster, "node-2", || run("curl", &curl_args).ok()).starts_with("Hello from "));
     // The port is not on other nodes' loopback, and it closes when the pod is deleted.
     assert_eq!(on_node(cluster, "node-1", || page("127.0.0.1:8105")), "");
     cluster.rkubectl(&["-n", ns, "delete", "pod", "web"]).ok();
     eventually("the port is closed", 10, || {
-        let refused = || TcpStream::connect("127.0.0.1:8105").is_err();
-        on_node(cluster, "node-2", refused).then_some(())
+        let is_closed = || TcpStream::connect("127.0.0.1:8105").is_err();
+        on_node(cluster, "node-2", is_closed).then_some(())
     });
 }
 
@@ -291,17 +291,17 @@ fn datagrams(cluster: &Cluster) {
         (on_node(cluster, "node-1", bound), format!("{cluster_ip}:8106")),
         (on_node(cluster, "node-1", bound), format!("127.0.0.1:{node_port}")),
     ];
-    let answers = |(client, place): &(UdpSocket, String)| {
+    let exchange = |(client, place): &(UdpSocket, String)| {
         let mut words = [0; 64];
         client.set_read_timeout(Some(Duration::from_millis(100))).expect("a time limit");
         let length = client.send_to(b"?", place).and_then(|_| client.recv(&mut words));
         String::from_utf8_lossy(&words[..length.unwrap_or(0)]).into_owned()
     };
-    clients.iter().for_each(|client| assert_eq!(answers(client), ""));
+    clients.iter().for_each(|client| assert_eq!(exchange(client), ""));
     for words in ["one", "two"] {
         lead(serve_udp(words));
         for client in &clients {
-            until_page(&client.1, words, || answers(client));
+            until_page(&client.1, words, || exchange(client));
         }
     }
 }

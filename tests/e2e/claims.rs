@@ -1,4 +1,4 @@
-//! Volumes of the default class, as pods see them.
+//! Tests volumes of the default StorageClass from inside pods.
 
 use crate::Test;
 use crate::cluster::Cluster;

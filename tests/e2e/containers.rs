@@ -12,18 +12,18 @@ pub const TESTS: &[Test] = &[
     ("a_terminal_has_a_size_and_an_exit_code", terminal),
     ("exec_specs_are_written_to_the_data_directory", exec_specs),
     ("run_forwards_stdin_to_the_container", run_with_input),
-    ("security_contexts_and_volumes_of_all_kinds", security_and_volumes),
-    ("a_sub_path_does_not_leave_its_volume", sub_path),
+    ("security_contexts_and_all_volume_types_take_effect", security_and_volumes),
+    ("sub_path_cannot_escape_its_volume", sub_path),
     ("sidecars_stop_and_termination_messages_are_reported", sidecars),
     ("host_network_pod_uses_the_nodes_ip_and_hostname", host_network),
-    ("slow_starts_and_deadlines", deadlines),
+    ("startup_probes_and_active_deadlines_are_honored", deadlines),
     ("private_registry_needs_a_valid_pull_secret", private_registry),
     ("large_logs_are_rotated", rotation),
-    ("a_killed_containerd_is_started_again", killed_containerd),
+    ("killed_containerd_is_restarted", killed_containerd),
     ("pause_image_is_pinned_and_reimported", pause_image),
 ];
 
-/// Applies a pod of this name and the rest of its spec.
+/// Applies a pod with this name and spec.
 fn pod(cluster: &Cluster, ns: &str, name: &str, spec: &str) {
     let indented: String = spec.lines().map(|line| format!("  {line}\n")).collect();
     cluster.apply(&format!(
@@ -31,7 +31,7 @@ fn pod(cluster: &Cluster, ns: &str, name: &str, spec: &str) {
     ));
 }
 
-/// A pod with one container `c` that has these further fields.
+/// Applies a pod with one container, `c`, that has the additional fields in `container`.
 fn simple(cluster: &Cluster, ns: &str, name: &str, container: &str, spec: &str) {
     let image = "name: c, image: 'registry.rkube.local/web:1'";
     pod(cluster, ns, name, &format!("{spec}\ncontainers: [{{{image}, {container}}}]"));
@@ -78,7 +78,7 @@ fn terminal(cluster: &Cluster) {
     }
 }
 
-/// The shim deletes the spec once the process has started, so only the directory's time shows that it was there.
+/// The shim deletes the exec spec once the process has started, so the test checks the directory's modification time.
 fn exec_specs(cluster: &Cluster) {
     let namespace = cluster.namespace("exec-specs");
     let ns = namespace.name.as_str();
@@ -341,7 +341,7 @@ fn killed_containerd(cluster: &Cluster) {
 }
 
 fn pause_image(cluster: &Cluster) {
-    const PAUSE: &str = "rkube.local/pause:1";
+    const PAUSE_IMAGE: &str = "rkube.local/pause:1";
     let namespace = cluster.namespace("pause");
     let ns = namespace.name.as_str();
     simple(cluster, ns, "first", "", "nodeName: node-3");
@@ -351,13 +351,13 @@ fn pause_image(cluster: &Cluster) {
         let runtime = rkube_cri::Containerd::new(&socket.to_string_lossy());
         let images = runtime.list_images().await.unwrap();
         let pinned = images.iter().filter(|image| image.pinned).flat_map(|image| &image.tags);
-        assert_eq!(pinned.collect::<Vec<_>>(), [PAUSE], "of {images:?}");
-        runtime.remove_image(PAUSE).await.unwrap();
-        assert_eq!(runtime.image_status(PAUSE).await.unwrap(), None);
+        assert_eq!(pinned.collect::<Vec<_>>(), [PAUSE_IMAGE], "of {images:?}");
+        runtime.remove_image(PAUSE_IMAGE).await.unwrap();
+        assert_eq!(runtime.image_status(PAUSE_IMAGE).await.unwrap(), None);
     });
     run("pkill", &["-KILL", "-f", "rkube agent.*--node-name=node-3"]);
     eventually("its death is seen", 10, || {
-        cluster.up_log().contains("the agent of node-3 ended").then_some(())
+        cluster.up_log().contains("the agent of node-3 exited").then_some(())
     });
     cluster.node("start", "node-3");
     simple(cluster, ns, "second", "", "nodeName: node-3");

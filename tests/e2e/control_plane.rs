@@ -48,11 +48,11 @@ fn bad_input(cluster: &Cluster) {
         ("labels: {a: b} => labels: {'a b': b}", "Invalid value: \"a b\""),
     ];
     for (change, expected) in cases {
-        let answer = apply_error(cluster, &deployment("bad", change));
-        assert!(answer.contains(expected), "{change}: {answer}");
+        let stderr = apply_error(cluster, &deployment("bad", change));
+        assert!(stderr.contains(expected), "{change}: {stderr}");
     }
-    let answer = apply_error(cluster, &deployment("Bad_Name", ""));
-    assert!(answer.contains("a lowercase RFC 1123 subdomain must consist of"), "{answer}");
+    let stderr = apply_error(cluster, &deployment("Bad_Name", ""));
+    assert!(stderr.contains("a lowercase RFC 1123 subdomain must consist of"), "{stderr}");
     let none = cluster.rkubectl(&["get", "deployments", "-A", "-o", "name"]).ok();
     assert!(!none.contains("bad"), "{none}");
 }
@@ -62,16 +62,16 @@ fn broken_yaml(cluster: &Cluster) {
     let file = dir.path().join("broken.yaml");
     std::fs::write(&file, "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: [x\ndata: {}\n")
         .unwrap();
-    let answer = cluster.rkubectl(&["apply", "-f", &file.display().to_string()]).fails();
-    assert!(answer.contains("broken.yaml"), "{answer}");
-    assert!(answer.contains("line 4: ") && answer.contains(":4:9: "), "{answer}");
+    let stderr = cluster.rkubectl(&["apply", "-f", &file.display().to_string()]).fails();
+    assert!(stderr.contains("broken.yaml"), "{stderr}");
+    assert!(stderr.contains("line 4: ") && stderr.contains(":4:9: "), "{stderr}");
     let bomb: String = (1..30).fold("a0: &a0 [x]\n".into(), |text, n| {
         let before = n - 1;
         format!("{text}a{n}: &a{n} [*a{before}, *a{before}, *a{before}, *a{before}]\n")
     });
     std::fs::write(&file, bomb).unwrap();
-    let answer = cluster.rkubectl(&["apply", "-f", &file.display().to_string()]).fails();
-    assert!(answer.contains("alias"), "{answer}");
+    let stderr = cluster.rkubectl(&["apply", "-f", &file.display().to_string()]).fails();
+    assert!(stderr.contains("alias"), "{stderr}");
 }
 
 fn unauthenticated(_: &Cluster) {
@@ -95,18 +95,18 @@ fn second_server(cluster: &Cluster) {
     let dir = cluster.data_dir().display().to_string();
     let rkube = env!("CARGO_BIN_EXE_rkube");
     let args = ["server", "--no-agent", "--secure-port", "7443", "--data-dir", &dir];
-    let answer = run("timeout", &[&[("20"), rkube][..], &args[..]].concat()).fails();
-    assert!(answer.contains(&dir), "{answer}");
+    let stderr = run("timeout", &[&[("20"), rkube][..], &args[..]].concat()).fails();
+    assert!(stderr.contains(&dir), "{stderr}");
     let free = tempfile::tempdir().unwrap();
     let free = free.path().display().to_string();
     let args = ["20", rkube, "server", "--no-agent", "--data-dir", &free];
-    let answer = run("timeout", &args).fails();
-    assert!(answer.contains("6443"), "the port is taken: {answer}");
+    let stderr = run("timeout", &args).fails();
+    assert!(stderr.contains("6443"), "the port is taken: {stderr}");
 }
 
 fn unreachable(cluster: &Cluster) {
-    let answer = cluster.rkubectl(&["get", "pods", "--server", "https://127.0.0.1:1"]).fails();
-    assert!(answer.contains("127.0.0.1:1"), "{answer}");
+    let stderr = cluster.rkubectl(&["get", "pods", "--server", "https://127.0.0.1:1"]).fails();
+    assert!(stderr.contains("127.0.0.1:1"), "{stderr}");
 }
 
 fn killed_and_started(cluster: &Cluster) {
@@ -130,6 +130,6 @@ fn wrong_token(_: &Cluster) {
     let rkube = env!("CARGO_BIN_EXE_rkube");
     let server = "https://127.0.0.1:6443";
     let args = ["20", rkube, "agent", "--server", server, "--token", &token, "--data-dir", &dir];
-    let answer = run("timeout", &args).fails();
-    assert!(answer.contains("certificate authority"), "{answer}");
+    let stderr = run("timeout", &args).fails();
+    assert!(stderr.contains("certificate authority"), "{stderr}");
 }

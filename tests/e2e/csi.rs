@@ -31,11 +31,11 @@ pub fn as_driver() -> Option<ExitCode> {
     Some(ExitCode::FAILURE)
 }
 
-/// A cluster with the driver.
+/// A cluster with the test CSI driver installed.
 struct Fixture<'a> {
     cluster: &'a Cluster,
     namespace: Namespace<'a>,
-    /// Where the driver runs. Removed after the pods and claims, which need it.
+    /// The driver's namespace. It is deleted after the pods and claims, which need the driver.
     system: Namespace<'a>,
     pool: Pool,
     _dir: tempfile::TempDir,
@@ -58,13 +58,13 @@ impl<'a> Fixture<'a> {
             .replace("PROGRAM", &program.display().to_string())
             .replace("POOL", &dir.path().display().to_string());
         cluster.apply(&manifest);
-        let scene = Fixture { cluster, namespace, system, pool, _dir: dir };
-        scene.runs();
+        let fixture = Fixture { cluster, namespace, system, pool, _dir: dir };
+        fixture.runs();
         eventually("all nodes have the driver", 60, || {
             let drivers = cluster.get(&["csinodes"], "{.items[*].spec.drivers[*].name}");
             (drivers.matches(DRIVER).count() == 3).then_some(())
         });
-        scene
+        fixture
     }
 
     fn runs(&self) {
@@ -78,7 +78,7 @@ impl<'a> Fixture<'a> {
         InNamespace { cluster: self.cluster, ns: &self.namespace.name }
     }
 
-    /// The pod of the driver on a node.
+    /// The name of the driver's pod on a node.
     fn driver_on(&self, node: &str) -> String {
         let selector = format!("spec.nodeName={node}");
         let args = ["-n", &self.system.name, "pods", "-l", "app=dirs-node"];
@@ -154,8 +154,8 @@ fn user(name: &str, claim: &str) -> Value {
 }
 
 fn moves(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-moves");
-    let place = scene.place();
+    let fixture = Fixture::start(cluster, "csi-moves");
+    let place = fixture.place();
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let nodes: Vec<&str> = nodes.split(' ').collect();
     place.apply(&[of_driver("c", "10Mi"), on(nodes[1], user("writer", "c"))]);
@@ -178,14 +178,14 @@ fn moves(cluster: &Cluster) {
     eventually("the claim has grown", 30, || {
         (place.get("pvc/c", "{.status.capacity.storage}") == "20Mi").then_some(())
     });
-    let volumes = scene.pool.volumes().expect("volumes");
+    let volumes = fixture.pool.volumes().expect("volumes");
     assert_eq!((volumes.len(), volumes[0].usable), (1, 20 << 20));
     let events = place.k(&["get", "events", "-o", "custom-columns=R:.reason"]);
     for reason in ["ExternalProvisioning", "SuccessfulAttachVolume", "ExternalExpanding"] {
         assert!(events.contains(reason), "{reason}: {events}");
     }
-    scene.assert_nothing_left();
-    let mut calls = scene.pool.journal().done(&volumes[0].id).expect("calls");
+    fixture.assert_nothing_left();
+    let mut calls = fixture.pool.journal().done(&volumes[0].id).expect("calls");
     // A call is repeated if its response is lost.
     calls.dedup();
     let on_one_node = ["ControllerPublishVolume", "NodeStageVolume", "NodePublishVolume"];
@@ -195,8 +195,8 @@ fn moves(cluster: &Cluster) {
 }
 
 fn snapshot(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-snapshot");
-    let place = scene.place();
+    let fixture = Fixture::start(cluster, "csi-snapshot");
+    let place = fixture.place();
     cluster.apply(include_str!("../csi/snapshots.yaml"));
     for kind in ["volumesnapshots", "volumesnapshotclasses", "volumesnapshotcontents"] {
         let definition = format!("crd/{kind}.snapshot.storage.k8s.io");
@@ -232,8 +232,8 @@ fn snapshot(cluster: &Cluster) {
     assert_eq!(place.sh("of-snapshot", "cat /data/f"), "old\n");
     assert_eq!(place.sh("of-claim", "cat /data/f"), "new\n");
     place.k(&["delete", "volumesnapshot", "s", "--timeout=30s"]);
-    assert_eq!(scene.pool.snapshots().expect("snapshots"), []);
-    scene.assert_nothing_left();
+    assert_eq!(fixture.pool.snapshots().expect("snapshots"), []);
+    fixture.assert_nothing_left();
     cluster
         .rkubectl(&[
             "delete",
@@ -244,34 +244,34 @@ fn snapshot(cluster: &Cluster) {
 }
 
 fn inline(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-inline");
-    let place = scene.place();
+    let fixture = Fixture::start(cluster, "csi-inline");
+    let place = fixture.place();
     let attributes = json!({"purpose": "scratch"});
     place.apply(&[pod("p", json!({"csi": {"driver": DRIVER, "volumeAttributes": attributes}}))]);
     place.runs("p");
     assert_eq!(place.sh("p", "echo x > /data/f; cat /data/f"), "x\n");
-    let entries = scene.pool.journal().entries().expect("calls");
+    let entries = fixture.pool.journal().entries().expect("calls");
     let published = entries.iter().find(|e| e.call == "NodePublishVolume").expect("a call");
     let context = |key: &str| published.context.get(key).map(String::as_str);
     assert_eq!(context("purpose"), Some("scratch"));
     assert_eq!(context("csi.storage.k8s.io/pod.name"), Some("p"));
-    scene.assert_nothing_left();
-    assert_eq!(scene.pool.journal().done(&published.volume).expect("calls").len(), 2);
+    fixture.assert_nothing_left();
+    assert_eq!(fixture.pool.journal().done(&published.volume).expect("calls").len(), 2);
 }
 
 fn zones(cluster: &Cluster) {
     // Each node is a separate zone.
-    let scene = Fixture::start_as(cluster, "csi-zones", |manifest| {
+    let fixture = Fixture::start_as(cluster, "csi-zones", |manifest| {
         let manifest = manifest.replace("Immediate", "WaitForFirstConsumer");
         let manifest = manifest.replace("--attach,", "--attach, --zone=any,");
         manifest.replace("- --attach\n", "- --attach\n            - --zone=$(NODE_NAME)\n")
     });
-    let place = scene.place();
+    let place = fixture.place();
     place.apply(&[of_driver("c", "10Mi"), user("first", "c")]);
     place.runs("first");
     place.sh("first", "echo kept > /data/f");
     let node = place.get("pod/first", "{.spec.nodeName}");
-    let volumes = scene.pool.volumes().expect("volumes");
+    let volumes = fixture.pool.volumes().expect("volumes");
     assert_eq!(volumes[0].zone.as_ref(), Some(&node));
     place.k(&["delete", "pod", "first"]);
 
@@ -286,12 +286,12 @@ fn zones(cluster: &Cluster) {
     place.runs("second");
     assert_eq!(place.get("pod/second", "{.spec.nodeName}"), node);
     assert_eq!(place.sh("second", "cat /data/f"), "kept\n");
-    scene.assert_nothing_left();
+    fixture.assert_nothing_left();
 }
 
 fn block_device(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-block");
-    let place = scene.place();
+    let fixture = Fixture::start(cluster, "csi-block");
+    let place = fixture.place();
     let mut disk = of_driver("c", "16Mi");
     disk["spec"]["volumeMode"] = "Block".into();
     let user = |name: &str| {
@@ -311,15 +311,15 @@ fn block_device(cluster: &Cluster) {
     place.apply(&[user("reader")]);
     place.runs("reader");
     assert_eq!(place.sh("reader", "head -c 4 /dev/xvda"), "kept");
-    scene.assert_nothing_left();
+    fixture.assert_nothing_left();
 }
 
 fn force_detach(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-seized");
-    let place = scene.place();
+    let fixture = Fixture::start(cluster, "csi-seized");
+    let place = fixture.place();
     place.apply(&[of_driver("c", "10Mi")]);
-    // Not where the driver's controller runs, which would first have to be replaced.
-    let args = ["-n", &scene.system.name, "pods", "-l", "app=dirs-controller"];
+    // Avoid the node that runs the driver's controller, which would have to be rescheduled first.
+    let args = ["-n", &fixture.system.name, "pods", "-l", "app=dirs-controller"];
     let busy = cluster.get(&args, "{.items[0].spec.nodeName}");
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let mut free = nodes.split(' ').filter(|node| *node != busy);
@@ -336,34 +336,34 @@ fn force_detach(cluster: &Cluster) {
         .ok();
     assert_eq!(place.get("pod/reader", "{.status.phase}"), "Pending");
     away.taint(":NoExecute");
-    // The taint's own eviction may come first.
+    // Taint-based eviction may have deleted the pod already.
     place.k(&["delete", "pod", "writer", "--ignore-not-found", "--timeout=60s"]);
     place.runs("reader");
     assert_eq!(place.sh("reader", "cat /data/f"), "kept\n");
     drop(away);
-    scene.runs();
-    scene.assert_nothing_left();
+    fixture.runs();
+    fixture.assert_nothing_left();
 }
 
 fn killed(cluster: &Cluster) {
-    let scene = Fixture::start(cluster, "csi-killed");
-    let place = scene.place();
-    let orders = scene.pool.injector();
+    let fixture = Fixture::start(cluster, "csi-killed");
+    let place = fixture.place();
+    let injector = fixture.pool.injector();
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let node = nodes.split(' ').nth(1).expect("a node");
     let held = ["NodeStageVolume", "NodePublishVolume", "NodeUnpublishVolume", "NodeUnstageVolume"];
     let die_in = |call: &str| {
-        eventually("the call is in flight", 60, || orders.is_held(call).then_some(()));
-        let driver = scene.driver_on(node);
-        cluster.rkubectl(&["-n", &scene.system.name, "delete", "pod", &driver]).ok();
+        eventually("the call is in flight", 60, || injector.is_held(call).then_some(()));
+        let driver = fixture.driver_on(node);
+        cluster.rkubectl(&["-n", &fixture.system.name, "delete", "pod", &driver]).ok();
         // The old driver outlives its pod's object, and would complete the call if it were released.
         eventually("the new driver has completed the call", 60, || {
-            let calls = scene.pool.journal().entries().expect("a journal");
+            let calls = fixture.pool.journal().entries().expect("a journal");
             calls.iter().any(|entry| entry.call == call && entry.answer == "Ok").then_some(())
         });
     };
     for call in held {
-        orders.inject(call, &Injection::HoldAfter).expect("an injection");
+        injector.inject(call, &Injection::HoldAfter).expect("an injection");
     }
     place.apply(&[of_driver("c", "10Mi"), on(node, user("p", "c"))]);
     die_in("NodeStageVolume");
@@ -373,5 +373,5 @@ fn killed(cluster: &Cluster) {
     place.k(&["delete", "pod", "p", "--wait=false"]);
     die_in("NodeUnpublishVolume");
     die_in("NodeUnstageVolume");
-    scene.assert_nothing_left();
+    fixture.assert_nothing_left();
 }

@@ -1,5 +1,5 @@
-//! A set of CustomResourceDefinitions in the size and style of what operators install: six kinds of one
-//! group, two of them with whole templates of pods in lists of solvers, some 400 KiB as YAML.
+//! CustomResourceDefinitions of the size and style that operators install: six kinds in one group, about 400 KiB of
+//! YAML. Two of them embed full pod templates in lists of solvers.
 
 use serde_json::{Map, Value, json};
 
@@ -16,12 +16,12 @@ const KINDS: [Names; 6] = [
     ("Witness", "witnesses", "Namespaced", &[], &["registry", "registry-acts"]),
 ];
 
-/// The definitions, in the order of their kinds.
+/// The CRDs, in the order of [`KINDS`].
 pub fn all() -> Vec<Value> {
     KINDS.iter().map(definition).collect()
 }
 
-/// Their plurals.
+/// The plural names of the CRDs.
 pub fn plurals() -> Vec<&'static str> {
     KINDS.iter().map(|names| names.1).collect()
 }

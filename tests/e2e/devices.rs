@@ -1,4 +1,4 @@
-//! Devices of a plugin and of a DRA driver, as pods without privileges see them.
+//! Tests devices from a device plugin and a DRA driver, from inside unprivileged pods.
 
 use crate::Test;
 use crate::claims::InNamespace;
@@ -23,7 +23,7 @@ fn pod(name: &str) -> Value {
 
 fn one_after_another(cluster: &Cluster) {
     let dir = tempfile::tempdir().expect("a directory");
-    // Another /dev/zero.
+    // The device node has the same numbers as `/dev/zero`.
     let file = dir.path().join("widget0").display().to_string();
     run("mknod", &["-m", "444", &file, "c", "1", "5"]).ok();
     let widgets = Widgets::of(dir.path());
@@ -59,7 +59,7 @@ fn claiming(name: &str) -> Value {
     pod
 }
 
-/// The driver's slice and class, and a template for its one device.
+/// The driver's ResourceSlice and DeviceClass, and a ResourceClaimTemplate for its only device.
 fn gadget_objects() -> [Value; 3] {
     let slice = json!({"driver": DRIVER, "nodeName": "node-2", "devices": [{"name": "gadget"}],
         "pool": {"name": "node-2", "generation": 1, "resourceSliceCount": 1}});

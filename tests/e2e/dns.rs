@@ -17,14 +17,14 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// The address at which the nodes reach this process.
-const HERE: &str = "10.99.0.1";
-const SETTINGS: [&str; 4] = ["-n", "kube-system", "configmap", "kube-dns"];
-const CUSTOM: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
+const HOST_IP: &str = "10.99.0.1";
+const KUBE_DNS_CONFIG: [&str; 4] = ["-n", "kube-system", "configmap", "kube-dns"];
+const COREDNS_CUSTOM_CONFIG: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
 
 /// Deletes the ConfigMap on drop.
-struct Settings<'a>(&'a Cluster, [&'a str; 4]);
+struct ConfigMapGuard<'a>(&'a Cluster, [&'a str; 4]);
 
-impl Drop for Settings<'_> {
+impl Drop for ConfigMapGuard<'_> {
     fn drop(&mut self) {
         self.0.rkubectl(&[&["delete"], &self.1[..]].concat());
     }
@@ -47,7 +47,7 @@ fn serve(socket: &UdpSocket) {
 }
 
 fn stub_domain(cluster: &Cluster) {
-    let socket = UdpSocket::bind((HERE, 0)).unwrap();
+    let socket = UdpSocket::bind((HOST_IP, 0)).unwrap();
     let port = socket.local_addr().unwrap().port();
     std::thread::spawn(move || serve(&socket));
     let namespace = cluster.namespace("dns");
@@ -57,12 +57,16 @@ fn stub_domain(cluster: &Cluster) {
     let ready = ["wait", "pod/asker", "--for=condition=Ready", "--timeout=60s"];
     cluster.rkubectl(&[&ns[..], &ready].concat()).ok();
 
-    let servers = format!(r#"--from-literal=stubDomains={{"corp.example":["{HERE}:{port}"]}}"#);
-    let _settings = Settings(cluster, SETTINGS);
-    cluster.rkubectl(&[&["create"], &SETTINGS[..], &[&servers]].concat()).ok();
-    let ask = ["exec", "asker", "--", "nslookup", "-type=a", "db.corp.example"];
+    let servers = format!(r#"--from-literal=stubDomains={{"corp.example":["{HOST_IP}:{port}"]}}"#);
+    let _settings = ConfigMapGuard(cluster, KUBE_DNS_CONFIG);
+    cluster.rkubectl(&[&["create"], &KUBE_DNS_CONFIG[..], &[&servers]].concat()).ok();
+    let lookup_args = ["exec", "asker", "--", "nslookup", "-type=a", "db.corp.example"];
     eventually("the stub domain's server is queried", 20, || {
-        cluster.rkubectl(&[&ns[..], &ask].concat()).stdout.contains("192.0.2.7").then_some(())
+        cluster
+            .rkubectl(&[&ns[..], &lookup_args].concat())
+            .stdout
+            .contains("192.0.2.7")
+            .then_some(())
     });
 }
 
@@ -80,8 +84,9 @@ fn custom(cluster: &Cluster) {
     start_client(&place);
     let block =
         "--from-literal=home.server=home.test {\n log\n hosts {\n 192.0.2.9 nas.home.test\n }\n}";
-    let settings = Settings(cluster, CUSTOM);
-    let warnings = cluster.rkubectl(&[&["create"], &CUSTOM[..], &[block]].concat()).stderr;
+    let settings = ConfigMapGuard(cluster, COREDNS_CUSTOM_CONFIG);
+    let warnings =
+        cluster.rkubectl(&[&["create"], &COREDNS_CUSTOM_CONFIG[..], &[block]].concat()).stderr;
     assert!(warnings.contains("home.server: line 2: \"log\" is ignored"), "{warnings}");
     let resolves = || place.sh("client", "nslookup -type=a nas.home.test").contains("192.0.2.9");
     eventually("the name resolves", 20, || resolves().then_some(()));
@@ -108,7 +113,7 @@ fn host_port_53(cluster: &Cluster) {
         });
         assert_eq!(over_tcp.expect("a response over TCP"), 7);
     };
-    // As dnsmasq binds by default.
+    // Bind the way dnsmasq does by default.
     let (udp, tcp) = on_node(cluster, "node-1", || {
         (UdpSocket::bind("0.0.0.0:53"), TcpListener::bind("0.0.0.0:53"))
     });
@@ -119,7 +124,7 @@ fn host_port_53(cluster: &Cluster) {
     place.sh("client", &format!("timeout 1 nslookup -type=a host.test {node}"));
     udp.recv(&mut [0; 512]).expect("the host's server receives queries to the node's address");
     drop((udp, tcp));
-    // A load balancer takes port 53 of all addresses of the node, except that of cluster DNS.
+    // A load balancer binds port 53 on all node addresses except the cluster DNS address.
     serve_web(cluster, place.ns, "web", 53, "");
     let page = format!("{node}:53");
     crate::balancers::until_page(&page, "Hello from ", || crate::balancers::page(&page));

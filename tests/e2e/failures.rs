@@ -6,8 +6,8 @@ use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
     ("killed_container_is_restarted", killed_process),
-    ("a_killed_agent_disturbs_no_container", killed_agent),
-    ("a_killed_control_plane_disturbs_no_container", killed_control_plane),
+    ("containers_keep_running_when_the_agent_is_killed", killed_agent),
+    ("containers_keep_running_when_the_control_plane_is_killed", killed_control_plane),
     ("a_killed_node_is_replaced_and_comes_back_clean", killed_node),
     ("pods_recover_after_the_whole_cluster_is_killed", all_killed),
 ];
@@ -51,7 +51,7 @@ fn killed_agent(cluster: &Cluster) {
     let before = container_states(cluster, ns);
     run("pkill", &["-KILL", "-f", "rkube agent.*--node-name=node-2"]);
     eventually("its death is seen", 10, || {
-        cluster.up_log().contains("the agent of node-2 ended").then_some(())
+        cluster.up_log().contains("the agent of node-2 exited").then_some(())
     });
     cluster.node("start", "node-2");
     eventually("the node posts again", 30, || {

@@ -76,7 +76,7 @@ fn pod_ips(cluster: &Cluster, name: &str) -> Vec<String> {
 }
 
 /// The body that the pod `from` fetches from `place`; empty on failure.
-fn ask(cluster: &Cluster, from: &str, place: &str) -> String {
+fn fetch_from(cluster: &Cluster, from: &str, place: &str) -> String {
     exec(cluster, NS, from, &format!("timeout 2 wget -qO- http://{place}/ || true"))
 }
 
@@ -96,7 +96,7 @@ fn reach(cluster: &Cluster, second: &[&str]) {
         );
     }
     addresses(cluster, NS, "web", 2 * second.len());
-    until_page("its name", HELLO, || ask(cluster, "client", "web:81"));
+    until_page("its name", HELLO, || fetch_from(cluster, "client", "web:81"));
     let names = exec(cluster, NS, "client", "nslookup web.default.svc.cluster.local");
     // Larger than one packet, to detect packets that exceed a tunnel's MTU.
     exec(cluster, NS, "web", "yes | head -c 500000 >/www/big");
@@ -104,7 +104,7 @@ fn reach(cluster: &Cluster, second: &[&str]) {
         assert!(names.contains(&service[family]), "{names}");
         let (at_pod, at_service) = (authority(&web[family], 8080), authority(&service[family], 81));
         for (from, place) in [("client", &at_pod), ("client", &at_service), ("web", &at_service)] {
-            until_page(&format!("{place} to {from}"), HELLO, || ask(cluster, from, place));
+            until_page(&format!("{place} to {from}"), HELLO, || fetch_from(cluster, from, place));
         }
         let seen = cluster.rkubectl(&["logs", "web"]).ok();
         assert!(seen.contains(&format!("{}]", client[family])), "{seen}");
@@ -126,8 +126,8 @@ fn reach(cluster: &Cluster, second: &[&str]) {
     }
 }
 
-/// A Service of a further ServiceCIDR is reachable from pods and nodes, and leaves no route behind.
-fn further_range(cluster: &Cluster) {
+/// Checks that a Service in an additional ServiceCIDR is reachable from pods and nodes, and leaves no route behind.
+fn additional_service_cidr(cluster: &Cluster) {
     cluster.apply(
         "apiVersion: networking.k8s.io/v1
 kind: ServiceCIDR
@@ -142,7 +142,7 @@ spec: {ipFamilyPolicy: RequireDualStack, clusterIPs: [10.77.0.9, 'fd00:77::9'], 
 ",
     );
     for place in ["10.77.0.9:81", "[fd00:77::9]:81"] {
-        until_page(place, HELLO, || ask(cluster, "client", place));
+        until_page(place, HELLO, || fetch_from(cluster, "client", place));
         until_page(place, HELLO, || on_node(cluster, "node-1", || page(place)));
     }
     let closed =
@@ -158,7 +158,7 @@ spec: {ipFamilyPolicy: RequireDualStack, clusterIPs: [10.77.0.9, 'fd00:77::9'], 
 fn both(_: &Cluster) {
     with_cluster(&[("RKUBE_IP_FAMILY", "dual")], |cluster| {
         reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
-        further_range(cluster);
+        additional_service_cidr(cluster);
         many_endpoints(cluster);
         virtual_ips(cluster);
         policy(cluster);
@@ -200,7 +200,7 @@ fn many_endpoints(cluster: &Cluster) {
         let rules = || run("nft", &["list", "table", "ip6", "rkube-services"]).stdout;
         until_page("nft", rule, || on_node(cluster, "node-1", rules));
         for ip in list(cluster, "svc/many", "{.spec.clusterIPs[*]}") {
-            until_page(&ip, HELLO, || ask(cluster, "client", &authority(&ip, 80)));
+            until_page(&ip, HELLO, || fetch_from(cluster, "client", &authority(&ip, 80)));
         }
     }
 }
@@ -243,7 +243,7 @@ spec: {{podSelector: {{}}, ingress: [{{from: [{{podSelector: {{matchLabels: {{ap
         ));
         for ip in pod_ips(cluster, "web") {
             eventually(&format!("{ip} is open to {from}"), 30, || {
-                (ask(cluster, "client", &authority(&ip, 8080)).contains(HELLO) == is_open)
+                (fetch_from(cluster, "client", &authority(&ip, 8080)).contains(HELLO) == is_open)
                     .then_some(())
             });
         }
@@ -313,7 +313,7 @@ fn wireguard(_: &Cluster) {
         let first = key();
         on_node(cluster, "node-2", || run("ip", &["link", "delete", "rkube.wg"]).ok());
         eventually("a new device has a new key", 30, || (key() != first).then_some(()));
-        until_page("the new tunnel", HELLO, || ask(cluster, "client", "web:81"));
+        until_page("the new tunnel", HELLO, || fetch_from(cluster, "client", "web:81"));
         run("nft", &["delete table bridge wire"]).ok();
         ingress_policy(cluster);
     });

@@ -10,7 +10,7 @@ pub const TESTS: &[Test] = &[
 ];
 
 /// The parts of ufw's and Docker's filter table that affect other software.
-const CLOSED: &str = "iptables-restore --wait <<END
+const ENABLE_FIREWALL: &str = "iptables-restore --wait <<END
 *filter
 :INPUT DROP [0:0]
 :FORWARD DROP [0:0]
@@ -23,7 +23,7 @@ const CLOSED: &str = "iptables-restore --wait <<END
 -A DOCKER-USER -j RETURN
 COMMIT
 END";
-const OPEN: &str = "nft delete table ip filter";
+const DISABLE_FIREWALL: &str = "nft delete table ip filter";
 
 /// Runs a script in a node's network namespace, or on the host.
 fn shell(node: Option<&str>, script: &str) -> CommandOutput {
@@ -33,14 +33,14 @@ fn shell(node: Option<&str>, script: &str) -> CommandOutput {
     run("nsenter", &["--net", "--target", pid.trim(), "sh", "-ec", script])
 }
 
-const PLACES: [Option<&str>; 3] = [None, Some("node-1"), Some("node-2")];
+const HOSTS: [Option<&str>; 3] = [None, Some("node-1"), Some("node-2")];
 
 /// Removes all firewalls on drop.
-struct Closed;
+struct FirewallGuard;
 
-impl Drop for Closed {
+impl Drop for FirewallGuard {
     fn drop(&mut self) {
-        PLACES.iter().for_each(|place| drop(shell(*place, OPEN)));
+        HOSTS.iter().for_each(|place| drop(shell(*place, DISABLE_FIREWALL)));
     }
 }
 
@@ -68,19 +68,19 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080}}]}}
     let ready = ["-n", ns, "wait", "--for=condition=Ready", "--timeout=60s"];
     cluster.rkubectl(&[&ready[..], &pods].concat()).ok();
 
-    let _closed = Closed;
-    PLACES.iter().for_each(|place| drop(shell(*place, CLOSED).ok()));
+    let _closed = FirewallGuard;
+    HOSTS.iter().for_each(|place| drop(shell(*place, ENABLE_FIREWALL).ok()));
     let page = || {
-        let ask = "timeout 2 wget -qO- http://server/";
-        let answer = cluster.rkubectl(&["-n", ns, "exec", "client", "--", "sh", "-c", ask]);
-        answer.stdout.contains("Hello from server").then_some(())
+        let command = "timeout 2 wget -qO- http://server/";
+        let output = cluster.rkubectl(&["-n", ns, "exec", "client", "--", "sh", "-c", command]);
+        output.stdout.contains("Hello from server").then_some(())
     };
     eventually("pods on firewalled nodes connect by name", 20, page);
     let rules =
         || shell(Some("node-1"), "iptables-save -t filter | grep -c 'comment rkube '").stdout;
     assert_eq!(rules().trim(), "5");
     // The rules are restored after an administrator reloads the firewall.
-    shell(Some("node-1"), CLOSED).ok();
+    shell(Some("node-1"), ENABLE_FIREWALL).ok();
     eventually("the rules are back", 10, || (rules().trim() == "5").then_some(()));
     eventually("pods still connect", 20, page);
     drop(_closed);
@@ -120,9 +120,9 @@ spec: {{podSelector: {{}}, ingress: [{{ports: [{{port: 8080}}]}}]}}
     cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]).ok();
     let service = cluster.get(&["-n", ns, "service", "web"], "{.spec.clusterIP}");
     let node = cluster.get(&["-n", ns, "pod", "web"], "{.status.hostIP}");
-    let answers = |from: Option<&str>, at: &str| {
-        let asked = shell(from, &format!("curl -s -m 2 http://{at}/"));
-        asked.stdout.contains("Hello from web")
+    let is_reachable = |from: Option<&str>, at: &str| {
+        let output = shell(from, &format!("curl -s -m 2 http://{at}/"));
+        output.stdout.contains("Hello from web")
     };
     // Compare chains only, without counters and set contents.
     let rules = || {
@@ -131,7 +131,8 @@ spec: {{podSelector: {{}}, ingress: [{{ports: [{{port: 8080}}]}}]}}
         lines.sort_unstable();
         lines
     };
-    let works = || answers(Some("node-2"), &service) && answers(None, &format!("{node}:8188"));
+    let works =
+        || is_reachable(Some("node-2"), &service) && is_reachable(None, &format!("{node}:8188"));
     eventually("the service and the host port", 20, || works().then_some(()));
     let before = rules();
     let tables =

@@ -15,7 +15,7 @@ pub const TESTS: &[Test] = &[
     ("a_host_path_receives_later_mounts_of_the_node", mount_propagation),
 ];
 
-/// Replaces the plugins by scripts that reject every version of the specification except `version`.
+/// Replaces the CNI plugins with scripts that reject every spec version except `version`.
 fn restrict_plugins(machine: &Machine, version: &str) {
     let script = format!(
         r#"if [ ! -d real ]; then mkdir real; mount --bind /usr/lib/cni real; mount -t tmpfs own /usr/lib/cni; fi
@@ -51,7 +51,7 @@ fn wait_until_not_ready(machine: &Machine, message: &str) {
 fn missing_prerequisites(_: &Cluster) {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
-    // Only the mount namespace of the machine changes.
+    // The change affects only the test machine's mount namespace.
     shell(
         "if [ -d /sys/fs/cgroup/memory ]; then umount /sys/fs/cgroup/memory
         else echo cpu pids >controllers; mount --bind controllers /sys/fs/cgroup/cgroup.controllers; fi",
@@ -159,7 +159,7 @@ fn foreign_logs(_: &Cluster) {
     machine.cleanup();
 }
 
-/// Starts a privileged pod on `node-1` that has a path of the node at `/var/log`.
+/// Starts a privileged pod on `node-1` that mounts a host path at `/var/log`.
 fn host_path_pod(cluster: &Cluster, ns: &str, name: &str, path: &str, propagation: &str) {
     cluster.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}, namespace: {ns}}}\n\

@@ -27,9 +27,9 @@ fn files(cluster: &Cluster) {
     place.apply(&[pod("p", "registry.rkube.local/web:2", mounts)]);
     place.runs("p");
     assert!(place.sh("p", "cat /tools/etc/passwd").starts_with("root:"));
-    for refused in ["touch /tools/new", "rm /part/busybox"] {
-        let output = place.sh("p", refused);
-        assert!(output.contains("Read-only file system"), "{refused}: {output}");
+    for command in ["touch /tools/new", "rm /part/busybox"] {
+        let output = place.sh("p", command);
+        assert!(output.contains("Read-only file system"), "{command}: {output}");
     }
     for program in ["/tools/bin/busybox", "/part/busybox"] {
         let output = place.sh("p", &format!("{program} true"));

@@ -18,10 +18,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub const TESTS: &[Test] = &[
     ("every_node_serves_the_demo", demo),
-    ("certificates_of_a_ca_and_http2", certificates),
+    ("tls_is_served_with_a_ca_issued_certificate_and_http2", certificates),
     ("access_control_is_enforced_or_blocks_its_ingress", annotations),
     ("a_network_policy_has_the_same_effect_at_every_node", policies),
-    ("websockets_and_grpc", streams),
+    ("websockets_and_grpc_are_proxied", streams),
     ("tls_backends_are_reached_after_authentication_outside_the_cluster", tls_backends),
     ("occupied_port_is_reported_and_used_once_it_is_free", taken_port),
     ("an_older_load_balancer_keeps_its_port", older_balancer),
@@ -212,7 +212,7 @@ impl Authority {
         self.file.path().to_str().expect("a path")
     }
 
-    /// Puts a new certificate for a host into a Secret.
+    /// Issues a certificate for a host and stores it in a Secret.
     pub fn certify(&self, cluster: &Cluster, ns: &str, secret: &str, host: &str) {
         let params = rcgen::CertificateParams::new(vec![host.to_owned()]).expect("a name");
         let key = rkube_apiserver::pki::private_key::generate().expect("a key");
@@ -237,17 +237,17 @@ fn certificates(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/web", "--timeout=60s"]).ok();
     let node = &nodes(cluster)[0];
     let resolve = format!("a.web.example:443:{node}");
-    let ask = |authority: &Authority| {
+    let fetch_with = |authority: &Authority| {
         let options =
             ["--cacert", authority.path(), "--resolve", &resolve, "-w", " %{http_version}"];
         curl(&[&options[..], &["https://a.web.example/"]].concat())
     };
     let served = |authority: &Authority| {
-        let answer = ask(authority).stdout;
-        (answer.contains("Hello from rkube") && answer.ends_with(" 2")).then_some(())
+        let response = fetch_with(authority).stdout;
+        (response.contains("Hello from rkube") && response.ends_with(" 2")).then_some(())
     };
     eventually("HTTPS by HTTP/2", 20, || served(&first));
-    assert_ne!(ask(&second).code, 0, "a certificate from another CA is not trusted");
+    assert_ne!(fetch_with(&second).code, 0, "a certificate from another CA is not trusted");
     second.certify(cluster, ns, "web", "*.web.example");
     eventually("the new certificate", 20, || served(&second));
     let report = cluster.rkubectl(&["-n", ns, "why", "ingress/web"]).ok();
@@ -257,7 +257,7 @@ fn certificates(cluster: &Cluster) {
     assert!(report.contains("other.example"), "{report}");
 }
 
-/// A port of this machine, as the nodes reach it.
+/// Listens on a port of this host, and returns the address at which the nodes reach it.
 async fn listen(node: &str) -> (TcpListener, SocketAddr) {
     let node: IpAddr = node.parse().expect("an address");
     let ip = address_towards((node, 80).into()).expect("a route");
@@ -390,10 +390,10 @@ fn streams(cluster: &Cluster) {
         tokio::spawn(connection);
         let call = Request::post("http://calls.example/p.S/M").header("te", "trailers");
         let call = call.body(Full::new(Bytes::from("question"))).expect("a request");
-        let answer = client.send_request(call).await.expect("an answer").into_body().collect();
-        let answer = answer.await.expect("a body");
-        assert_eq!(answer.trailers().expect("trailers")["grpc-status"], "0");
-        assert_eq!(answer.to_bytes(), "question");
+        let response = client.send_request(call).await.expect("a response").into_body().collect();
+        let response = response.await.expect("a body");
+        assert_eq!(response.trailers().expect("trailers")["grpc-status"], "0");
+        assert_eq!(response.to_bytes(), "question");
     });
 }
 
@@ -404,10 +404,10 @@ async fn grpc_echo(
     Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>>,
     hyper::Error,
 > {
-    let asked = request.into_body().collect().await?.to_bytes();
+    let payload = request.into_body().collect().await?.to_bytes();
     let mut status = HeaderMap::new();
     status.insert("grpc-status", http::HeaderValue::from_static("0"));
-    let frames = [Ok(Frame::data(asked)), Ok(Frame::trailers(status))];
+    let frames = [Ok(Frame::data(payload)), Ok(Frame::trailers(status))];
     Ok(Response::new(StreamBody::new(futures::stream::iter(frames))))
 }
 
@@ -443,8 +443,8 @@ fn taken_port(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "delete", "pod", "squatter"]).ok();
     until_addresses(3);
     eventually("the port is taken over", 30, || {
-        let answer = curl(&[&format!("http://{node}/")]).stdout;
-        answer.contains("no instance that is ready").then_some(())
+        let response = curl(&[&format!("http://{node}/")]).stdout;
+        response.contains("no instance that is ready").then_some(())
     });
 }
 

@@ -10,27 +10,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
-    ("a_rolling_update_fails_no_request", rolling_update),
-    ("a_killed_node_fails_no_request", killed_node),
+    ("no_request_fails_during_a_rolling_update", rolling_update),
+    ("no_request_fails_when_a_node_is_killed", killed_node),
 ];
 
 const CLIENTS: usize = 8;
-/// Longer than any request may take.
+/// An upper bound that no request may reach.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Sends requests until `is_over`, a hundred per connection. Returns the errors.
-fn send_requests(node: &str, is_over: &AtomicBool, answered: &AtomicUsize) -> Vec<String> {
+fn send_requests(node: &str, is_over: &AtomicBool, succeeded: &AtomicUsize) -> Vec<String> {
     let mut errors = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
         let result = TcpStream::connect((node, 80)).and_then(|mut stream| {
             stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
             for _ in 0..100 {
                 stream.write_all(b"GET / HTTP/1.1\r\nhost: load.example\r\n\r\n")?;
-                let answer = read(&mut stream)?;
-                if !answer.starts_with("HTTP/1.1 200 ") || !answer.contains("Hello from rkube") {
-                    return Err(std::io::Error::other(answer));
+                let response = read(&mut stream)?;
+                if !response.starts_with("HTTP/1.1 200 ") || !response.contains("Hello from rkube")
+                {
+                    return Err(std::io::Error::other(response));
                 }
-                answered.fetch_add(1, Ordering::Relaxed);
+                succeeded.fetch_add(1, Ordering::Relaxed);
                 if is_over.load(Ordering::Relaxed) {
                     break;
                 }
@@ -66,18 +67,18 @@ fn read(stream: &mut TcpStream) -> std::io::Result<String> {
 
 /// Sends load to the node while `what` runs.
 fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
-    let (is_over, answered) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let (is_over, succeeded) = (AtomicBool::new(false), AtomicUsize::new(0));
     let errors: Vec<String> = std::thread::scope(|scope| {
-        let ask = || send_requests(node, &is_over, &answered);
-        let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(ask)).collect();
+        let run_client = || send_requests(node, &is_over, &succeeded);
+        let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(run_client)).collect();
         let over = SetOnDrop(&is_over);
-        eventually("responses", 20, || (answered.load(Ordering::Relaxed) > 100).then_some(()));
-        what(&answered);
+        eventually("responses", 20, || (succeeded.load(Ordering::Relaxed) > 100).then_some(()));
+        what(&succeeded);
         drop(over);
         clients.into_iter().flat_map(|client| client.join().expect("a client")).collect()
     });
-    let answered = answered.into_inner();
-    assert!(errors.is_empty(), "{} of {answered} failed: {:?}", errors.len(), &errors[..1]);
+    let succeeded = succeeded.into_inner();
+    assert!(errors.is_empty(), "{} of {succeeded} failed: {:?}", errors.len(), &errors[..1]);
 }
 
 /// Sets the flag on drop, including during a panic.
@@ -124,11 +125,11 @@ fn killed_node(cluster: &Cluster) {
     };
     let on = cluster.get(&["-n", ns, "pods"], "{.items[*].spec.nodeName}");
     assert!(on.contains("node-3"), "no pod on the node that is killed: {on}");
-    under_load(&address("node-1"), |answered| {
+    under_load(&address("node-1"), |succeeded| {
         cluster.node("kill", "node-3");
-        let before = answered.load(Ordering::Relaxed);
+        let before = succeeded.load(Ordering::Relaxed);
         eventually("requests are served without the node", 30, || {
-            (answered.load(Ordering::Relaxed) > before + 1000).then_some(())
+            (succeeded.load(Ordering::Relaxed) > before + 1000).then_some(())
         });
         let gone = address("node-3");
         eventually("the Ingress is no longer reached there", 60, || {

@@ -104,7 +104,7 @@ fn same_output(cluster: &Cluster) {
     }
 }
 
-/// A WebSocket to a port of a pod, through the proxy: the first message names the port.
+/// Opens a port-forward WebSocket to a pod through `rkubectl proxy`. The first message contains the port.
 fn proxied_upgrade(cluster: &Cluster) {
     let namespace = cluster.namespace("proxied");
     let ns = namespace.name.as_str();
@@ -137,7 +137,7 @@ fn proxied_upgrade(cluster: &Cluster) {
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
     let mut message = [0; 5];
     response.read_exact(&mut message).unwrap();
-    // A binary message of 3 bytes: channel 0, and 8080 with its low byte first.
+    // A binary message of 3 bytes: channel 0, then port 8080 in little-endian order.
     assert_eq!(message, [0x82, 3, 0, 0x90, 0x1f]);
     proxy.kill().unwrap();
     proxy.wait().unwrap();

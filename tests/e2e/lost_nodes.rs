@@ -124,7 +124,7 @@ impl<'a> Workloads<'a> {
         }
     }
 
-    /// Each job has ended with as many pods as it should have, and each index once.
+    /// Asserts that each Job completed with the expected number of pods, and that each index succeeded exactly once.
     #[track_caller]
     fn assert_jobs_complete(&self) {
         for job in ["counted", "indexed"] {
@@ -144,7 +144,7 @@ impl<'a> Workloads<'a> {
         assert_eq!(indexes, ["0", "1", "2"]);
     }
 
-    /// Every pod that is there has the new image and is the only one of its name.
+    /// Asserts that each workload has rolled out and that all its pods have the new image.
     #[track_caller]
     fn assert_updated(&self) {
         for workload in UPDATED {

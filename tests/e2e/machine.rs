@@ -48,7 +48,7 @@ impl Machine {
         machine
     }
 
-    /// A command on the machine.
+    /// Runs a command on the machine.
     pub fn run(&self, command: &[&str]) -> CommandOutput {
         let enter = ["--target", &self.init, "--net", "--pid", "--mount", "--ipc"];
         run("nsenter", &[&enter[..], command].concat())
@@ -120,8 +120,8 @@ impl Machine {
             let status = "{.status.containerStatuses[0]";
             let path =
                 format!("jsonpath={status}.state.running.startedAt}} {status}.containerID}}");
-            let answer = self.rkubectl(&["get", "pod", "p", "-o", &path]).stdout;
-            let (started, id) = answer.split_once(' ')?;
+            let stdout = self.rkubectl(&["get", "pod", "p", "-o", &path]).stdout;
+            let (started, id) = stdout.split_once(' ')?;
             (!started.is_empty() && id != before).then(|| id.to_owned())
         })
     }

@@ -48,7 +48,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 
-/// A test: its name and what it does with the cluster.
+/// A test's name and function.
 pub type Test = (&'static str, fn(&Cluster));
 
 /// The failures, repeated after the cluster's logs.
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         return run::reexec_in_namespaces();
     }
     assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
-    // They share one cluster, and some of them kill parts of it.
+    // The tests share one cluster, and some of them kill its components.
     arguments.test_threads = Some(1);
     let cluster = Arc::new(Cluster::start(3));
     let conclusion = libtest_mimic::run(&arguments, trials(Some(cluster.clone())));

@@ -7,9 +7,9 @@ use crate::run::eventually;
 pub const TESTS: &[Test] = &[
     ("volumes_and_environment_reach_the_container", volumes),
     ("init_containers_run_first", init_containers),
-    ("a_failing_liveness_probe_restarts", liveness),
+    ("failing_liveness_probe_restarts_the_container", liveness),
     ("limits_reach_the_cgroup", limits),
-    ("logs_of_this_and_the_previous_container", logs),
+    ("current_and_previous_container_logs_are_served", logs),
     ("missing_command_is_reported", no_command),
     ("pre_stop_runs_and_sigterm_stops_the_pod_gracefully", pre_stop),
 ];

@@ -125,7 +125,7 @@ fn rotated(_: &Cluster) {
         until(&machine, &format!("{read_ca} | cmp - data/server/pki/ca.crt"));
     }
 
-    // A backup has the new keys, and the node needs no other token.
+    // A backup contains the new keys, so after a restore the node needs no new token.
     shell("echo a long passphrase >words; rkube backup create --passphrase-file words backups");
     until(&machine, "! pkill -f '^rkube (agent|server)'");
     shell("rm -r data/server; rkube backup restore --passphrase-file words backups/*");
@@ -173,7 +173,7 @@ fn all_rotated(_: &Cluster) {
         status: Unknown}]}}' | rkubectl create -f -; test ! -e api.ended -a ! -e node.ended"#,
     );
 
-    // It would take an hour if it waited for the silent node.
+    // The command would take an hour if it waited for the unreachable node.
     let output = shell("timeout 120 rkube rotate all --timeout=1h 2>&1");
     assert!(output.contains("still trust the old CA: away."), "{output}");
     machine.shell(&by_token("$(cat stolen/token)")).fails();
@@ -254,7 +254,7 @@ fn installed(_: &Cluster) {
     ));
     machine.apply_pod();
     machine.container_after("");
-    // The sandbox's and the container's.
+    // Both the sandbox and the container must have a seccomp filter.
     let filters = shell("for pid in $(pgrep -x pause); do grep Seccomp: /proc/$pid/status; done");
     assert_eq!(filters, "Seccomp:\t2\n".repeat(2));
 

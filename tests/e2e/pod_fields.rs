@@ -15,7 +15,7 @@ pub const TESTS: &[Test] = &[
     ("unsupported_fields_are_reported_by_name", unsupported_fields),
 ];
 
-/// Applies a pod with one container `c` that has these further fields.
+/// Applies a pod with one container, `c`, that has the additional fields in `container`.
 fn pod(cluster: &Cluster, ns: &str, name: &str, container: &str, spec: &str) {
     let indented: String = spec.lines().map(|line| format!("  {line}\n")).collect();
     let image = "name: c, image: 'registry.rkube.local/web:1'";
@@ -121,9 +121,9 @@ fn runtime_class(cluster: &Cluster) {
         "[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.plain]\n  runtime_type = \"io.containerd.runc.v2\"\n",
     )
     .unwrap();
-    // As an earlier release left it.
+    // Set the permissions that an earlier release used.
     std::fs::set_permissions(&agent, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let deaths = || cluster.up_log().matches("the agent of node-1 ended").count();
+    let deaths = || cluster.up_log().matches("the agent of node-1 exited").count();
     let before = deaths();
     run("pkill", &["-KILL", "-f", "rkube agent.*--node-name=node-1"]);
     eventually("its death is seen", 10, || (deaths() > before).then_some(()));

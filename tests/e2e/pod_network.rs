@@ -9,7 +9,7 @@ pub const TESTS: &[Test] = &[
     ("pods_on_the_bridge_of_earlier_versions_reach_new_pods", earlier_bridge),
 ];
 
-/// A pod of the demo's web server on this node.
+/// Creates a pod of the demo web server on the given node.
 pub fn pod(cluster: &Cluster, ns: &str, name: &str, node: &str, container: &str) {
     cluster.apply(&format!(
         "apiVersion: v1
@@ -27,7 +27,7 @@ spec:
     ));
 }
 
-/// The address of a pod once it is ready.
+/// Waits until a pod is ready and returns its IP.
 pub fn ready(cluster: &Cluster, ns: &str, name: &str) -> String {
     let pod = format!("pod/{name}");
     cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", &pod, "--timeout=60s"]).ok();
@@ -53,19 +53,19 @@ spec: {{selector: {{app: server}}, ports: [{{port: 80, targetPort: 8080}}]}}
     ));
     let (client, server) = (ready(cluster, ns, "client"), ready(cluster, ns, "server"));
 
-    let ask = "timeout 3 wget -qO- http://front/";
+    let fetch_command = "timeout 3 wget -qO- http://front/";
     eventually("the Service leads to its pod", 20, || {
-        let ran = cluster.rkubectl(&["-n", ns, "exec", "client", "--", "sh", "-c", ask]);
+        let ran = cluster.rkubectl(&["-n", ns, "exec", "client", "--", "sh", "-c", fetch_command]);
         ran.stdout.contains("Hello from server").then_some(())
     });
     let seen = cluster.rkubectl(&["-n", ns, "logs", "server"]);
     assert!((seen.stdout + &seen.stderr).contains(&client), "{client} is not among the clients");
     assert!(
-        exec(cluster, ns, "server", ask).contains("Hello from server"),
+        exec(cluster, ns, "server", fetch_command).contains("Hello from server"),
         "hairpin traffic works"
     );
 
-    // The server counts what reaches it from an address that the client has, and from another.
+    // Count the pings that reach the server from the client's assigned IP and from a spoofed one.
     let forged = server.rsplit_once('.').unwrap().0.to_owned() + ".250";
     exec(cluster, ns, "client", &format!("ip addr add {forged}/32 dev eth0"));
     let received_from = |source: &str| {
@@ -77,7 +77,7 @@ spec: {{selector: {{app: server}}, ports: [{{port: 80, targetPort: 8080}}]}}
     assert_eq!((received_from(&client), received_from(&forged)), (2, 0));
 }
 
-/// How many echo requests have reached a pod.
+/// The number of ICMP echo requests that a pod has received.
 fn echoes(cluster: &Cluster, ns: &str, name: &str) -> u32 {
     let text = exec(cluster, ns, name, "grep Icmp: /proc/net/snmp");
     let (names, values) = text.split_once('\n').unwrap();
@@ -85,7 +85,7 @@ fn echoes(cluster: &Cluster, ns: &str, name: &str) -> u32 {
     fields.find(|(name, _)| *name == "InEchos").unwrap().1.trim().parse().unwrap()
 }
 
-/// What earlier versions wrote for containerd.
+/// The CNI conflist that earlier releases wrote for containerd.
 fn earlier_conflist(now: &str) -> String {
     let mut list: serde_json::Value = serde_json::from_str(now).unwrap();
     let plugin = list["plugins"][0].as_object_mut().unwrap();
@@ -101,7 +101,7 @@ fn earlier_conflist(now: &str) -> String {
 
 /// Kills a node's agent and starts it again.
 pub fn restart_agent(cluster: &Cluster, node: &str) {
-    let ends = || cluster.up_log().matches(&format!("the agent of {node} ended")).count();
+    let ends = || cluster.up_log().matches(&format!("the agent of {node} exited")).count();
     let before = ends();
     let agent = run("pgrep", &["-f", &format!("rkube agent.*--node-name={node}")]).ok();
     run("kill", &[&["-KILL"], &agent.lines().collect::<Vec<_>>()[..]].concat());
@@ -133,9 +133,9 @@ fn earlier_bridge(cluster: &Cluster) {
     });
     pod(cluster, ns, "new", "node-2", "");
     let new_address = ready(cluster, ns, "new");
-    let ask = |from: &str, to: &str| {
+    let fetch = |from: &str, to: &str| {
         exec(cluster, ns, from, &format!("timeout 3 wget -qO- http://{to}:8080/"))
     };
-    assert!(ask(&old, &new_address).contains("Hello from new"));
-    assert!(ask("new", &old_address).contains("Hello from old"));
+    assert!(fetch(&old, &new_address).contains("Hello from new"));
+    assert!(fetch("new", &old_address).contains("Hello from old"));
 }

@@ -31,7 +31,7 @@ struct Flow {
 struct Fixture<'a> {
     cluster: &'a Cluster,
     namespaces: Vec<Namespace<'a>>,
-    /// Network and address by `x/a`.
+    /// Each pod's network namespace and IP, by a key such as `x/a`.
     pods: BTreeMap<String, (Net, String)>,
     _servers: Vec<Running>,
 }
@@ -61,14 +61,14 @@ spec:
             }
         }
         cluster.apply(&manifest);
-        let mut scene =
+        let mut fixture =
             Fixture { cluster, namespaces, pods: BTreeMap::new(), _servers: Vec::new() };
         for (i, name) in names.iter().enumerate() {
             for pod in PODS {
-                scene.add(i, name, pod);
+                fixture.add(i, name, pod);
             }
         }
-        scene
+        fixture
     }
 
     fn add(&mut self, namespace: usize, short: &str, pod: &str) {
@@ -97,7 +97,7 @@ spec:
 
     /// The flows that currently succeed.
     fn working(&self) -> BTreeSet<Flow> {
-        let asking: Vec<_> = self
+        let probes: Vec<_> = self
             .pods
             .iter()
             .map(|(from, (net, _))| {
@@ -107,8 +107,8 @@ spec:
                 (net.start("ask", &targets), of_pod, targets)
             })
             .collect();
-        let answered = asking.into_iter().flat_map(|(asked, of_pod, targets)| {
-            let stdout = asked.output();
+        let results = probes.into_iter().flat_map(|(probe, of_pod, targets)| {
+            let stdout = probe.output();
             let reached: BTreeSet<&str> = stdout.lines().collect();
             let pairs = of_pod.into_iter().zip(targets);
             pairs
@@ -116,7 +116,7 @@ spec:
                 .map(|(talk, _)| talk)
                 .collect::<Vec<_>>()
         });
-        answered.collect()
+        results.collect()
     }
 
     /// Waits until exactly the allowed flows succeed.
@@ -154,66 +154,66 @@ spec: {spec}
 }
 
 fn truth_table(cluster: &Cluster) {
-    let scene = Fixture::new(cluster, "truth", &["x", "w", "z"]);
-    scene.expect("without policies", |_| true);
+    let fixture = Fixture::new(cluster, "truth", &["x", "w", "z"]);
+    fixture.expect("without policies", |_| true);
 
-    scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
-    scene.expect("x is sent nothing", |t| !t.to.starts_with("x/"));
+    fixture.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
+    fixture.expect("x is sent nothing", |t| !t.to.starts_with("x/"));
 
-    scene.policy(0, "from-w", "{podSelector: {matchLabels: {pod: a}}, ingress: [{from: [{namespaceSelector: {matchLabels: {ns: w}}}], ports: [{port: 80}]}]}");
+    fixture.policy(0, "from-w", "{podSelector: {matchLabels: {pod: a}}, ingress: [{from: [{namespaceSelector: {matchLabels: {ns: w}}}], ports: [{port: 80}]}]}");
     let from_w =
         |t: &Flow| t.to == "x/a" && t.from.starts_with("w/") && (t.protocol, t.port) == ("tcp", 80);
-    scene.expect("w reaches one port of x/a", |t| !t.to.starts_with("x/") || from_w(t));
+    fixture.expect("w reaches one port of x/a", |t| !t.to.starts_with("x/") || from_w(t));
 
-    scene.policy(0, "own", "{podSelector: {matchLabels: {pod: b}}, ingress: [{from: [{podSelector: {matchLabels: {pod: c}}}, {namespaceSelector: {matchLabels: {ns: z}}, podSelector: {matchExpressions: [{key: pod, operator: In, values: [a, b]}]}}], ports: [{protocol: UDP, port: 80, endPort: 81}, {port: web}]}]}");
+    fixture.policy(0, "own", "{podSelector: {matchLabels: {pod: b}}, ingress: [{from: [{podSelector: {matchLabels: {pod: c}}}, {namespaceSelector: {matchLabels: {ns: z}}, podSelector: {matchExpressions: [{key: pod, operator: In, values: [a, b]}]}}], ports: [{protocol: UDP, port: 80, endPort: 81}, {port: web}]}]}");
     let own = |t: &Flow| {
         t.to == "x/b"
             && ["x/c", "z/a", "z/b"].contains(&&*t.from)
             && (t.protocol == "udp" || t.port == 81)
     };
-    scene.expect("selectors, a range and a name", |t| {
+    fixture.expect("selectors, a range and a name", |t| {
         !t.to.starts_with("x/") || from_w(t) || own(t)
     });
 
     // Restrict the egress of w/a. Its responses to others are unaffected.
-    scene.policy(1, "egress", "{podSelector: {matchLabels: {pod: a}}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {ns: z}}}], ports: [{protocol: UDP}]}, {to: [{podSelector: {}}], ports: [{port: web}]}]}");
+    fixture.policy(1, "egress", "{podSelector: {matchLabels: {pod: a}}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {ns: z}}}], ports: [{protocol: UDP}]}, {to: [{podSelector: {}}], ports: [{port: web}]}]}");
     let egress = |t: &Flow| {
         t.from != "w/a"
             || t.to.starts_with("z/") && t.protocol == "udp"
             || t.to.starts_with("w/") && (t.protocol, t.port) == ("tcp", 81)
     };
     let ingress = |t: &Flow| !t.to.starts_with("x/") || from_w(t) || own(t);
-    scene.expect("both directions", |t| egress(t) && ingress(t));
+    fixture.expect("both directions", |t| egress(t) && ingress(t));
 
     // A namespace's label changes, and two policies are deleted.
     cluster
-        .rkubectl(&["label", "namespace", &scene.namespaces[2].name, "ns=other", "--overwrite"])
+        .rkubectl(&["label", "namespace", &fixture.namespaces[2].name, "ns=other", "--overwrite"])
         .ok();
-    scene.delete(0, "own");
-    scene.delete(0, "from-w");
-    scene.expect("another label", |t| {
+    fixture.delete(0, "own");
+    fixture.delete(0, "from-w");
+    fixture.expect("another label", |t| {
         !t.to.starts_with("x/") && (t.from != "w/a" || t.to.starts_with("w/") && egress(t))
     });
-    scene.delete(0, "deny");
-    scene.delete(1, "egress");
+    fixture.delete(0, "deny");
+    fixture.delete(1, "egress");
 
-    let [b, c] = ["z/b", "z/c"].map(|pod| scene.pods[pod].1.clone());
-    scene.policy(2, "block", &format!("{{podSelector: {{matchLabels: {{pod: a}}}}, ingress: [{{from: [{{ipBlock: {{cidr: 10.42.0.0/16, except: [{b}/32]}}}}]}}], policyTypes: [Ingress, Egress], egress: [{{to: [{{ipBlock: {{cidr: {c}/32}}}}]}}]}}"));
-    scene.expect("ranges of addresses", |t| {
+    let [b, c] = ["z/b", "z/c"].map(|pod| fixture.pods[pod].1.clone());
+    fixture.policy(2, "block", &format!("{{podSelector: {{matchLabels: {{pod: a}}}}, ingress: [{{from: [{{ipBlock: {{cidr: 10.42.0.0/16, except: [{b}/32]}}}}]}}], policyTypes: [Ingress, Egress], egress: [{{to: [{{ipBlock: {{cidr: {c}/32}}}}]}}]}}"));
+    fixture.expect("ranges of addresses", |t| {
         (t.to != "z/a" || t.from != "z/b") && (t.from != "z/a" || t.to == "z/c")
     });
-    scene.delete(2, "block");
-    scene.expect("after the last policy", |_| true);
+    fixture.delete(2, "block");
+    fixture.expect("after the last policy", |_| true);
 }
 
 fn cut_and_kept(cluster: &Cluster) {
-    let scene = Fixture::new(cluster, "cut", &["x"]);
-    let ns = scene.namespaces[0].name.as_str();
-    let (client, server) = (&scene.pods["x/a"], &scene.pods["x/c"]);
+    let fixture = Fixture::new(cluster, "cut", &["x"]);
+    let ns = fixture.namespaces[0].name.as_str();
+    let (client, server) = (&fixture.pods["x/a"], &fixture.pods["x/c"]);
     let target = format!("{}:80", server.1);
     let mut held = client.0.start("hold", std::slice::from_ref(&target));
     held.await_output();
-    scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
+    fixture.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
     let since = Instant::now();
     eventually("the connection is cut", 10, || held.has_ended().then_some(()));
     // The client's own read timeout is 0.3 s.
@@ -248,7 +248,7 @@ spec:
         (cluster.get(&["node", "node-1"], again) == "True").then_some(())
     });
     // Once the agent applies a change, it has rewritten its rules.
-    scene.policy(
+    fixture.policy(
         0,
         "web",
         "{podSelector: {}, ingress: [{ports: [{port: 81}]}], egress: [{ports: [{port: 81}]}]}",
@@ -259,27 +259,27 @@ spec:
         (!reached.is_empty()).then_some(())
     });
     assert!(!knocking.has_ended(), "a denied connection was let in");
-    scene.delete(0, "deny");
-    scene.delete(0, "web");
+    fixture.delete(0, "deny");
+    fixture.delete(0, "web");
     eventually("it is let in without the policy", 20, || knocking.has_ended().then_some(()));
 }
 
 fn flushed(cluster: &Cluster) {
-    let scene = Fixture::new(cluster, "flushed", &["x"]);
-    scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
-    scene.expect("nothing passes", |_| false);
-    // Both nodes' rules, all of them.
+    let fixture = Fixture::new(cluster, "flushed", &["x"]);
+    fixture.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress]}");
+    fixture.expect("nothing passes", |_| false);
+    // Delete the nftables table for NetworkPolicies on both nodes.
     for node in ["node-1", "node-2"] {
         let agent = run("pgrep", &["-f", &format!("rkube agent.*--node-name={node}")]).ok();
         let pid = agent.lines().last().expect("an agent");
         run("nsenter", &["-t", pid, "-n", "nft", "delete", "table", "inet", "rkube-policies"]).ok();
     }
-    scene.expect("nothing passes again", |_| false);
+    fixture.expect("nothing passes again", |_| false);
 }
 
 fn dns_and_services(cluster: &Cluster) {
-    let scene = Fixture::new(cluster, "front", &["x"]);
-    let ns = scene.namespaces[0].name.as_str();
+    let fixture = Fixture::new(cluster, "front", &["x"]);
+    let ns = fixture.namespaces[0].name.as_str();
     cluster.apply(&format!(
         "apiVersion: v1
 kind: Service
@@ -287,22 +287,22 @@ metadata: {{name: front, namespace: {ns}}}
 spec: {{selector: {{pod: c}}, ports: [{{port: 80, targetPort: 8080}}]}}
 "
     ));
-    let ask = |from: &str| {
-        let ask = "timeout 2 wget -qO- http://front/";
-        cluster.rkubectl(&["-n", ns, "exec", from, "--", "sh", "-c", ask]).stdout
+    let fetch = |from: &str| {
+        let command = "timeout 2 wget -qO- http://front/";
+        cluster.rkubectl(&["-n", ns, "exec", from, "--", "sh", "-c", command]).stdout
     };
-    let works = |from: &str| ask(from).contains("Hello from c");
+    let works = |from: &str| fetch(from).contains("Hello from c");
     eventually("the Service leads to its pod", 20, || works("a").then_some(()));
 
-    scene.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
+    fixture.policy(0, "deny", "{podSelector: {}, policyTypes: [Ingress, Egress]}");
     eventually("all traffic is blocked", 10, || (!works("a") && !works("b")).then_some(()));
     // The server admits a and b, and b may send to it; neither can resolve its name yet.
-    scene.policy(0, "server", "{podSelector: {matchLabels: {pod: c}}, ingress: [{from: [{podSelector: {}}], ports: [{port: 8080}]}]}");
-    scene.policy(0, "client", "{podSelector: {matchLabels: {pod: b}}, policyTypes: [Egress], egress: [{to: [{podSelector: {matchLabels: {pod: c}}}]}]}");
-    scene.policy(0, "dns", "{podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{protocol: UDP, port: 53}, {port: 53}]}]}");
+    fixture.policy(0, "server", "{podSelector: {matchLabels: {pod: c}}, ingress: [{from: [{podSelector: {}}], ports: [{port: 8080}]}]}");
+    fixture.policy(0, "client", "{podSelector: {matchLabels: {pod: b}}, policyTypes: [Egress], egress: [{to: [{podSelector: {matchLabels: {pod: c}}}]}]}");
+    fixture.policy(0, "dns", "{podSelector: {}, policyTypes: [Egress], egress: [{to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{protocol: UDP, port: 53}, {port: 53}]}]}");
     eventually("b may", 10, || works("b").then_some(()));
     assert!(!works("a"), "a may only query DNS");
-    scene.delete(0, "dns");
+    fixture.delete(0, "dns");
     eventually("b finds no name", 10, || (!works("b")).then_some(()));
     // Policies do not apply to the node itself, because the kubelet must reach its pods.
     let why = cluster.rkubectl(&["-n", ns, "why", "pod/c"]).ok();

@@ -69,7 +69,7 @@ fn own_addresses(cluster: &Cluster) {
         (addresses(cluster, ns, "web", 1) == ["10.99.0.200"]).then_some(())
     });
     until_page("the address", "Hello from ", || page("10.99.0.200:80"));
-    // The same port, which one address could not serve.
+    // The second Service uses the same port, so it cannot share the address.
     serve(cluster, ns, "other", 80, "");
     let reason = "all addresses of ConfigMap kube-system/load-balancer are taken";
     eventually("the second service waits", 20, || {

@@ -8,13 +8,13 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 /// The environment variable that selects the prober's role.
-const ROLE: &str = "RKUBE_TEST_PROBER";
+const ROLE_ENV: &str = "RKUBE_TEST_PROBER";
 /// How long a probe waits for a response.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Runs the role that [`ROLE`] selects; `None` if it is unset.
 pub fn as_prober() -> Option<ExitCode> {
-    let role = std::env::var(ROLE).ok()?;
+    let role = std::env::var(ROLE_ENV).ok()?;
     let targets: Vec<String> = std::env::args().skip(1).collect();
     match role.as_str() {
         "serve" => serve(&targets),
@@ -46,7 +46,7 @@ impl Net {
             .args(["setpriv", "--pdeathsig", "KILL"])
             .arg(std::env::current_exe().expect("a path of this program"))
             .args(targets)
-            .env(ROLE, role)
+            .env(ROLE_ENV, role)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
@@ -89,7 +89,7 @@ fn print_line(text: &str) {
     let _ = std::io::stdout().flush();
 }
 
-/// Echoes on these ports, each of TCP and UDP.
+/// Runs a TCP and a UDP echo server on each of these ports.
 fn serve(ports: &[String]) {
     for port in ports {
         let listener = TcpListener::bind(format!("0.0.0.0:{port}")).expect("a port");
@@ -117,19 +117,22 @@ fn serve(ports: &[String]) {
 
 /// Prints the targets that respond. Each is `tcp/ADDRESS:PORT` or `udp/ADDRESS:PORT`.
 fn probe(targets: &[String]) {
-    let asked = targets.iter().cloned().map(|target| {
+    let threads = targets.iter().cloned().map(|target| {
         std::thread::spawn(move || {
             let (protocol, address) = target.split_once('/').expect("a protocol");
             let address: SocketAddr = address.parse().expect("an address");
-            let answers = match protocol {
+            let is_reachable = match protocol {
                 "tcp" => TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok(),
                 _ => probe_udp(address),
             };
-            answers.then_some(target)
+            is_reachable.then_some(target)
         })
     });
-    let asked: Vec<_> = asked.collect();
-    asked.into_iter().filter_map(|one| one.join().expect("a thread")).for_each(|t| print_line(&t));
+    let threads: Vec<_> = threads.collect();
+    threads
+        .into_iter()
+        .filter_map(|one| one.join().expect("a thread"))
+        .for_each(|t| print_line(&t));
 }
 
 fn probe_udp(address: SocketAddr) -> bool {
@@ -143,7 +146,7 @@ fn hold(target: &str) {
     let mut stream = TcpStream::connect(target).expect("a connection");
     stream.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
     let mut echo = || stream.write_all(b"?").and_then(|()| stream.read_exact(&mut [0]));
-    echo().expect("an answer");
+    echo().expect("a response");
     print_line("open");
     while echo().is_ok() {
         std::thread::sleep(Duration::from_millis(10));

@@ -1,4 +1,4 @@
-//! The examples of the README's "Try it", run by a shell as they are written.
+//! Runs the examples in the README's "Try it" section verbatim in a shell.
 
 use crate::Test;
 use crate::cluster::{Cluster, at_a_terminal};
@@ -9,9 +9,9 @@ use std::process::{Child, Stdio};
 
 pub const TESTS: &[Test] = &[("the_examples_work_as_written", examples)];
 
-/// How an example ends.
+/// The expected outcome of an example.
 #[derive(Clone, Copy, PartialEq)]
-enum End {
+enum Outcome {
     /// It succeeds at the first attempt.
     Succeeds,
     /// It succeeds once the cluster has caught up with the examples before it.
@@ -20,30 +20,30 @@ enum End {
     Interrupted,
 }
 
-/// For each example: how it begins, how it ends, and a part of its output.
-const EXPECTED: &[(&str, End, &str)] = &[
-    ("rkubectl apply -f manifests/deploy.yaml", End::Succeeds, "deployment.apps/web created"),
-    ("rkubectl get pods", End::Interrupted, "Running"),
-    ("rkubectl describe", End::Eventually, "3 available"),
-    ("rkubectl exec deploy/web", End::Eventually, "Hello from rkube"),
-    ("rkubectl apply -f manifests/ingress.yaml", End::Succeeds, "/web created"),
-    ("curl http://localhost/", End::Eventually, "web version 1"),
-    ("rkubectl logs", End::Interrupted, "response:200"),
-    ("rkubectl exec -it", End::Succeeds, "answer 42"),
-    ("rkubectl scale", End::Succeeds, "scaled"),
-    ("rkubectl set image", End::Succeeds, "image updated"),
-    ("rkubectl rollout status", End::Succeeds, "successfully rolled out"),
-    ("rkubectl rollout undo", End::Succeeds, "rolled back"),
-    ("rkubectl why", End::Succeeds, "/web"),
-    ("rkube node kill", End::Succeeds, ""),
-    ("rkube node start", End::Succeeds, ""),
-    ("rkubectl delete -f", End::Succeeds, "\"web\" deleted"),
-    ("rkubectl apply -f manifests/shop.yaml", End::Succeeds, "statefulset.apps/db created"),
-    ("rkubectl wait", End::Succeeds, "condition met"),
-    ("rkubectl rollout status deploy/shop", End::Succeeds, "successfully rolled out"),
-    ("rkubectl get pvc,pods", End::Succeeds, "Bound"),
-    ("rkubectl exec deploy/shop", End::Eventually, "1000 orders"),
-    ("rkubectl delete pod", End::Succeeds, "\"db-0\" deleted"),
+/// For each example: the start of its command, its outcome, and a substring of its output.
+const EXPECTED: &[(&str, Outcome, &str)] = &[
+    ("rkubectl apply -f manifests/deploy.yaml", Outcome::Succeeds, "deployment.apps/web created"),
+    ("rkubectl get pods", Outcome::Interrupted, "Running"),
+    ("rkubectl describe", Outcome::Eventually, "3 available"),
+    ("rkubectl exec deploy/web", Outcome::Eventually, "Hello from rkube"),
+    ("rkubectl apply -f manifests/ingress.yaml", Outcome::Succeeds, "/web created"),
+    ("curl http://localhost/", Outcome::Eventually, "web version 1"),
+    ("rkubectl logs", Outcome::Interrupted, "response:200"),
+    ("rkubectl exec -it", Outcome::Succeeds, "answer 42"),
+    ("rkubectl scale", Outcome::Succeeds, "scaled"),
+    ("rkubectl set image", Outcome::Succeeds, "image updated"),
+    ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl rollout undo", Outcome::Succeeds, "rolled back"),
+    ("rkubectl why", Outcome::Succeeds, "/web"),
+    ("rkube node kill", Outcome::Succeeds, ""),
+    ("rkube node start", Outcome::Succeeds, ""),
+    ("rkubectl delete -f", Outcome::Succeeds, "\"web\" deleted"),
+    ("rkubectl apply -f manifests/shop.yaml", Outcome::Succeeds, "statefulset.apps/db created"),
+    ("rkubectl wait", Outcome::Succeeds, "condition met"),
+    ("rkubectl rollout status deploy/shop", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl get pvc,pods", Outcome::Succeeds, "Bound"),
+    ("rkubectl exec deploy/shop", Outcome::Eventually, "1000 orders"),
+    ("rkubectl delete pod", Outcome::Succeeds, "\"db-0\" deleted"),
 ];
 
 fn examples(cluster: &Cluster) {
@@ -59,24 +59,24 @@ fn examples(cluster: &Cluster) {
     }
     // The README promises that the database comes back with its data.
     let count = "rkubectl exec db-0 -- psql --host=localhost -qtAc 'select count(*) from orders'";
-    check(cluster, count, End::Eventually, "1000");
+    check(cluster, count, Outcome::Eventually, "1000");
     let clean = "rkubectl delete -f manifests/shop.yaml && rkubectl delete pvc --all";
-    check(cluster, clean, End::Succeeds, "deleted");
+    check(cluster, clean, Outcome::Succeeds, "deleted");
 }
 
-fn check(cluster: &Cluster, line: &str, end: End, expected: &str) {
+fn check(cluster: &Cluster, line: &str, end: Outcome, expected: &str) {
     let mut shell = Shell::start(cluster, line);
     eventually(&format!("{line} prints {expected:?}"), 120, || {
         let status = shell.child.try_wait().expect("a child");
         let output = std::fs::read_to_string(shell.output.path()).expect("its output");
         let matches = output.contains(expected);
         let Some(status) = status else {
-            return (end == End::Interrupted && matches).then_some(());
+            return (end == Outcome::Interrupted && matches).then_some(());
         };
-        if end != End::Interrupted && status.success() && matches {
+        if end != Outcome::Interrupted && status.success() && matches {
             return Some(());
         }
-        assert!(end == End::Eventually, "{line} ended with {status}:\n{output}");
+        assert!(end == Outcome::Eventually, "{line} ended with {status}:\n{output}");
         shell = Shell::start(cluster, line);
         None
     });
@@ -112,7 +112,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // Its terminal closes, which sends SIGHUP to the line's processes.
+        // Closing the terminal sends SIGHUP to the command's processes.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

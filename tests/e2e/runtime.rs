@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
 
-/// A running pod `p` on node-2.
+/// Starts the pod `p` on node-2.
 fn start(cluster: &Cluster, ns: &str, command: &[&str]) {
     let place = r#"--overrides={"apiVersion":"v1","spec":{"nodeName":"node-2"}}"#;
     let image = "--image=registry.rkube.local/web:1";
@@ -38,7 +38,7 @@ fn blinks(cluster: &Cluster) {
         || (cluster.get(&["node", "node-2"], since), cluster.get(&["-n", ns, "pod", "p"], since));
     let before = both();
     let socket = cluster.data_dir().join("nodes/node-2/agent/containerd/containerd.sock");
-    let answers = || {
+    let responds = || {
         tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
             rkube_cri::Containerd::new(&socket.to_string_lossy()).version().await.is_ok()
         })
@@ -48,7 +48,7 @@ fn blinks(cluster: &Cluster) {
         // The agent checks its runtime when its Node changes.
         let label = format!("blink={blink}");
         cluster.rkubectl(&["label", "node", "node-2", "--overwrite", &label]).ok();
-        eventually("containerd is back", 30, || answers().then_some(()));
+        eventually("containerd is back", 30, || responds().then_some(()));
     }
     assert_eq!(both(), before);
     let ready = "{.items[*].endpoints[*].conditions.ready}";
@@ -75,7 +75,7 @@ fn end_during_start(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     start(cluster, ns, &["sleep", "86399"]);
     cluster.node("kill", "control-plane");
-    let deaths = || cluster.up_log().matches("the agent of node-2 ended").count();
+    let deaths = || cluster.up_log().matches("the agent of node-2 exited").count();
     let before = deaths();
     run("pkill", &["-KILL", "-f", "rkube agent.*--node-name=node-2"]).ok();
     eventually("its death is seen", 10, || (deaths() > before).then_some(()));

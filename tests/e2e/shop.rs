@@ -17,7 +17,7 @@ pub const TESTS: &[Test] = &[("no_order_is_lost", no_order_is_lost)];
 
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/shop.yaml");
 
-/// What is killed.
+/// The component to kill.
 #[derive(Clone, Copy, Debug)]
 enum Victim {
     Pod,
@@ -43,8 +43,8 @@ fn no_order_is_lost(cluster: &Cluster) {
     let closing = AtomicBool::new(false);
     let taken = std::thread::scope(|scope| {
         let customer = scope.spawn(|| shop.order_until(&closing));
-        // Ends the customer also if something below panics.
-        let _closing = Closing(&closing);
+        // Stops the customer thread even if the code below panics.
+        let _closing = StopOnDrop(&closing);
         for victim in victims {
             std::thread::sleep(Duration::from_millis(rng.random_range(0..2000)));
             shop.kill(victim);
@@ -59,9 +59,9 @@ fn no_order_is_lost(cluster: &Cluster) {
     shop.close();
 }
 
-struct Closing<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Closing<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -146,7 +146,7 @@ impl Shop<'_> {
         }
     }
 
-    /// Waits until orders are taken again.
+    /// Waits until the shop accepts orders again.
     fn await_recovery(&self, after: Victim) {
         let before = self.taken.load(Ordering::Relaxed);
         eventually(&format!("orders are taken after the death of {after:?}"), 120, || {

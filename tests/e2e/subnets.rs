@@ -111,7 +111,7 @@ fn meet(_: &Cluster) {
     machines.rkubectl(&[&ready[..], &pods].concat()).ok();
     let ip =
         |pod: &str| machines.rkubectl(&["get", "pod", pod, "-o", "jsonpath={.status.podIP}"]).ok();
-    let ask = |from: &str, url: &str| {
+    let fetch = |from: &str, url: &str| {
         machines.rkubectl(&["exec", from, "--", "timeout", "10", "wget", "-qO-", url]).ok()
     };
     // Through the router, and between nodes of one subnet that drops pod addresses.
@@ -119,8 +119,8 @@ fn meet(_: &Cluster) {
         let url = format!("http://{}:8080/", ip(to));
         let exec = ["exec", from, "--", "timeout", "2", "wget", "-qO-", &url];
         eventually(&format!("{from} reaches {to}"), 60, || {
-            let answer = machines.rkubectl(&exec).stdout;
-            answer.starts_with(&format!("Hello from {to}")).then_some(())
+            let response = machines.rkubectl(&exec).stdout;
+            response.starts_with(&format!("Hello from {to}")).then_some(())
         });
         // The server sees the pod's address, not the node's.
         let seen = machines.rkubectl(&["logs", to]).ok();
@@ -129,6 +129,6 @@ fn meet(_: &Cluster) {
     // Larger than one packet, to detect packets that exceed the tunnel's MTU.
     machines.rkubectl(&["exec", "p2", "--", "sh", "-c", "yes | head -c 2000000 >/www/big"]).ok();
     let url = format!("http://{}:8080/big", ip("p2"));
-    assert_eq!(ask("p1", &url).len(), 2_000_000);
-    assert!(ask("p1", "http://10.2.0.12:8099/").starts_with("Hello from p2"));
+    assert_eq!(fetch("p1", &url).len(), 2_000_000);
+    assert!(fetch("p1", "http://10.2.0.12:8099/").starts_with("Hello from p2"));
 }

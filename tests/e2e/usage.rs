@@ -158,17 +158,17 @@ fn scrape_agent(cluster: &Cluster, ns: &str, node: &str) {
     let address = cluster.get(&["node", node], address);
     let token = k(&["-n", ns, "create", "token", "default"]);
     let bearer = format!("Authorization: Bearer {}", token.trim());
-    let ask = || {
+    let scrape = || {
         let url = format!("https://{address}:10250/metrics/resource");
         run("curl", &["-sk", "--max-time", "30", "-H", &bearer, &url]).ok()
     };
     let user = format!("user=system:serviceaccount:{ns}:default");
-    let denied = ask();
+    let denied = scrape();
     assert!(denied.starts_with("Forbidden") && denied.contains(&user), "{denied}");
     k(&["create", "clusterrole", ns, "--verb=get", "--resource=nodes/metrics"]);
     let subject = format!("--serviceaccount={ns}:default");
     k(&["create", "clusterrolebinding", ns, &format!("--clusterrole={ns}"), &subject]);
-    let metrics = ask();
+    let metrics = scrape();
     k(&["delete", "clusterrole,clusterrolebinding", ns]);
     assert!(metrics.contains("\nresource_scrape_error 0"), "{metrics}");
 }

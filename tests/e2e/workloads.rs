@@ -13,7 +13,7 @@ pub const TESTS: &[Test] = &[
     ("unschedulable_pod_reports_the_reason", fits_nowhere),
     ("a_profile_packs_the_pods_that_name_it", packed),
     ("deleting_a_namespace_empties_it", namespace_deleted),
-    ("a_watch_shows_what_happens", watch),
+    ("watch_reports_changes", watch),
 ];
 
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/deploy.yaml");
@@ -37,7 +37,7 @@ fn deployment(cluster: &Cluster) {
         let found = |page: &&str| run("curl", &["-s", "--max-time", "5", page]).stdout;
         pages.iter().all(|page| found(page).starts_with("Hello from rkube")).then_some(())
     });
-    let expected = "http://localhost/ leads to the service default/web\n";
+    let expected = "http://localhost/ forwards to the service default/web\n";
     assert!(cluster.up_log().contains(expected), "{}", cluster.up_log());
 
     k(&["scale", "deploy/web", "--replicas=10"]).ok();
@@ -105,7 +105,7 @@ fn across_nodes(cluster: &Cluster) {
         })
     };
     assert!(fetch(&format!("http://{ip}:8080/")).contains("on-node-2"));
-    // A host port: from this machine, from a pod of another node, from its own node's pods.
+    // The host port must be reachable from this host, from a pod on another node, and from pods on the same node.
     let page = run("curl", &["-s", "--max-time", "5", "http://10.99.0.12:8088/"]).ok();
     assert!(page.contains("on-node-2"), "{page}");
     assert!(fetch("http://10.99.0.12:8088/").contains("on-node-2"));

@@ -25,22 +25,22 @@ fn a_client_survives_its_member() {
     let mut kubeconfig: Value = serde_yaml::from_str(&text).expect("a kubeconfig");
     let place = &mut kubeconfig["clusters"][0]["cluster"];
     assert_eq!(place["server"], format!("https://{address}:6443").as_str());
-    // With this one server alone, as a stock client sees it.
+    // Remove the other members, so that the client uses only this address, as a standard client would.
     place.as_mapping_mut().expect("a cluster").remove("extensions").expect("the other members");
     let file = cluster.path("alone.kubeconfig");
     std::fs::write(&file, serde_yaml::to_string(&kubeconfig).expect("YAML")).expect("a file");
-    let ask = || {
-        let asked = ["--kubeconfig", &file, "get", "namespaces", "--request-timeout=2s"];
-        (run(RKUBECTL, &asked).code == 0).then_some(())
+    let list_namespaces = || {
+        let args = ["--kubeconfig", &file, "get", "namespaces", "--request-timeout=2s"];
+        (run(RKUBECTL, &args).code == 0).then_some(())
     };
     let mut moves = 0;
     for member in 0..3 {
-        eventually("the API responds at its virtual IP", TIMEOUT_SECS, ask);
+        eventually("the API responds at its virtual IP", TIMEOUT_SECS, list_namespaces);
         let before = cluster.log(member).matches("this machine now announces").count();
         moves += usize::from(before > 0);
         cluster.kill(member);
         let killed = Instant::now();
-        eventually("the API responds without the member", TIMEOUT_SECS, ask);
+        eventually("the API responds without the member", TIMEOUT_SECS, list_namespaces);
         let silence = killed.elapsed();
         eprintln!("responded {silence:?} after m{} was killed", member + 1);
         assert!(silence < Duration::from_secs(10));

@@ -9,7 +9,7 @@ pub enum Kind {
     Deleted,
 }
 
-/// A change as a watcher saw it.
+/// A change that a watcher observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: Kind,
@@ -27,7 +27,7 @@ pub struct Acked {
     pub value: u64,
 }
 
-/// What all clients saw.
+/// The histories of all clients.
 #[derive(Clone, Debug, Default)]
 pub struct Records {
     pub acknowledged: Vec<Acked>,

@@ -89,7 +89,7 @@ impl Cluster {
         self.data_dir(member).join("admin.kubeconfig").display().to_string()
     }
 
-    /// `rkube` with these arguments on the machine of a member.
+    /// Builds an `rkube` command that runs in a member's network namespace.
     fn command(&self, member: usize, args: &[&str]) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.net.namespace(member), RKUBE]).args(args);
@@ -109,7 +109,7 @@ impl Cluster {
         self.start_process(member, self.server(member, more));
     }
 
-    /// Starts a member that may have only so many files open.
+    /// Starts a member with a limit on open file descriptors.
     pub fn spawn_limited(&self, member: usize, descriptors: usize) {
         let server = self.server(member, &[]);
         let mut command = Command::new("prlimit");
@@ -170,7 +170,7 @@ impl Cluster {
         run("kill", &[&format!("-{signal}"), &pid]).ok();
     }
 
-    /// kill -9.
+    /// Kills a member with SIGKILL.
     pub fn kill(&self, member: usize) {
         let child = self.processes[member].lock().unwrap().take();
         let mut child = child.expect("a running member");
@@ -178,7 +178,7 @@ impl Cluster {
         child.wait().expect("wait");
     }
 
-    /// Ends a member cleanly.
+    /// Stops a member gracefully.
     #[track_caller]
     pub fn stop(&self, member: usize) {
         self.signal(member, "TERM");
@@ -192,7 +192,7 @@ impl Cluster {
         run(RKUBE, &[args, &["--data-dir", &dir]].concat())
     }
 
-    /// Runs rkubectl against one member alone.
+    /// Runs rkubectl against a single member.
     pub fn rkubectl(&self, member: usize, args: &[&str]) -> CommandOutput {
         self.kubectl(RKUBECTL, member, args)
     }
@@ -236,22 +236,22 @@ impl Cluster {
 
     /// The member list as reported to this client; empty on failure.
     pub fn members_by(&self, client: &kube::Client) -> Vec<Value> {
-        let answer = self.get(client, "/apis/rkube.dev/v1/members", Duration::from_secs(3));
-        let answer = answer.filter(|a| a.code == 200);
-        answer.and_then(|a| a.body["items"].as_array().cloned()).unwrap_or_default()
+        let response = self.get(client, "/apis/rkube.dev/v1/members", Duration::from_secs(3));
+        let response = response.filter(|a| a.code == 200);
+        response.and_then(|a| a.body["items"].as_array().cloned()).unwrap_or_default()
     }
 
-    /// Waits until a member serves.
+    /// Waits until a member is ready.
     #[track_caller]
     pub fn await_ready(&self, member: usize) {
         let ready = || {
             assert!(self.runs(member), "{} ended:\n{}", self.name(member), self.log(member));
             let ran = std::path::Path::new(&self.kubeconfig(member)).exists();
-            let answer = ran.then(|| {
+            let response = ran.then(|| {
                 let client = self.client(member, &[member]);
                 self.get(&client, "/readyz", Duration::from_secs(1))
             });
-            answer.flatten().filter(|a| a.code == 200)
+            response.flatten().filter(|a| a.code == 200)
         };
         eventually("a member serves", TIMEOUT_SECS, ready);
     }

@@ -1,4 +1,4 @@
-//! Controllers and nodes across a change of leader.
+//! Tests controllers and nodes across a leader change.
 
 use crate::Test;
 use crate::cluster::{Cluster, RKUBE};

@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
     ("a clean stop of the leader hands over", a_clean_stop_hands_over),
 ];
 
-/// The longest time after which a follower stands for election.
+/// The maximum time before a follower starts an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Steps between a fault and the next acknowledgement, each of which a busy machine may delay: detection, requesting,
 /// granting and counting votes, and the client's retry.
@@ -34,7 +34,7 @@ const FAULTS: [Fault; 3] = [Fault::Kill, Fault::Pause, Fault::Cut];
 impl Fault {
     /// Injects the fault into the leader and then restores it. Returns the time of the injection.
     fn inject(self, cluster: &Cluster, leader: usize) -> Instant {
-        // These are the times that are measured: nothing else is waited for.
+        // These sleeps set the duration of the fault. They do not wait for a condition.
         let wait_until = |end: Instant| {
             std::thread::sleep(end.saturating_duration_since(Instant::now()));
         };
@@ -63,16 +63,15 @@ impl Fault {
     }
 }
 
-/// An injected fault.
 struct InjectedFault {
     fault: Fault,
     leader: usize,
-    /// When, on this machine's clock, to find it in the logs.
+    /// The wall-clock time of the injection, for finding it in the logs.
     clock: jiff::Timestamp,
     at: Instant,
 }
 
-/// How many faults of each kind.
+/// The number of faults to inject of each kind.
 fn rounds() -> usize {
     let configured = std::env::var("RKUBE_FAULTS").ok();
     configured.map_or(2, |n| n.parse().expect("RKUBE_FAULTS is a number"))
@@ -121,7 +120,7 @@ fn zeroed((name, _): (String, (u64, u64))) -> (String, (u64, u64)) {
     (name, (0, 0))
 }
 
-/// What a member has of the load's objects.
+/// The load's objects as one member serves them.
 fn objects(cluster: &Cluster, member: usize) -> Objects {
     let client = cluster.client(0, &[member]);
     let list = cluster.get(&client, MAPS, Duration::from_secs(10)).expect("a list");
@@ -150,7 +149,7 @@ fn assert_one_state(cluster: &Cluster) {
     });
 }
 
-/// The longest time without an acknowledgement after a fault, until the next one.
+/// The longest interval without an acknowledged write between a fault and the next one.
 fn gap(from: Instant, to: Instant, acknowledged: &[Instant]) -> Duration {
     let inside = acknowledged.iter().copied().filter(|at| (from..to).contains(at));
     let mut last = from;

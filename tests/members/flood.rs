@@ -19,11 +19,11 @@ pub const TESTS: &[Test] = &[(
 )];
 
 /// The server's file descriptor limit.
-const DESCRIPTORS: usize = 400;
+const MAX_OPEN_FILES: usize = 400;
 /// Connections to each of the API port and the peer port.
 const IDLE_CONNECTIONS: usize = 640;
 /// Below the connection limit, or they would evict each other before their handshakes complete.
-const AT_ONCE: usize = 16;
+const CONCURRENT_HANDSHAKES: usize = 16;
 const REQUESTS: usize = 100;
 /// Timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ const WRITES: usize = 24;
 
 fn flood_does_not_slow_down_an_admin() {
     let cluster = Cluster::machines(1);
-    cluster.spawn_limited(0, DESCRIPTORS);
+    cluster.spawn_limited(0, MAX_OPEN_FILES);
     cluster.await_ready(0);
     let calm = slowest(&cluster);
     let accepted = cluster.block_on(flood(&cluster));
@@ -60,8 +60,9 @@ fn slowest(cluster: &Cluster) -> Duration {
         .map(|_| {
             let client = cluster.client(0, &[0]);
             let began = Instant::now();
-            let answer = cluster.get(&client, "/api/v1/namespaces/default", Duration::from_secs(5));
-            assert_eq!(answer.expect("an answer").code, 200);
+            let response =
+                cluster.get(&client, "/api/v1/namespaces/default", Duration::from_secs(5));
+            assert_eq!(response.expect("a response").code, 200);
             began.elapsed()
         })
         .collect();
@@ -83,9 +84,9 @@ async fn flood(cluster: &Cluster) -> usize {
     };
     let mut greeted = 0;
     for port in [6443, 2380] {
-        for _ in 0..IDLE_CONNECTIONS / AT_ONCE {
-            let greetings =
-                (0..AT_ONCE).map(|_| tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(port)));
+        for _ in 0..IDLE_CONNECTIONS / CONCURRENT_HANDSHAKES {
+            let greetings = (0..CONCURRENT_HANDSHAKES)
+                .map(|_| tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(port)));
             for stream in join_all(greetings).await.into_iter().filter_map(|g| g.ok().flatten()) {
                 // Closing the connection would free its slot.
                 std::mem::forget(stream);

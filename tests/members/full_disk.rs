@@ -15,8 +15,8 @@ use std::time::Duration;
 pub const TESTS: &[Test] =
     &[("clients fail over from a member with a full disk", clients_fail_over_from_a_full_disk)];
 
-const STARVED: usize = 2;
-/// Longer than a client needs to find another member.
+const FULL_DISK_MEMBER: usize = 2;
+/// An upper bound on the time that a client needs to fail over to another member.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A small tmpfs mounted at a member's data directory.
@@ -50,26 +50,28 @@ impl Drop for SmallDisk {
 
 /// Updates a large object until the member has no space left for its log.
 fn write_until_full(cluster: &Cluster, writer: &Api<ConfigMap>) {
-    let client = cluster.client(STARVED, &[STARVED]);
+    let client = cluster.client(FULL_DISK_MEMBER, &[FULL_DISK_MEMBER]);
     let mut written = 0;
     eventually("its disk is full", 60, || {
         written += 1;
         let more = json!({"data": {"large": "x".repeat(900_000), "n": written.to_string()}});
         let patch = Patch::Merge(more);
         cluster.block_on(writer.patch("large", &PatchParams::default(), &patch)).expect("a write");
-        let answer = cluster.get(&client, "/readyz", Duration::from_secs(2)).expect("an answer");
-        (answer.code != 200).then_some(())
+        let response = cluster.get(&client, "/readyz", Duration::from_secs(2)).expect("a response");
+        (response.code != 200).then_some(())
     });
 }
 
 fn clients_fail_over_from_a_full_disk() {
     let cluster = Cluster::machines(3);
-    let disk = SmallDisk::mount(&cluster.data_dir(STARVED));
+    let disk = SmallDisk::mount(&cluster.data_dir(FULL_DISK_MEMBER));
     cluster.bootstrap(0);
     cluster.join_all(1..3);
-    let maps = |members: &[usize]| Api::default_namespaced(cluster.client(STARVED, members));
+    let maps =
+        |members: &[usize]| Api::default_namespaced(cluster.client(FULL_DISK_MEMBER, members));
     let map = |name: &str| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
-    let (healthy, moving): (Api<ConfigMap>, Api<ConfigMap>) = (maps(&[0]), maps(&[STARVED, 0, 1]));
+    let (healthy, moving): (Api<ConfigMap>, Api<ConfigMap>) =
+        (maps(&[0]), maps(&[FULL_DISK_MEMBER, 0, 1]));
     cluster.block_on(healthy.create(&PostParams::default(), &map("large"))).unwrap();
     let watch = cluster.block_on(moving.watch(&WatchParams::default(), "0")).unwrap();
     disk.fill();
@@ -91,11 +93,11 @@ fn clients_fail_over_from_a_full_disk() {
         moving.get("elsewhere").await.expect("a read by another member");
     });
 
-    let readyz = cluster.rkubectl(STARVED, &["get", "--raw", "/readyz?verbose"]).fails();
+    let readyz = cluster.rkubectl(FULL_DISK_MEMBER, &["get", "--raw", "/readyz?verbose"]).fails();
     assert!(readyz.contains("[-]disk failed: no disk space for the write-ahead log"), "{readyz}");
     assert!(readyz.contains("[+]leader ok"), "{readyz}");
-    cluster.rkubectl(STARVED, &["get", "--raw", "/livez"]).ok();
-    for member in [STARVED, 0] {
+    cluster.rkubectl(FULL_DISK_MEMBER, &["get", "--raw", "/livez"]).ok();
+    for member in [FULL_DISK_MEMBER, 0] {
         for table in [
             cluster.rkube(member, &["member", "list"]).ok(),
             cluster.rkubectl(member, &["get", "members"]).ok(),
@@ -107,7 +109,7 @@ fn clients_fail_over_from_a_full_disk() {
     }
 
     std::fs::remove_file(disk.filler()).unwrap();
-    cluster.await_ready(STARVED);
+    cluster.await_ready(FULL_DISK_MEMBER);
     cluster.await_voters(3);
-    cluster.rkubectl(STARVED, &["get", "configmap", "elsewhere"]).ok();
+    cluster.rkubectl(FULL_DISK_MEMBER, &["get", "configmap", "elsewhere"]).ok();
 }

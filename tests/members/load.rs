@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub const MAPS: &str = "/api/v1/namespaces/load/configmaps";
-/// Where the readers look for the cluster's revision; few objects are there.
-const SMALL: &str = "/api/v1/namespaces/default/configmaps";
+/// A small collection that the readers list to get the cluster's revision.
+const SMALL_COLLECTION: &str = "/api/v1/namespaces/default/configmaps";
 pub const COUNTERS: usize = 2;
 const WRITERS: usize = 6;
 /// One starts on each member; the last one keeps switching members.
@@ -27,26 +27,26 @@ const SWITCH_AFTER_EVENTS: usize = 25;
 /// How long a client waits for a response before it tries another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between a client's requests, which leaves CPU for the members on a two-core machine.
-const PACE: Duration = Duration::from_millis(20);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// A writer deletes the object that it created this many writes ago; a multiple of the number of write kinds.
-const KEPT: u64 = 99;
-/// The name of the last write.
-const LAST: &str = "last";
+const DELETE_AFTER_WRITES: u64 = 99;
+/// The name of the object that is written last.
+const LAST_OBJECT: &str = "last";
 
-/// What all clients saw.
+/// The observations of all clients.
 #[derive(Default)]
-struct Seen {
+struct Observations {
     records: Mutex<Records>,
     acknowledged_at: Mutex<Vec<Instant>>,
     /// The newest revision acknowledged to any client.
     newest: AtomicU64,
-    /// The create that was acknowledged last.
-    made_last: Mutex<Option<String>>,
+    /// The object of the most recently acknowledged create.
+    last_created: Mutex<Option<String>>,
     /// The worst timer delay on this machine, in microseconds.
     late: AtomicU64,
 }
 
-impl Seen {
+impl Observations {
     fn acknowledge(&self, kind: Kind, name: &str, revision: u64, value: u64) {
         self.acknowledged_at.lock().unwrap().push(Instant::now());
         self.newest.fetch_max(revision, Ordering::SeqCst);
@@ -71,7 +71,7 @@ impl Seen {
 /// The outcome of a request.
 enum Sent {
     Response(u16, Value),
-    /// It may have arrived.
+    /// The request may or may not have been applied.
     Unknown,
 }
 
@@ -89,8 +89,8 @@ impl MemberClients {
         let request = request.header("content-type", "application/json").body(Body::from(text));
         let client = self.clients[self.at].clone();
         let work = async move {
-            let answer = client.send(request.expect("a request")).await.ok()?;
-            let (head, body) = answer.into_parts();
+            let response = client.send(request.expect("a request")).await.ok()?;
+            let (head, body) = response.into_parts();
             let bytes = body.collect().await.ok()?.to_bytes();
             let value = serde_json::from_slice(&bytes).unwrap_or_default();
             Some((head.status.as_u16(), value))
@@ -120,7 +120,7 @@ impl MemberClients {
 
 /// The running clients.
 pub struct Load {
-    seen: Arc<Seen>,
+    seen: Arc<Observations>,
     ways: MemberClients,
     stop: CancellationToken,
     writers: Vec<JoinHandle<()>>,
@@ -147,7 +147,7 @@ impl Load {
                 _ => panic!("no list"),
             }
         });
-        let (seen, stop) = (Arc::new(Seen::default()), CancellationToken::new());
+        let (seen, stop) = (Arc::new(Observations::default()), CancellationToken::new());
         let runtime = cluster.runtime();
         let writer = |n| runtime.spawn(write(n, ways(n), seen.clone(), stop.clone()));
         let watcher = |n| runtime.spawn(watch(n, ways(n), revision, seen.clone()));
@@ -183,7 +183,7 @@ impl Load {
             for task in self.writers.drain(..).chain(self.readers.drain(..)) {
                 task.await.expect("a client");
             }
-            let last = self.ways.send(Method::POST, MAPS, Some(&map(LAST, 0))).await;
+            let last = self.ways.send(Method::POST, MAPS, Some(&map(LAST_OBJECT, 0))).await;
             assert!(matches!(last, Sent::Response(201, _)), "the last write");
             for (n, watcher) in self.watchers.drain(..).enumerate() {
                 let end = tokio::time::timeout(Duration::from_secs(20), watcher).await;
@@ -204,7 +204,7 @@ fn map(name: &str, value: u64) -> Value {
         "data": {"value": value.to_string()}})
 }
 
-/// The revision of an object or a list; 0 without one.
+/// The revision of an object or a list, or 0 if it has none.
 pub fn revision_of(value: &Value) -> u64 {
     let text = value["metadata"]["resourceVersion"].as_str();
     text.and_then(|t| t.parse().ok()).unwrap_or(0)
@@ -215,8 +215,13 @@ pub fn value_of(object: &Value) -> u64 {
 }
 
 /// Creates uniquely named objects, increments a shared counter, and deletes old objects.
-async fn write(own: usize, mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
-    let mut pace = tokio::time::interval(PACE);
+async fn write(
+    own: usize,
+    mut ways: MemberClients,
+    seen: Arc<Observations>,
+    stop: CancellationToken,
+) {
+    let mut pace = tokio::time::interval(REQUEST_INTERVAL);
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for n in 0u64.. {
         pace.tick().await;
@@ -225,18 +230,20 @@ async fn write(own: usize, mut ways: MemberClients, seen: Arc<Seen>, stop: Cance
         }
         match n % 3 {
             0 => count_up(&mut ways, own % COUNTERS, &seen).await,
-            1 if n > KEPT => remove(&mut ways, &format!("w{own}-{}", n + 1 - KEPT), &seen).await,
+            1 if n > DELETE_AFTER_WRITES => {
+                remove(&mut ways, &format!("w{own}-{}", n + 1 - DELETE_AFTER_WRITES), &seen).await
+            }
             1 => {}
             _ => create(&mut ways, &format!("w{own}-{n}"), n, &seen).await,
         }
     }
 }
 
-async fn create(ways: &mut MemberClients, name: &str, value: u64, seen: &Seen) {
+async fn create(ways: &mut MemberClients, name: &str, value: u64, seen: &Observations) {
     match ways.send(Method::POST, MAPS, Some(&map(name, value))).await {
         Sent::Response(201, object) => {
             seen.acknowledge(Kind::Added, name, revision_of(&object), value);
-            *seen.made_last.lock().unwrap() = Some(name.into());
+            *seen.last_created.lock().unwrap() = Some(name.into());
         }
         // The server guarantees that the write was not applied.
         Sent::Response(503, _) => seen.rejected(name),
@@ -245,7 +252,7 @@ async fn create(ways: &mut MemberClients, name: &str, value: u64, seen: &Seen) {
     }
 }
 
-async fn count_up(ways: &mut MemberClients, counter: usize, seen: &Seen) {
+async fn count_up(ways: &mut MemberClients, counter: usize, seen: &Observations) {
     let name = counter_name(counter);
     let path = format!("{MAPS}/{name}");
     let Sent::Response(200, mut object) = ways.send(Method::GET, &path, None).await else { return };
@@ -261,7 +268,7 @@ async fn count_up(ways: &mut MemberClients, counter: usize, seen: &Seen) {
     }
 }
 
-async fn remove(ways: &mut MemberClients, name: &str, seen: &Seen) {
+async fn remove(ways: &mut MemberClients, name: &str, seen: &Observations) {
     match ways.send(Method::DELETE, &format!("{MAPS}/{name}"), None).await {
         Sent::Response(200, _) => seen.acknowledge(Kind::Deleted, name, 0, 0),
         // The object may never have been created.
@@ -271,12 +278,12 @@ async fn remove(ways: &mut MemberClients, name: &str, seen: &Seen) {
 }
 
 /// Reads from random members and checks that every acknowledged write is visible.
-async fn read_fresh(mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
+async fn read_fresh(mut ways: MemberClients, seen: Arc<Observations>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         ways.anywhere();
         let newest = seen.newest.load(Ordering::SeqCst);
-        let name = seen.made_last.lock().unwrap().clone();
-        if let Sent::Response(200, list) = ways.send(Method::GET, SMALL, None).await
+        let name = seen.last_created.lock().unwrap().clone();
+        if let Sent::Response(200, list) = ways.send(Method::GET, SMALL_COLLECTION, None).await
             && revision_of(&list) < newest
         {
             let (at, revision) = (ways.at, revision_of(&list));
@@ -288,13 +295,13 @@ async fn read_fresh(mut ways: MemberClients, seen: Arc<Seen>, stop: Cancellation
         {
             seen.broken(format!("{name} was acknowledged and a member does not know it"));
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 
 /// Reads with `resourceVersion=0` from random members and checks that the revision never decreases.
-async fn read_any(mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationToken) {
-    let path = format!("{SMALL}?resourceVersion=0");
+async fn read_any(mut ways: MemberClients, seen: Arc<Observations>, stop: CancellationToken) {
+    let path = format!("{SMALL_COLLECTION}?resourceVersion=0");
     let mut before = 0;
     while !stop.is_cancelled() {
         ways.anywhere();
@@ -305,25 +312,25 @@ async fn read_any(mut ways: MemberClients, seen: Arc<Seen>, stop: CancellationTo
             }
             before = now;
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 
-async fn note_lateness(seen: Arc<Seen>, stop: CancellationToken) {
+async fn note_lateness(seen: Arc<Observations>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         let began = Instant::now();
-        tokio::time::sleep(PACE).await;
-        let late = began.elapsed().saturating_sub(PACE).as_micros() as u64;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
+        let late = began.elapsed().saturating_sub(REQUEST_INTERVAL).as_micros() as u64;
         seen.late.fetch_max(late, Ordering::Relaxed);
     }
 }
 
-/// Watches until the last write, over however many streams.
+/// Watches until the last write, reconnecting as needed.
 async fn watch(
     number: usize,
     mut ways: MemberClients,
     mut revision: u64,
-    seen: Arc<Seen>,
+    seen: Arc<Observations>,
 ) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
     let (mut streams, restless) = (0, number + 1 == WATCHERS);
@@ -331,11 +338,11 @@ async fn watch(
         let path = format!("{MAPS}?watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
         let request = Request::get(path).body(Body::empty()).expect("a request");
         let opened = ways.clients[ways.at].send(request);
-        if let Ok(Ok(answer)) = tokio::time::timeout(REQUEST_TIMEOUT, opened).await
-            && answer.status() == 200
+        if let Ok(Ok(response)) = tokio::time::timeout(REQUEST_TIMEOUT, opened).await
+            && response.status() == 200
         {
             streams += 1;
-            let mut lines = Lines::of(answer.into_body());
+            let mut lines = Lines::of(response.into_body());
             let leaves = if restless { events.len() + SWITCH_AFTER_EVENTS } else { usize::MAX };
             while events.len() < leaves
                 && let Some(line) = lines.next().await
@@ -347,7 +354,7 @@ async fn watch(
                 }
                 revision = revision_of(&value["object"]);
                 let Some(event) = event_of(&value, revision) else { continue };
-                let last = event.name == LAST;
+                let last = event.name == LAST_OBJECT;
                 events.push(event);
                 if last {
                     eprintln!("watcher {number}: {} events over {streams} streams", events.len());
@@ -356,7 +363,7 @@ async fn watch(
             }
         }
         ways.next();
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 
@@ -371,7 +378,7 @@ fn event_of(value: &Value, revision: u64) -> Option<Event> {
     Some(Event { kind, name, revision, value: value_of(&value["object"]) })
 }
 
-/// The lines of a body.
+/// Splits a response body into lines.
 struct Lines {
     body: Body,
     buffer: Vec<u8>,
@@ -382,7 +389,7 @@ impl Lines {
         Lines { body, buffer: Vec::new() }
     }
 
-    /// The next whole line; None when the stream ends, however it does.
+    /// Returns the next complete line, or `None` when the stream ends for any reason.
     async fn next(&mut self) -> Option<Vec<u8>> {
         loop {
             if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {

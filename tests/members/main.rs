@@ -26,7 +26,7 @@ use rkube_testing::run;
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// A test: its name and what it does.
+/// A test's name and function.
 pub type Test = (&'static str, fn());
 
 fn main() -> ExitCode {
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         return run::reexec_in_namespaces();
     }
     net::prepare();
-    // As rkube does: without it the first handshake panics.
+    // Install the crypto provider, as rkube does. Without it, the first handshake panics.
     let _ = rustls::crypto::ring::default_provider().install_default();
     // The tests measure time, so they run sequentially.
     arguments.test_threads = Some(1);

@@ -20,7 +20,7 @@ pub const TESTS: &[Test] = &[
     ),
 ];
 
-/// Upstream's newest kubectl, and ours.
+/// The newest upstream kubectl and rkubectl.
 fn kubectls() -> [String; 2] {
     [rkube_testing::kubectls::newest(), RKUBECTL.into()]
 }
@@ -47,7 +47,7 @@ fn members_join_and_any_serves() {
         roles_are_shown(&cluster, member);
         cluster.rkubectl(member, &["get", "configmap", "before"]).ok();
     }
-    everybody_reads_at_once(&cluster);
+    assert_read_after_write(&cluster);
 }
 
 fn a_member_comes_back_elsewhere() {
@@ -61,7 +61,7 @@ fn a_member_comes_back_elsewhere() {
     eventually("the new address is listed", 20, is_listed);
 }
 
-/// Everywhere one leader and two voters are shown, none of them behind.
+/// Asserts that `rkube member list` and each kubectl show one leader and two voters, without lag.
 fn roles_are_shown(cluster: &Cluster, member: usize) {
     let check = |table: &str, role: usize, lag: usize| {
         let rows = rows(table);
@@ -77,8 +77,8 @@ fn roles_are_shown(cluster: &Cluster, member: usize) {
     }
 }
 
-/// What is written to any member is read from any other as soon as it is acknowledged.
-fn everybody_reads_at_once(cluster: &Cluster) {
+/// Asserts that a write to any member is readable from every other member as soon as it is acknowledged.
+fn assert_read_after_write(cluster: &Cluster) {
     for program in kubectls() {
         let kind = if program == RKUBECTL { "ours" } else { "theirs" };
         for writer in 0..3 {
@@ -157,28 +157,28 @@ fn members_are_removed_and_replaced() {
 
     // Remove the leader, then a follower.
     let leader = cluster.await_voters(5);
-    let asked = (leader + 1) % 5;
-    remove_permanently(&cluster, leader, asked);
+    let via = (leader + 1) % 5;
+    remove_permanently(&cluster, leader, via);
     cluster.await_voters(4);
     let follower = (leader + 2) % 5;
-    remove_permanently(&cluster, follower, asked);
+    remove_permanently(&cluster, follower, via);
     cluster.await_voters(3);
     let name = cluster.name(follower);
-    let error = cluster.rkube(asked, &["member", "remove", &name]).fails();
+    let error = cluster.rkube(via, &["member", "remove", &name]).fails();
     assert!(error.contains(&format!("no member has the name or id {name:?}")), "{error}");
-    let list = cluster.rkube(asked, &["member", "list"]).ok();
+    let list = cluster.rkube(via, &["member", "list"]).ok();
     assert_eq!(rows(&list).len(), 3, "{list}");
-    cluster.rkubectl(asked, &["create", "configmap", "after"]).ok();
+    cluster.rkubectl(via, &["create", "configmap", "after"]).ok();
 }
 
 fn writes_continue_while_their_member_is_removed() {
     let cluster = Cluster::start(3);
     let leader = cluster.await_voters(3);
-    let asked = (leader + 1) % 3;
+    let via = (leader + 1) % 3;
     let (written, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let writers: Vec<_> = (0..4)
         .map(|writer| {
-            let client = cluster.client(asked, &[leader, asked]);
+            let client = cluster.client(via, &[leader, via]);
             let maps = kube::Api::<ConfigMap>::default_namespaced(client);
             let (written, stop) = (written.clone(), stop.clone());
             cluster.runtime().spawn(async move {
@@ -197,7 +197,7 @@ fn writes_continue_while_their_member_is_removed() {
         .collect();
     let more = |than: usize| (written.load(Ordering::Relaxed) > than + 100).then_some(());
     eventually("it takes writes", 20, || more(0));
-    cluster.rkube(asked, &["member", "remove", &cluster.name(leader)]).ok();
+    cluster.rkube(via, &["member", "remove", &cluster.name(leader)]).ok();
     cluster.await_end(leader);
     let then = written.load(Ordering::Relaxed);
     eventually("another takes them", 20, || more(then));
@@ -208,8 +208,8 @@ fn writes_continue_while_their_member_is_removed() {
 }
 
 /// A removed member exits with an explanation, and does so again when restarted.
-fn remove_permanently(cluster: &Cluster, member: usize, asked: usize) {
-    cluster.rkube(asked, &["member", "remove", &cluster.name(member)]).ok();
+fn remove_permanently(cluster: &Cluster, member: usize, via: usize) {
+    cluster.rkube(via, &["member", "remove", &cluster.name(member)]).ok();
     let status = cluster.await_end(member);
     let log = cluster.log(member);
     assert!(!status.success(), "{status}");
@@ -217,7 +217,7 @@ fn remove_permanently(cluster: &Cluster, member: usize, asked: usize) {
     assert!(last_line(&log).contains(why), "{log}");
     let again = cluster.server_ends(member, &[]).fails();
     assert!(last_line(&again).contains(why), "{again}");
-    let client = cluster.client(asked, &[asked]);
+    let client = cluster.client(via, &[via]);
     eventually("the others keep serving", 10, || {
         let path = "/api/v1/namespaces/default/configmaps";
         cluster.get(&client, path, Duration::from_secs(5)).filter(|a| a.code == 200)

@@ -35,7 +35,7 @@ impl Net {
         format!("br{}", self.number)
     }
 
-    /// The name of a machine's namespace.
+    /// The name of a machine's network namespace.
     pub fn namespace(&self, machine: usize) -> String {
         format!("net{}-{machine}", self.number)
     }

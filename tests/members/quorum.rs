@@ -26,9 +26,9 @@ fn one_of_three_is_left() {
     let client = cluster.client(left, &[left]);
     for path in [MAPS.to_owned(), format!("{MAPS}/kept"), format!("{MAPS}?resourceVersion=0")] {
         let began = Instant::now();
-        let answer = cluster.get(&client, &path, REJECT_TIMEOUT).expect("an answer in time");
-        let message = answer.body["message"].as_str().unwrap_or_default();
-        assert_eq!(answer.code, 503, "{path}: {answer:?}");
+        let response = cluster.get(&client, &path, REJECT_TIMEOUT).expect("a response in time");
+        let message = response.body["message"].as_str().unwrap_or_default();
+        assert_eq!(response.code, 503, "{path}: {response:?}");
         assert!(names_them(message), "{path}: the missing members are not named: {message}");
         eprintln!("{path}: rejected after {:.1?}: {message}", began.elapsed());
     }
@@ -38,11 +38,11 @@ fn one_of_three_is_left() {
     assert!(began.elapsed() < 2 * REJECT_TIMEOUT, "{:?}", began.elapsed());
 
     for path in [format!("{MAPS}?allowStale=true"), format!("{MAPS}/kept?allowStale=true")] {
-        let answer = cluster.get(&client, &path, Duration::from_secs(2)).expect("an answer");
-        assert_eq!(answer.code, 200, "{answer:?}");
-        let warning = answer.warning.as_deref().unwrap_or_default();
+        let response = cluster.get(&client, &path, Duration::from_secs(2)).expect("a response");
+        assert_eq!(response.code, 200, "{response:?}");
+        let warning = response.warning.as_deref().unwrap_or_default();
         assert!(warning.starts_with("299 - \"may be stale"), "{warning}");
-        assert!(answer.body.to_string().contains("\"kept\""), "{answer:?}");
+        assert!(response.body.to_string().contains("\"kept\""), "{response:?}");
     }
     let listed = cluster.rkube(left, &["member", "list"]);
     assert!(listed.stderr.contains("No quorum: 1 of 3 voting members are reachable"), "{listed:?}");

@@ -60,10 +60,13 @@ fn a_snapshot_is_a_new_cluster() {
     // Watches from the lost cluster get 410 Gone and must relist.
     let client = cluster.client(0, &[0]);
     let watch = format!("{MAPS}?watch=1&resourceVersion={before}&timeoutSeconds=1");
-    let answer = cluster.get(&client, &watch, Duration::from_secs(5)).expect("an answer");
-    let code =
-        if answer.code == 200 { answer.body["object"]["code"].clone() } else { answer.code.into() };
-    assert_eq!(code, 410, "{answer:?}");
+    let response = cluster.get(&client, &watch, Duration::from_secs(5)).expect("a response");
+    let code = if response.code == 200 {
+        response.body["object"]["code"].clone()
+    } else {
+        response.code.into()
+    };
+    assert_eq!(code, 410, "{response:?}");
 
     // New members with empty data directories can join.
     for member in 1..3 {

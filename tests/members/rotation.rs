@@ -12,8 +12,8 @@ pub const TESTS: &[Test] = &[
 
 /// The status code that `member` returns for the admin credentials of `owner`.
 fn status_code(cluster: &Cluster, owner: usize, member: usize) -> u16 {
-    let answer = cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
-    answer.expect("an answer").code
+    let response = cluster.get(&cluster.client(owner, &[member]), "/api", Duration::from_secs(10));
+    response.expect("a response").code
 }
 
 fn lost_member() {

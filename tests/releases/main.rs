@@ -8,14 +8,14 @@ use run::run;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// A test: its name and what it does with what a release stored.
+/// A test's name and function. The function receives the data that a release stored.
 type Test = (&'static str, fn(&Stored));
 
 const RELEASES: &[(&str, &[Test])] = &[
     ("ec86cc0", &[RESUMES, IS_RESTORED]),
-    // The last one that bound no claims.
+    // The last release that did not bind claims.
     ("8891ca8", &[RESUMES, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
-    // The last one without `revision-times.json`.
+    // The last release without `revision-times.json`.
     ("a5b6d45", &[RESUMES, IS_RESTORED]),
 ];
 const RESUMES: Test = ("its_cluster_resumes", resumes);
@@ -105,7 +105,7 @@ fn rkube(args: &[&str]) -> String {
     run(env!("CARGO_BIN_EXE_rkube"), args).ok()
 }
 
-/// All of `objects.yaml` is there and works.
+/// Asserts that all objects of `objects.yaml` exist and work.
 fn assert_kept(cluster: &Cluster) {
     let kept = [
         (

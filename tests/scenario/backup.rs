@@ -18,7 +18,7 @@ fn in_a_directory() {
     lose_and_restore(dir.path(), "backups/daily");
 }
 
-/// With rclone as the store, which checks signatures.
+/// Tests backups to S3. The server is rclone, which verifies request signatures.
 pub fn in_a_bucket() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("store/bucket")).unwrap();

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Name and test.
 pub const TESTS: &[(&str, fn())] = &[
     ("bodies", bodies),
     ("yaml_bombs", yaml_bombs),
@@ -28,10 +27,10 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A request as the administrator: the status code and the body.
+/// Sends a request as the administrator. Returns the status code and the body.
 fn send(server: &Server, method: &str, path: &str, kind: &str, body: &[u8]) -> (u16, String) {
-    let answer = request(server, method, path, &[&format!("content-type: {kind}")], body);
-    (answer.code, answer.body)
+    let response = request(server, method, path, &[&format!("content-type: {kind}")], body);
+    (response.code, response.body)
 }
 
 fn config_map(name: &str, data: &str) -> String {
@@ -46,9 +45,9 @@ fn assert_healthy(server: &mut Server) {
     server.assert_alive();
     let names = || text(&server.rkubectl(&["get", "configmaps", "-o", "name"]).stdout);
     assert_eq!(names(), "configmap/kube-root-ca.crt\n", "nothing bad was stored");
-    let (code, answer) =
+    let (code, response) =
         send(server, "POST", CONFIG_MAPS, JSON, config_map("good", "{}").as_bytes());
-    assert_eq!(code, 201, "{answer}");
+    assert_eq!(code, 201, "{response}");
 }
 
 fn bodies() {
@@ -82,20 +81,20 @@ fn bodies() {
         ),
     ];
     for (what, body, expected, words) in cases {
-        let (code, answer) = send(&server, "POST", CONFIG_MAPS, JSON, &body);
-        assert_eq!(code, expected, "{what}: {answer}");
-        assert!(answer.contains(words), "{what}: {answer}");
-        assert!(answer.contains(r#""kind":"Status""#), "{what}: {answer}");
-        assert!(answer.len() < 10_000, "{what}: an answer of {} bytes", answer.len());
+        let (code, response) = send(&server, "POST", CONFIG_MAPS, JSON, &body);
+        assert_eq!(code, expected, "{what}: {response}");
+        assert!(response.contains(words), "{what}: {response}");
+        assert!(response.contains(r#""kind":"Status""#), "{what}: {response}");
+        assert!(response.len() < 10_000, "{what}: a response of {} bytes", response.len());
     }
     let name = CONFIG_MAPS.to_string() + "/kube-root-ca.crt";
     for kind in ["merge-patch", "strategic-merge-patch", "json-patch", "apply-patch"] {
         let suffix = if kind == "apply-patch" { "yaml" } else { "json" };
         let body = format!(r#"{{"data":{}}}"#, deep(100_000));
         let path = format!("{name}?fieldManager=x");
-        let (code, answer) =
+        let (code, response) =
             send(&server, "PATCH", &path, &format!("application/{kind}+{suffix}"), body.as_bytes());
-        assert!((400..500).contains(&code), "{kind}: {code} {answer}");
+        assert!((400..500).contains(&code), "{kind}: {code} {response}");
     }
     assert_healthy(&mut server);
 }
@@ -116,13 +115,13 @@ fn yaml_bombs() {
     for body in
         [bomb(), format!("a: {}", "[".repeat(100_000)), "&a [*a]".into(), "- ".repeat(100_000)]
     {
-        let (code, answer) = send(&server, "POST", CONFIG_MAPS, YAML, body.as_bytes());
-        assert_eq!(code, 400, "{answer}");
+        let (code, response) = send(&server, "POST", CONFIG_MAPS, YAML, body.as_bytes());
+        assert_eq!(code, 400, "{response}");
         let path = format!("{CONFIG_MAPS}/bomb?fieldManager=x");
         let kind = "application/apply-patch+yaml";
-        let (code, answer) = send(&server, "PATCH", &path, kind, body.as_bytes());
-        assert_eq!(code, 400, "{answer}");
-        // In rkubectl itself.
+        let (code, response) = send(&server, "PATCH", &path, kind, body.as_bytes());
+        assert_eq!(code, 400, "{response}");
+        // rkubectl's own YAML parser must reject it too.
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(body.as_bytes()).unwrap();
         let output = server.rkubectl(&["apply", "-f", &file.path().display().to_string()]);
@@ -144,8 +143,8 @@ fn extreme_numbers_and_sizes() {
     let path = "/apis/apps/v1/namespaces/default/deployments";
     for replicas in ["2147483648", "1e999", "-1", "1.5", "99999999999999999999999", "\"1\"", "true"]
     {
-        let (code, answer) = send(&server, "POST", path, JSON, deployment(replicas).as_bytes());
-        assert!(matches!(code, 400 | 422), "{replicas}: {code} {answer}");
+        let (code, response) = send(&server, "POST", path, JSON, deployment(replicas).as_bytes());
+        assert!(matches!(code, 400 | 422), "{replicas}: {code} {response}");
     }
     let pod = |more: &str| {
         format!(
@@ -162,14 +161,18 @@ fn extreme_numbers_and_sizes() {
         (r#","ports":[{"containerPort":70000}]"#.to_string(), 422..423),
         (format!(r#","env":{}"#, million("{}")), 400..423),
         (format!(r#","args":{}"#, million("1")), 400..401),
-        // Longer than a body may be.
+        // Exceeds the request body limit.
         (format!(r#","args":{args},"command":{args}"#), 413..414),
     ];
     for (more, expected) in cases {
-        let (code, answer) = send(&server, "POST", path, JSON, pod(&more).as_bytes());
+        let (code, response) = send(&server, "POST", path, JSON, pod(&more).as_bytes());
         let shown = &more[..more.len().min(60)];
-        assert!(expected.contains(&code), "{shown}: {code} {}", &answer[..answer.len().min(300)]);
-        assert!(answer.len() < 100_000, "{shown}: an answer of {} bytes", answer.len());
+        assert!(
+            expected.contains(&code),
+            "{shown}: {code} {}",
+            &response[..response.len().min(300)]
+        );
+        assert!(response.len() < 100_000, "{shown}: a response of {} bytes", response.len());
     }
     for query in [
         "limit=-1",
@@ -183,8 +186,8 @@ fn extreme_numbers_and_sizes() {
         // As upstream, any value but false counts as true.
         "watch=maybe&timeoutSeconds=1",
     ] {
-        let (code, answer) = send(&server, "GET", &format!("{path}?{query}"), JSON, b"");
-        assert!(matches!(code, 200 | 400 | 410 | 422), "{query}: {code} {answer}");
+        let (code, response) = send(&server, "GET", &format!("{path}?{query}"), JSON, b"");
+        assert!(matches!(code, 200 | 400 | 410 | 422), "{query}: {code} {response}");
     }
     assert_healthy(&mut server);
 }
@@ -197,8 +200,8 @@ fn curl(server: &Server, args: &[&str], path: &str) -> Output {
     within(TIMEOUT, &mut command)
 }
 
-/// A client's certificate and key that the cluster's CA signed, valid until that many seconds from
-/// now, in the past if negative.
+/// Issues a client certificate and key from the cluster CA. The certificate expires in `ends_in` seconds, which may be
+/// negative.
 fn certificate(server: &Server, dir: &Path, ends_in: i64) -> (String, String) {
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
     let pki = server.data_inside().join("server/pki");
@@ -324,15 +327,15 @@ fn a_full_disk() {
     while file.write_all(&[7; 65536]).is_ok() {}
     drop(file);
     let mut acknowledged = 0;
-    let (code, answer) = loop {
+    let (code, response) = loop {
         match post(&server, acknowledged) {
             (201, _) => acknowledged += 1,
             failure => break failure,
         }
         assert!(acknowledged < 1000, "the disk is never full");
     };
-    assert!((500..600).contains(&code), "{code} {answer}");
-    assert!(answer.contains("disk") || answer.contains("space"), "{answer}");
+    assert!((500..600).contains(&code), "{code} {response}");
+    assert!(response.contains("disk") || response.contains("space"), "{response}");
     let count = |server: &Server| {
         let names = server.rkubectl(&["get", "configmaps", "-o", "name"]);
         assert!(names.status.success(), "reads still work: {}", text(&names.stderr));

@@ -17,9 +17,11 @@ fn python_watch_outlives_the_history() {
         command.args(["--watch-history", "1"]);
         command
     });
-    let mut trial = Command::new(python);
-    trial.arg(root.join("tests/clients/python/away.py")).env("KUBECONFIG", server.kubeconfig());
-    let ran = within(Duration::from_secs(60), &mut trial);
+    let mut python_client = Command::new(python);
+    python_client
+        .arg(root.join("tests/clients/python/away.py"))
+        .env("KUBECONFIG", server.kubeconfig());
+    let ran = within(Duration::from_secs(60), &mut python_client);
     let output = [&ran.stdout[..], &ran.stderr].concat();
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&output));
 }

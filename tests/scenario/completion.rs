@@ -6,7 +6,6 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::Duration;
 
-/// Name and test.
 pub const TESTS: &[(&str, fn())] =
     &[("in_bash", in_bash), ("server_unreachable", server_unreachable)];
 
@@ -32,7 +31,7 @@ rkubectl --kubeconfig other.yaml config set-context --current --namespace shop
 rkubectl config set-context admin@far:1
 "#;
 
-/// What is typed, and what a Tab adds.
+/// The typed text, and the completion that Tab appends.
 const CASES: &[(&str, &str)] = &[
     ("rollo", "ut "),
     ("rollout stat", "us "),
@@ -86,11 +85,11 @@ fn bash(server: &Server, script: &str, args: &[&str]) -> String {
 fn in_bash() {
     let server = Server::start();
     bash(&server, OBJECTS, &[]);
-    // A busy machine may take longer than a person would wait.
-    let patient =
+    // Raise the request timeout, because a busy machine may exceed the default for completions.
+    let with_timeout =
         CASES.iter().map(|(t, added)| (format!("rkubectl --request-timeout=1m {t}"), *added));
     let others = [("k desc".to_owned(), "ribe "), ("rkube server --no-ag".to_owned(), "ent ")];
-    let cases: Vec<_> = patient.chain(others).collect();
+    let cases: Vec<_> = with_timeout.chain(others).collect();
     let keys: String = cases.iter().map(|(typed, _)| format!("{typed}\t\x14")).collect();
     // A separate session keeps bash from touching the tests' terminal.
     let typing = r#"printf %s "$2" | setsid --wait bash --rcfile <(echo "$1") -i"#;
@@ -108,7 +107,7 @@ fn server_unreachable() {
         (free_port(), "get pods ", ":4\n"),
         (silent.local_addr().expect("an address").port(), "get pods ", ":4\n"),
     ];
-    for (port, typed, answer) in cases {
+    for (port, typed, expected) in cases {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rkubectl"));
         command
             .args(["__complete", "--kubeconfig=/dev/null"])
@@ -116,6 +115,6 @@ fn server_unreachable() {
             .args(typed.split(' '));
         let output = within(Duration::from_secs(9), &mut command);
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
-        assert_eq!(String::from_utf8_lossy(&output.stdout), answer);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
     }
 }

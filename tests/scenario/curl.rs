@@ -22,7 +22,7 @@ impl Response {
     }
 }
 
-/// A value of the kubeconfig, decoded.
+/// Reads and decodes a value from the kubeconfig.
 fn credential(server: &Server, key: &str) -> Vec<u8> {
     use base64::Engine;
     let config = std::fs::read_to_string(server.data_inside().join("admin.kubeconfig")).unwrap();
@@ -42,11 +42,11 @@ pub fn request(
     headers: &[&str],
     body: &[u8],
 ) -> Response {
-    let answered = |(answer, errors): (Response, String)| match answer.code {
+    let to_result = |(response, errors): (Response, String)| match response.code {
         0 => Err(format!("{method} {path}: no response: {errors}")),
-        _ => Ok(answer),
+        _ => Ok(response),
     };
-    let send = || answered(send(server, method, path, headers, body));
+    let send = || to_result(send(server, method, path, headers, body));
     send()
         .or_else(|why| {
             eprintln!("{why}");
@@ -83,10 +83,10 @@ fn send(
     }
     command.arg(format!("{}{path}", server.address()));
     let output = within(TIMEOUT, &mut command);
-    let answer = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (body, code) = answer.rsplit_once('\n').unwrap_or(("", ""));
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let (body, code) = stdout.rsplit_once('\n').unwrap_or(("", ""));
     let errors = String::from_utf8_lossy(&output.stderr);
-    let code = code.parse().unwrap_or_else(|_| panic!("{answer} {errors}"));
+    let code = code.parse().unwrap_or_else(|_| panic!("{stdout} {errors}"));
     let head = std::fs::read_to_string(dir.path().join("head")).unwrap_or_default();
     (Response { code, head: head.to_lowercase(), body: body.to_owned() }, errors.into_owned())
 }

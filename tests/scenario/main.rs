@@ -26,7 +26,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
-    let mut trials: Vec<Trial> = scripts(&dir).into_iter().map(trial).collect();
+    let mut trials: Vec<Trial> = scripts(&dir).into_iter().map(script_test).collect();
     let groups = [
         ("backup", backup::TESTS),
         ("bad_input", bad_input::TESTS),
@@ -63,7 +63,7 @@ fn scripts(dir: &Path) -> Vec<PathBuf> {
     scripts
 }
 
-fn trial(path: PathBuf) -> Trial {
+fn script_test(path: PathBuf) -> Trial {
     let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
     Trial::test(name, move || script::run(&path).map_err(Failed::from))
 }

@@ -9,22 +9,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The longest that one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether a command must succeed, and whether rkubectl's output is compared with kubectl's.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Wanted {
+struct Expectation {
     success: bool,
     same: bool,
 }
 
 enum Line {
     Shell(String),
-    Command(String, Wanted),
+    Command(String, Expectation),
 }
 
-struct Ended {
+struct CommandResult {
     success: bool,
     out: String,
     err: String,
@@ -38,7 +37,7 @@ fn lines() -> Vec<Line> {
 
 fn line(text: &str) -> Line {
     if let Some(shell) = text.strip_prefix('!') {
-        // A here-document's lines are written with semicolons.
+        // The lines of a here-document are separated by semicolons.
         let shell =
             if shell.contains("<<END") { shell.replace(';', "\n") } else { shell.to_owned() };
         return Line::Shell(shell);
@@ -51,11 +50,11 @@ fn line(text: &str) -> Line {
         "refused" => (false, true),
         other => panic!("{other:?} is not a valid mark for {command:?}"),
     };
-    Line::Command(command.to_owned(), Wanted { success, same })
+    Line::Command(command.to_owned(), Expectation { success, same })
 }
 
 /// Runs all lines in a dedicated namespace and directory.
-fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
+fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<CommandResult> {
     let dir = tempfile::tempdir().expect("a directory");
     let namespace = format!("m-{name}");
     let shell = |command: &str| {
@@ -80,7 +79,7 @@ fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
         };
         let output = shell(&command);
         let text = |bytes: &[u8]| plain(&String::from_utf8_lossy(bytes), &namespace);
-        all.push(Ended {
+        all.push(CommandResult {
             success: output.status.success(),
             out: text(&output.stdout),
             err: warnings_in_order(&text(&output.stderr)),
@@ -89,7 +88,7 @@ fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<Ended> {
     all
 }
 
-/// With the warnings first, sorted: kubectl warns of a ConfigMap's keys in the order of a Go map.
+/// Moves the warnings to the front and sorts them, because kubectl warns about ConfigMap keys in Go's random map order.
 fn warnings_in_order(text: &str) -> String {
     let (mut lines, others): (Vec<&str>, Vec<&str>) =
         text.split_inclusive('\n').partition(|line| line.starts_with("Warning: "));
@@ -110,7 +109,7 @@ fn plain(text: &str, namespace: &str) -> String {
         (r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
         (r"\d+\.\d+\.\d+\.\d+", "ADDRESS"),
         (r#"(resourceVersion"?: )"\d+""#, "${1}REVISION"),
-        // Before ages, since a name may end in "2m45s".
+        // This pattern must precede the one for ages, because a name may end in "2m45s".
         (r"web-[0-9a-z]{8,10}(-[0-9a-z]{5})?\b", "web-HASH"),
         (r"\b(\d{1,3}[smhd]){1,2}\b", "AGE"),
         (r"[ \t]+", " "),
@@ -159,14 +158,16 @@ pub fn check() -> Result<(), String> {
 }
 
 /// Pairs each line's command with its result; shell lines have an empty command.
-fn commands(ended: &[Ended]) -> impl Iterator<Item = (String, Wanted, &Ended)> {
+fn commands(
+    ended: &[CommandResult],
+) -> impl Iterator<Item = (String, Expectation, &CommandResult)> {
     lines().into_iter().zip(ended).map(|(line, ended)| match line {
         Line::Command(command, wanted) => (command, wanted, ended),
-        Line::Shell(_) => (String::new(), Wanted { success: true, same: false }, ended),
+        Line::Shell(_) => (String::new(), Expectation { success: true, same: false }, ended),
     })
 }
 
-fn judge(ended: &[Ended], who: &str, failures: &mut String) {
+fn judge(ended: &[CommandResult], who: &str, failures: &mut String) {
     for (command, wanted, ended) in commands(ended) {
         if ended.success != wanted.success {
             let how = if ended.success { "succeeded" } else { "failed" };

@@ -1,4 +1,4 @@
-//! Expected output with placeholders for what varies.
+//! Matches output against expected text that has placeholders for variable parts.
 
 use regex::{Captures, Regex};
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ const DATE: &str = r"(?-u:[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d
 const SUFFIX: &str = "[bcdfghjklmnpqrstvwxz2456789]{5}";
 const AGE: &str = r"(?-u:(?:\d{1,3}[smhd]){1,2})";
 
-/// Placeholders and what they stand for.
+/// The placeholders and their regular expressions.
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("<age>", AGE),
     ("<any>", r".*?"),
@@ -42,7 +42,7 @@ fn regex(text: &str) -> Regex {
     Regex::new(text).unwrap_or_else(|e| panic!("{text}: {e}"))
 }
 
-/// Whether a line is what was expected.
+/// Whether a line matches the expected line.
 pub fn line_matches(expected: &str, actual: &str) -> bool {
     if expected == actual {
         return true;

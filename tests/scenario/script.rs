@@ -13,15 +13,14 @@ use std::time::Duration;
 
 const NO_NEWLINE: &str = "<no newline>";
 
-/// What every command begins with.
+/// Shell code that is prepended to every command.
 const PRELUDE: &str = "eventually() { until \"$@\" >eventually.log 2>&1; do sleep 0.02; done; }\n";
 
-/// The longest that one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Step {
-    /// Lines before the command, as they are.
+    /// The lines before the command, verbatim.
     remarks: Vec<String>,
     command: Vec<String>,
     expected: Vec<String>,
@@ -80,7 +79,7 @@ fn parse(text: &str) -> Vec<Step> {
     steps
 }
 
-/// Blank lines between a command's output and the next command are for the reader.
+/// Removes the blank lines between a command's output and the next command, which are only for readability.
 fn trim_end(lines: &mut Vec<String>) {
     while lines.last().is_some_and(String::is_empty) {
         lines.pop();
@@ -88,7 +87,7 @@ fn trim_end(lines: &mut Vec<String>) {
 }
 
 impl Step {
-    /// The output's lines; `None` for remarks without a command.
+    /// Runs the command and returns its output lines, or `None` if the step has no command.
     fn run(&self, server: &Server) -> Option<Vec<String>> {
         let (first, more) = self.command.split_first()?;
         let mut script = String::from(PRELUDE);

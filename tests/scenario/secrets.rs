@@ -10,14 +10,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Name and test.
 pub const TESTS: &[(&str, fn())] = &[("stay_secret", stay_secret)];
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const JSON: &str = "content-type: application/json";
 
 /// Distinctive values that this test sends to the server, so that a match proves a leak.
-const PLAIN: [&str; 5] = [
+const CANARIES: [&str; 5] = [
     "hunter2-in-a-secret",
     "hunter3-in-a-patch",
     "hunter4-applied-here",
@@ -36,39 +35,41 @@ fn status_without_cert(server: &Server, headers: &[String], path: &str) -> u16 {
 }
 
 #[track_caller]
-fn expect_success(answer: Response) -> Response {
-    assert!(matches!(answer.code, 200 | 201), "{} {}", answer.code, answer.body);
-    answer
+fn expect_success(response: Response) -> Response {
+    assert!(matches!(response.code, 200 | 201), "{} {}", response.code, response.body);
+    response
 }
 
-/// Writes Secrets in every way.
+/// Writes Secrets through every write path.
 fn write_secrets(server: &Server) {
-    let secret = json!({"metadata": {"name": "s"}, "stringData": {"a": PLAIN[0]}}).to_string();
+    let secret = json!({"metadata": {"name": "s"}, "stringData": {"a": CANARIES[0]}}).to_string();
     expect_success(request(server, "POST", SECRETS, &[JSON], secret.as_bytes()));
-    let patch = json!({"stringData": {"b": PLAIN[1]}}).to_string();
+    let patch = json!({"stringData": {"b": CANARIES[1]}}).to_string();
     let merge = "content-type: application/merge-patch+json";
     expect_success(request(server, "PATCH", &format!("{SECRETS}/s"), &[merge], patch.as_bytes()));
     let file = Path::new(&server.work_dir()).join("s.yaml");
     let manifest = format!(
         "apiVersion: v1\nkind: Secret\nmetadata: {{name: t}}\nstringData: {{a: {}}}\n",
-        PLAIN[2]
+        CANARIES[2]
     );
     std::fs::write(&file, manifest).expect("a manifest");
     let file = file.display().to_string();
     assert!(server.rkubectl(&["apply", "-f", &file]).status.success());
     // The error for a rejected Secret does not include its values.
-    let wrong = json!({"metadata": {"name": "S"}, "stringData": {"a": PLAIN[0]}, "x": PLAIN[1]});
+    let wrong =
+        json!({"metadata": {"name": "S"}, "stringData": {"a": CANARIES[0]}, "x": CANARIES[1]});
     let path = format!("{SECRETS}?fieldValidation=Strict");
     let rejected = request(server, "POST", &path, &[JSON], wrong.to_string().as_bytes());
     assert!(matches!(rejected.code, 400 | 422), "{}", rejected.body);
-    assert!(!PLAIN.iter().any(|word| rejected.body.contains(word)), "{}", rejected.body);
+    assert!(!CANARIES.iter().any(|word| rejected.body.contains(word)), "{}", rejected.body);
 }
 
 /// Creates tokens, uses each, and returns them.
 fn use_tokens(server: &Server) -> Vec<String> {
-    let asked = json!({"spec": {}}).to_string();
+    let token_request = json!({"spec": {}}).to_string();
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let made = expect_success(request(server, "POST", path, &[JSON], asked.as_bytes())).json();
+    let made =
+        expect_success(request(server, "POST", path, &[JSON], token_request.as_bytes())).json();
     let token = made["status"]["token"].as_str().expect("a token").to_owned();
     let made = expect_success(request(
         server,
@@ -83,8 +84,8 @@ fn use_tokens(server: &Server) -> Vec<String> {
     let pods = "/api/v1/namespaces/default/pods";
     assert_eq!(status_without_cert(server, &[bearer(&token)], pods), 403);
     assert_eq!(status_without_cert(server, &[bearer(&bootstrap)], pods), 403);
-    assert_eq!(status_without_cert(server, &[bearer(PLAIN[3])], pods), 401);
-    let basic = STANDARD.encode(format!("admin:{}", PLAIN[4]));
+    assert_eq!(status_without_cert(server, &[bearer(CANARIES[3])], pods), 401);
+    let basic = STANDARD.encode(format!("admin:{}", CANARIES[4]));
     assert_eq!(status_without_cert(server, &[format!("authorization: Basic {basic}")], pods), 401);
     let exec = format!("{pods}/none/exec?command=sh");
     let upgrade = ["connection: Upgrade".to_owned(), "upgrade: websocket".into()];
@@ -118,7 +119,7 @@ fn verbose_output(server: &Server, token: &str) -> String {
     stderr + &String::from_utf8_lossy(&shown.stdout)
 }
 
-/// The forms in which something may leak: as it is, and in base64 at each of its three offsets.
+/// The encodings in which a secret could leak: plain text, and base64 at each of the three byte offsets.
 fn forms(secret: &str) -> Vec<String> {
     let encoded = (0..3).filter_map(|skip| {
         let text = STANDARD.encode(secret.get(skip..)?);
@@ -156,7 +157,7 @@ fn stay_secret() {
     let key = std::fs::read_to_string(server.data().join("server/pki/ca.key")).expect("a key");
     let lines: Vec<&str> = key.lines().collect();
     let key = lines[1..lines.len() - 1].iter().map(|line| line.to_string());
-    let secrets = PLAIN.iter().map(|word| word.to_string()).chain(tokens).chain(key);
+    let secrets = CANARIES.iter().map(|word| word.to_string()).chain(tokens).chain(key);
     let log = server.log();
     assert!(log.contains("TRACE"), "the log is at trace level");
     for secret in secrets {
@@ -167,7 +168,7 @@ fn stay_secret() {
         }
     }
     let mut found = Vec::new();
-    let plain: Vec<String> = PLAIN[..3].iter().flat_map(|word| forms(word)).collect();
+    let plain: Vec<String> = CANARIES[..3].iter().flat_map(|word| forms(word)).collect();
     files_with(&server.data(), &plain, &mut found);
     assert!(found.is_empty(), "in {found:?}");
 }

@@ -17,7 +17,7 @@ pub struct Server {
     pub port: u16,
 }
 
-/// `rkube server` on this data directory and port, not yet started.
+/// Builds the `rkube server` command for this data directory and port.
 pub fn command(data: &Path, port: u16) -> Command {
     let mut command = Command::new(RKUBE);
     command
@@ -55,7 +55,7 @@ pub fn within(timeout: Duration, command: &mut Command) -> Output {
 }
 
 impl Server {
-    /// Starts a server and waits until it is ready and its first objects are there.
+    /// Starts a server and waits until it is ready and its bootstrap objects exist.
     pub fn start() -> Self {
         Self::start_with(command)
     }
@@ -96,7 +96,7 @@ impl Server {
         }
     }
 
-    /// The process that was started.
+    /// The PID of the spawned process.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -147,7 +147,7 @@ impl Server {
         within(Duration::from_secs(60), &mut command)
     }
 
-    /// What the server logged.
+    /// The server's log.
     pub fn log(&self) -> String {
         let mut text = String::new();
         let file = std::fs::File::open(self.dir.path().join("log"));
@@ -155,14 +155,14 @@ impl Server {
         text
     }
 
-    /// Panics unless the process is still the one that was started.
+    /// Panics if the spawned process has exited.
     #[track_caller]
     pub fn assert_alive(&mut self) {
         let ended = self.child.try_wait().expect("a child");
         assert!(ended.is_none(), "the server ended ({ended:?}): {}", self.log());
     }
 
-    /// Kills the process, as a power cut would, and starts it again the usual way.
+    /// Kills the process, as a power cut would, and restarts it normally.
     pub fn kill_and_start(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,6 +1,6 @@
-//! How the binaries use HTTP proxies and certificates.
+//! Tests how the binaries use HTTP proxies and certificates.
 //!
-//! The address 0.0.0.0 stands for a remote host: it is not exempt from proxies, yet it leads to loopback.
+//! The address 0.0.0.0 simulates a remote host: it is not exempt from proxies, but connects to loopback.
 
 use crate::server::{self, Server, within};
 use parking_lot::Mutex;
@@ -11,7 +11,6 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Name and test.
 pub const TESTS: &[(&str, fn())] = &[
     ("rkubectl_selects_a_proxy_as_kubectl_does", rkubectl_selects_a_proxy_as_kubectl_does),
     (
@@ -47,7 +46,7 @@ impl Proxy {
         format!("http://user:p%40ss@127.0.0.1:{}", self.port)
     }
 
-    /// The methods and targets since the last call, without repetitions.
+    /// Returns the distinct methods and targets that the proxy received since the last call.
     fn take(&self) -> Vec<String> {
         let mut requests = std::mem::take(&mut *self.requests.lock());
         requests.dedup();
@@ -136,7 +135,7 @@ fn only_traffic_that_leaves_the_cluster_is_proxied() {
     assert!(sh(&server, &format!("HTTP_PROXY={url} {bucket}")).unwrap_err().contains("no backups"));
     assert_eq!(proxy.take(), ["GET http://0.0.0.0:1/b?delimiter=%2F&list-type=2&prefix="]);
 
-    // The webhook is the API server, whose certificate fails the call once it has been reached.
+    // The webhook URL points to the API server, so a call that reaches it fails certificate verification.
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]});
     let webhook = json!({"name": "a.b.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "rules": [rule], "clientConfig": {"url": format!("https://0.0.0.0:{port}/")}});

@@ -6,7 +6,6 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
-/// Name and test.
 pub const TESTS: &[(&str, fn())] = &[
     ("invalid_requests", invalid_requests),
     ("content_negotiation", content_negotiation),
@@ -34,9 +33,9 @@ fn get(server: &Server, path: &str, accept: &str) -> Response {
 #[track_caller]
 fn create(server: &Server, name: &str, labels: Value) -> Value {
     let map = json!({"metadata": {"name": name, "labels": labels}, "data": {"a": "1"}});
-    let answer = request(server, "POST", MAPS, &[JSON], map.to_string().as_bytes());
-    assert_eq!(answer.code, 201, "{}", answer.body);
-    answer.json()
+    let response = request(server, "POST", MAPS, &[JSON], map.to_string().as_bytes());
+    assert_eq!(response.code, 201, "{}", response.body);
+    response.json()
 }
 
 /// Method, path, content type, body, code, reason, and the message (or how it begins, with `*`).
@@ -257,13 +256,13 @@ fn invalid_requests() {
         ),
     ];
     for (method, path, kind, body, code, reason, message) in cases {
-        let answer = request(&server, method, path, &[kind], body.as_bytes());
-        let status = answer.json();
+        let response = request(&server, method, path, &[kind], body.as_bytes());
+        let status = response.json();
         let actual = status["message"].as_str().unwrap_or("");
         let fits = message.strip_prefix('*').map_or(actual == *message, |m| actual.starts_with(m));
         assert!(fits, "{method} {path} {body}: {actual}\ninstead of {message}");
-        assert_eq!(answer.code, *code, "{method} {path} {body}: {}", answer.body);
-        assert_eq!(status["reason"].as_str().unwrap_or(""), *reason, "{}", answer.body);
+        assert_eq!(response.code, *code, "{method} {path} {body}: {}", response.body);
+        assert_eq!(status["reason"].as_str().unwrap_or(""), *reason, "{}", response.body);
     }
 }
 
@@ -292,9 +291,9 @@ fn content_negotiation() {
         (MAPS, "text/html;q=0.9,*/*;q=0.1".into(), "ConfigMapList", "v1"),
     ];
     for (path, accept, kind, version) in accepted {
-        let answer = get(&server, path, &accept);
-        assert_eq!(answer.code, 200, "{accept}: {}", answer.body);
-        let value = answer.json();
+        let response = get(&server, path, &accept);
+        assert_eq!(response.code, 200, "{accept}: {}", response.body);
+        let value = response.json();
         assert_eq!((&value["kind"], &value["apiVersion"]), (&json!(kind), &json!(version)));
     }
     let unacceptable = [
@@ -308,8 +307,8 @@ fn content_negotiation() {
         ("/openapi/v2", "text/html".into()),
     ];
     for (path, accept) in unacceptable {
-        let answer = get(&server, path, &accept);
-        assert_eq!(answer.code, 406, "{path} {accept}: {}", answer.body);
+        let response = get(&server, path, &accept);
+        assert_eq!(response.code, 406, "{path} {accept}: {}", response.body);
     }
     // A resource that is not stored has no Table form, but is served as plain JSON.
     let review = br#"{"spec":{"nonResourceAttributes":{"verb":"get","path":"/"}}}"#;
@@ -377,7 +376,7 @@ fn validation() {
     assert!(deduped.head.contains("duplicate uid(s) observed: u-1"), "{}", deduped.head);
 }
 
-/// Who owns what: manager and operation of each entry.
+/// The manager and operation of each `managedFields` entry.
 fn owners(object: &Value) -> Vec<(String, String)> {
     let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let text = |entry: &Value, key: &str| entry[key].as_str().unwrap_or("").to_owned();
@@ -477,13 +476,13 @@ fn pagination() {
 }
 
 /// Type and name of each event, in order.
-fn events(answer: &Response) -> Vec<(String, String)> {
+fn events(response: &Response) -> Vec<(String, String)> {
     let event = |line: &str| {
         let event: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
         let name = event["object"]["metadata"]["name"].as_str().unwrap_or("").to_owned();
         (event["type"].as_str().unwrap_or("").to_owned(), name)
     };
-    answer.body.lines().filter(|l| !l.is_empty()).map(event).collect()
+    response.body.lines().filter(|l| !l.is_empty()).map(event).collect()
 }
 
 fn watches() {

@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 
 /// The names of the Deployments.
 pub const APPS: [&str; 5] = ["web", "db", "cache", "port", SCALED];
-/// The one that has an autoscaler.
+/// The Deployment that has an autoscaler.
 pub const SCALED: &str = "queue";
 /// The StatefulSets: one `OrderedReady`, one `Parallel`.
 pub const STATEFUL: [&str; 2] = ["ordered", "parallel"];
@@ -27,24 +27,24 @@ pub const GUARDED: [&str; 2] = ["web", "ordered"];
 const NAMESPACES: [&str; 2] = ["sim-a", "sim-b"];
 
 #[derive(Clone, Debug)]
-pub struct Cast {
+pub struct Scenario {
     workloads: Vec<&'static str>,
-    /// Each has all the workloads.
+    /// Each namespace contains all selected workloads.
     pub namespaces: &'static [&'static str],
-    /// User actions and faults.
+    /// The number of user actions and faults.
     pub steps: usize,
 }
 
-impl Cast {
+impl Scenario {
     pub fn draw(seed: u64, rng: &mut impl Rng) -> Self {
         let all = [&APPS[..], &STATEFUL, &[DAEMON, JOB, CRON, CLAIMS, OUTSIDE]].concat();
         if seed % 100 == 1 {
-            return Cast { workloads: all, namespaces: &NAMESPACES, steps: 120 };
+            return Scenario { workloads: all, namespaces: &NAMESPACES, steps: 120 };
         }
         let leading = [&STATEFUL[..], &[APPS[0], SCALED, DAEMON, JOB, CRON]].concat();
         let mut workloads = vec![leading[seed as usize % leading.len()]];
         workloads.extend(all.choose(rng).filter(|_| rng.random_bool(0.3)));
-        Cast { workloads, namespaces: &NAMESPACES[..1], steps: 30 }
+        Scenario { workloads, namespaces: &NAMESPACES[..1], steps: 30 }
     }
 
     pub fn has(&self, workload: &str) -> bool {

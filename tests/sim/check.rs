@@ -16,7 +16,7 @@ pub use jobs::is_tracked;
 use crate::history::{Change, Event, Objects, fold, name_of};
 use crate::nodes::{MEBIBYTES, MILLI_CPU, PODS};
 use crate::rest::{condition, controller, is_terminal, is_terminating};
-use crate::user::HOLD;
+use crate::user::USER_FINALIZER;
 use crate::wire::Acknowledged;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const WITH_GENERATION: [&str; 6] =
     ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
-/// All that is known of a run.
+/// The recorded history of a run.
 pub struct Record {
     /// In order of revision.
     pub events: Vec<Event>,
@@ -74,7 +74,7 @@ struct State<'a> {
     objects: &'a HashMap<&'static str, Objects>,
     /// No faults are injected, and changes happen one at a time.
     is_calm: bool,
-    /// Only evictions take pods away.
+    /// Pods are removed only by eviction.
     is_drain: bool,
 }
 
@@ -83,12 +83,12 @@ impl State<'_> {
         self.objects.get(kind).into_iter().flat_map(BTreeMap::values).map(|object| &**object)
     }
 
-    /// The objects of a kind that an owner controls.
+    /// The objects of a kind that `owner` controls.
     fn owned(&self, kind: &str, owner: &str) -> impl Iterator<Item = &Value> {
         self.all(kind).filter(move |object| controller(object) == Some(owner))
     }
 
-    /// The object of a kind that controls this one.
+    /// The controller of `object`, if it is of this kind.
     fn owner(&self, kind: &str, object: &Value) -> Option<&Value> {
         let owner = object["metadata"]["ownerReferences"].as_array()?;
         let owner = owner.iter().find(|o| o["controller"] == true && o["kind"] == kind)?;
@@ -180,7 +180,7 @@ impl<'a> Checker<'a> {
         let now = State { objects: &self.objects, is_calm, is_drain };
         let mut violations = Vec::new();
         self.invariants.iter_mut().for_each(|law| law.take(&now, event, old, &mut violations));
-        violations.iter().for_each(|fault| self.report(event, fault));
+        violations.iter().for_each(|violation| self.report(event, violation));
     }
 
     fn owners(&mut self, event: &Event) {
@@ -195,7 +195,7 @@ impl<'a> Checker<'a> {
     fn finalizers(&mut self, event: &Event, old: Option<&Value>) {
         let held = |o: &Value| {
             let finalizers = o["metadata"]["finalizers"].as_array();
-            finalizers.is_some_and(|f| f.iter().any(|f| f == HOLD))
+            finalizers.is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER))
         };
         let released = self.record.released.contains(uid(&event.object));
         if event.change == Change::Deleted && old.is_some_and(held) && !released {

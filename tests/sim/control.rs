@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// The node monitor grace period.
-pub const GRACE: Duration = Duration::from_millis(2500);
+pub const NODE_GRACE_PERIOD: Duration = Duration::from_millis(2500);
 
 /// The controllers that use the fast clock. The others measure from timestamps that the API server wrote.
-const FAST: [&str; 5] =
+const FAST_CLOCK_CONTROLLERS: [&str; 5] =
     ["job", "cronjob", "ttl-after-finished", "daemonset", "horizontal-pod-autoscaler"];
 
 /// A running component.
@@ -106,8 +106,12 @@ impl ControlPlane {
         let caches = Caches::new(client.clone());
         let run =
             |parts| rkube_controller::run(client.clone(), caches.clone(), parts, stop.clone());
-        let fast = FAST.map(str::to_owned).to_vec();
-        let others = FAST.iter().map(|name| format!("-{name}")).chain(["*".to_owned()]).collect();
+        let fast = FAST_CLOCK_CONTROLLERS.map(str::to_owned).to_vec();
+        let others = FAST_CLOCK_CONTROLLERS
+            .iter()
+            .map(|name| format!("-{name}"))
+            .chain(["*".to_owned()])
+            .collect();
         let fast = run(self.parts(fast, Arc::new(self.clock)));
         let others = run(self.parts(others, Arc::new(SystemClock)));
         let end = caches.end_on_drop();
@@ -122,7 +126,7 @@ impl ControlPlane {
         Parts {
             config: ControllersConfig {
                 controllers,
-                node_monitor_grace_period: GRACE,
+                node_monitor_grace_period: NODE_GRACE_PERIOD,
                 node_monitor_period: Duration::from_millis(200),
                 gone_node_quarantine: Duration::from_millis(500),
                 ..ControllersConfig::default()

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The kinds that are watched, and where.
+/// The watched kinds and their API paths.
 pub const KINDS: [(&str, &str); 18] = [
     ("Namespace", "/api/v1/namespaces"),
     ("Node", "/api/v1/nodes"),
@@ -32,7 +32,7 @@ pub const KINDS: [(&str, &str); 18] = [
     ("Lease", "/apis/coordination.k8s.io/v1/leases"),
 ];
 
-/// Where the objects of a kind and namespace are.
+/// The collection path of a kind in a namespace.
 pub fn path_of(kind: &str, namespace: &str) -> String {
     let (_, all) = KINDS.iter().find(|(k, _)| *k == kind).expect("a kind that is watched");
     let (group, plural) = all.rsplit_once('/').expect("a path");
@@ -144,7 +144,7 @@ impl History {
         self.kinds.values().map(|k| k.lock().revision).max().unwrap_or(0)
     }
 
-    /// Whether the watches have come as far as these writes.
+    /// Whether the watches have observed these writes.
     pub fn has_reached(&self, writes: &[Acknowledged]) -> bool {
         let reached = |write: &Acknowledged| {
             self.kinds.get(&*write.kind).is_none_or(|kind| kind.lock().revision >= write.revision)
@@ -156,7 +156,7 @@ impl History {
         self.violations.lock().clone()
     }
 
-    /// All events in order of revision; what was there at first comes as added.
+    /// All events in revision order. Objects from the initial lists appear as added.
     pub fn merged(&self) -> Vec<Event> {
         let mut all = Vec::new();
         for (kind, state) in &self.kinds {

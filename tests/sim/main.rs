@@ -25,7 +25,7 @@ mod rest;
 mod user;
 mod wire;
 
-use cast::Cast;
+use cast::Scenario;
 use control::ControlPlane;
 use futures::StreamExt;
 use history::History;
@@ -82,9 +82,10 @@ fn cluster_keeps_its_invariants_under_random_faults() {
             .map(|seed| async move { (seed, tokio::spawn(simulate(seed)).await) });
         let mut runs = runs.buffer_unordered(at_once());
         while let Some((seed, ended)) = runs.next().await {
-            let faults = ended.unwrap_or_else(|panic| vec![format!("panicked: {panic}")]);
-            let faults = faults.into_iter().map(|fault| format!("seed {seed}: {fault}"));
-            failed.extend(faults.inspect(|fault| eprintln!("{fault}")));
+            let violations = ended.unwrap_or_else(|panic| vec![format!("panicked: {panic}")]);
+            let violations =
+                violations.into_iter().map(|violation| format!("seed {seed}: {violation}"));
+            failed.extend(violations.inspect(|violation| eprintln!("{violation}")));
         }
         assert!(failed.is_empty(), "run with SIM_SEED=<seed>:\n{}", failed.join("\n"));
     });
@@ -114,7 +115,7 @@ async fn simulate(seed: u64) -> Vec<String> {
     control.start_controllers();
     control.start_scheduler();
     let nodes = nodes::Nodes::new(wire.clone(), history.clone(), clock, rng.random());
-    let cast = Cast::draw(seed, &mut rng);
+    let cast = Scenario::draw(seed, &mut rng);
     let steps = number("SIM_STEPS").unwrap_or(cast.steps);
     let user = user::User::new(wire.client("sim-user"), history.clone(), cast, rng.random());
     let provisioner = tokio::spawn(provisioner::run(wire.client("sim-storage"), history.clone()));
@@ -125,7 +126,7 @@ async fn simulate(seed: u64) -> Vec<String> {
     if !violations.is_empty() {
         violations.push(format!("the full history is in {}", sim.dump_history(seed).display()));
     }
-    // Each client holds the wire.
+    // Each client holds a reference to the `Wire`, so the count reveals leaked clients.
     let wire = Arc::downgrade(&sim.wire);
     drop(sim);
     if !history::wait_until(CONVERGE_TIMEOUT, || wire.strong_count() == 0).await {

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-const COUNT: usize = 4;
+const NODE_COUNT: usize = 4;
 /// Small, so that capacity is scarce.
 pub const MILLI_CPU: u64 = 2700;
 pub const MEBIBYTES: u64 = 2048;
@@ -28,7 +28,7 @@ pub const PODS: usize = 22;
 const RENEW_INTERVAL: Duration = Duration::from_millis(700);
 const SYNC_INTERVAL: Duration = Duration::from_millis(40);
 
-/// The nodes; those without a task are dead.
+/// The simulated nodes. A node without a task is dead.
 pub struct Nodes {
     wire: Arc<Wire>,
     history: Arc<History>,
@@ -36,17 +36,17 @@ pub struct Nodes {
     rng: StdRng,
     alive: Vec<Option<JoinHandle<()>>>,
     addresses: Arc<AtomicU32>,
-    /// Whether statuses are written late.
+    /// Whether status updates are delayed.
     slow: Arc<AtomicBool>,
 }
 
 impl Nodes {
     pub fn new(wire: Arc<Wire>, history: Arc<History>, clock: FastClock, seed: u64) -> Self {
-        let alive = (0..COUNT).map(|_| None).collect();
+        let alive = (0..NODE_COUNT).map(|_| None).collect();
         let (addresses, slow) = (Arc::default(), Arc::new(AtomicBool::new(true)));
         let rng = StdRng::seed_from_u64(seed);
         let mut nodes = Nodes { wire, history, clock, rng, alive, addresses, slow };
-        (0..COUNT).for_each(|index| nodes.boot(index));
+        (0..NODE_COUNT).for_each(|index| nodes.boot(index));
         nodes
     }
 
@@ -67,15 +67,15 @@ impl Nodes {
         self.alive[index] = Some(tokio::spawn(node.live()));
     }
 
-    /// Kills a node, with or without its object, or brings a dead one back.
+    /// Kills a random node and sometimes deletes its Node object. If the node is already dead, restarts it.
     pub async fn disturb(&mut self, rng: &mut StdRng) {
-        let index = rng.random_range(0..COUNT);
+        let index = rng.random_range(0..NODE_COUNT);
         let Some(task) = self.alive[index].take() else { return self.boot(index) };
         task.abort();
         if rng.random_bool(0.3) {
             let path = format!("/api/v1/nodes/n{index}");
             let request = Request::delete(path).body(Vec::new()).expect("a request");
-            // A lost deletion is no worse than none.
+            // The deletion is optional, so a failure is ignored.
             let _ = self.wire.client("sim-user").request::<Value>(request).await;
         }
     }
@@ -83,7 +83,7 @@ impl Nodes {
     /// Restarts all nodes and stops delaying status updates.
     pub async fn heal(&mut self) {
         self.slow.store(false, Ordering::SeqCst);
-        for index in 0..COUNT {
+        for index in 0..NODE_COUNT {
             // A node whose object was deleted must register again.
             if let Some(task) = self.alive[index].take() {
                 task.abort();

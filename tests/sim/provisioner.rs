@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The class of such claims.
+/// The StorageClass of the claims that this provisioner handles.
 pub const CLASS: &str = "sim";
 pub const VOLUMES: &str = "/api/v1/persistentvolumes";
 const SYNC_INTERVAL: Duration = Duration::from_millis(100);

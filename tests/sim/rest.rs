@@ -84,12 +84,12 @@ pub fn is_on_delete(set: &Value) -> bool {
     set["spec"]["updateStrategy"]["type"] == "OnDelete"
 }
 
-/// Whether a job has ended.
+/// Whether a Job has finished.
 pub fn is_finished(job: &Value) -> bool {
     ["Complete", "Failed"].iter().any(|end| condition(job, end) == Some("True"))
 }
 
-/// The uid of the owner that controls an object.
+/// The UID of an object's controller.
 pub fn controller(object: &Value) -> Option<&str> {
     let owners = object["metadata"]["ownerReferences"].as_array()?;
     owners.iter().find(|o| o["controller"] == true)?["uid"].as_str()
@@ -152,7 +152,7 @@ pub async fn wait(history: &History, wire: &Wire, within: Duration) -> Result<()
     let end = Instant::now() + within;
     let mut quiet_at = None;
     loop {
-        // On a busy machine the watches may be so late that nothing seems to happen.
+        // On a busy machine, lagging watches can make the cluster look idle, so wait for them to catch up.
         let written = wire.acknowledged();
         let is_observed = wait_until(within, || history.has_reached(&written)).await;
         let mut unrest = State::of(history).unconverged();

@@ -5,7 +5,7 @@ mod claims;
 mod services;
 mod workloads;
 
-use crate::cast::{APPS, Cast, DAEMON, SCALED, STATEFUL};
+use crate::cast::{APPS, DAEMON, SCALED, STATEFUL, Scenario};
 use crate::history::{History, Name, path_of};
 use crate::rest::{controller, is_terminating};
 use http::Request;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A finalizer that only the user removes.
-pub const HOLD: &str = "sim.example.com/hold";
+pub const USER_FINALIZER: &str = "sim.example.com/hold";
 /// The kinds that users act on, with their weights.
 const TARGETS: [(&str, u32); 14] = [
     ("Deployment", 26),
@@ -44,14 +44,14 @@ pub struct User {
     client: Client,
     history: Arc<History>,
     rng: StdRng,
-    cast: Cast,
+    cast: Scenario,
     /// The requests so far, with their results.
     pub journal: Vec<String>,
     /// UIDs whose finalizer the user tried to remove.
     pub released: BTreeSet<String>,
 }
 
-type Act = (&'static str, &'static str, String, Value);
+type UserRequest = (&'static str, &'static str, String, Value);
 
 /// The replica counts that a user may request for a Deployment. Zero would disable an autoscaler.
 fn sizes(app: &str) -> RangeInclusive<u32> {
@@ -66,15 +66,17 @@ fn pod_path((namespace, name): &Name) -> String {
     format!("/api/v1/namespaces/{namespace}/pods/{name}")
 }
 
-/// The change that adds the user's finalizer to those that are there.
+/// The change that adds the user's finalizer to an object's existing finalizers.
 fn hold(object: &Value) -> Value {
     match object["metadata"]["finalizers"].as_array() {
-        Some(_) => json!([{"op": "add", "path": "/metadata/finalizers/-", "value": HOLD}]),
-        None => json!({"metadata": {"finalizers": [HOLD]}}),
+        Some(_) => {
+            json!([{"op": "add", "path": "/metadata/finalizers/-", "value": USER_FINALIZER}])
+        }
+        None => json!({"metadata": {"finalizers": [USER_FINALIZER]}}),
     }
 }
 
-/// A pod's path and the body that evicts it.
+/// The path and body of an eviction request for a pod.
 fn eviction(name: &Name) -> (String, Value) {
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
@@ -84,7 +86,7 @@ fn eviction(name: &Name) -> (String, Value) {
 }
 
 impl User {
-    pub fn new(client: Client, history: Arc<History>, cast: Cast, seed: u64) -> Self {
+    pub fn new(client: Client, history: Arc<History>, cast: Scenario, seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed);
         User { client, history, rng, cast, journal: Vec::new(), released: BTreeSet::new() }
     }
@@ -178,7 +180,7 @@ impl User {
         all.choose(&mut self.rng).map(|(name, object)| ((*name).clone(), (*object).clone()))
     }
 
-    /// One action.
+    /// Performs one random user action.
     pub async fn act(&mut self) {
         if self.rng.random_bool(0.04) {
             let namespace = self.any_namespace();
@@ -222,7 +224,7 @@ impl User {
         let _ = self.send("DELETE", &path, Value::Null).await;
     }
 
-    fn on_deployment(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    fn on_deployment(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("Deployment", &name.0), name.1);
         let patch = |body| Some(("PATCH", "", path.clone(), body));
         match self.rng.random_range(0..100) {
@@ -235,7 +237,7 @@ impl User {
             63..75 => patch(json!({"spec": {"paused": null}})),
             75..83 => self.roll_back(&path, object),
             83..88 => self.delete(path),
-            88..92 => patch(json!({"metadata": {"finalizers": [HOLD]}})),
+            88..92 => patch(json!({"metadata": {"finalizers": [USER_FINALIZER]}})),
             92..95 => patch(self.release_patch(object)),
             _ => {
                 let app = *self.cast.among(&APPS).choose(&mut self.rng)?;
@@ -250,7 +252,7 @@ impl User {
         json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": image}])
     }
 
-    fn roll_back(&mut self, path: &str, deployment: &Value) -> Option<Act> {
+    fn roll_back(&mut self, path: &str, deployment: &Value) -> Option<UserRequest> {
         let sets = self.history.objects("ReplicaSet");
         let uid = deployment["metadata"]["uid"].as_str();
         let own: Vec<_> = sets.values().filter(|s| controller(s) == uid).collect();
@@ -261,7 +263,7 @@ impl User {
         Some(("PATCH", "", path.to_owned(), patch))
     }
 
-    fn delete(&mut self, path: String) -> Option<Act> {
+    fn delete(&mut self, path: String) -> Option<UserRequest> {
         let policies = ["Background", "Background", "Foreground", "Orphan"];
         let policy = policies[self.rng.random_range(0..4)];
         let options = json!({
@@ -274,17 +276,17 @@ impl User {
     fn release_patch(&mut self, object: &Value) -> Value {
         let finalizers = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
         self.released.insert(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
-        let Some(at) = finalizers.iter().position(|f| f == HOLD) else {
+        let Some(at) = finalizers.iter().position(|f| f == USER_FINALIZER) else {
             return json!({"metadata": {"annotations": {"held": "no"}}});
         };
         let path = format!("/metadata/finalizers/{at}");
         json!([
-            {"op": "test", "path": path, "value": HOLD},
+            {"op": "test", "path": path, "value": USER_FINALIZER},
             {"op": "remove", "path": path},
         ])
     }
 
-    fn on_set(&mut self, name: &Name) -> Option<Act> {
+    fn on_set(&mut self, name: &Name) -> Option<UserRequest> {
         let path = format!("/apis/apps/v1/namespaces/{}/replicasets/{}", name.0, name.1);
         match self.rng.random_bool(0.5) {
             true => self.delete(path),
@@ -295,7 +297,7 @@ impl User {
         }
     }
 
-    fn on_pod(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    fn on_pod(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = pod_path(name);
         let patch = |body| Some(("PATCH", "", path.clone(), body));
         match self.rng.random_range(0..100) {
@@ -383,7 +385,7 @@ impl User {
         let mut object = object.clone();
         while object["metadata"]["finalizers"]
             .as_array()
-            .is_some_and(|f| f.iter().any(|f| f == HOLD))
+            .is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER))
         {
             let patch = self.release_patch(&object);
             self.insist("PATCH", path, patch).await;
@@ -395,7 +397,7 @@ impl User {
     async fn insist(&mut self, method: &str, path: &str, body: Value) -> Value {
         for _ in 0..100 {
             match self.send(method, path, body.clone()).await {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 Err(kube::Error::Api(error)) if error.code < 500 && error.code != 429 => {
                     break;
                 }

@@ -38,7 +38,7 @@ pub struct Wire {
 }
 
 /// The fault injected into a request, if any.
-enum Fate {
+enum RequestFault {
     Passes,
     IsLate(Duration),
     IsLost,
@@ -84,13 +84,13 @@ impl Wire {
         kube::Client::new(link, "default")
     }
 
-    fn fate(&self) -> Fate {
+    fn fate(&self) -> RequestFault {
         let mut rng = self.rng.lock();
         match rng.random_range(0..100) {
-            0..3 => Fate::IsLost,
-            3..7 => Fate::LosesResponse,
-            7..15 => Fate::IsLate(Duration::from_millis(rng.random_range(0..150))),
-            _ => Fate::Passes,
+            0..3 => RequestFault::IsLost,
+            3..7 => RequestFault::LosesResponse,
+            7..15 => RequestFault::IsLate(Duration::from_millis(rng.random_range(0..150))),
+            _ => RequestFault::Passes,
         }
     }
 
@@ -136,7 +136,7 @@ struct Link {
 
 impl Link {
     async fn pass(self, request: Request<kube::client::Body>) -> Result<Response<Body>, BoxError> {
-        // A task that is being aborted on another thread may get this far; a dead process would not.
+        // A task that is being aborted on another thread can still get here, unlike a killed process.
         if self.tracker.is_closed() {
             return Err("the sender has ended".into());
         }
@@ -144,27 +144,27 @@ impl Link {
         let is_write = matches!(*request.method(), Method::POST | Method::PATCH | Method::PUT);
         let what = format!("{} {}", request.method(), request.uri());
         let faulty = self.touched && !is_watch && self.wire.faulty.load(Ordering::SeqCst);
-        let fate = if faulty { self.wire.fate() } else { Fate::Passes };
+        let fate = if faulty { self.wire.fate() } else { RequestFault::Passes };
         match fate {
-            Fate::IsLost => return Err("the request was lost".into()),
-            Fate::IsLate(by) => tokio::time::sleep(by).await,
+            RequestFault::IsLost => return Err("the request was lost".into()),
+            RequestFault::IsLate(by) => tokio::time::sleep(by).await,
             _ => {}
         }
-        if let Some(answer) = crate::load::respond(request.uri().path()) {
-            return Ok(Response::new(Body::from(Bytes::from(answer.to_string()))));
+        if let Some(metrics) = crate::load::respond(request.uri().path()) {
+            return Ok(Response::new(Body::from(Bytes::from(metrics.to_string()))));
         }
         let server = self.wire.server.read().clone().ok_or("connection refused")?;
-        let Ok(answer) = server.local(self.identity).call(request).await;
+        let Ok(response) = server.local(self.identity).call(request).await;
         if is_watch && self.touched {
-            return Ok(answer.map(|body| self.wire.lagging(body)));
+            return Ok(response.map(|body| self.wire.lagging(body)));
         }
-        let answer = match is_write && answer.status().is_success() {
-            true => self.wire.read_noting(what, answer).await?,
-            false => answer,
+        let response = match is_write && response.status().is_success() {
+            true => self.wire.read_noting(what, response).await?,
+            false => response,
         };
         match fate {
-            Fate::LosesResponse => Err("the response was lost".into()),
-            _ => Ok(answer),
+            RequestFault::LosesResponse => Err("the response was lost".into()),
+            _ => Ok(response),
         }
     }
 }

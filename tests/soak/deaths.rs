@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// What can be killed; a node by its name.
+/// A component that can be killed. Nodes are identified by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Victim {
     Agent(String),
@@ -20,10 +20,10 @@ pub enum Victim {
 }
 
 /// Chooses victims at random.
-pub struct Deaths;
+pub struct VictimPicker;
 
-impl Deaths {
-    /// One victim, or a pair.
+impl VictimPicker {
+    /// Picks one or two victims.
     pub fn draw(random: &mut StdRng, nodes: usize) -> Vec<Victim> {
         let count = if random.random_bool(0.4) { 2 } else { 1 };
         let mut victims = Vec::new();

@@ -69,19 +69,19 @@ fn pids(wanted: impl Fn(&Process) -> bool) -> Vec<i32> {
     processes::all().iter().filter(|process| wanted(process)).map(|process| process.pid).collect()
 }
 
-/// The agent of a node; not `nsenter`, which waits for it.
+/// The PIDs of a node's agent, excluding the `nsenter` process that waits for it.
 pub fn agents(cluster: &Cluster, node: &str) -> Vec<i32> {
     let data_dir = format!("--data-dir={}", cluster.data_dir().join("nodes").join(node).display());
     pids(|process| process.program() == "rkube" && process.arguments.contains(&data_dir))
 }
 
-/// The containerd of a node.
+/// The PIDs of a node's containerd.
 pub fn containerds(cluster: &Cluster, node: &str) -> Vec<i32> {
     let config = agent_dir(cluster, node).join("containerd/config.toml");
     pids(|process| process.is_containerd(&config))
 }
 
-/// The control plane.
+/// The PIDs of the control plane.
 pub fn servers(cluster: &Cluster) -> Vec<i32> {
     let data_dir = format!("--data-dir={}", cluster.data_dir().display());
     pids(|process| {
@@ -90,7 +90,7 @@ pub fn servers(cluster: &Cluster) -> Vec<i32> {
     })
 }
 
-/// The registry of `rkube up`.
+/// The PIDs of the registry of `rkube up`.
 pub fn registries(cluster: &Cluster) -> Vec<i32> {
     let data_dir = cluster.data_dir().display().to_string();
     pids(|process| {
@@ -136,7 +136,7 @@ fn is_init(process: &Process, node: &str) -> bool {
     verb == Some("node-init") && process.value_of("--hostname") == Some(node)
 }
 
-/// A process of the runtime or of a container, by the container that it is for.
+/// The inventory entry for a shim or container process of this node.
 fn item_of(cluster: &Cluster, node: &str, process: &Process) -> Option<String> {
     let dir = agent_dir(cluster, node).join("containerd");
     let program = process.program();
@@ -159,7 +159,7 @@ fn names(dir: &Path) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Addresses that are taken, each with the sandbox that has it.
+/// The allocated pod IPs, each with its sandbox.
 fn addresses(dir: &Path) -> Vec<String> {
     let owner = |name: &String| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     let taken = names(dir).into_iter().filter(|name| name.parse::<std::net::IpAddr>().is_ok());

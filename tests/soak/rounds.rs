@@ -1,7 +1,7 @@
 //! The rounds: each creates and deletes pods, kills processes, and checks the invariants.
 
 use crate::cluster::Cluster;
-use crate::deaths::{Deaths, Victim};
+use crate::deaths::{Victim, VictimPicker};
 use crate::inventory::Inventory;
 use crate::run::eventually;
 use crate::starts;
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 pub const NS: &str = "soak";
 /// The number of pods, behind a Service, that are never killed.
-const STEADY: usize = 4;
+const STEADY_PODS: usize = 4;
 /// Transient pods created per round; each is deleted two rounds later.
-const PASSING: usize = 3;
+const TRANSIENT_PODS: usize = 3;
 const SECOND_CONTAINER: &str =
     r#",{"name":"idle","image":"registry.rkube.local/web:1","command":["sleep","9999"]}"#;
 /// Rounds between two checks that every node starts a new pod.
@@ -24,10 +24,10 @@ const CLEANUP_CHECK_INTERVAL: u32 = 25;
 /// How long that cleanup may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(200);
 /// How long the Service may take to have all its endpoints again.
-const FULL_SECONDS: u64 = 30;
+const ENDPOINTS_TIMEOUT_SECONDS: u64 = 30;
 
-/// When the rounds are over.
-enum Until {
+/// The condition that ends the test.
+enum StopCondition {
     Rounds(u32),
     Time(Instant),
 }
@@ -37,8 +37,10 @@ pub fn run(cluster: &Cluster) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seed = number("RKUBE_SOAK_SEED").unwrap_or(1);
     let until = match (number("RKUBE_SOAK_MINUTES"), number("RKUBE_SOAK_ROUNDS")) {
-        (Some(minutes), _) => Until::Time(Instant::now() + Duration::from_secs(60 * minutes)),
-        (None, rounds) => Until::Rounds(rounds.unwrap_or(50) as u32),
+        (Some(minutes), _) => {
+            StopCondition::Time(Instant::now() + Duration::from_secs(60 * minutes))
+        }
+        (None, rounds) => StopCondition::Rounds(rounds.unwrap_or(50) as u32),
     };
     println!("seed {seed}");
     let _namespace = cluster.namespace(NS);
@@ -46,13 +48,13 @@ pub fn run(cluster: &Cluster) {
     let mut soak = Soak {
         cluster,
         seed,
-        lives: steady_lives(cluster),
+        lives: steady_container_states(cluster),
         inventory: Inventory::begin(cluster),
         round: 0,
     };
     while match until {
-        Until::Rounds(rounds) => soak.round < rounds,
-        Until::Time(end) => Instant::now() < end,
+        StopCondition::Rounds(rounds) => soak.round < rounds,
+        StopCondition::Time(end) => Instant::now() < end,
     } {
         soak.round += 1;
         soak.play();
@@ -70,14 +72,14 @@ pub fn run(cluster: &Cluster) {
 
 fn start_steady(cluster: &Cluster) {
     let image = "--image=registry.rkube.local/web:1";
-    let replicas = format!("--replicas={STEADY}");
+    let replicas = format!("--replicas={STEADY_PODS}");
     cluster.rkubectl(&["-n", NS, "create", "deployment", "steady", image, &replicas]).ok();
     cluster.rkubectl(&["-n", NS, "expose", "deployment", "steady", "--port=8080"]).ok();
     cluster.rkubectl(&["-n", NS, "rollout", "status", "deploy/steady", "--timeout=60s"]).ok();
 }
 
-/// Which containers the steady pods have, and how often each was started.
-fn steady_lives(cluster: &Cluster) -> String {
+/// The container ID and restart count of each steady pod.
+fn steady_container_states(cluster: &Cluster) -> String {
     let path = "{range .items[*]}{.metadata.name} {.status.containerStatuses[0].containerID} \
         {.status.containerStatuses[0].restartCount}{\"\\n\"}{end}";
     cluster.get(&["-n", NS, "pods", "-l", "app=steady"], path)
@@ -102,7 +104,7 @@ impl Soak<'_> {
         self.bring_pods();
         // Each round has a separate generator, because the number of earlier draws depends on the cluster's state.
         let mut random = StdRng::seed_from_u64(self.seed.wrapping_add(self.round.into()));
-        let victims = Deaths::draw(&mut random, crate::NODES);
+        let victims = VictimPicker::draw(&mut random, crate::NODES);
         println!("round {}: {}", self.round, Victim::list(&victims));
         // Kill at a random point during the pods' startup.
         std::thread::sleep(Duration::from_millis(random.random_range(0..400)));
@@ -125,7 +127,7 @@ impl Soak<'_> {
                 self.round
             )
         };
-        let pods: Vec<String> = (0..PASSING).map(pod).collect();
+        let pods: Vec<String> = (0..TRANSIENT_PODS).map(pod).collect();
         let program = env!("CARGO_BIN_EXE_rkubectl");
         let ran = self.cluster.kubectl_with(
             program,
@@ -144,10 +146,12 @@ impl Soak<'_> {
     }
 
     fn check(&self) {
-        eventually(&format!("round {}: the Service is full", self.round), FULL_SECONDS, || {
-            (ready_endpoints(self.cluster) == STEADY).then_some(())
-        });
-        assert_eq!(steady_lives(self.cluster), self.lives, "round {}", self.round);
+        eventually(
+            &format!("round {}: the Service is full", self.round),
+            ENDPOINTS_TIMEOUT_SECONDS,
+            || (ready_endpoints(self.cluster) == STEADY_PODS).then_some(()),
+        );
+        assert_eq!(steady_container_states(self.cluster), self.lives, "round {}", self.round);
     }
 
     /// Deletes all transient pods and waits until their resources are gone from the nodes.
@@ -167,6 +171,6 @@ impl Soak<'_> {
             );
             std::thread::sleep(Duration::from_millis(500));
         }
-        assert_eq!(steady_lives(self.cluster), self.lives);
+        assert_eq!(steady_container_states(self.cluster), self.lives);
     }
 }

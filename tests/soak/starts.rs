@@ -7,9 +7,9 @@ use crate::{NODES, inventory};
 use serde_json::{Value, json};
 
 const IMAGE: &str = "registry.rkube.local/web:1";
-/// Twice the number of starts that a node runs at a time.
+/// Twice the number of pod starts that a node runs concurrently.
 const BURST_PODS: usize = 8;
-/// Longer than a failed start backs off after containerd was killed.
+/// Exceeds the backoff of a start that failed because containerd was killed.
 const START_TIMEOUT_SECONDS: u64 = 90;
 
 fn pod(name: &str, group: &str, node: usize, containers: Value) -> Value {

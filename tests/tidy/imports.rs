@@ -133,7 +133,7 @@ impl Crate {
         imports
     }
 
-    /// The file that defines what a path in a module names; none for what lies outside of the crate.
+    /// The file that defines the item at `path`, resolved from a module. `None` for items outside the crate.
     fn find(&self, from: &ModulePath, path: &[String], depth: usize) -> Option<PathBuf> {
         let (first, mut rest) = path.split_first()?;
         let mut place = match first.as_str() {
@@ -248,7 +248,7 @@ impl Module {
     }
 }
 
-/// The paths of a `use`, each with the name that it is given.
+/// Collects the paths of a `use` tree, each with the name that it is imported as.
 fn leaves(tree: &[TokenTree], before: &[String], found: &mut Vec<(Vec<String>, Option<String>)>) {
     let parts = tree.split(|token| matches!(token, TokenTree::Punct(p) if p.as_char() == ','));
     for part in parts.filter(|part| !part.is_empty()) {
@@ -295,7 +295,7 @@ fn defines(key: &str) -> bool {
     ["fn", "struct", "enum", "trait", "type", "const", "static", "union"].contains(&key)
 }
 
-/// After the semicolon or the braces that end what begins here.
+/// The index after the semicolon or braces that end the item starting at `from`.
 fn end_of_item(tokens: &[TokenTree], from: usize) -> usize {
     let ends = |token: &TokenTree| {
         matches!(token, TokenTree::Punct(p) if p.as_char() == ';')

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// For each crate of the workspace the other crates of the workspace that it may depend on.
+/// For each workspace crate, the workspace crates that it may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rkube-api", &["rkube-cel", "rkube-primitives"]),
     ("rkube-cel", &["rkube-primitives"]),
@@ -118,7 +118,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that the pure (I/O-free) crates must not depend on.
-const NOT_IN_API: &[&str] = &["tokio", "tonic", "sled", "raft", "rand", "hyper", "kube"];
+const FORBIDDEN_API_DEPENDENCIES: &[&str] =
+    &["tokio", "tonic", "sled", "raft", "rand", "hyper", "kube"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -181,9 +182,10 @@ fn every_library_is_in_the_workspace_hack() {
     }
 }
 
-/// What the root package needs on every system is all that `cargo build --bin rkubectl` builds on macOS and Windows.
+/// On macOS and Windows, `cargo build --bin rkubectl` builds only the platform-independent dependencies of the root
+/// package.
 #[test]
-fn rkubectl_needs_no_crate_of_linux() {
+fn rkubectl_has_no_linux_only_dependency() {
     let dependencies = dependencies_where(|dependency| dependency["target"].is_null());
     let mut pending = vec!["rkube"];
     let mut needed = BTreeSet::new();
@@ -201,7 +203,8 @@ fn rkubectl_needs_no_crate_of_linux() {
 fn api_crates_have_no_io_dependencies() {
     let dependencies = dependencies();
     for name in ["rkube-api", "rkube-cel", "rkube-primitives"] {
-        let banned = dependencies[name].iter().find(|d| NOT_IN_API.contains(&d.as_str()));
+        let banned =
+            dependencies[name].iter().find(|d| FORBIDDEN_API_DEPENDENCIES.contains(&d.as_str()));
         assert_eq!(banned, None, "{name} must stay free of I/O, clocks and randomness");
     }
 }
@@ -243,7 +246,7 @@ fn every_file_has_a_module_header() {
 
 /// `apt-get install containerd` would remove Docker's `containerd.io` package and stop everything that runs on it.
 #[test]
-fn installing_removes_nothing() {
+fn package_script_never_removes_installed_packages() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("a directory");
     let (apt, log) = (dir.path().join("apt-get"), dir.path().join("log"));

@@ -10,7 +10,8 @@ use std::sync::LazyLock;
 /// A value in which rkube's outcome differs from upstream's.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Difference {
-    /// Equal for all differences with one cause. Patterns in `differences.txt` match against it.
+    /// A summary that is the same for all differences with the same cause. Patterns in `differences.txt` match against
+    /// it.
     pub summary: String,
     /// Where the value is in the result of [`normalize`].
     pub pointer: String,

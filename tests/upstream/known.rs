@@ -5,7 +5,7 @@ use regex::Regex;
 pub struct Known {
     /// Patterns of `RESOURCE: SUMMARY`.
     patterns: Vec<Regex>,
-    /// `Type.field`
+    /// Fields that the generator must not add, as `Type.field`.
     excluded_fields: Vec<String>,
 }
 

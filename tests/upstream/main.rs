@@ -107,7 +107,7 @@ impl Servers {
                 self.try_candidate(&mut case, candidate).await;
             }
         }
-        // First from all steps at once, because many fields are immutable.
+        // Try removing a field from all steps at once first, because many fields are immutable.
         for only in [None].into_iter().chain((0..case.sequence.steps.len()).map(Some)) {
             let mut position = 0;
             while let Some(step) = case.sequence.steps.get(only.unwrap_or(0))

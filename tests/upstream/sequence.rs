@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Stands for the object's name in a body. Each run of a sequence uses a new name.
+/// The placeholder for the object's name in a body. Each run of a sequence uses a new name.
 pub const NAME: &str = "the-name";
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";

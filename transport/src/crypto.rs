@@ -56,7 +56,7 @@ pub(crate) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
     &PROVIDER.signature_verification_algorithms
 }
 
-/// Whether the key in a SubjectPublicKeyInfo has signed a message, with any supported algorithm.
+/// True if `signature` is valid for the message and the SubjectPublicKeyInfo `key`, with any supported algorithm.
 pub fn is_signed_by(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let key = SubjectPublicKeyInfoDer::from(key);
     webpki::RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
@@ -81,7 +81,7 @@ impl P521 {
         signature: &Signature,
     ) -> Result<(), p521::ecdsa::Error> {
         let hash = digest::digest(self.0, message);
-        // Leading zeros keep the number, and satisfy the crate's minimum length for a hash.
+        // Leading zeros preserve the value and satisfy the crate's minimum hash length.
         let mut padded = [0; P521_BYTES - 1];
         padded[P521_BYTES - 1 - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
         VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&padded, signature)

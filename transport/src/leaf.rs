@@ -1,9 +1,9 @@
 //! Path validation for leaf certificates that webpki rejects because of their form.
 //!
-//! Go accepts a leaf of X.509 version 1 and a leaf with `CA:TRUE`. Instead of validating such paths with
-//! code of our own, we give webpki an equivalent leaf of version 3 without `CA:TRUE`. webpki then checks
-//! validity, key usage, the issuers and their constraints as usual. The issuer's signature is checked
-//! against the original bytes. The equivalent leaf is never a CA, so it cannot serve as an issuer.
+//! Go accepts a leaf of X.509 version 1 and a leaf with `CA:TRUE`. Instead of validating such paths with custom code,
+//! we give webpki an equivalent leaf of version 3 without `CA:TRUE`. webpki then checks validity, key usage, the
+//! issuers and their constraints as usual. The issuer's signature is checked against the original bytes. The equivalent
+//! leaf is never a CA, so it cannot serve as an issuer.
 
 use crate::{crypto, der};
 use rustls::pki_types::{

@@ -30,7 +30,7 @@ pub fn client(
         .with_custom_certificate_verifier(verifier)
 }
 
-/// Starts the configuration of a server that asks for client certificates.
+/// Starts the configuration of a server that requests client certificates.
 pub fn server(
     verifier: Arc<dyn ClientCertVerifier>,
 ) -> ConfigBuilder<ServerConfig, rustls::server::WantsServerCert> {
@@ -93,7 +93,7 @@ impl Verifier {
         Self::new(certificates(bundle)?)
     }
 
-    /// Trusts the machine's certificates. Malformed ones, which some machines have, are skipped.
+    /// Trusts the system's root certificates, skipping the malformed ones that some systems have.
     pub fn system() -> Arc<Self> {
         let trusted = rustls_native_certs::load_native_certs().certs;
         let mut anchors = RootCertStore::empty();
@@ -101,7 +101,6 @@ impl Verifier {
         Arc::new(Verifier { subjects: Vec::new(), anchors, trusted })
     }
 
-    /// The trusted certificates.
     pub fn trusted(&self) -> &[CertificateDer<'static>] {
         &self.trusted
     }

@@ -201,7 +201,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes a node's pods reachable from this machine once their range is known.
+    /// Makes a node's pods reachable from the host once its pod CIDR is known.
     async fn route_to(&self, node: &NodeObject) -> Result<()> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let ours = self.nodes.iter().find(|n| n.name == name);

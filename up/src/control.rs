@@ -34,7 +34,7 @@ struct Response {
     message: String,
 }
 
-/// `rkube node …`
+/// Runs a `rkube node` subcommand.
 pub async fn command(command: UpNodeCommand) -> Result<()> {
     let (verb, target) = match command {
         UpNodeCommand::Stop(target) => (Verb::Stop, target),
@@ -66,7 +66,7 @@ pub async fn command(command: UpNodeCommand) -> Result<()> {
 
 /// The maximum number of queued requests.
 const MAX_QUEUED: usize = 8;
-/// The maximum number of connections that are sending a request or waiting for room in the queue.
+/// The maximum number of connections that are sending a request or waiting for queue capacity.
 const MAX_CONNECTIONS: usize = 64;
 /// How long a client may take to send its request.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

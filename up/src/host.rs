@@ -5,8 +5,8 @@ use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, OfFamily};
 use rkube_net::command::{ip_batch, ip_routes, nft, run};
-use rkube_net::family::Spelling;
-use rkube_net::firewall::{self, Pass};
+use rkube_net::family::FamilyKeywords;
+use rkube_net::firewall::{self, Allow};
 use rkube_net::forwarding;
 use rkube_net::notices::Guard;
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ impl Host {
         ensure_subnet_is_free(names).await?;
         let bridge = names.bridge();
         let (mark, families) = (names.table(), names.subnet.families());
-        let pass = Vec::from_iter(families.iter().map(|family| Pass::By(bridge.clone(), family)));
+        let pass = Vec::from_iter(families.iter().map(|family| Allow::By(bridge.clone(), family)));
         firewall::allow(&mark, &pass).await.context("failed to configure the host firewall")?;
         let rules: String =
             names.subnet.iter().map(|subnet| rules(names, subnet, cluster_cidr)).collect();

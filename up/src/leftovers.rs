@@ -6,8 +6,8 @@ use anyhow::Result;
 use rkube_api::family::Family;
 use rkube_kubelet::local::detach_below;
 use rkube_net::command::{ip_json, nft, run, tables};
-use rkube_net::family::Spelling;
-use rkube_net::firewall::{Pass, revoke};
+use rkube_net::family::FamilyKeywords;
+use rkube_net::firewall::{Allow, revoke};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub async fn remove(names: &Names) -> Result<Vec<String>> {
         nft(&format!("delete table {table}\n")).await?;
         done.push(format!("removed rules of table {table}"));
     }
-    if revoke(&table, &[Pass::By(names.bridge(), Family::V4)]).await? {
+    if revoke(&table, &[Allow::By(names.bridge(), Family::V4)]).await? {
         done.push("removed our rules from this machine's firewall".into());
     }
     let cgroup = names.cgroup(None);

@@ -53,12 +53,12 @@ impl Names {
         }
     }
 
-    /// The machine's address on the bridge.
+    /// The host's address on the bridge.
     pub fn gateway(&self) -> Dual<IpAddr> {
         self.address(1)
     }
 
-    /// The address of node `index` (from 1).
+    /// The address of node `index`, counted from 1.
     pub fn node_ip(&self, index: u8) -> Dual<IpAddr> {
         self.address(10 + u32::from(index))
     }

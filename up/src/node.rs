@@ -174,7 +174,7 @@ impl Node {
     }
 }
 
-/// The only child of a process.
+/// Returns the PID of a process's only child.
 fn only_child(pid: i32) -> Option<i32> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     children.split_whitespace().next()?.parse().ok()

@@ -31,8 +31,8 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     }
     mount_empty(var_log::ROOT, "mode=0755")?;
     mount_kubelet_dir(args.kubelet_dir.as_deref())?;
-    // As systemd does at boot, for volumes with mountPropagation. The namespace was created with private
-    // mounts, so nothing propagates to the host. This comes last, so that no two mounts become peers.
+    // Make mounts shared, as systemd does at boot, for volumes with `mountPropagation`. The namespace was created with
+    // private mounts, so nothing propagates to the host. This comes last, so that no two mounts become peers.
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)
         .context("failed to make the node's mounts shared")?;

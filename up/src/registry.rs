@@ -91,7 +91,7 @@ impl Registry {
     }
 }
 
-/// Port 5000, or any other if that is taken.
+/// Returns an address with port 5000, or with any free port if 5000 is in use.
 fn free_address(ip: IpAddr) -> Result<String> {
     let listener = TcpListener::bind((ip, 5000)).or_else(|_| TcpListener::bind((ip, 0)))?;
     Ok(listener.local_addr()?.to_string())

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_paths_are_one_word() {
+    fn quoted_paths_survive_shell_parsing() {
         for path in ["/a b", "/it's", "/$HOME", "/plain-1.0"] {
             let echo = format!("printf %s {}", quoted(Path::new(path)));
             let output = std::process::Command::new("sh").args(["-c", &echo]).output().unwrap();

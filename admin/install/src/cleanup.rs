@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_directory_is_found_in_every_form() {
+    fn data_dir_is_parsed_from_every_argument_form() {
         let of = |line: &str, environment| {
             let arguments: Vec<String> = line.split(' ').map(String::from).collect();
             data_dir(&arguments, &std::env::temp_dir(), environment).display().to_string()

@@ -32,11 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The service, as its configuration describes it.
 pub struct Service {
-    /// Whether it is a server or an agent.
+    /// Whether the service is a server or an agent.
     pub role: Role,
     /// The text of the configuration file, with the flags of this command added.
     pub config: String,
-    /// The data directory.
     pub data: DataDir,
     /// The flags of the node.
     pub node: NodeArgs,
@@ -46,7 +45,7 @@ pub struct Service {
 
 /// The flags of `rkube server` that the installer needs.
 pub struct Server {
-    /// The port of the API.
+    /// The API server's port.
     pub secure_port: u16,
     /// Whether the server joins an existing control plane.
     pub joins: bool,
@@ -89,7 +88,7 @@ pub async fn upgrade(parse: ParseService) -> Result<()> {
     Service::installed(parse)?.start(false).await
 }
 
-/// `rkube stop`
+/// Runs `rkube stop`.
 pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
     // Stop the service before parsing the configuration, which may be invalid.
     installed_role()?;
@@ -107,7 +106,7 @@ pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
     Ok(())
 }
 
-/// `rkube uninstall`
+/// Runs `rkube uninstall`.
 pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
     let service = Service::installed(parse)?;
     systemctl(&["disable", "--now", "rkube"])?;

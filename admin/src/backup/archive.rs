@@ -21,8 +21,8 @@ use std::path::Path;
 
 const MAGIC: &[u8] = b"rkube-backup ";
 const FORMAT: &[u8] = b"1\n";
-const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
-const SHORTEST_PASSPHRASE: usize = 12;
+const KDF_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+const MIN_PASSPHRASE_LEN: usize = 12;
 const HEADER_LEN: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
 
 type Salt = [u8; 16];
@@ -45,8 +45,8 @@ impl Passphrase {
     fn new(text: &str) -> Result<Self> {
         let text = text.lines().next().unwrap_or_default().trim().to_owned();
         ensure!(
-            text.chars().count() >= SHORTEST_PASSPHRASE,
-            "the passphrase must have at least {SHORTEST_PASSPHRASE} characters"
+            text.chars().count() >= MIN_PASSPHRASE_LEN,
+            "the passphrase must have at least {MIN_PASSPHRASE_LEN} characters"
         );
         Ok(Passphrase { text, salt: rand::random(), derived: Mutex::default() })
     }
@@ -58,7 +58,7 @@ impl Passphrase {
             let mut key = [0; 32];
             pbkdf2::derive(
                 pbkdf2::PBKDF2_HMAC_SHA256,
-                ROUNDS,
+                KDF_ITERATIONS,
                 &salt,
                 self.text.as_bytes(),
                 &mut key,
@@ -89,12 +89,12 @@ pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> 
 }
 
 /// A decrypted backup.
-pub struct Opened {
+pub struct DecryptedBackup {
     pub keys: SharedKeys,
     gzipped_snapshot: Vec<u8>,
 }
 
-impl Opened {
+impl DecryptedBackup {
     pub fn new(mut file: Vec<u8>, passphrase: &Passphrase) -> Result<Self> {
         ensure!(
             !file.starts_with(b"rkube-snapshot"),
@@ -122,7 +122,7 @@ impl Opened {
         let (keys, length) = (serde_json::from_slice(&content[..line])?, content.len());
         file.truncate(HEADER_LEN + length);
         file.drain(..=HEADER_LEN + line);
-        Ok(Opened { keys, gzipped_snapshot: file })
+        Ok(DecryptedBackup { keys, gzipped_snapshot: file })
     }
 
     /// Verifies the snapshot while writing its state to `out`.
@@ -149,14 +149,17 @@ mod tests {
         assert_eq!(passphrase.text, "twelve letters");
         let file = seal(&keys, &b"state"[..], &passphrase).unwrap();
         assert!(!String::from_utf8_lossy(&file).contains("private"));
-        assert!(Opened::new(file.clone(), &passphrase).unwrap().keys == keys);
+        assert!(DecryptedBackup::new(file.clone(), &passphrase).unwrap().keys == keys);
         // Skip the salt, because each different salt costs a key derivation.
         let salt = MAGIC.len() + FORMAT.len()..HEADER_LEN - NONCE_LEN;
         for at in 0..file.len() {
-            assert!(Opened::new(file[..at].to_vec(), &passphrase).is_err(), "cut at {at}");
+            assert!(DecryptedBackup::new(file[..at].to_vec(), &passphrase).is_err(), "cut at {at}");
             let mut damaged = file.clone();
             damaged[at] ^= 1;
-            assert!(salt.contains(&at) || Opened::new(damaged, &passphrase).is_err(), "byte {at}");
+            assert!(
+                salt.contains(&at) || DecryptedBackup::new(damaged, &passphrase).is_err(),
+                "byte {at}"
+            );
         }
     }
 }

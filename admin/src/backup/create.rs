@@ -1,6 +1,6 @@
 //! Creates, names and verifies a single backup.
 
-use super::archive::{self, Opened, Passphrase};
+use super::archive::{self, DecryptedBackup, Passphrase};
 use super::location::Location;
 use crate::snapshot;
 use anyhow::{Context, Result};
@@ -14,17 +14,17 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-const TIME: &str = "%Y%m%dT%H%M%SZ";
+const TIMESTAMP_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Returns a backup's file name. Names sort by creation time.
 pub fn name(created: Timestamp, creator: &str) -> String {
-    format!("rkube-{}-{creator}.backup", created.strftime(TIME))
+    format!("rkube-{}-{creator}.backup", created.strftime(TIMESTAMP_FORMAT))
 }
 
 /// Returns a backup's creation time and creator, or `None` if the name is not a backup's.
 pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
     let (time, maker) = name.strip_prefix("rkube-")?.strip_suffix(".backup")?.split_once('-')?;
-    Some((Offset::UTC.to_timestamp(DateTime::strptime(TIME, time).ok()?).ok()?, maker))
+    Some((Offset::UTC.to_timestamp(DateTime::strptime(TIMESTAMP_FORMAT, time).ok()?).ok()?, maker))
 }
 
 /// Writes a backup, then reads it back and verifies all of it. A backup that fails verification is deleted.
@@ -42,8 +42,10 @@ pub async fn backup(
         .await?;
     let check = async {
         let sealed = location.get(name).await?;
-        spawn_blocking(move || Opened::new(sealed, &passphrase)?.extract(&mut std::io::sink()))
-            .await?
+        spawn_blocking(move || {
+            DecryptedBackup::new(sealed, &passphrase)?.extract(&mut std::io::sink())
+        })
+        .await?
     };
     let checked = check.await.with_context(|| format!("failed to verify {location}/{name}"));
     if checked.is_err()

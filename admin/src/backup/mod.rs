@@ -11,7 +11,7 @@ pub use schedule::Scheduled;
 use crate::args::BackupCommand;
 use crate::{client, snapshot};
 use anyhow::{Context, Result, ensure};
-use archive::{Opened, Passphrase};
+use archive::{DecryptedBackup, Passphrase};
 use jiff::Timestamp;
 use location::Location;
 use rkube_apiserver::ApiServerConfig;
@@ -50,7 +50,8 @@ pub async fn run(command: BackupCommand) -> Result<()> {
             let passphrase = Passphrase::read(&passphrase_file)?;
             let (place, name) = backup.rsplit_once('/').unwrap_or((".", &backup));
             let sealed = Location::parse(&format!("{place}/"))?.get(name).await?;
-            let opened = Opened::new(sealed, &passphrase).with_context(|| backup.clone())?;
+            let opened =
+                DecryptedBackup::new(sealed, &passphrase).with_context(|| backup.clone())?;
             snapshot::restore_from(
                 &|out| opened.extract(out),
                 Some(&opened.keys),

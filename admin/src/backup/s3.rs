@@ -110,7 +110,7 @@ impl Bucket {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (time, payload) =
             (now.strftime("%Y%m%dT%H%M%SZ").to_string(), hex(&Sha256::digest(&body)));
-        // Buckets with Object Lock require a checksum. Not all stores know `x-amz-checksum-*`.
+        // Buckets with Object Lock require a checksum, and not all object stores support `x-amz-checksum-*`.
         let md5 = (method == Method::PUT)
             .then(|| STANDARD.encode(<md5::Md5 as md5::Digest>::digest(&body)));
         let mut headers = Vec::from_iter(md5.as_ref().map(|md5| ("content-md5", md5)));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn signs_as_botocore_does() {
+    fn signature_matches_botocore() {
         let now = "2026-01-02T03:04:05Z".parse().unwrap();
         let bucket = bucket("https://s3.example:9000/b/f/").unwrap();
         let request = bucket.signed(Method::PUT, "/b/f/x?a=%2F&b=", b"body".into(), now).unwrap();

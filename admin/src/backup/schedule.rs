@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_backups_of_the_past_count() {
+    fn creation_times_ignores_foreign_and_future_backups() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let names = [
             create::name(at(1), "a"),

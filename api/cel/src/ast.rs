@@ -13,7 +13,7 @@ pub const SORT_BY: &str = "@sortByAssociatedKeys";
 /// The ID of a node, unique within its expression.
 pub type ExprId = u32;
 
-/// One node of the tree.
+/// A node of the syntax tree.
 #[derive(Clone, Debug)]
 pub struct Expr {
     pub id: ExprId,
@@ -49,7 +49,7 @@ pub enum ExprKind {
     /// `[a, ?b]`
     List {
         items: Vec<Expr>,
-        /// Which items are optional.
+        /// For each item, whether it is optional.
         optional: Vec<bool>,
     },
     /// `{k: v}`
@@ -60,7 +60,7 @@ pub enum ExprKind {
     Comprehension(Box<Comprehension>),
 }
 
-/// An entry of a map.
+/// An entry of a map literal.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub key: Expr,
@@ -69,7 +69,7 @@ pub struct Entry {
     pub optional: bool,
 }
 
-/// A field of a constructed object.
+/// A field initializer of an object literal.
 #[derive(Clone, Debug)]
 pub struct FieldInit {
     pub name: String,

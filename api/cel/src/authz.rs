@@ -8,7 +8,7 @@ use crate::permission::{AuthzValue, Step};
 use crate::value::Value;
 use std::sync::Arc;
 
-/// `authorizer`
+/// Creates the value of the `authorizer` variable.
 pub fn authorizer(checker: Arc<dyn AccessChecker>) -> Value {
     Value::Authz(Arc::new(AuthzValue {
         step: Step::Authorizer,
@@ -76,7 +76,7 @@ fn step(function: &str, args: &[Value]) -> Evaluated {
 fn decision_field(args: &[Value], of: fn(&AccessDecision) -> Value) -> Evaluated {
     match args {
         [Value::Authz(on)] => match &on.step {
-            Step::Decision(answer) => Ok(of(answer)),
+            Step::Decision(decision) => Ok(of(decision)),
             _ => no_overload(),
         },
         _ => no_overload(),

@@ -37,18 +37,18 @@ pub fn builtin(name: &str) -> Option<Builtin> {
     })
 }
 
-const INT: &str = "integer overflow";
-const UINT: &str = "unsigned integer overflow";
+const INT_OVERFLOW: &str = "integer overflow";
+const UINT_OVERFLOW: &str = "unsigned integer overflow";
 
 fn int(args: &[Value]) -> Evaluated {
     match args {
         [Value::Int(i)] => Ok(Value::Int(*i)),
-        [Value::Uint(u)] => i64::try_from(*u).map(Value::Int).map_err(|_| INT.into()),
+        [Value::Uint(u)] => i64::try_from(*u).map(Value::Int).map_err(|_| INT_OVERFLOW.into()),
         // Both bounds are exclusive.
         [Value::Double(d)] if *d > i64::MIN as f64 && *d < i64::MAX as f64 => {
             Ok(Value::Int(*d as i64))
         }
-        [Value::Double(_)] => Err(INT.into()),
+        [Value::Double(_)] => Err(INT_OVERFLOW.into()),
         [Value::String(s)] => s.parse().map(Value::Int).map_err(|_| failed(s, "int")),
         [Value::Timestamp(t)] => Ok(Value::Int(t.as_second())),
         [Value::Duration(d)] => Ok(Value::Int(*d)),
@@ -59,9 +59,9 @@ fn int(args: &[Value]) -> Evaluated {
 fn uint(args: &[Value]) -> Evaluated {
     match args {
         [Value::Uint(u)] => Ok(Value::Uint(*u)),
-        [Value::Int(i)] => u64::try_from(*i).map(Value::Uint).map_err(|_| UINT.into()),
+        [Value::Int(i)] => u64::try_from(*i).map(Value::Uint).map_err(|_| UINT_OVERFLOW.into()),
         [Value::Double(d)] if *d > -1.0 && *d < u64::MAX as f64 => Ok(Value::Uint(*d as u64)),
-        [Value::Double(_)] => Err(UINT.into()),
+        [Value::Double(_)] => Err(UINT_OVERFLOW.into()),
         [Value::String(s)] => s.parse().map(Value::Uint).map_err(|_| failed(s, "uint")),
         _ => no_overload(),
     }

@@ -69,11 +69,11 @@ pub fn unescape(escaped: &str) -> Option<String> {
     }
     let mut out = String::with_capacity(escaped.len());
     let mut rest = escaped;
-    const CODES: [(&str, &str); 4] =
+    const ESCAPE_CODES: [(&str, &str); 4] =
         [("__underscores__", "__"), ("__dot__", "."), ("__dash__", "-"), ("__slash__", "/")];
     while let Some(c) = rest.chars().next() {
         if rest.starts_with("__") {
-            let (code, plain) = CODES.iter().find(|(code, _)| rest.starts_with(code))?;
+            let (code, plain) = ESCAPE_CODES.iter().find(|(code, _)| rest.starts_with(code))?;
             out.push_str(plain);
             rest = &rest[code.len()..];
         } else {

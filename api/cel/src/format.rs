@@ -4,18 +4,21 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamedFormat {
     /// An RFC 1123 label, or a prefix of one.
-    Dns1123Label { prefix: bool },
+    Dns1123Label {
+        prefix: bool,
+    },
     /// Dot-separated RFC 1123 labels.
-    Dns1123Subdomain { prefix: bool },
-    /// A label that begins with a letter.
-    Dns1035Label { prefix: bool },
+    Dns1123Subdomain {
+        prefix: bool,
+    },
+    /// An RFC 1035 label, which must begin with a letter.
+    Dns1035Label {
+        prefix: bool,
+    },
     /// `prefix/name`
     QualifiedName,
-    /// A label's value.
     LabelValue,
-    /// A URL.
     Uri,
-    /// A UUID.
     Uuid,
     /// Base64.
     Byte,

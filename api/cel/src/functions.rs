@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 /// One signature of a function.
 #[derive(Debug)]
 pub struct Overload {
-    /// `add_int64`
+    /// The overload ID, such as `add_int64`.
     pub id: String,
     /// Whether it is a member function, called on its first argument.
     pub member: bool,
@@ -58,7 +58,7 @@ fn parse(line: &str) -> Option<(String, Overload)> {
     Some((name.into(), overload))
 }
 
-/// One more than the highest parameter's number.
+/// The number of type parameters: the highest parameter index plus one.
 fn param_count(ty: &Type) -> u32 {
     match ty {
         Type::Param(number) => number + 1,
@@ -109,7 +109,7 @@ fn parse_type(text: &str) -> Option<Type> {
     })
 }
 
-/// The type with a simple name.
+/// Looks up a type by its simple name.
 pub fn named(name: &str) -> Option<Type> {
     Some(match name {
         "dyn" => Type::Dyn,

@@ -33,11 +33,11 @@ pub struct Lexeme {
 }
 
 /// Operators and punctuation, longest first.
-const SIGNS: [&str; 26] = [
+const SYMBOLS: [&str; 26] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
     "?", ":", "+", "*", "/", "%", "=", "&",
 ];
-const WORDS: [&str; 4] = ["true", "false", "null", "in"];
+const KEYWORDS: [&str; 4] = ["true", "false", "null", "in"];
 
 struct Lexer<'a> {
     chars: &'a [char],
@@ -111,7 +111,7 @@ impl Lexer<'_> {
         if first == '`' {
             return self.quoted_word();
         }
-        for sign in SIGNS {
+        for sign in SYMBOLS {
             if self.starts_with(sign) && !matches!(sign, "=" | "&") {
                 self.at += sign.len();
                 return Ok(Token::Sign(sign));
@@ -135,7 +135,7 @@ impl Lexer<'_> {
 
     fn word(&mut self) -> Token {
         let word = self.take(|c| c.is_ascii_alphanumeric() || c == '_');
-        match WORDS.iter().find(|w| **w == word) {
+        match KEYWORDS.iter().find(|w| **w == word) {
             Some(sign) => Token::Sign(sign),
             None => Token::Ident(word, false),
         }

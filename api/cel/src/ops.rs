@@ -10,25 +10,25 @@ fn checked<T>(result: Option<T>, make: fn(T) -> Value, message: &str) -> Evaluat
     result.map(make).ok_or_else(|| message.into())
 }
 
-const INT: &str = "integer overflow";
-const UINT: &str = "unsigned integer overflow";
-const SPAN: &str = "duration overflow";
-const TIME: &str = "timestamp overflow";
+const INT_OVERFLOW: &str = "integer overflow";
+const UINT_OVERFLOW: &str = "unsigned integer overflow";
+const DURATION_OVERFLOW: &str = "duration overflow";
+const TIMESTAMP_OVERFLOW: &str = "timestamp overflow";
 
 /// `_+_`
 pub fn add(args: &[Value]) -> Evaluated {
     use Value::*;
     match args {
-        [Int(a), Int(b)] => checked(a.checked_add(*b), Int, INT),
-        [Uint(a), Uint(b)] => checked(a.checked_add(*b), Uint, UINT),
+        [Int(a), Int(b)] => checked(a.checked_add(*b), Int, INT_OVERFLOW),
+        [Uint(a), Uint(b)] => checked(a.checked_add(*b), Uint, UINT_OVERFLOW),
         [Double(a), Double(b)] => Ok(Double(a + b)),
         [String(a), String(b)] => Ok(format!("{a}{b}").into()),
         [Bytes(a), Bytes(b)] => Ok(Bytes([&**a, &**b].concat().into())),
         [List(a), List(b)] => Ok(List(Arc::new(add_lists(a, b)))),
         [Timestamp(t), Duration(d)] | [Duration(d), Timestamp(t)] => {
-            checked(shift(*t, *d), Timestamp, TIME)
+            checked(shift(*t, *d), Timestamp, TIMESTAMP_OVERFLOW)
         }
-        [Duration(a), Duration(b)] => checked(a.checked_add(*b), Duration, SPAN),
+        [Duration(a), Duration(b)] => checked(a.checked_add(*b), Duration, DURATION_OVERFLOW),
         _ => no_overload(),
     }
 }
@@ -76,17 +76,17 @@ fn same_keys(a: &Value, b: &Value, keys: &[String]) -> bool {
 pub fn subtract(args: &[Value]) -> Evaluated {
     use Value::*;
     match args {
-        [Int(a), Int(b)] => checked(a.checked_sub(*b), Int, INT),
-        [Uint(a), Uint(b)] => checked(a.checked_sub(*b), Uint, UINT),
+        [Int(a), Int(b)] => checked(a.checked_sub(*b), Int, INT_OVERFLOW),
+        [Uint(a), Uint(b)] => checked(a.checked_sub(*b), Uint, UINT_OVERFLOW),
         [Double(a), Double(b)] => Ok(Double(a - b)),
         [Timestamp(a), Timestamp(b)] => {
             let nanos = a.as_nanosecond() - b.as_nanosecond();
-            checked(i64::try_from(nanos).ok(), Duration, SPAN)
+            checked(i64::try_from(nanos).ok(), Duration, DURATION_OVERFLOW)
         }
         [Timestamp(t), Duration(d)] => {
-            checked(d.checked_neg().and_then(|d| shift(*t, d)), Timestamp, TIME)
+            checked(d.checked_neg().and_then(|d| shift(*t, d)), Timestamp, TIMESTAMP_OVERFLOW)
         }
-        [Duration(a), Duration(b)] => checked(a.checked_sub(*b), Duration, SPAN),
+        [Duration(a), Duration(b)] => checked(a.checked_sub(*b), Duration, DURATION_OVERFLOW),
         _ => no_overload(),
     }
 }
@@ -95,8 +95,8 @@ pub fn subtract(args: &[Value]) -> Evaluated {
 pub fn multiply(args: &[Value]) -> Evaluated {
     use Value::*;
     match args {
-        [Int(a), Int(b)] => checked(a.checked_mul(*b), Int, INT),
-        [Uint(a), Uint(b)] => checked(a.checked_mul(*b), Uint, UINT),
+        [Int(a), Int(b)] => checked(a.checked_mul(*b), Int, INT_OVERFLOW),
+        [Uint(a), Uint(b)] => checked(a.checked_mul(*b), Uint, UINT_OVERFLOW),
         [Double(a), Double(b)] => Ok(Double(a * b)),
         _ => no_overload(),
     }
@@ -107,8 +107,8 @@ pub fn divide(args: &[Value]) -> Evaluated {
     use Value::*;
     match args {
         [Int(_), Int(0)] | [Uint(_), Uint(0)] => Err("division by zero".into()),
-        [Int(a), Int(b)] => checked(a.checked_div(*b), Int, INT),
-        [Uint(a), Uint(b)] => checked(a.checked_div(*b), Uint, UINT),
+        [Int(a), Int(b)] => checked(a.checked_div(*b), Int, INT_OVERFLOW),
+        [Uint(a), Uint(b)] => checked(a.checked_div(*b), Uint, UINT_OVERFLOW),
         [Double(a), Double(b)] => Ok(Double(a / b)),
         _ => no_overload(),
     }
@@ -119,8 +119,8 @@ pub fn modulo(args: &[Value]) -> Evaluated {
     use Value::*;
     match args {
         [Int(_), Int(0)] | [Uint(_), Uint(0)] => Err("modulus by zero".into()),
-        [Int(a), Int(b)] => checked(a.checked_rem(*b), Int, INT),
-        [Uint(a), Uint(b)] => checked(a.checked_rem(*b), Uint, UINT),
+        [Int(a), Int(b)] => checked(a.checked_rem(*b), Int, INT_OVERFLOW),
+        [Uint(a), Uint(b)] => checked(a.checked_rem(*b), Uint, UINT_OVERFLOW),
         _ => no_overload(),
     }
 }
@@ -128,7 +128,7 @@ pub fn modulo(args: &[Value]) -> Evaluated {
 /// `-_`
 pub fn negate(args: &[Value]) -> Evaluated {
     match args {
-        [Value::Int(a)] => checked(a.checked_neg(), Value::Int, INT),
+        [Value::Int(a)] => checked(a.checked_neg(), Value::Int, INT_OVERFLOW),
         [Value::Double(a)] => Ok(Value::Double(-a)),
         _ => no_overload(),
     }
@@ -241,7 +241,7 @@ fn compare_double(d: f64, whole: i128) -> Option<Ordering> {
     if d.is_nan() {
         return None;
     }
-    // Beyond any 64-bit number; the cast below would saturate.
+    // Outside the range of any 64-bit integer; the cast below would saturate.
     if d.abs() >= 1e30 {
         return Some(if d > 0.0 { Ordering::Greater } else { Ordering::Less });
     }

@@ -11,7 +11,7 @@ use crate::value::Value;
 const MAX_CODE_POINTS: usize = 100_000;
 /// The maximum nesting depth. cel-go allows 250, but our threads have fixed-size stacks.
 pub const MAX_DEPTH: u16 = 100;
-const EXPECTED: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, \
+const EXPECTED_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, \
                         NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// The parser state: the tokens and the current position in them.
@@ -343,10 +343,11 @@ impl Parser<'_> {
             Token::Sign("false") if !negative => Value::Bool(false),
             Token::Sign("null") if !negative => Value::Null,
             _ => {
-                let mut issue = self.unexpected(EXPECTED);
+                let mut issue = self.unexpected(EXPECTED_TOKENS);
                 if matches!(self.peek(), Token::End) {
-                    issue.message =
-                        format!("Syntax error: mismatched input '<EOF>' expecting {EXPECTED}");
+                    issue.message = format!(
+                        "Syntax error: mismatched input '<EOF>' expecting {EXPECTED_TOKENS}"
+                    );
                 }
                 return Err(issue);
             }

@@ -12,13 +12,11 @@ pub struct AccessRequest {
     pub verb: String,
     /// A non-resource path. If set, the resource attributes are empty.
     pub path: Option<String>,
-    /// The resource's group.
     pub group: String,
     pub resource: String,
     /// `status`, …
     pub subresource: String,
     pub namespace: String,
-    /// The object's name.
     pub name: String,
     /// `fieldSelector(...)`
     pub field_selector: Option<String>,

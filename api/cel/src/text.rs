@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 
-/// RFC 3339 with as many decimal places as are needed.
+/// Formats a timestamp as RFC 3339, with only as many decimal places as needed.
 pub fn timestamp_text(time: Timestamp) -> String {
     time.to_string()
 }
 
-/// Seconds, as cel-go writes a duration.
+/// Formats a duration in seconds, as cel-go does.
 pub fn duration_text(nanos: i64) -> String {
     let magnitude = nanos.unsigned_abs();
     let (seconds, fraction) = (magnitude / 1_000_000_000, magnitude % 1_000_000_000);
@@ -19,7 +19,7 @@ pub fn duration_text(nanos: i64) -> String {
     format!("{sign}{seconds}.{}s", decimals.trim_end_matches('0'))
 }
 
-/// A double as Go's `%g` writes it.
+/// Formats a double like Go's `%g`.
 pub fn double_text(d: f64) -> String {
     if d.is_nan() {
         return "NaN".into();

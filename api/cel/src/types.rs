@@ -7,14 +7,11 @@ use std::sync::Arc;
 /// The type of an expression.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Type {
-    /// Known only when evaluated.
+    /// The type is only known at run time.
     Dyn,
-    /// `null`
     Null,
     Bool,
-    /// 64 bits, signed.
     Int,
-    /// 64 bits, unsigned.
     Uint,
     Double,
     String,
@@ -33,7 +30,7 @@ pub enum Type {
     Param(u32),
 }
 
-/// `optional_type`
+/// The name of the optional type.
 pub const OPTIONAL: &str = "optional_type";
 
 impl Type {

@@ -15,12 +15,9 @@ use std::sync::Arc;
 /// A CEL value. Large payloads are shared, so clones are cheap.
 #[derive(Clone, Debug)]
 pub enum Value {
-    /// `null`
     Null,
     Bool(bool),
-    /// 64 bits, signed.
     Int(i64),
-    /// 64 bits, unsigned.
     Uint(u64),
     Double(f64),
     String(Arc<str>),
@@ -40,7 +37,6 @@ pub enum Value {
     Url(Arc<Url>),
     Ip(IpAddr),
     Cidr(Cidr),
-    /// A semantic version.
     Semver(Arc<Semver>),
     /// A named format, such as `dns1123Label`.
     Format(NamedFormat),
@@ -52,7 +48,7 @@ pub enum Value {
 #[derive(Clone, Debug, Default)]
 pub struct List {
     pub items: Vec<Value>,
-    /// Its `x-kubernetes-list-type`.
+    /// The list's `x-kubernetes-list-type`.
     pub kind: ListKind,
 }
 
@@ -74,7 +70,7 @@ pub type Map = BTreeMap<Key, Value>;
 /// An object of a named type.
 #[derive(Clone, Debug)]
 pub struct Object {
-    /// `Object.spec`
+    /// The type name, such as `Object.spec`.
     pub name: Arc<str>,
     /// The fields that are set.
     pub fields: BTreeMap<String, Value>,
@@ -84,7 +80,7 @@ pub struct Object {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     Bool(bool),
-    /// A number: 1, 1u and 1.0 are one key.
+    /// A numeric key. `1`, `1u` and `1.0` are the same key.
     Int(i64),
     /// A number above `i64::MAX`.
     Uint(u64),
@@ -104,7 +100,7 @@ impl Key {
         }
     }
 
-    /// The key as a value.
+    /// Converts the key to a value.
     pub fn value(&self) -> Value {
         match self {
             Key::Bool(b) => Value::Bool(*b),

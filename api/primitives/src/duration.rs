@@ -41,14 +41,14 @@ pub fn parse(text: &str) -> Option<i64> {
 /// Converts a decimal number of a unit to nanoseconds, truncating any fraction.
 fn to_nanos(number: &str, unit: i128) -> Option<i128> {
     /// Further fractional digits are below a nanosecond even for hours.
-    const DIGITS: usize = 15;
+    const MAX_FRACTION_DIGITS: usize = 15;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
     if whole.len() + fraction.len() == 0 || !digits(whole) || !digits(fraction) {
         return None;
     }
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let fraction = &fraction[..fraction.len().min(DIGITS)];
+    let fraction = &fraction[..fraction.len().min(MAX_FRACTION_DIGITS)];
     let parts: i64 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
     let scale = 10i128.pow(fraction.len() as u32);
     Some(i128::from(whole) * unit + i128::from(parts) * unit / scale)

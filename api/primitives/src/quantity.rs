@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::fmt;
 
 const NANO: i128 = 1_000_000_000;
-/// A thousandth in nano units.
+/// One milli unit, in nano units.
 const MILLI: i128 = NANO / 1000;
 /// 2^63-1 units, in nano units.
 const MAX: i128 = (i64::MAX as i128) * NANO;
@@ -23,7 +23,7 @@ pub enum Format {
     DecimalSi,
 }
 
-/// An exact amount. Comparison is by amount, whatever the format.
+/// An exact amount. Comparisons ignore the format.
 #[derive(Clone, Copy, Debug)]
 pub struct Quantity {
     nano: i128,
@@ -90,17 +90,17 @@ impl Quantity {
         self.format
     }
 
-    /// Whole units, rounded away from zero.
+    /// The amount in whole units, rounded away from zero.
     pub fn value(&self) -> i64 {
         clamp(divide_away(self.nano, NANO))
     }
 
-    /// Thousandths, rounded away from zero.
+    /// The amount in milli units, rounded away from zero.
     pub fn as_milli(&self) -> i64 {
         clamp(divide_away(self.nano, MILLI))
     }
 
-    /// The nearest double.
+    /// The amount as the nearest `f64`.
     pub fn approximate(&self) -> f64 {
         self.nano as f64 / NANO as f64
     }
@@ -140,7 +140,7 @@ impl std::ops::Add for Quantity {
 
 impl std::ops::Sub for Quantity {
     type Output = Quantity;
-    /// The difference, with the format as in the sum.
+    /// The difference. The format is chosen as in `add`.
     fn sub(self, other: Quantity) -> Quantity {
         self + Quantity { nano: -other.nano, ..other }
     }
@@ -174,7 +174,7 @@ impl std::str::FromStr for Quantity {
 }
 
 impl fmt::Display for Quantity {
-    /// The canonical form: no fraction, the largest suffix that keeps the number whole.
+    /// Writes the canonical form: no fraction, and the largest suffix that keeps the number an integer.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nano == 0 {
             return f.write_str("0");

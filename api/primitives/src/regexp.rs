@@ -7,7 +7,7 @@ use regex::{Error, Regex, RegexBuilder};
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// The most memory that a compiled pattern may take, in bytes.
+/// The maximum size of a compiled pattern, in bytes.
 const MAX_SIZE: usize = 10 << 20;
 
 /// A compiled pattern with its source.
@@ -162,7 +162,7 @@ fn member(c: char, rest: &mut Rest<'_>) -> String {
     if c == '\\' { character(rest) } else { literal(c) }
 }
 
-/// `[:alpha:]`
+/// Parses a POSIX class such as `[:alpha:]`.
 fn posix_class(c: char, rest: &mut Rest<'_>) -> Option<String> {
     if c != '[' || rest.peek() != Some(&':') {
         return None;

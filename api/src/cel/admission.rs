@@ -7,24 +7,24 @@ use rkube_cel::{Env, ObjectTable, ObjectTypes, Program, Type};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const REQUEST: &str = "kubernetes.AdmissionRequest";
-const NAMESPACE: &str = "kubernetes.Namespace";
-const VARIABLES: &str = "kubernetes.variables";
+const REQUEST_TYPE: &str = "kubernetes.AdmissionRequest";
+const NAMESPACE_TYPE: &str = "kubernetes.Namespace";
+const VARIABLES_TYPE: &str = "kubernetes.variables";
 
 /// The variables that an expression may reference.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     /// `params`, and its type if that is known.
     pub params: Option<Type>,
-    /// The type of `object` and `oldObject`; any if `None`.
+    /// The type of `object` and `oldObject`; dynamic if `None`.
     pub object: Option<Type>,
     /// The object types of custom kinds, see [`custom_type`].
     pub custom: ObjectTable,
     /// The fields of `variables` that are declared so far.
     pub variables: Option<BTreeMap<String, Type>>,
-    /// No `namespaceObject`: webhooks' conditions lack it.
+    /// Omits `namespaceObject`, which the match conditions of webhooks do not have.
     pub without_namespace: bool,
-    /// `Object{}` and `JSONPatch{}`.
+    /// Allows the constructors `Object{}` and `JSONPatch{}`.
     pub constructors: bool,
 }
 
@@ -79,7 +79,7 @@ fn request_types() -> ObjectTable {
     let extra = Type::map(Type::String, texts());
     add(user, &[("username", text()), ("uid", text()), ("groups", texts()), ("extra", extra)]);
     add(
-        REQUEST,
+        REQUEST_TYPE,
         &[
             ("kind", Type::object(kind)),
             ("resource", Type::object(resource)),
@@ -116,7 +116,7 @@ fn request_types() -> ObjectTable {
     add(spec, &[("finalizers", texts())]);
     add(status, &[("phase", text())]);
     let parts = [("metadata", metadata), ("spec", spec), ("status", status)];
-    add(NAMESPACE, &parts.map(|(name, ty)| (name, Type::object(ty))));
+    add(NAMESPACE_TYPE, &parts.map(|(name, ty)| (name, Type::object(ty))));
     table
 }
 
@@ -128,7 +128,7 @@ pub fn custom_type(
     table: &mut ObjectTable,
 ) -> Option<Type> {
     let shape = shape(declared, true, name, table)?;
-    // Policies see all of an object's metadata, as the published schema has it.
+    // Policies can access all metadata fields, as in the published schema.
     table.0.get_mut(name)?.insert("metadata".into(), Type::object("meta.v1.ObjectMeta"));
     Some(shape.declared.ty.clone())
 }
@@ -139,7 +139,7 @@ impl Names {
         let mut own = request_types();
         own.0.extend(self.custom.0.clone());
         if let Some(variables) = &self.variables {
-            own.0.insert(VARIABLES.into(), variables.clone());
+            own.0.insert(VARIABLES_TYPE.into(), variables.clone());
         }
         let object = self.object.clone().unwrap_or(Type::Dyn);
         let check = Type::Opaque("kubernetes.authorization.ResourceCheck".into(), Arc::new([]));
@@ -147,17 +147,17 @@ impl Names {
         let mut env = Env::new(Arc::new(PolicyTypes { own }))
             .with("object", object.clone())
             .with("oldObject", object)
-            .with("request", Type::object(REQUEST))
+            .with("request", Type::object(REQUEST_TYPE))
             .with("authorizer", authorizer)
             .with("authorizer.requestResource", check);
         if !self.without_namespace {
-            env = env.with("namespaceObject", Type::object(NAMESPACE));
+            env = env.with("namespaceObject", Type::object(NAMESPACE_TYPE));
         }
         if let Some(params) = &self.params {
             env = env.with("params", params.clone());
         }
         if self.variables.is_some() {
-            env = env.with("variables", Type::object(VARIABLES));
+            env = env.with("variables", Type::object(VARIABLES_TYPE));
         }
         if self.constructors { env.with_constructors() } else { env }
     }

@@ -11,7 +11,7 @@ use rkube_cel::{Budget, Env, Program};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-const DEVICE: &str = "kubernetes.DRADevice";
+const DEVICE_TYPE: &str = "kubernetes.DRADevice";
 
 static ENV: LazyLock<Env> = LazyLock::new(|| {
     let by_domain = |ty| Type::map(Type::String, Type::map(Type::String, ty));
@@ -21,15 +21,15 @@ static ENV: LazyLock<Env> = LazyLock::new(|| {
         ("attributes".into(), by_domain(Type::Dyn)),
         ("capacity".into(), by_domain(Type::Opaque("kubernetes.Quantity".into(), Arc::new([])))),
     ]);
-    let objects = ObjectTable([(DEVICE.into(), fields)].into());
-    Env::new(Arc::new(objects)).with("device", Type::object(DEVICE))
+    let objects = ObjectTable([(DEVICE_TYPE.into(), fields)].into());
+    Env::new(Arc::new(objects)).with("device", Type::object(DEVICE_TYPE))
 });
 
 /// A compiled selector.
 #[derive(Debug)]
 pub struct Selector(Program);
 
-/// A device as selectors see it.
+/// A device as the input of a selector.
 #[derive(Debug)]
 pub struct Input {
     device: Value,
@@ -78,7 +78,7 @@ impl Input {
             ("attributes".into(), Value::Map(attributes.clone())),
             ("capacity".into(), Value::Map(capacity.clone())),
         ]);
-        let device = Value::Object(Arc::new(Object { name: DEVICE.into(), fields }));
+        let device = Value::Object(Arc::new(Object { name: DEVICE_TYPE.into(), fields }));
         Input { device, by_domain: [attributes, capacity] }
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn selectors_see_a_device_by_domains() {
+    fn selectors_access_attributes_by_domain() {
         let device = json!({"name": "d", "capacity": {"memory": {"value": "8Gi"}}, "attributes": {
             "model": {"string": "big"}, "firmware": {"version": "1.10.0"},
             "b.io/numa": {"int": 1}, "b.io/fast": {"bool": true}}});

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The maximum size of a `messageExpression` result, in bytes.
-const MAX_MESSAGE: usize = 5 * 1024;
+const MAX_MESSAGE_LEN: usize = 5 * 1024;
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
@@ -26,9 +26,9 @@ pub struct Input {
     pub old: Value,
     /// The admission request, without the objects.
     pub request: Value,
-    /// The parameter, or null.
+    /// The parameter object, or null.
     pub params: Value,
-    /// The namespace's object, or null.
+    /// The Namespace object, or null.
     pub namespace: Value,
     /// Implements `authorizer`.
     pub decide: Arc<dyn AccessChecker>,
@@ -131,7 +131,7 @@ fn pairs(list: &Json) -> Vec<(String, String)> {
 pub struct Conditions(Vec<Declared>);
 
 impl Conditions {
-    /// The conditions of a webhook: name and expression.
+    /// Compiles the match conditions of a webhook, given as name and expression.
     pub fn of_webhook(conditions: &[(String, String)]) -> Self {
         Self::new(conditions, &webhook_names())
     }
@@ -199,7 +199,7 @@ struct Validation {
     reason: String,
 }
 
-/// Why a policy denies.
+/// The reason why a policy denies a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     /// The message for the client.
@@ -298,7 +298,7 @@ impl Validation {
             Some(Value::String(text)) => text.trim(),
             _ => "",
         };
-        let usable = !made.is_empty() && made.len() <= MAX_MESSAGE && !made.contains('\n');
+        let usable = !made.is_empty() && made.len() <= MAX_MESSAGE_LEN && !made.contains('\n');
         let message = match (usable, self.message.is_empty()) {
             (true, _) => made.to_owned(),
             (false, false) => self.message.clone(),
@@ -359,12 +359,11 @@ impl Mutating {
         self.conditions.matches(input)
     }
 
-    /// How many mutations there are.
+    /// The number of mutations.
     pub fn len(&self) -> usize {
         self.mutations.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.mutations.is_empty()
     }

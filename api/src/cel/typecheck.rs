@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 /// The maximum number of kinds checked per resource rule.
 const MAX_KINDS: usize = 10;
 
-/// Group, version and kind.
 type Gvk = (String, String, String);
 
 /// A version of a custom kind.
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn custom_kinds_are_known_by_their_schema() {
+    fn custom_kinds_are_type_checked_against_their_schema() {
         let definition = json!({"spec": {"group": "a.io", "names": {"plural": "foos", "kind": "Foo"},
             "versions": [{"name": "v1", "served": true, "schema": {"openAPIV3Schema": {
                 "type": "object", "properties": {"spec": {"type": "object", "properties": {

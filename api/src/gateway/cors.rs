@@ -52,8 +52,8 @@ impl Cors {
         let origin = head.headers.get(ORIGIN).filter(|o| o.to_str().is_ok_and(|o| self.allows(o)));
         let Some(origin) = origin else { return HeaderMap::new() };
         // Browsers reject `*` together with credentials, so the requested value is echoed.
-        let or_requested = |line: &Option<HeaderValue>, asked| match line {
-            Some(line) if line == "*" => head.headers.get(asked).cloned(),
+        let or_requested = |line: &Option<HeaderValue>, request_header| match line {
+            Some(line) if line == "*" => head.headers.get(request_header).cloned(),
             line => line.clone(),
         };
         let credentials = self.has_credentials.then(|| HeaderValue::from_static("true"));
@@ -74,8 +74,8 @@ impl Cors {
 
     fn allows(&self, origin: &str) -> bool {
         self.origins.iter().any(|allowed| match (parts(allowed), parts(origin)) {
-            (Some((scheme, hosts, port)), Some(asked)) => {
-                (scheme, port) == (asked.0, asked.2) && covers(hosts, asked.1)
+            (Some((scheme, hosts, port)), Some(requested)) => {
+                (scheme, port) == (requested.0, requested.2) && covers(hosts, requested.1)
             }
             _ => allowed == "*",
         })
@@ -97,7 +97,7 @@ pub fn apply(grant: HeaderMap, response: &mut HeaderMap) {
     response.extend(grant);
 }
 
-/// Scheme, host and port.
+/// Splits an origin into scheme, host and port.
 fn parts(origin: &str) -> Option<(&str, &str, &str)> {
     let (scheme, rest) = origin.split_once("://")?;
     let usual = if scheme == "https" { "443" } else { "80" };

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, request};
 use serde_json::Value;
 
 /// The headers that control message framing. Connections are shared, so modifying these would allow request smuggling.
-const FRAMING: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
+const FRAMING_HEADERS: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
 
 /// The filters of a rule or of a backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,7 +109,7 @@ fn edits(spec: &Value) -> Result<Vec<HeaderEdit>, ConditionError> {
     only(spec, &["remove", "set", "add"])?;
     // A request has exactly one host.
     let name = |name: &Value, is_set: bool| match parse::<HeaderName>(name, "header")? {
-        name if FRAMING.contains(&name) || name == HOST && !is_set => {
+        name if FRAMING_HEADERS.contains(&name) || name == HOST && !is_set => {
             Err(ConditionError::unsupported(format!("this change of the header {name}")))
         }
         name => Ok(name),
@@ -158,7 +158,7 @@ impl PathEdit {
     }
 }
 
-/// Path and query after an edit.
+/// The path and query after `edit` is applied.
 fn target(edit: Option<&PathEdit>, uri: &Uri, prefix: &str) -> String {
     let mut target = match edit {
         None => uri.path().to_owned(),

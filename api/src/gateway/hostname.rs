@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-/// Whether all hosts of `inner` are among those of `outer`.
+/// Whether `outer` matches every host that `inner` matches.
 pub fn covers(outer: &str, inner: &str) -> bool {
     match outer.strip_prefix('*') {
         Some(suffix) => inner.len() > suffix.len() && inner.ends_with(suffix),
@@ -47,7 +47,7 @@ impl<T: Default> ByHostname<T> {
 
     /// The entries that match a host, the most specific first.
     pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = (Specificity, &'a T)> {
-        // Clients choose the host: no time is spent on domains longer than DNS allows.
+        // The client controls the host, so skip domains that are longer than DNS allows.
         let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);
         let wildcards = domains.filter(|domain| domain.len() <= 253).filter_map(|domain| {
             Some((Specificity::Wildcard(domain.len()), self.wildcards.get(domain)?))

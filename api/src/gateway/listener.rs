@@ -8,14 +8,14 @@ use crate::selector::LabelSelector;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A Gateway of one of our classes.
+/// A Gateway whose class rkube implements.
 #[derive(Clone, Debug)]
 pub struct Gateway {
     /// The API object.
     pub object: Arc<Object>,
     /// Why the whole Gateway is not accepted.
     pub rejection: Option<ConditionError>,
-    /// In the order of its spec.
+    /// The listeners, in spec order.
     pub listeners: Vec<Listener>,
 }
 
@@ -31,7 +31,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Whether clients begin with TLS.
+    /// Whether connections use TLS.
     pub fn is_secure(self) -> bool {
         self != Protocol::Http
     }
@@ -47,11 +47,11 @@ impl Protocol {
 /// A listener of a Gateway.
 #[derive(Clone, Debug)]
 pub struct Listener {
-    /// Its name within the Gateway.
+    /// The name, unique within the Gateway.
     pub name: String,
-    /// Its port on every node.
+    /// The port, which is opened on every node.
     pub port: u16,
-    /// Empty for all hosts.
+    /// The hostname; empty matches all hosts.
     pub hostname: String,
     /// The protocol, or the unsupported setting.
     pub protocol: Result<Protocol, ConditionError>,
@@ -83,7 +83,7 @@ impl Gateway {
         listener.protocol.as_ref().ok().copied().filter(|_| is_valid)
     }
 
-    /// The Secrets that nodes need for it.
+    /// The certificate Secrets of the listeners that are served.
     pub fn certificates(&self) -> impl Iterator<Item = &Name> {
         let served = self.listeners.iter().filter(|listener| self.serves(listener).is_some());
         served.flat_map(|listener| listener.certificates.iter().flatten())
@@ -99,7 +99,7 @@ pub fn classes(objects: &Objects) -> impl Iterator<Item = (&Arc<Object>, Option<
     })
 }
 
-/// The Gateways of our classes, the oldest first.
+/// The Gateways whose class rkube implements, oldest first.
 pub fn gateways(objects: &Objects) -> Vec<Gateway> {
     let mut all = Vec::new();
     for object in objects.oldest_first(&[Kind::Gateway]) {
@@ -210,13 +210,15 @@ fn certificates(
     gateway: &Object,
     tls: &Value,
 ) -> Result<Vec<Name>, ConditionError> {
-    const INVALID: &str = "InvalidCertificateRef";
+    const INVALID_CERTIFICATE_REF: &str = "InvalidCertificateRef";
     let secret = |reference| match resolve(objects, gateway, reference, "Secret") {
-        Err(error) if error.reason == INVALID_KIND => Err(error.with_reason(INVALID)),
+        Err(error) if error.reason == INVALID_KIND => {
+            Err(error.with_reason(INVALID_CERTIFICATE_REF))
+        }
         other => other,
     };
     match list(&tls["certificateRefs"]) {
-        [] => Err(ConditionError::new(INVALID, "tls.certificateRefs is empty")),
+        [] => Err(ConditionError::new(INVALID_CERTIFICATE_REF, "tls.certificateRefs is empty")),
         references => references.iter().map(secret).collect(),
     }
 }

@@ -102,7 +102,7 @@ impl Match {
         (*is_grpc, path.precedence(), method.is_some(), headers.len(), query.len())
     }
 
-    /// What `ReplacePrefixMatch` replaces.
+    /// The prefix that `ReplacePrefixMatch` replaces.
     pub fn prefix(&self) -> &str {
         match &self.path {
             PathMatch::Prefix(prefix) => prefix,
@@ -175,7 +175,7 @@ fn header<'a>(head: &'a request::Parts, name: &HeaderName) -> Option<Cow<'a, str
     lines.map(|line| String::from_utf8_lossy(line.as_bytes())).reduce(|all, line| all + "," + line)
 }
 
-/// The first value of a parameter of the query.
+/// The first value of a query parameter.
 fn parameter(head: &request::Parts, name: &str) -> Option<String> {
     let decoded = |text: &str| percent_decoded(&text.replace('+', " "));
     let mut pairs = head.uri.query()?.split('&').map(|p| p.split_once('=').unwrap_or((p, "")));

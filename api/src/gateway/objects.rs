@@ -18,12 +18,11 @@ pub const CLASS: &str = "rkube";
 /// Namespace and name.
 pub type Name = (String, String);
 
-/// The kinds that are read, spelled as in objects.
+/// The Gateway API kinds that rkube reads, spelled as in `kind`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Kind {
     /// Selects the controller of a Gateway.
     GatewayClass,
-    /// Ports, hostnames and certificates.
     Gateway,
     /// Routes HTTP requests.
     HTTPRoute,
@@ -51,17 +50,17 @@ impl Kind {
     /// The kinds that attach to listeners.
     pub const ROUTES: [Kind; 3] = [Kind::HTTPRoute, Kind::GRPCRoute, Kind::TLSRoute];
 
-    /// `HTTPRoute`
+    /// The kind's name, such as `HTTPRoute`.
     pub fn name(self) -> &'static str {
         self.names().0
     }
 
-    /// `httproutes`
+    /// The resource name, such as `httproutes`.
     pub fn plural(self) -> &'static str {
         self.names().1
     }
 
-    /// The name of its CustomResourceDefinition.
+    /// The name of the kind's CustomResourceDefinition.
     pub fn definition(self) -> String {
         format!("{}.{GROUP}", self.plural())
     }
@@ -79,11 +78,11 @@ impl Kind {
     }
 }
 
-/// An object of one of these kinds.
+/// A Gateway API object of any [`Kind`].
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Object {
-    /// The version in which it was read.
+    /// The API version in which the object was read.
     #[serde(default)]
     pub api_version: String,
     pub kind: Kind,
@@ -95,7 +94,7 @@ pub struct Object {
 }
 
 impl Object {
-    /// Empty for a class.
+    /// The namespace; empty for a GatewayClass.
     pub fn namespace(&self) -> &str {
         self.metadata.namespace.as_deref().unwrap_or_default()
     }
@@ -121,14 +120,14 @@ impl Object {
 /// All inputs for Gateways and routes, except Services and Secrets.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
-    /// The kinds that are defined, with their objects.
+    /// The installed kinds, with their objects.
     pub kinds: BTreeMap<Kind, BTreeMap<Name, Arc<Object>>>,
     /// The labels of namespaces.
     pub namespaces: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Objects {
-    /// Whether the cluster has the Gateway API.
+    /// Whether the Gateway API is installed in the cluster.
     pub fn is_installed(&self) -> bool {
         self.kinds.contains_key(&Kind::GatewayClass)
     }

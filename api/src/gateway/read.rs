@@ -26,7 +26,7 @@ impl ConditionError {
     }
 }
 
-/// The items of a field; none if it is not set.
+/// The items of a list field; empty if it is unset.
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

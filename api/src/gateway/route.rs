@@ -15,11 +15,11 @@ pub struct Route {
     pub object: Arc<Object>,
     /// The parents that are Gateways of rkube's classes.
     pub parents: Vec<Parent>,
-    /// Its rules, if it has such a parent.
+    /// The route's rules, if it has such a parent.
     pub rules: Vec<Rule>,
 }
 
-/// A Gateway that a route names.
+/// A Gateway that a route lists in `parentRefs`.
 #[derive(Clone, Debug)]
 pub struct Parent {
     /// The `parentRefs` entry.
@@ -30,7 +30,7 @@ pub struct Parent {
     pub attachments: Result<Vec<Attachment>, ConditionError>,
 }
 
-/// A route at a listener.
+/// The attachment of a route to a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
     /// The index of the listener in its Gateway.
@@ -55,7 +55,7 @@ pub fn routes(objects: &Objects, gateways: &[Gateway]) -> Vec<Route> {
     objects.oldest_first(&Kind::ROUTES).into_iter().map(route).collect()
 }
 
-/// The Gateway that a route of this namespace names as a parent; None for a parent of another kind.
+/// Resolves a `parentRefs` entry of a route in `namespace` to a Gateway. Returns `None` for a parent of another kind.
 pub fn parent_gateway(reference: &Value, namespace: &str) -> Option<Name> {
     let field = |name: &str, default| reference[name].as_str().unwrap_or(default);
     let is_gateway = field("group", GROUP) == GROUP && field("kind", "Gateway") == "Gateway";

@@ -1,4 +1,4 @@
-//! The rules of routes, in one form for all three kinds.
+//! Route rules, in one representation for HTTPRoute, GRPCRoute and TLSRoute.
 
 use super::filter::Filters;
 use super::matching::{Match, PathMatch};
@@ -42,10 +42,10 @@ pub struct BackendRef {
     pub filters: Filters,
 }
 
-/// A backend that gets copies of requests.
+/// A backend that receives copies of requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
-    /// A Service with its port; requests don't fail if it is not valid.
+    /// The Service and port. An invalid reference does not fail the original requests.
     pub service: Result<(Name, u16), ConditionError>,
     numerator: u64,
     denominator: u64,
@@ -62,7 +62,7 @@ impl Mirror {
         })
     }
 
-    /// Whether a random number falls into its share.
+    /// Whether a request is mirrored, given a random number.
     pub fn takes(&self, random: u64) -> bool {
         random.checked_rem(self.denominator).is_some_and(|point| point < self.numerator)
     }

@@ -17,7 +17,7 @@ fn action(spec: &str) -> Action {
     rule_of("HTTPRoute", spec).action.unwrap()
 }
 
-/// `GET /path name=value …`
+/// Builds a request head from `GET /path name=value …`.
 fn head(line: &str) -> request::Parts {
     let words: Vec<&str> = line.split(' ').collect();
     let mut request = Request::builder().method(words[0]).uri(words[1]);
@@ -96,7 +96,7 @@ fn prefix_rewrite_replaces_segments_without_path_traversal() {
 }
 
 #[test]
-fn a_redirect_keeps_what_it_does_not_name() {
+fn a_redirect_keeps_unspecified_url_parts() {
     for (spec, wanted) in [
         ("", "302 http://a:8080/x/y?z"),
         ("hostname: b, statusCode: 301", "301 http://b:8080/x/y?z"),
@@ -115,7 +115,7 @@ fn a_redirect_keeps_what_it_does_not_name() {
 }
 
 #[test]
-fn only_allowed_origins_are_granted_anything() {
+fn cors_headers_are_sent_only_to_allowed_origins() {
     let rule =
         "filters: [{type: CORS, cors: {allowOrigins: ['https://*.a:443'], allowCredentials: true,
         allowMethods: [GET, PUT], allowHeaders: ['*']}}]";
@@ -145,7 +145,7 @@ fn backends_share_requests_by_weight() {
 }
 
 #[test]
-fn a_mirror_gets_its_share() {
+fn a_mirror_receives_the_configured_fraction_of_requests() {
     for (spec, share) in
         [("", 100), ("percent: 20", 20), ("fraction: {numerator: 1, denominator: 4}", 25)]
     {

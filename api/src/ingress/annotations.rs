@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_lists_the_tables() {
+    fn the_manual_matches_the_annotation_tables() {
         let manual = include_str!("../../../docs/ingress-annotations.md");
         let code = |names: &[&str]| format!("`{}`", names.join("`, `"));
         let row = |group: &AccessControl| {

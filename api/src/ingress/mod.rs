@@ -22,11 +22,12 @@ use std::collections::{BTreeMap, HashMap};
 pub const CONTROLLER: &str = "rkube.dev/ingress";
 /// The IngressClass that every cluster starts with.
 pub const CLASS: &str = "rkube";
-/// On a class, `"true"`: Ingresses that name no class get it.
+/// An IngressClass annotation: if `"true"`, the class is the default for Ingresses that specify none.
 pub const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
-/// On a Node: it takes no traffic from outside, neither for Ingresses nor for load balancers.
+/// A Node label: the node receives no external traffic, either for Ingresses or for load balancers.
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// On a Node: the comma-separated schemes, `http` and `https`, whose ports its proxy cannot open for Ingresses.
+/// A Node annotation: the comma-separated schemes (`http`, `https`) whose ports the node's proxy cannot open for
+/// Ingresses.
 pub const CLOSED_PORTS: &str = "rkube.dev/closed-ingress-ports";
 /// On an Ingress: the deprecated predecessor of `spec.ingressClassName`.
 pub const OLD_CLASS: &str = "kubernetes.io/ingress.class";
@@ -68,7 +69,8 @@ pub fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
     all.find_map(|(key, value)| has_name(key).then_some(value.as_str()))
 }
 
-/// Whether the Ingress is meant to get a share of another Ingress's requests, under that one's access control.
+/// Whether the Ingress is a canary: it receives a share of another Ingress's requests, under that Ingress's access
+/// control.
 pub fn is_canary(ingress: &Ingress) -> bool {
     let is_true =
         |value: &str| ["true", "t", "1"].iter().any(|t| t.eq_ignore_ascii_case(value.trim()));
@@ -109,7 +111,7 @@ impl std::fmt::Display for Path {
 /// A host and path of an Ingress, with its backend.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule<'a> {
-    /// The host, perhaps with `*` as its first label; empty for all.
+    /// The host, optionally with `*` as its first label; empty matches all hosts.
     pub host: &'a str,
     pub path: Path,
     pub backend: &'a IngressBackend,
@@ -156,7 +158,7 @@ fn prefix(path: &str) -> Path {
     Path::Below(canonical(path).trim_end_matches('/').to_owned())
 }
 
-/// The Ingresses in the order in which they get their paths: the oldest first, and canaries last.
+/// Sorts Ingresses by their precedence in path conflicts: oldest first, and canaries last.
 pub fn by_precedence<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Vec<&'a Ingress> {
     let mut all = Vec::from_iter(ingresses);
     all.sort_by_cached_key(|ingress| (is_canary(ingress), seniority(&ingress.metadata)));
@@ -170,8 +172,8 @@ pub(crate) fn seniority(meta: &ObjectMeta) -> impl Ord {
 
 /// A host and path that an Ingress specifies but another Ingress serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lost {
-    /// The host; empty for all.
+pub struct PathConflict {
+    /// The host; empty matches all hosts.
     pub host: String,
     pub path: Path,
     /// Namespace and name of the Ingress that serves it.
@@ -182,15 +184,15 @@ pub struct Lost {
 /// order. Canaries are skipped: they share paths by design.
 pub fn lost<'a>(
     all: impl IntoIterator<Item = &'a Ingress>,
-) -> BTreeMap<(String, String), Vec<Lost>> {
+) -> BTreeMap<(String, String), Vec<PathConflict>> {
     let mut owners: HashMap<(&str, Path), (String, String)> = HashMap::new();
-    let mut lost: BTreeMap<_, Vec<Lost>> = BTreeMap::new();
+    let mut lost: BTreeMap<_, Vec<PathConflict>> = BTreeMap::new();
     for ingress in by_precedence(all).into_iter().filter(|ingress| !is_canary(ingress)) {
         let own = name_of(ingress);
         for Rule { host, path, .. } in rules(ingress) {
             let owner = owners.entry((host, path.clone())).or_insert_with(|| own.clone());
             if *owner != own {
-                let one = Lost { host: host.to_owned(), path, to: owner.clone() };
+                let one = PathConflict { host: host.to_owned(), path, to: owner.clone() };
                 lost.entry(own.clone()).or_default().push(one);
             }
         }
@@ -250,7 +252,7 @@ mod tests {
         let both = spec(&[path("Prefix", "/x"), path("Prefix", "/x/"), path("Exact", "/x")]);
         let old = ingress("z", "2026-01-01T00:00:00Z", &spec(&[path("Prefix", "/x/")]));
         let new = ingress("a", "2026-01-02T00:00:00Z", &both);
-        let one = Lost {
+        let one = PathConflict {
             host: "a".into(),
             path: Path::Below("/x".into()),
             to: ("shop".into(), "z".into()),

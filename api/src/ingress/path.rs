@@ -63,7 +63,7 @@ pub(crate) fn percent_decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// A quick check, which some canonical paths fail.
+/// A fast check that may return false for some canonical paths.
 fn is_canonical(path: &str) -> bool {
     !path.contains('%') && !path.contains("//") && !path.contains("/.")
 }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_compared_as_applications_understand_them() {
+    fn canonical_decodes_and_resolves_paths() {
         for (raw, expected) in [
             ("/", "/"),
             ("/a/b", "/a/b"),

@@ -18,11 +18,11 @@ use serde_json::{Map, Value, json};
 /// Beyond this many update entries, the oldest are merged (as upstream does).
 const MAX_UPDATE_ENTRIES: usize = 10;
 /// The manager of the merged entry.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES_MANAGER: &str = "ancient-changes";
 /// The manager of the fields that existed before ownership was tracked.
-const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+const BEFORE_FIRST_APPLY_MANAGER: &str = "before-first-apply";
 /// Fields that never have an owner.
-const UNOWNED: [&str; 11] = [
+const UNOWNED_FIELDS: [&str; 11] = [
     "apiVersion",
     "kind",
     "metadata.creationTimestamp",
@@ -36,7 +36,7 @@ const UNOWNED: [&str; 11] = [
     "metadata.uid",
 ];
 /// The size limit of an object's annotations, in bytes.
-const MAX_ANNOTATIONS: usize = 256 << 10;
+const MAX_ANNOTATION_BYTES: usize = 256 << 10;
 
 /// The field manager and context of a write.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ impl Writer<'_> {
         if let Some(metadata) = set.children.get_mut("f:metadata") {
             metadata.member = false;
         }
-        UNOWNED.iter().chain(self.ignored).for_each(|path| set.remove(path));
+        UNOWNED_FIELDS.iter().chain(self.ignored).for_each(|path| set.remove(path));
     }
 
     fn restricted(&self, mut diff: Comparison) -> Comparison {
@@ -170,7 +170,7 @@ pub fn apply(
     if let Some(last) = &last {
         let mut owned = set.clone();
         entries.iter().for_each(|entry| owned.union(entry.set.clone()));
-        // The object's name keeps its metadata.
+        // Never prune `metadata`: it holds the object's name.
         owned.children.entry("f:metadata".into()).or_default().member = true;
         structured::prune(schema, ty, &mut merged, &last.set, &owned);
     }
@@ -224,7 +224,7 @@ impl Entry {
         self.applies && self.manager == writer.manager && self.subresource == writer.subresource
     }
 
-    /// How a conflict names the manager.
+    /// The manager's name as a conflict message prints it.
     fn shown(&self) -> String {
         let mut out = format!("{:?}", self.manager);
         if !self.subresource.is_empty() {
@@ -267,7 +267,7 @@ impl Entry {
             map.insert("time".into(), time.clone().into());
         }
         map.insert("fieldsType".into(), "FieldsV1".into());
-        // Writing a set to a text can't fail: its keys are texts and nothing else is in it.
+        // Serialization cannot fail: a field set contains only string keys.
         map.insert("fieldsV1".into(), serde_json::to_string(&self.set).unwrap_or_default().into());
         if !self.subresource.is_empty() {
             map.insert("subresource".into(), self.subresource.clone().into());
@@ -363,7 +363,7 @@ fn text_of<'v>(entry: &'v Value, key: &str) -> &'v str {
     entry.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
-/// What a client sent as `managedFields`.
+/// The `managedFields` that a client sent.
 enum Sent {
     /// Nothing, an empty list, invalid entries, or anything through a subresource: the stored
     /// entries remain.
@@ -434,7 +434,7 @@ fn fold_ancient(entries: &mut Vec<LazyEntry>) {
         let (gone, into) = (entry.read(), bucket.read());
         into.set.union(std::mem::take(&mut gone.set));
         into.time = into.time.take().max(gone.time.take());
-        into.manager = ANCIENT.into();
+        into.manager = ANCIENT_CHANGES_MANAGER.into();
         into.subresource = String::new();
     }
     entries.append(&mut folded);
@@ -505,7 +505,7 @@ pub fn check_types(
     structured::field_set(schema, ty, config).map(|_| ()).map_err(|e| untyped(config, &e))
 }
 
-/// `apps/v1, Kind=Deployment`
+/// Formats a kind as in `apps/v1, Kind=Deployment`.
 fn full_name(gvk: &GroupVersionKind) -> String {
     match gvk.group.is_empty() {
         true => format!("{}, Kind={}", gvk.version, gvk.kind),
@@ -530,12 +530,12 @@ fn untyped(config: &Value, why: &str) -> ApiError {
 /// other clients' values.
 fn unmanaged(schema: &Schema, ty: TypeId, live: &Value, writer: &Writer<'_>) -> Option<Entry> {
     let set = writer.restricted(structured::compare_stored(schema, ty, &json!({}), live)).changed;
-    let writer = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
+    let writer = Writer { manager: BEFORE_FIRST_APPLY_MANAGER, ..*writer };
     let entry = Entry { set, ..Entry::of(&writer, false) };
     (!entry.set.is_empty()).then_some(entry)
 }
 
-/// Each manager with those of its fields that this write changes.
+/// For each manager, the fields that it owns and this write changes.
 fn conflicts(entries: &[Entry], changed: &FieldSet) -> Vec<(String, FieldSet)> {
     entries
         .iter()
@@ -574,7 +574,7 @@ fn sync_last_applied(merged: &mut Value, config: &Value, writer: &Writer<'_>) {
         sent.remove(LAST_APPLIED);
     }
     let text = format!("{config}\n");
-    if text.len() <= MAX_ANNOTATIONS {
+    if text.len() <= MAX_ANNOTATION_BYTES {
         *kept = text.into();
     } else {
         annotations.remove(LAST_APPLIED);

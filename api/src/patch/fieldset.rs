@@ -24,7 +24,7 @@ pub struct FieldSet {
 }
 
 impl FieldSet {
-    /// The set of one field without parts.
+    /// A set that contains one field without children.
     pub(super) fn leaf() -> FieldSet {
         FieldSet { member: true, children: LiteMap::new() }
     }
@@ -76,7 +76,7 @@ impl FieldSet {
         }
     }
 
-    /// The paths that are in both.
+    /// The paths that are in both sets.
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
         let mut both = FieldSet { member: self.member && other.member, children: LiteMap::new() };
         for (element, ours) in &self.children {
@@ -119,12 +119,12 @@ impl FieldSet {
     }
 }
 
-/// The element of a structure's field or a map's key.
+/// The path element of a struct field or a map key.
 pub(super) fn field(name: &str) -> Box<str> {
     ["f:", name].concat().into()
 }
 
-/// The element of an item of a set.
+/// The path element of an item in a list of type `set`.
 pub(super) fn item_value(value: &Value) -> Box<str> {
     format!("v:{value}").into()
 }
@@ -263,7 +263,7 @@ impl<'s> Intersects<'s> {
     fn lookup(&self, key: &str) -> (bool, Option<&'s FieldSet>) {
         let children = &self.0.children;
         let found = children.get(key).or_else(|| {
-            // A client may have written an item with other spaces or another order of keys.
+            // A client may have serialized the item with different whitespace or key order.
             let prefix = key.get(..2).filter(|p| matches!(*p, "k:" | "v:"))?;
             let any = children.keys().any(|element| element.starts_with(prefix));
             children.get(&*any.then(|| canonical_element(key).ok()).flatten()?)
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_compared_by_meaning() {
+    fn keys_are_normalized_before_comparison() {
         let a = read(&json!({"k:{\"b\":1, \"a\":2}": {}})).unwrap();
         let b = read(&json!({"k:{\"a\":2,\"b\":1}": {}})).unwrap();
         assert_eq!(a, b);

@@ -1,4 +1,4 @@
-//! JSON patch (RFC 6902), bounded in operations and growth.
+//! JSON patch (RFC 6902), with limits on the number of operations and on the growth of the object.
 
 use crate::error::{ApiError, Reason};
 use crate::schema::{self, Schema};
@@ -84,7 +84,7 @@ pub fn apply(object: Value, patch: &Operations) -> Result<Value, ApiError> {
             continue;
         }
         let operation = replace_as_add(&object, operation);
-        // The whole patch works on a value of its own, so nothing has to be undone on failure.
+        // The patch is applied to a copy, so nothing needs to be rolled back on failure.
         json_patch::patch_unsafe(&mut object, std::slice::from_ref(&operation))
             .map_err(|_| ApiError::rejected())?;
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_work_in_order() {
+    fn operations_are_applied_in_order() {
         let patch = r#"[{"op":"test","path":"/a","value":1},{"op":"replace","path":"/a","value":2},
             {"op":"add","path":"/l/-","value":"x"},{"op":"copy","from":"/l","path":"/m"},
             {"op":"move","from":"/m/0","path":"/n"},{"op":"remove","path":"/l/0"}]"#;

@@ -15,7 +15,7 @@ fn strategically(object: &Value, patch: &Value) -> Value {
     strategic::apply(schema, pod, object.clone(), patch).unwrap()
 }
 
-/// A container, with what a merge can change.
+/// Generates a container with the fields that a merge can change.
 fn container() -> impl Strategy<Value = Value> {
     let env = prop::collection::btree_map("[A-C]", "[xy]", 0..3);
     let args = prop::option::of(prop::collection::vec("[ab]", 0..3));

@@ -27,7 +27,7 @@ pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
     Ok(value)
 }
 
-/// Turns the fields of an object's entries into text.
+/// Serializes the `fieldsV1` of each `managedFields` entry to a string.
 pub fn pack(object: &mut Value) {
     for fields in all_fields(object) {
         if fields.is_object() {
@@ -36,7 +36,7 @@ pub fn pack(object: &mut Value) {
     }
 }
 
-/// Turns the fields of an object's entries into values.
+/// Parses the `fieldsV1` string of each `managedFields` entry back into a value.
 pub fn unpack(object: &mut Value) {
     for fields in all_fields(object) {
         if let Some(value) = fields.as_str().and_then(|text| serde_json::from_str(text).ok()) {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_written_as_clients_see_them() {
+    fn entries_are_serialized_unpacked() {
         let whole = object();
         let packed = parse(whole.to_string().as_bytes()).unwrap();
         let expected = whole["metadata"]["managedFields"].to_string();

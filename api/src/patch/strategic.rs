@@ -161,7 +161,7 @@ impl<'s> Merge<'s> {
         order_list(name, merged, &original, &kept, order, Some(key))
     }
 
-    /// The merged items, and those of the patch that are not deletions.
+    /// Returns the merged items, and the patch's items that are not deletions.
     fn merge_items(
         &self,
         original: &[Value],
@@ -210,7 +210,7 @@ impl<'s> Merge<'s> {
         Ok(())
     }
 
-    /// `$setElementOrder` for lists that the patch does not change otherwise.
+    /// Applies `$setElementOrder` to lists that the patch does not otherwise change.
     fn order_untouched(
         &self,
         merged: &mut Object,
@@ -256,7 +256,7 @@ fn unknown_directive(directive: &str, patch: &Object) -> ApiError {
     ApiError::new(Reason::Unknown, message)
 }
 
-/// A value of the patch as it goes into the object: without directives and nulls.
+/// Copies a value from the patch without its directives and nulls.
 fn cleaned(value: &Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(without_directives(map)),
@@ -289,7 +289,7 @@ fn retain_keys(mut original: Object, patch: &Object) -> Result<Object, ApiError>
     Ok(original)
 }
 
-/// An item of a list that merges by key, with its key's value.
+/// Returns an item of a list that merges by key, and the value of its merge key.
 fn keyed<'v>(value: &'v Value, key: &str) -> Result<(&'v Object, &'v Value), ApiError> {
     let Value::Object(map) = value else {
         let found = super::go_kind(value);
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn structures_and_maps_merge() {
+    fn structs_and_maps_are_merged() {
         let old = json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"replicas": 1, "paused": true}});
         let patch = json!({"metadata": {"labels": {"b": null, "c": "3"}}, "spec": {"replicas": 2}});
         let new = patched("apps.v1.Deployment", old, patch).unwrap();
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn primitive_lists() {
+    fn primitive_lists_are_merged() {
         let old = json!({"metadata": {"finalizers": ["a", "b", "c"]}});
         let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["b"], "finalizers": ["d"],
             "$setElementOrder/finalizers": ["a", "d", "c"]}});
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn retain_keys_drops_the_others() {
+    fn retain_keys_drops_unlisted_keys() {
         let old = pod(json!({"volumes": [{"name": "v", "emptyDir": {}}]}));
         let patch = pod(
             json!({"volumes": [{"name": "v", "hostPath": {"path": "/"}, "$retainKeys": ["name", "hostPath"]}]}),

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_port_that_is_wanted_stays() {
+    fn ports_with_the_same_number_follow_the_manifest() {
         let tcp = || json!({"containerPort": 53, "protocol": "TCP"});
         let udp = || json!({"containerPort": 53, "protocol": "UDP"});
         let other = || json!({"containerPort": 9, "protocol": "TCP"});

@@ -4,7 +4,7 @@ use crate::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// The fields of an object; none for anything else.
+/// Iterates over the fields of an object; empty for any other value.
 pub(super) fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
@@ -42,7 +42,7 @@ pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
-/// A number field.
+/// An integer field.
 pub(super) fn int(value: &Value, key: &str) -> Option<i64> {
     value.get(key).and_then(Value::as_i64)
 }
@@ -61,7 +61,7 @@ pub(super) fn unset(value: &Value, key: &str) -> bool {
     }
 }
 
-/// Sets a field that is unset, on an object.
+/// Sets a field of an object to `default` if the field is unset.
 pub(super) fn default_to(value: &mut Value, key: &str, default: impl Into<Value>) {
     if unset(value, key)
         && let Some(map) = value.as_object_mut()
@@ -76,7 +76,7 @@ pub(super) fn child<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value
     value.get_mut(key).filter(|v| v.is_object())
 }
 
-/// The object at a key, if it is there.
+/// The object at `key`, if present.
 pub(super) fn existing<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     value.get_mut(key).filter(|v| v.is_object())
 }
@@ -109,7 +109,7 @@ const PLAIN_FLAGS: &[&str] = &[
     "tty",
     "unschedulable",
 ];
-/// Maps that Go doesn't write when they are empty.
+/// Maps that Go omits when they are empty.
 const PLAIN_MAPS: &[&str] = &[
     "annotations",
     "binaryData",
@@ -127,7 +127,7 @@ const PLAIN_MAPS: &[&str] = &[
 ];
 
 /// Maps of quantities.
-const AMOUNTS: &[&str] = &["limits", "overhead", "requests"];
+const QUANTITY_MAPS: &[&str] = &["limits", "overhead", "requests"];
 
 /// Whether a value is equivalent to an absent field: a Go client drops such values in a round trip.
 fn is_negligible(key: &str, value: &Value) -> bool {
@@ -143,7 +143,7 @@ fn is_negligible(key: &str, value: &Value) -> bool {
     }
 }
 
-/// Whether two values mean the same.
+/// Whether two values are semantically equal.
 pub(super) fn equivalent(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(left), Value::Object(right)) => {
@@ -163,13 +163,13 @@ pub(super) fn equivalent(a: &Value, b: &Value) -> bool {
 }
 
 fn equivalent_at(key: &str, a: &Value, b: &Value) -> bool {
-    // In a map of strings, a key with an empty value is an entry like any other.
+    // In a map of strings, an entry with an empty value is significant.
     let is_flat =
         |map: &Value| map.as_object().is_some_and(|map| map.values().all(Value::is_string));
     let are_maps = PLAIN_MAPS.contains(&key) && is_flat(a) && is_flat(b);
     (is_negligible(key, a) && is_negligible(key, b))
         || (if are_maps { a == b } else { equivalent(a, b) })
-        || (AMOUNTS.contains(&key) && are_same_amounts(a, b))
+        || (QUANTITY_MAPS.contains(&key) && are_same_amounts(a, b))
 }
 
 /// Whether two maps hold equal quantities regardless of spelling, such as `0.5` and `500m`.

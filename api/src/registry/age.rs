@@ -35,7 +35,7 @@ fn pair(big: i64, big_unit: &str, small: i64, small_unit: &str) -> String {
     }
 }
 
-/// How long ago an RFC 3339 time was; `<unknown>` if there is none.
+/// Formats the time elapsed since an RFC 3339 timestamp; `<unknown>` if there is none.
 pub(super) fn since(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
         Ok(then) => human_duration((now.as_millisecond() - then.as_millisecond()) / 1000),
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_get_coarser() {
+    fn longer_ages_use_coarser_units() {
         for (seconds, text) in [
             (-5, "<invalid>"),
             (-1, "0s"),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_time_has_no_age() {
+    fn missing_timestamp_prints_unknown() {
         assert_eq!(since("", Timestamp::UNIX_EPOCH), "<unknown>");
     }
 }

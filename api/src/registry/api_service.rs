@@ -137,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_name_is_version_and_group() {
+    fn name_must_be_version_dot_group() {
         let group = "apiregistration.k8s.io";
         let kind = builtin().resource(group, "v1", "apiservices").unwrap();
         let service = |name: &str, group: &str| {

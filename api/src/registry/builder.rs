@@ -5,7 +5,7 @@ use super::{Column, Conversion, Kind, Strategy, Subresource};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope, Resource, ResourceScope};
 use schemars::JsonSchema;
 
-/// The verbs of nearly every resource.
+/// The standard verbs, which nearly every resource supports.
 pub(super) const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
@@ -264,7 +264,7 @@ impl Builder {
         self
     }
 
-    /// `spec` and `status` have different writers; adds `/status`.
+    /// Adds the `/status` subresource, so that `spec` and `status` are written separately.
     pub fn status(mut self) -> Self {
         self.kind.has_status = true;
         self.kind.main_ignores = &["status"];
@@ -277,13 +277,13 @@ impl Builder {
         self.status()
     }
 
-    /// Updates ignore the spec too. Follows [`Builder::status`].
+    /// Makes updates ignore the spec too. Call it after [`Builder::status`].
     pub fn write_once(mut self) -> Self {
         self.kind.main_ignores = &["spec", "status"];
         self
     }
 
-    /// `metadata.generation` counts changes of the spec.
+    /// Makes `metadata.generation` count changes of the spec.
     pub fn generation(mut self) -> Self {
         self.kind.has_generation = true;
         self
@@ -346,7 +346,7 @@ impl Builder {
         self
     }
 
-    /// `/scale`.
+    /// Adds the `/scale` subresource.
     pub fn scale(self) -> Self {
         self.subresource_of("scale", &["get", "patch", "update"], ("autoscaling", "v1", "Scale"))
     }

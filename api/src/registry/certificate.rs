@@ -11,9 +11,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use serde_json::{Value, json};
 
-/// The group.
+/// The API group of CertificateSigningRequests.
 pub const CERTIFICATES: &str = "certificates.k8s.io";
-const LEGACY: &str = "kubernetes.io/legacy-unknown";
+const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const MIN_EXPIRATION_SECONDS: i64 = 600;
 /// Conditions that cannot be removed once set.
 const PERMANENT_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
@@ -211,10 +211,10 @@ impl Strategy for Rules {
         let mut errors = metadata::validate(object, names::path_segment);
         body(&mut errors, object);
         let spec = object.get("spec").cloned().unwrap_or_default();
-        if text(&spec, "signerName") == LEGACY {
+        if text(&spec, "signerName") == LEGACY_SIGNER {
             let root = Path::root("spec");
             let detail = "the legacy signerName is not allowed via this API version";
-            errors.invalid(&root.field("signerName"), LEGACY, detail);
+            errors.invalid(&root.field("signerName"), LEGACY_SIGNER, detail);
         }
         errors.0
     }
@@ -278,7 +278,7 @@ mod tests {
             ("signerName", json!("kubernetes.io/kube-apiserver-client"), ""),
             ("signerName", json!("plain"), "must be a fully qualified domain"),
             ("signerName", json!("domain/x"), "at least two segments"),
-            ("signerName", json!(LEGACY), "the legacy signerName is not allowed"),
+            ("signerName", json!(LEGACY_SIGNER), "the legacy signerName is not allowed"),
             ("usages", json!([]), "spec.usages: Required value"),
             ("usages", json!(["x"]), "spec.usages[0]: Unsupported value"),
             ("usages", json!(["any", "any"]), "spec.usages[1]: Duplicate value"),

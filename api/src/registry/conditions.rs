@@ -1,4 +1,4 @@
-//! The conditions that all newer kinds share (`meta.v1.Condition`).
+//! Validation of `meta.v1.Condition`, the condition type that newer kinds share.
 
 use super::access::{get, int, items, text};
 use super::field::{ErrorList, Path};
@@ -6,8 +6,8 @@ use super::names;
 use serde_json::Value;
 
 const STATUSES: &[&str] = &["False", "True", "Unknown"];
-const MAX_REASON: usize = 1024;
-const MAX_MESSAGE: usize = 32 * 1024;
+const MAX_REASON_LEN: usize = 1024;
+const MAX_MESSAGE_LEN: usize = 32 * 1024;
 
 /// Validates the conditions of a status.
 pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, status: &Value) {
@@ -37,7 +37,7 @@ pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, status: &Value) {
         } else {
             errors.each(&path.field("reason"), reason, names::condition_reason(reason));
         }
-        for (field, max) in [("reason", MAX_REASON), ("message", MAX_MESSAGE)] {
+        for (field, max) in [("reason", MAX_REASON_LEN), ("message", MAX_MESSAGE_LEN)] {
             if text(condition, field).len() > max {
                 errors.too_long(&path.field(field), max);
             }

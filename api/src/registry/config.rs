@@ -1,4 +1,4 @@
-//! ConfigMap, Secret and ServiceAccount.
+//! The registry entries of ConfigMap, Secret and ServiceAccount.
 
 use super::access::{fields, flag, get, name_cell, remove, text};
 use super::age::age_cell;
@@ -169,12 +169,12 @@ impl SecretRules {
 }
 
 fn service_account_name(errors: &mut ErrorList, object: &Value) {
-    const NAME: &str = "kubernetes.io/service-account.name";
+    const ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
     let annotations = object.get("metadata").and_then(|m| get(m, "annotations"));
-    if annotations.is_none_or(|a| text(a, NAME).is_empty()) {
+    if annotations.is_none_or(|a| text(a, ACCOUNT_NAME_ANNOTATION).is_empty()) {
         let root = Path::root("metadata");
         let path = root.field("annotations");
-        errors.required(&path.key(NAME), "");
+        errors.required(&path.key(ACCOUNT_NAME_ANNOTATION), "");
     }
 }
 

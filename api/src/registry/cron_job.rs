@@ -1,4 +1,4 @@
-//! CronJob.
+//! The registry entry of CronJob.
 
 use super::access::{child, default_to, get, int, items, text};
 use super::age::since;
@@ -14,9 +14,9 @@ use k8s_openapi::api::batch::v1::CronJob;
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
-const POLICIES: &[&str] = &["Allow", "Forbid", "Replace"];
+const CONCURRENCY_POLICIES: &[&str] = &["Allow", "Forbid", "Replace"];
 /// A Job's name is eleven characters longer and must still be a valid label.
-const MAX_NAME: usize = 52;
+const MAX_NAME_LEN: usize = 52;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![
@@ -43,8 +43,8 @@ pub(super) fn entries() -> Vec<Kind> {
 
 fn name(name: &str) -> Vec<String> {
     let mut wrong = names::dns_subdomain(name);
-    if name.len() > MAX_NAME {
-        wrong.push(format!("must be no more than {MAX_NAME} characters"));
+    if name.len() > MAX_NAME_LEN {
+        wrong.push(format!("must be no more than {MAX_NAME_LEN} characters"));
     }
     wrong
 }
@@ -70,7 +70,7 @@ fn check(errors: &mut ErrorList, object: &Value) {
     let seconds = int(spec, "startingDeadlineSeconds");
     errors.non_negative(&SPEC.field("startingDeadlineSeconds"), seconds);
     let policy = text(spec, "concurrencyPolicy");
-    errors.one_of(&SPEC.field("concurrencyPolicy"), policy, POLICIES);
+    errors.one_of(&SPEC.field("concurrencyPolicy"), policy, CONCURRENCY_POLICIES);
     let template_path = SPEC.field("jobTemplate");
     let path = template_path.field("spec");
     let none = Value::Null;

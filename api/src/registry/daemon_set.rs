@@ -1,4 +1,4 @@
-//! DaemonSet.
+//! The registry entry of DaemonSet.
 
 use super::Kind;
 use super::access::{child, default_to, get, int, same_field, text};

@@ -1,4 +1,5 @@
-//! Devices that pods claim: DeviceClass, ResourceClaim, ResourceClaimTemplate and ResourceSlice.
+//! The registry entries for Dynamic Resource Allocation: DeviceClass, ResourceClaim, ResourceClaimTemplate and
+//! ResourceSlice.
 
 use super::access::{
     child, default_to, equivalent, existing, fields, get, int, items, items_mut, len, text,
@@ -15,10 +16,10 @@ use k8s_openapi::api::resource::v1::{
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
-const MODES: &[&str] = &["All", "ExactCount"];
+const ALLOCATION_MODES: &[&str] = &["All", "ExactCount"];
 const MAX_REQUESTS: usize = 32;
 const MAX_SUBREQUESTS: usize = 8;
-const MAX_EXPRESSION: usize = 10 * 1024;
+const MAX_EXPRESSION_LEN: usize = 10 * 1024;
 const MAX_DEVICES: usize = 128;
 const MAX_CONSUMERS: usize = 256;
 
@@ -45,7 +46,7 @@ fn class() -> Kind {
         })
 }
 
-/// Each selector has an expression that compiles.
+/// Validates that each selector has an expression that compiles.
 fn selectors(errors: &mut ErrorList, list: &Path<'_>, of: &Value) {
     if len(of, "selectors") > MAX_REQUESTS {
         errors.too_many(list, len(of, "selectors"), MAX_REQUESTS);
@@ -57,7 +58,9 @@ fn selectors(errors: &mut ErrorList, list: &Path<'_>, of: &Value) {
         match get(selector, "cel").map(|cel| text(cel, "expression")) {
             None => errors.required(&cel, ""),
             Some("") => errors.required(&path, ""),
-            Some(long) if long.len() > MAX_EXPRESSION => errors.too_long(&path, MAX_EXPRESSION),
+            Some(long) if long.len() > MAX_EXPRESSION_LEN => {
+                errors.too_long(&path, MAX_EXPRESSION_LEN)
+            }
             Some(expression) => {
                 if let Err(why) = Selector::compile(expression) {
                     errors.invalid(&path, expression, why);
@@ -287,7 +290,7 @@ fn check_request(errors: &mut ErrorList, path: &Path<'_>, request: &Value) {
             errors.invalid(&path.field("count"), count, "must be greater than zero");
         }
         "All" | "ExactCount" => {}
-        other => errors.not_supported(&path.field("allocationMode"), other, MODES),
+        other => errors.not_supported(&path.field("allocationMode"), other, ALLOCATION_MODES),
     }
 }
 

@@ -1,4 +1,4 @@
-//! DeviceTaintRule.
+//! The registry entry of DeviceTaintRule.
 
 use super::access::{default_to, existing, get, len, text};
 use super::builder::define;
@@ -12,7 +12,7 @@ use serde_json::Value;
 const SPEC: Path<'static> = Path::root("spec");
 const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 const MAX_CONDITIONS: usize = 8;
-const MAX_DRIVER: usize = 63;
+const MAX_DRIVER_NAME_LEN: usize = 63;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![
@@ -73,7 +73,7 @@ fn check_selector(errors: &mut ErrorList, path: &Path<'_>, selector: &Value) {
         let (path, driver) = (path.field("driver"), text(selector, "driver"));
         match driver {
             "" => errors.required(&path, ""),
-            _ if driver.len() > MAX_DRIVER => errors.too_long(&path, MAX_DRIVER),
+            _ if driver.len() > MAX_DRIVER_NAME_LEN => errors.too_long(&path, MAX_DRIVER_NAME_LEN),
             _ => errors.each(&path, driver, names::dns_subdomain(driver)),
         }
     }

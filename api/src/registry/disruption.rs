@@ -1,4 +1,4 @@
-//! PodDisruptionBudget.
+//! The registry entry of PodDisruptionBudget.
 
 use super::access::{get, int, text};
 use super::builder::define;
@@ -12,7 +12,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
-const POLICIES: &[&str] = &["AlwaysAllow", "IfHealthyBudget"];
+const EVICTION_POLICIES: &[&str] = &["AlwaysAllow", "IfHealthyBudget"];
 /// The status counters, which are always present.
 const COUNTS: &[&str] = &["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
 
@@ -66,8 +66,8 @@ fn check(errors: &mut ErrorList, object: &Value) {
         metadata::label_selector(errors, &SPEC.field("selector"), selector);
     }
     let policy = text(spec, "unhealthyPodEvictionPolicy");
-    if !policy.is_empty() && !POLICIES.contains(&policy) {
-        errors.not_supported(&SPEC.field("unhealthyPodEvictionPolicy"), policy, POLICIES);
+    if !policy.is_empty() && !EVICTION_POLICIES.contains(&policy) {
+        errors.not_supported(&SPEC.field("unhealthyPodEvictionPolicy"), policy, EVICTION_POLICIES);
     }
 }
 

@@ -1,11 +1,11 @@
-//! EndpointSlice.
+//! The registry entry of EndpointSlice.
 
 use super::access::{default_to, get, int, items, items_mut, len, name_cell, text};
 use super::age::age_cell;
 use super::builder::define;
 use super::endpoints::special;
 use super::field::{ErrorList, Path};
-use super::print::a_few;
+use super::print::truncated_list;
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
 use jiff::Timestamp;
@@ -145,8 +145,8 @@ impl Strategy for EndpointSliceRules {
         vec![
             name_cell(object),
             text(object, "addressType").into(),
-            a_few(ports).into(),
-            a_few(addresses).into(),
+            truncated_list(ports).into(),
+            truncated_list(addresses).into(),
             age_cell(object, now),
         ]
     }

@@ -10,8 +10,8 @@ use serde_json::Value;
 use std::net::IpAddr;
 
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
-/// How many endpoints a row shows.
-const SHOWN: usize = 3;
+/// The maximum number of endpoints in a table row.
+const MAX_SHOWN_ENDPOINTS: usize = 3;
 const DEPRECATED: &str =
     "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice";
 
@@ -116,7 +116,7 @@ fn port(errors: &mut ErrorList, path: &Path<'_>, port: &Value, several: bool) {
     }
 }
 
-/// Up to three endpoints, and how many more there are.
+/// Formats up to three endpoints, followed by the number of the remaining ones.
 fn shown(object: &Value) -> String {
     let mut all = Vec::new();
     for (_, subset) in items(object, "subsets") {
@@ -134,7 +134,11 @@ fn shown(object: &Value) -> String {
     }
     match all.len() {
         0 if len(object, "subsets") == 0 => "<none>".into(),
-        count if count > SHOWN => format!("{} + {} more...", all[..SHOWN].join(","), count - SHOWN),
+        count if count > MAX_SHOWN_ENDPOINTS => format!(
+            "{} + {} more...",
+            all[..MAX_SHOWN_ENDPOINTS].join(","),
+            count - MAX_SHOWN_ENDPOINTS
+        ),
         _ => all.join(","),
     }
 }

@@ -1,4 +1,4 @@
-//! Event (core/v1; events.k8s.io/v1 is a view of the same objects) and Lease.
+//! The registry entries of Event and Lease. Events are core/v1 objects; events.k8s.io/v1 is a view of the same objects.
 
 use super::access::{fields, get, int, name_cell, text};
 use super::age::{age_cell, since};
@@ -12,8 +12,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-const MAX_INSTANCE: usize = 128;
-const MAX_NOTE: usize = 1024;
+const MAX_INSTANCE_LEN: usize = 128;
+const MAX_NOTE_LEN: usize = 1024;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![core_event(), event_view(), lease()]
@@ -79,7 +79,7 @@ fn event_view() -> Kind {
         .build(EventRules { view: true })
 }
 
-/// The two forms' names for the same fields: core/v1, events.k8s.io/v1.
+/// The fields that are renamed between the two APIs, as (core/v1, events.k8s.io/v1).
 const RENAMED: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
@@ -129,7 +129,7 @@ struct EventRules {
 }
 
 impl EventRules {
-    /// The name that a field of core/v1 has in this form.
+    /// Maps a core/v1 field name to its name in this API.
     fn name(&self, core: &'static str) -> &'static str {
         let other = RENAMED.iter().find(|(name, _)| self.view && *name == core);
         other.map_or(core, |(_, view)| view)
@@ -165,13 +165,13 @@ impl EventRules {
         ] {
             if value.is_empty() {
                 errors.required(&Path::root(key), "");
-            } else if value.len() > MAX_INSTANCE {
-                let detail = format!("can have at most {MAX_INSTANCE} characters");
+            } else if value.len() > MAX_INSTANCE_LEN {
+                let detail = format!("can have at most {MAX_INSTANCE_LEN} characters");
                 errors.invalid(&Path::root(key), value, detail);
             }
         }
-        if self.text(event, "message").len() > MAX_NOTE {
-            let detail = format!("can have at most {MAX_NOTE} characters");
+        if self.text(event, "message").len() > MAX_NOTE_LEN {
+            let detail = format!("can have at most {MAX_NOTE_LEN} characters");
             errors.invalid(&Path::root(self.name("message")), "", detail);
         }
         let kind = text(event, "type");
@@ -231,7 +231,7 @@ impl Strategy for EventRules {
     fn validate_update(&self, _target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = metadata::validate_update(new, old);
         self.body(&mut errors, new);
-        // In events.k8s.io, only the series of an event changes.
+        // In events.k8s.io, only an event's series is mutable.
         if self.view {
             series(&mut errors, new);
             let keys: BTreeSet<&String> =
@@ -363,7 +363,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_two_forms_convert_both_ways() {
+    fn events_convert_between_core_and_events_api() {
         let core = json!({"apiVersion": "v1", "kind": "Event", "involvedObject": {"kind": "Pod"},
             "message": "m", "reportingComponent": "c", "source": {"host": "h"}, "count": 2});
         let view = from_core(core.clone());

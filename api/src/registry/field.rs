@@ -22,22 +22,22 @@ enum Step<'a> {
 }
 
 impl<'a> Path<'a> {
-    /// A field of the object itself.
+    /// The path of a top-level field.
     pub const fn root(name: &'a str) -> Path<'a> {
         Path { parent: None, step: Step::Field(name) }
     }
 
-    /// A field below this one.
+    /// Appends a field name.
     pub fn field(&'a self, name: &'a str) -> Path<'a> {
         Path { parent: Some(self), step: Step::Field(name) }
     }
 
-    /// An item of this list.
+    /// Appends a list index.
     pub fn index(&'a self, index: usize) -> Path<'a> {
         Path { parent: Some(self), step: Step::Index(index) }
     }
 
-    /// A value of this map.
+    /// Appends a map key.
     pub fn key(&'a self, key: &'a str) -> Path<'a> {
         Path { parent: Some(self), step: Step::Key(key) }
     }
@@ -112,14 +112,14 @@ impl ErrorList {
         self.0.push(FieldError::NotFound { path: path.to_string(), value: value.into() });
     }
 
-    /// A number that may not be negative.
+    /// Checks that a number is not negative.
     pub fn non_negative(&mut self, path: &Path<'_>, value: Option<i64>) {
         if let Some(value) = value.filter(|v| *v < 0) {
             self.invalid(path, value, "must be greater than or equal to 0");
         }
     }
 
-    /// A number within bounds.
+    /// Checks that a number is between `low` and `high`, inclusive.
     pub fn within(&mut self, path: &Path<'_>, value: i64, low: i64, high: i64) {
         if value < low || value > high {
             self.invalid(path, value, format!("must be between {low} and {high}, inclusive"));
@@ -135,14 +135,14 @@ impl ErrorList {
         }
     }
 
-    /// Strings or lists of an object that may not be empty.
+    /// Checks that these string or list fields are not empty.
     pub fn required_fields(&mut self, path: &Path<'_>, object: &Value, keys: &[&str]) {
         for key in keys.iter().filter(|key| text(object, key).is_empty() && len(object, key) == 0) {
             self.required(&path.field(key), "");
         }
     }
 
-    /// A required string of an object, and its format.
+    /// Checks that a string field is set and satisfies `rule`.
     pub fn required_name(&mut self, path: &Path<'_>, object: &Value, key: &str, rule: NameRule) {
         match text(object, key) {
             "" => self.required(&path.field(key), ""),
@@ -150,28 +150,28 @@ impl ErrorList {
         }
     }
 
-    /// The format of an optional string of an object. An empty string counts as unset.
+    /// Checks that a string field, if set, satisfies `rule`. An empty string counts as unset.
     pub fn optional_name(&mut self, path: &Path<'_>, object: &Value, key: &str, rule: NameRule) {
         if !text(object, key).is_empty() {
             self.required_name(path, object, key, rule);
         }
     }
 
-    /// An optional enumeration of an object. An empty string counts as unset.
+    /// Checks that a string field, if set, is one of `values`. An empty string counts as unset.
     pub fn optional_enum(&mut self, path: &Path<'_>, object: &Value, key: &str, values: &[&str]) {
         if !text(object, key).is_empty() {
             self.one_of(&path.field(key), text(object, key), values);
         }
     }
 
-    /// Fields that an object may not have.
+    /// Checks that these fields are not set.
     pub fn forbidden_fields(&mut self, path: &Path<'_>, object: &Value, keys: &[&str], why: &str) {
         for key in keys.iter().filter(|key| get(object, key).is_some()) {
             self.forbidden(&path.field(key), why);
         }
     }
 
-    /// A list of an object whose items must differ from each other.
+    /// Checks that a list field has no duplicate items.
     pub fn unique_items(&mut self, list: &Path<'_>, object: &Value, key: &str) {
         let mut seen = HashSet::new();
         for (index, item) in items(object, key).filter(|(_, item)| !seen.insert(*item)) {
@@ -179,7 +179,7 @@ impl ErrorList {
         }
     }
 
-    /// A value that may not change.
+    /// Checks that a value has not changed.
     pub fn immutable(&mut self, path: &Path<'_>, new: Option<&Value>, old: Option<&Value>) {
         let unset = &Value::Null;
         let (new, old) = (new.unwrap_or(unset), old.unwrap_or(unset));
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_written_as_upstream_does() {
+    fn path_format_matches_upstream() {
         let spec = Path::root("spec");
         let containers = spec.field("containers");
         let first = containers.index(0);

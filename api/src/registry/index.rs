@@ -1,4 +1,4 @@
-//! What the server derives from an object on every write: index terms and the generation.
+//! Computes the data that the server derives from an object on every write: index terms and the generation.
 
 use super::access::{fields, items, same_field, text};
 use super::{Kind, Target};

@@ -1,4 +1,4 @@
-//! Ingress and IngressClass.
+//! The registry entries of Ingress and IngressClass.
 
 use super::access::{default_to, existing, get, int, items, len, text};
 use super::builder::define;
@@ -18,9 +18,9 @@ const DEPRECATED_CLASS: &str = "annotation \"kubernetes.io/ingress.class\" is de
 const PATH_TYPES: &[&str] = &["Exact", "ImplementationSpecific", "Prefix"];
 const SCOPES: &[&str] = &["Cluster", "Namespace"];
 const DOMAIN_PATH: &str = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-const MAX_CONTROLLER: usize = 250;
-/// How many hosts a row shows.
-const SHOWN: usize = 3;
+const MAX_CONTROLLER_LEN: usize = 250;
+/// The maximum number of hosts in a table row.
+const MAX_SHOWN_HOSTS: usize = 3;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![ingress(), class()]
@@ -227,8 +227,8 @@ fn hosts(spec: &Value) -> String {
         items(spec, "rules").map(|(_, r)| text(r, "host")).filter(|h| !h.is_empty()).collect();
     match all.len() {
         0 => "*".into(),
-        count if count > SHOWN => {
-            format!("{} + {} more...", all[..SHOWN].join(","), count - SHOWN)
+        count if count > MAX_SHOWN_HOSTS => {
+            format!("{} + {} more...", all[..MAX_SHOWN_HOSTS].join(","), count - MAX_SHOWN_HOSTS)
         }
         _ => all.join(","),
     }
@@ -282,8 +282,8 @@ fn check_class(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let controller = text(spec, "controller");
     let path = SPEC.field("controller");
-    if controller.len() > MAX_CONTROLLER {
-        errors.too_long(&path, MAX_CONTROLLER);
+    if controller.len() > MAX_CONTROLLER_LEN {
+        errors.too_long(&path, MAX_CONTROLLER_LEN);
     }
     match controller.split_once('/') {
         _ if controller.is_empty() => errors.required(&path, ""),

@@ -1,4 +1,4 @@
-//! Job.
+//! The registry entry of Job.
 
 use super::access::{
     carry_over, child, default_to, equivalent, existing, get, int, items, items_mut, len, text,
@@ -23,9 +23,9 @@ const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 const OLD_UID_LABEL: &str = "controller-uid";
 const OLD_NAME_LABEL: &str = "job-name";
-const MODES: &[&str] = &["Indexed", "NonIndexed"];
-const REPLACEMENTS: &[&str] = &["Failed", "TerminatingOrFailed"];
-const ACTIONS: &[&str] = &["Count", "FailIndex", "FailJob", "Ignore"];
+const COMPLETION_MODES: &[&str] = &["Indexed", "NonIndexed"];
+const REPLACEMENT_POLICIES: &[&str] = &["Failed", "TerminatingOrFailed"];
+const FAILURE_POLICY_ACTIONS: &[&str] = &["Count", "FailIndex", "FailJob", "Ignore"];
 const MAX_INDEXED: i64 = 100_000;
 /// The immutable fields of a Job's spec.
 const IMMUTABLE_FIELDS: &[&str] = &[
@@ -123,7 +123,7 @@ fn identify(job: &mut Value) {
     inherit_labels(job);
 }
 
-/// A job without labels gets those of its template.
+/// Copies the template's labels to a Job that has no labels.
 fn inherit_labels(job: &mut Value) {
     let labels = job.pointer("/spec/template/metadata/labels").cloned().unwrap_or_default();
     if let Some(metadata) = child(job, "metadata")
@@ -208,8 +208,8 @@ pub(super) fn validate_spec(errors: &mut ErrorList, path: &Path<'_>, spec: &Valu
         let path = path.field("podReplacementPolicy");
         if get(spec, "podFailurePolicy").is_some() && policy != "Failed" {
             errors.not_supported(&path, policy, &["Failed"]);
-        } else if !REPLACEMENTS.contains(&policy) {
-            errors.not_supported(&path, policy, REPLACEMENTS);
+        } else if !REPLACEMENT_POLICIES.contains(&policy) {
+            errors.not_supported(&path, policy, REPLACEMENT_POLICIES);
         }
     }
     if let Some(manager) = get(spec, "managedBy").and_then(Value::as_str) {
@@ -251,8 +251,8 @@ fn indexed(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let mode = text(spec, "completionMode");
     let completions = int(spec, "completions");
     let is_indexed = mode == "Indexed";
-    if !mode.is_empty() && !MODES.contains(&mode) {
-        errors.not_supported(&path.field("completionMode"), mode, MODES);
+    if !mode.is_empty() && !COMPLETION_MODES.contains(&mode) {
+        errors.not_supported(&path.field("completionMode"), mode, COMPLETION_MODES);
     }
     if is_indexed {
         if completions.is_none() {
@@ -303,11 +303,11 @@ fn failure_policy(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
         let action = text(rule, "action");
         let action_path = path.field("action");
         if action.is_empty() {
-            errors.required(&action_path, &format!("valid values: {ACTIONS:?}"));
+            errors.required(&action_path, &format!("valid values: {FAILURE_POLICY_ACTIONS:?}"));
         } else if action == "FailIndex" && get(spec, "backoffLimitPerIndex").is_none() {
             errors.invalid(&action_path, action, "requires the backoffLimitPerIndex to be set");
-        } else if !ACTIONS.contains(&action) {
-            errors.not_supported(&action_path, action, ACTIONS);
+        } else if !FAILURE_POLICY_ACTIONS.contains(&action) {
+            errors.not_supported(&action_path, action, FAILURE_POLICY_ACTIONS);
         }
         let by_code = get(rule, "onExitCodes");
         let by_condition = len(rule, "onPodConditions") > 0;

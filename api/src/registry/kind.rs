@@ -13,21 +13,20 @@ use serde_json::Value;
 pub struct Kind {
     /// Empty for the core group.
     pub group: String,
-    /// `v1`
+    /// The API version, such as `v1`.
     pub version: String,
-    /// `Pod`
+    /// The kind's name, such as `Pod`.
     pub kind: String,
-    /// `pods`
+    /// The resource name, such as `pods`.
     pub plural: String,
-    /// `pod`
+    /// The singular resource name, such as `pod`.
     pub singular: String,
-    /// `po`
+    /// Short names, such as `po`.
     pub short_names: Vec<String>,
-    /// `all`
+    /// Categories, such as `all`.
     pub categories: Vec<String>,
-    /// Lives in a namespace.
     pub namespaced: bool,
-    /// The verbs that discovery names.
+    /// The verbs listed in discovery.
     pub verbs: Vec<String>,
     /// The type's name in the schema: `core.v1.Pod`.
     pub type_name: String,
@@ -36,13 +35,13 @@ pub struct Kind {
     /// The fields that `fieldSelector` supports besides `metadata.name` and `metadata.namespace`.
     pub selectable_fields: Vec<String>,
     pub subresources: Vec<Subresource>,
-    /// `spec` and `status` have different writers: the main resource ignores `status`.
+    /// Whether the kind has a `/status` subresource. Writes to the main resource then ignore `status`.
     pub has_status: bool,
     /// The fields that a write to the object itself does not change.
     pub main_ignores: &'static [&'static str],
     /// The fields that a write to `/status` does not change.
     pub status_ignores: &'static [&'static str],
-    /// `metadata.generation` counts changes of the spec.
+    /// Whether `metadata.generation` counts changes of the spec.
     pub has_generation: bool,
     /// Set if this kind is a view of objects that are stored as another kind.
     pub stored_as: Option<Conversion>,
@@ -74,8 +73,8 @@ impl Kind {
         crate::meta::api_version(&self.group, &self.version)
     }
 
-    /// The resource in the store's keys: `pods`, `deployments.apps`. A kind that is stored as
-    /// another one has the other's.
+    /// The resource name in store keys, such as `pods` or `deployments.apps`. A kind that is stored as another kind
+    /// uses that kind's name.
     pub fn store_resource(&self) -> String {
         let group = self.stored_as.as_ref().map_or(self.group.as_str(), |c| &c.group);
         if group.is_empty() { self.plural.clone() } else { format!("{}.{group}", self.plural) }
@@ -131,7 +130,7 @@ impl Kind {
     /// release may have stored it with fewer defaults and checks, and it must remain updatable.
     pub fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let errors = self.strategy.validate_update(target, new, old);
-        // Custom resources have their own rules for this.
+        // Custom resources use validation ratcheting instead.
         let built_in = self.schema().id(&self.type_name).filter(|_| self.custom.is_none());
         let Some(id) = built_in.filter(|_| !errors.is_empty()) else { return errors };
         let mut old = old.clone();
@@ -157,18 +156,18 @@ pub struct Conversion {
     pub group: String,
     /// Version of the kind that is stored.
     pub version: String,
-    /// From this kind's form to the stored one.
+    /// Converts from this kind to the stored kind.
     pub to_stored: fn(Value) -> Value,
-    /// From the stored form to this kind's.
+    /// Converts from the stored kind to this kind.
     pub from_stored: fn(Value) -> Value,
 }
 
-/// A path below an object.
+/// A subresource of a kind.
 #[derive(Clone, Debug)]
 pub struct Subresource {
-    /// `status`, `scale`, `log`
+    /// The name, such as `status`, `scale` or `log`.
     pub name: String,
-    /// The verbs that discovery names.
+    /// The verbs listed in discovery.
     pub verbs: Vec<String>,
     /// The group, version and kind of requests and responses; the parent's if None.
     pub kind: Option<(String, String, String)>,
@@ -185,7 +184,7 @@ pub struct Column {
     pub format: String,
     /// The column's description.
     pub description: String,
-    /// Above 0: only with `-o wide`.
+    /// A column with a priority above 0 is shown only with `-o wide`.
     pub priority: i32,
 }
 
@@ -207,7 +206,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// The subresource through which it is written; empty for the object itself.
+    /// The name of the subresource; empty for the main resource.
     pub fn subresource(self) -> &'static str {
         match self {
             Target::Main => "",
@@ -228,7 +227,7 @@ pub trait Strategy: Send + Sync {
     /// Sets the defaults that depend on other fields.
     fn default(&self, _object: &mut Value) {}
 
-    /// Clears what a client may not set at creation and sets what the server owns.
+    /// On create, clears the fields that a client may not set and sets those that the server owns.
     fn prepare_create(&self, _object: &mut Value) {}
 
     /// Sets the fields derived from the object's name and UID, which are assigned by then.
@@ -247,7 +246,7 @@ pub trait Strategy: Send + Sync {
         self.validate(new)
     }
 
-    /// Texts for the `Warning` header.
+    /// The messages for `Warning` headers.
     fn warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }

@@ -4,7 +4,7 @@ use super::*;
 
 const TABLE: &str = "src/registry/testdata/kinds.txt";
 
-/// A kind as the table has it.
+/// Formats a kind as in `kinds.txt`.
 fn block(kind: &Kind) -> Vec<String> {
     const ALL: &str = "create,delete,deletecollection,get,list,patch,update,watch";
     let sorted = |list: &[String]| {
@@ -45,7 +45,7 @@ fn block(kind: &Kind) -> Vec<String> {
 
 /// `UPDATE_KINDS=1` rewrites the table. Compare the changes with upstream.
 #[test]
-fn every_kind_is_declared_as_kubernetes_does() {
+fn kind_declarations_match_upstream() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(TABLE);
     let known = std::fs::read_to_string(&path).unwrap();
     let upstream = builtin().kinds.iter().filter(|kind| kind.group != "rkube.dev");

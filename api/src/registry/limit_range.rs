@@ -1,4 +1,4 @@
-//! LimitRange.
+//! The registry entry of LimitRange.
 
 use super::Kind;
 use super::access::{child, fields, get, items, items_mut, text};

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn it_can_only_be_read_and_removed() {
+    fn members_can_only_be_read_and_deleted() {
         let kind = builtin().resource("rkube.dev", "v1", "members").unwrap();
         assert_eq!(kind.verbs, ["delete", "get", "list"]);
         assert!(kind.computed && !kind.namespaced && kind.subresources.is_empty());

@@ -44,7 +44,7 @@ fn common(errors: &mut ErrorList, metadata: &Value) {
     finalizers(errors, metadata);
 }
 
-/// The metadata of a template from which a controller creates objects: labels and annotations only.
+/// Validates the metadata of a template from which a controller creates objects: labels and annotations only.
 pub(super) fn template(errors: &mut ErrorList, path: &Path<'_>, template: &Value) {
     let (path, metadata) = (path.field("metadata"), &template["metadata"]);
     labels(errors, &path.field("labels"), metadata.get("labels"));
@@ -54,7 +54,7 @@ pub(super) fn template(errors: &mut ErrorList, path: &Path<'_>, template: &Value
     }
 }
 
-/// A map of labels: keys and values.
+/// Validates the keys and values of a label map.
 pub(super) fn labels(errors: &mut ErrorList, path: &Path<'_>, labels: Option<&Value>) {
     for (key, value) in labels.into_iter().flat_map(fields) {
         let value = value.as_str().unwrap_or("");
@@ -67,7 +67,7 @@ pub(super) fn labels(errors: &mut ErrorList, path: &Path<'_>, labels: Option<&Va
 pub(super) fn annotations(errors: &mut ErrorList, path: &Path<'_>, metadata: &Value) {
     let mut bytes = 0;
     for (key, value) in metadata.get("annotations").into_iter().flat_map(fields) {
-        // Annotations may be written in any case.
+        // Annotation keys are validated case-insensitively.
         let wrong = if key.bytes().any(|b| b.is_ascii_uppercase()) {
             names::label_key(&key.to_lowercase())
         } else {
@@ -139,7 +139,7 @@ pub(super) fn with_any_finalizers(mut errors: ErrorList) -> ErrorList {
     errors
 }
 
-/// The name of a finalizer: a standard one or a qualified one.
+/// Validates a finalizer name, which must be a standard name or fully qualified.
 pub(super) fn finalizer_name(errors: &mut ErrorList, item: &Path<'_>, name: &str, list: &Path<'_>) {
     errors.each(list, name, names::label_key(name));
     let standard = matches!(name, "kubernetes" | "orphan" | "foregroundDeletion");
@@ -180,7 +180,7 @@ fn no_new_finalizers(errors: &mut ErrorList, new: &Value, old: &Value) {
     }
 }
 
-/// A label selector: labels, and requirements with their operators.
+/// Validates a label selector's `matchLabels` and `matchExpressions`.
 pub(super) fn label_selector(errors: &mut ErrorList, path: &Path<'_>, selector: &Value) {
     labels(errors, &path.field("matchLabels"), selector.get("matchLabels"));
     let list = path.field("matchExpressions");

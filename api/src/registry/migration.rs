@@ -1,4 +1,4 @@
-//! StorageVersionMigration.
+//! The registry entry of StorageVersionMigration.
 
 use super::access::{equivalent, get, text};
 use super::builder::define;
@@ -51,7 +51,7 @@ fn names_of(object: &Value) -> (&str, &str) {
     (text(resource, "group"), text(resource, "resource"))
 }
 
-/// `deployments.apps`
+/// The qualified name of the resource to migrate, such as `deployments.apps`.
 fn resource(object: &Value) -> String {
     match names_of(object) {
         ("", plural) => plural.into(),

@@ -76,7 +76,7 @@ pub struct Registry {
     pub kinds: Vec<Arc<Kind>>,
 }
 
-/// The kinds that are compiled in.
+/// The built-in kinds.
 pub fn builtin() -> &'static Registry {
     static BUILTIN: LazyLock<Registry> = LazyLock::new(|| {
         let entries = [
@@ -126,7 +126,7 @@ pub fn builtin() -> &'static Registry {
 }
 
 impl Registry {
-    /// A registry of these kinds, brought into discovery order.
+    /// Creates a registry of these kinds, sorted in discovery order.
     pub fn new(mut kinds: Vec<Arc<Kind>>) -> Self {
         kinds.sort_by(|a, b| {
             let place = |k: &'_ Kind| (k.group.clone(), version_rank(&k.version));
@@ -135,12 +135,12 @@ impl Registry {
         Registry { kinds }
     }
 
-    /// The kind behind a URL's group, version and plural.
+    /// Looks up a kind by group, version and resource.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Kind>> {
         self.kinds.iter().find(|k| k.plural == plural && k.group == group && k.version == version)
     }
 
-    /// The kind with this full name.
+    /// Looks up a kind by group, version and kind.
     pub fn kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Kind>> {
         self.kinds.iter().find(|k| k.kind == kind && k.group == group && k.version == version)
     }

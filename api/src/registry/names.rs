@@ -38,7 +38,7 @@ fn qualified_shaped(text: &str) -> bool {
     )
 }
 
-/// RFC 1123 label, at most 63 bytes.
+/// Validates an RFC 1123 label of at most 63 bytes.
 pub(super) fn dns_label(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 63 {
@@ -50,7 +50,7 @@ pub(super) fn dns_label(text: &str) -> Vec<String> {
     wrong
 }
 
-/// RFC 1123 subdomain, at most 253 bytes.
+/// Validates an RFC 1123 subdomain of at most 253 bytes.
 pub(super) fn dns_subdomain(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 253 {
@@ -62,7 +62,7 @@ pub(super) fn dns_subdomain(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A subdomain below `*.`.
+/// Validates a wildcard subdomain: `*.` followed by a subdomain.
 pub(super) fn wildcard_subdomain(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 253 {
@@ -84,7 +84,7 @@ pub(super) fn path_segment(text: &str) -> Vec<String> {
     barred.map(|c| format!("may not contain '{c}'")).collect()
 }
 
-/// A label's or annotation's key: an optional subdomain and `/`, and a name of at most 63 bytes.
+/// Validates a label or annotation key: an optional subdomain and `/`, then a name of at most 63 bytes.
 pub(super) fn label_key(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut parts = text.split('/');
@@ -114,7 +114,7 @@ pub(super) fn label_key(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A label's value: at most 63 bytes, may be empty.
+/// Validates a label value, which has at most 63 bytes and may be empty.
 pub(super) fn label_value(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 63 {
@@ -126,7 +126,7 @@ pub(super) fn label_value(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A condition's reason.
+/// Validates a condition's reason.
 pub(super) fn condition_reason(text: &str) -> Vec<String> {
     let begins = text.starts_with(|c: char| c.is_ascii_alphabetic());
     let ends = !text.ends_with([',', ':']);
@@ -135,13 +135,13 @@ pub(super) fn condition_reason(text: &str) -> Vec<String> {
     if is_valid { Vec::new() } else { vec![CONDITION_REASON.into()] }
 }
 
-/// An environment variable's name.
+/// Validates the name of an environment variable.
 pub(super) fn env_name(text: &str) -> Vec<String> {
     let is_valid = text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
     if is_valid { Vec::new() } else { vec![ENV_NAME.into()] }
 }
 
-/// A key of a ConfigMap or Secret.
+/// Validates a key of a ConfigMap or Secret.
 pub(super) fn config_key(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 253 {
@@ -160,7 +160,7 @@ pub(super) fn config_key(text: &str) -> Vec<String> {
     wrong
 }
 
-/// The name of a port: IANA's rules.
+/// Validates a port name as an IANA service name.
 pub(super) fn port_name(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 15 {
@@ -182,7 +182,7 @@ pub(super) fn port_name(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A port's number.
+/// Validates a port number.
 pub(super) fn port_number(number: i64) -> Vec<String> {
     if (1..=65535).contains(&number) {
         Vec::new()
@@ -191,13 +191,13 @@ pub(super) fn port_number(number: i64) -> Vec<String> {
     }
 }
 
-/// The name of an HTTP header.
+/// Validates the name of an HTTP header.
 pub(super) fn http_header(text: &str) -> Vec<String> {
     let is_valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     if is_valid { Vec::new() } else { vec![HTTP_HEADER.into()] }
 }
 
-/// An IP address.
+/// Validates an IP address.
 pub(super) fn ip(text: &str) -> Vec<String> {
     if text.parse::<std::net::IpAddr>().is_ok() {
         Vec::new()
@@ -206,7 +206,7 @@ pub(super) fn ip(text: &str) -> Vec<String> {
     }
 }
 
-/// An address range, as in `10.9.8.0/24`.
+/// Validates a CIDR, such as `10.9.8.0/24`.
 pub(super) fn cidr(text: &str) -> Vec<String> {
     if text.parse::<ipnet::IpNet>().is_ok() {
         Vec::new()

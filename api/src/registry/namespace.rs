@@ -1,4 +1,4 @@
-//! Namespace.
+//! The registry entry of Namespace.
 
 use super::access::{carry_over, child, default_to, existing, get, items, name_cell, text};
 use super::age::age_cell;

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_within_others() {
+    fn cidr_containment_is_strict() {
         for (inner, outer, within) in [
             ("10.1.0.0/16", "10.0.0.0/8", true),
             ("10.0.0.0/8", "10.0.0.0/8", false),

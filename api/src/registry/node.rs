@@ -1,4 +1,4 @@
-//! Node.
+//! The registry entry of Node.
 
 use super::access::{
     carry_over, child, default_to, existing, fields, flag, get, items, len, name_cell, text,

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_else_of_a_pod_is_shown() {
+    fn other_pod_fields_are_not_exposed() {
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "p", "namespace": "n", "labels": {"a": "b"}, "resourceVersion": "7",

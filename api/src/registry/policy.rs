@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy, MutatingAdmissionPolicy and their bindings.
+//! The registry entries of ValidatingAdmissionPolicy, MutatingAdmissionPolicy and their bindings.
 
 use super::access::{child, default_to, get, items, items_mut, len, name_cell, text};
 use super::age::age_cell;

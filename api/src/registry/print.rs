@@ -1,15 +1,15 @@
-//! Pieces of table cells that several kinds share.
+//! Formatting helpers for table cells that several kinds share.
 
 use super::access::{fields, items, len, text};
 use crate::selector::LabelSelector;
 use serde_json::Value;
 
-/// A text, or `<none>` for an empty one.
+/// The text, or `<none>` if it is empty.
 pub(super) fn or_none(text: &str) -> Value {
     if text.is_empty() { "<none>".into() } else { text.into() }
 }
 
-/// A text, or `<unset>` for an empty one.
+/// The text, or `<unset>` if it is empty.
 pub(super) fn or_unset(text: &str) -> Value {
     if text.is_empty() { "<unset>".into() } else { text.into() }
 }
@@ -23,7 +23,7 @@ pub(super) fn containers(spec: &Value) -> (String, String) {
     (all("name"), all("image"))
 }
 
-/// A label selector as a text: `a=b,c in (d,e),!f`; `<none>` if it is empty.
+/// Formats a label selector as `a=b,c in (d,e),!f`; `<none>` if it is empty.
 pub(super) fn selector(selector: &Value) -> String {
     match LabelSelector::from_value(selector) {
         Ok(parsed) if !parsed.requirements().is_empty() => parsed.to_string(),
@@ -32,7 +32,7 @@ pub(super) fn selector(selector: &Value) -> String {
     }
 }
 
-/// A map of labels as a text: `a=b,c=d`; `<none>` if it is empty.
+/// Formats labels as `a=b,c=d`; `<none>` if there are none.
 pub(super) fn labels(labels: Option<&Value>) -> String {
     let pairs = labels.into_iter().flat_map(fields);
     let parts: Vec<String> =
@@ -40,20 +40,20 @@ pub(super) fn labels(labels: Option<&Value>) -> String {
     if parts.is_empty() { "<none>".into() } else { parts.join(",") }
 }
 
-/// Up to three of a list, and how many more there are; `<unset>` for none.
-pub(super) fn a_few(all: impl Iterator<Item = String>) -> String {
-    const SHOWN: usize = 3;
+/// Formats up to three items, followed by the number of the remaining ones; `<unset>` if there are none.
+pub(super) fn truncated_list(all: impl Iterator<Item = String>) -> String {
+    const MAX_SHOWN: usize = 3;
     let all: Vec<String> = all.collect();
     match all.len() {
         0 => "<unset>".into(),
-        count if count > SHOWN => {
-            format!("{} + {} more...", all[..SHOWN].join(","), count - SHOWN)
+        count if count > MAX_SHOWN => {
+            format!("{} + {} more...", all[..MAX_SHOWN].join(","), count - MAX_SHOWN)
         }
         _ => all.join(","),
     }
 }
 
-/// How many entries some maps have together.
+/// The total number of entries in the maps at `keys`.
 pub(super) fn entries(object: &Value, keys: &[&str]) -> Value {
     keys.iter().map(|key| len(object, key)).sum::<usize>().into()
 }
@@ -64,7 +64,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn selectors_read_as_upstream_writes_them() {
+    fn selector_format_matches_upstream() {
         let both = json!({"matchLabels": {"b": "1"}, "matchExpressions": [
             {"key": "c", "operator": "In", "values": ["y", "x"]},
             {"key": "a", "operator": "DoesNotExist"}]});
@@ -73,10 +73,10 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_are_cut() {
+    fn long_lists_are_truncated() {
         let list = |n: usize| (1..=n).map(|i| i.to_string());
-        assert_eq!(a_few(list(3)), "1,2,3");
-        assert_eq!(a_few(list(5)), "1,2,3 + 2 more...");
-        assert_eq!(a_few(list(0)), "<unset>");
+        assert_eq!(truncated_list(list(3)), "1,2,3");
+        assert_eq!(truncated_list(list(5)), "1,2,3 + 2 more...");
+        assert_eq!(truncated_list(list(0)), "<unset>");
     }
 }

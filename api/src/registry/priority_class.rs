@@ -1,4 +1,4 @@
-//! PriorityClass.
+//! The registry entry of PriorityClass.
 
 use super::access::{default_to, flag, get, int, name_cell, text};
 use super::age::age_cell;
@@ -112,7 +112,7 @@ impl Strategy for PriorityClassRules {
     }
 
     fn desired_changed(&self, _new: &Value, _old: &Value) -> bool {
-        // As upstream: a class has one generation.
+        // As in upstream, the generation of a PriorityClass never increases.
         false
     }
 

@@ -1,4 +1,4 @@
-//! ResourceQuota.
+//! The registry entry of ResourceQuota.
 
 use super::access::{carry_over, fields, get, items, name_cell, text};
 use super::age::age_cell;

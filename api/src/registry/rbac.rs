@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use serde_json::{Value, json};
 
-/// The group of roles and bindings.
+/// The API group of roles and bindings.
 pub const RBAC: &str = "rbac.authorization.k8s.io";
 
 pub(super) fn entries() -> Vec<Kind> {

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 /// The columns `Name`, `Age` and `Created At` are filled in automatically; `cells` returns the others.
 #[derive(Clone, Copy)]
 pub(super) struct Rules {
-    /// The rule for names.
+    /// Validates `metadata.name`.
     pub name: NameRule,
     /// Sets the defaults that depend on other fields.
     pub default: fn(&mut Value),
@@ -40,7 +40,7 @@ pub(super) struct Rules {
     pub name_suffix: fn(&Value) -> &'static str,
     /// The values of the kind's selectable fields.
     pub selectable: fn(&Value) -> Vec<String>,
-    /// Texts for the `Warning` header.
+    /// The messages for `Warning` headers.
     pub warnings: fn(&Value) -> Vec<String>,
     /// Whether the desired state changed.
     pub desired_changed: fn(&Value, &Value) -> bool,
@@ -68,7 +68,7 @@ impl Default for Rules {
     }
 }
 
-/// Where a column's cell comes from.
+/// The source of a column's cell.
 enum Source {
     Name,
     Age,
@@ -211,7 +211,7 @@ pub(super) fn name_warning(object: &Value) -> Option<String> {
     ))
 }
 
-/// The status of the condition of a type: `True`, `False`, `Unknown`; empty if there is none.
+/// The status of the condition of type `kind`: `True`, `False` or `Unknown`; empty if it is absent.
 pub(super) fn condition<'a>(object: &'a Value, kind: &str) -> &'a str {
     let mut all = access::items(status(object), "conditions");
     all.find(|(_, c)| text(c, "type") == kind).map_or("", |(_, c)| text(c, "status"))
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_cleared_at_creation_and_has_its_own_writer() {
+    fn status_is_cleared_on_create_and_written_only_by_its_subresource() {
         let rules = &kind().strategy;
         let mut new = json!({"metadata": {"name": "x"}, "spec": {"size": 1}, "status": {"a": 1}});
         rules.prepare_create(&mut new);

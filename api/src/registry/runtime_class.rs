@@ -1,4 +1,4 @@
-//! RuntimeClass.
+//! The registry entry of RuntimeClass.
 
 use super::access::{get, text};
 use super::builder::define;

@@ -1,4 +1,4 @@
-//! Service.
+//! The registry entry of Service.
 
 use super::access::{
     carry_over, child, default_to, existing, get, int, items, items_mut, len, name_cell, remove,
@@ -17,12 +17,12 @@ use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
 /// The default session affinity timeout.
-const AFFINITY_SECONDS: i64 = 10_800;
+const DEFAULT_AFFINITY_SECONDS: i64 = 10_800;
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 const SPEC: Path<'static> = Path::root("spec");
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-const POLICIES: &[&str] = &["Cluster", "Local"];
+const TRAFFIC_POLICIES: &[&str] = &["Cluster", "Local"];
 
 pub(super) fn entries() -> Vec<Kind> {
     let service = define::<Service>()
@@ -225,7 +225,7 @@ fn affinity(spec: &mut Value) {
     }
     let client = child(spec, "sessionAffinityConfig").and_then(|config| child(config, "clientIP"));
     if let Some(client) = client {
-        default_to(client, "timeoutSeconds", AFFINITY_SECONDS);
+        default_to(client, "timeoutSeconds", DEFAULT_AFFINITY_SECONDS);
     }
 }
 
@@ -450,7 +450,7 @@ fn session(errors: &mut ErrorList, spec: &Value) {
     errors.one_of(&SPEC.field("sessionAffinity"), kind, &["ClientIP", "None"]);
     if kind == "ClientIP" {
         let seconds = spec.pointer("/sessionAffinityConfig/clientIP/timeoutSeconds");
-        let seconds = seconds.and_then(Value::as_i64).unwrap_or(AFFINITY_SECONDS);
+        let seconds = seconds.and_then(Value::as_i64).unwrap_or(DEFAULT_AFFINITY_SECONDS);
         if !(1..=MAX_AFFINITY_SECONDS).contains(&seconds) {
             let path = SPEC.field("sessionAffinityConfig");
             let path = path.field("clientIP");
@@ -573,7 +573,7 @@ fn policies(errors: &mut ErrorList, spec: &Value) {
             errors.invalid(&path, policy, detail);
         }
     } else {
-        errors.one_of(&path, policy, POLICIES);
+        errors.one_of(&path, policy, TRAFFIC_POLICIES);
     }
     let health = int(spec, "healthCheckNodePort").unwrap_or(0);
     if health != 0 && !needs_health_check(spec) {
@@ -583,7 +583,7 @@ fn policies(errors: &mut ErrorList, spec: &Value) {
     }
     if has_cluster_ip(spec) {
         let policy = text(spec, "internalTrafficPolicy");
-        errors.one_of(&SPEC.field("internalTrafficPolicy"), policy, POLICIES);
+        errors.one_of(&SPEC.field("internalTrafficPolicy"), policy, TRAFFIC_POLICIES);
     }
     if let Some(preference) = get(spec, "trafficDistribution").and_then(Value::as_str) {
         let known = &["PreferClose", "PreferSameNode", "PreferSameZone"];

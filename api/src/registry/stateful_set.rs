@@ -1,4 +1,4 @@
-//! StatefulSet.
+//! The registry entry of StatefulSet.
 
 use super::access::{
     carry_over, child, default_to, equivalent, existing, get, int, items, items_mut, len, text,
@@ -21,9 +21,9 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
-const RETENTION: &[&str] = &["Delete", "Retain"];
+const RETENTION_POLICIES: &[&str] = &["Delete", "Retain"];
 /// The mutable fields of the spec.
-const CHANGEABLE: &[&str] = &[
+const MUTABLE_FIELDS: &[&str] = &[
     "replicas",
     "ordinals",
     "template",
@@ -32,7 +32,7 @@ const CHANGEABLE: &[&str] = &[
     "persistentVolumeClaimRetentionPolicy",
     "minReadySeconds",
 ];
-const FIXED: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+const IMMUTABLE_SPEC: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![
@@ -125,8 +125,8 @@ fn check(errors: &mut ErrorList, object: &Value) {
     if let Some(policy) = get(spec, "persistentVolumeClaimRetentionPolicy") {
         for key in ["whenDeleted", "whenScaled"] {
             let word = text(policy, key);
-            if !RETENTION.contains(&word) {
-                errors.not_supported(&path.field(key), word, RETENTION);
+            if !RETENTION_POLICIES.contains(&word) {
+                errors.not_supported(&path.field(key), word, RETENTION_POLICIES);
             }
         }
     }
@@ -246,7 +246,7 @@ fn max_unavailable(errors: &mut ErrorList, path: &Path<'_>, value: &Value) {
 fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
     let mut new = spec(new).clone();
     let old = spec(old);
-    for key in CHANGEABLE {
+    for key in MUTABLE_FIELDS {
         carry_over(&mut new, old, key);
     }
     let mut old = old.clone();
@@ -259,7 +259,7 @@ fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
         }
     }
     if !equivalent(&new, &old) {
-        errors.forbidden(&SPEC, FIXED);
+        errors.forbidden(&SPEC, IMMUTABLE_SPEC);
     }
 }
 

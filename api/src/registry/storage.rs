@@ -1,4 +1,4 @@
-//! StorageClass, VolumeAttributesClass, the CSI kinds and VolumeAttachment.
+//! The registry entries of StorageClass, VolumeAttributesClass, the CSI kinds and VolumeAttachment.
 
 use super::access::{
     child, default_to, equivalent, fields, flag, get, int, items, len, same_field, text,
@@ -16,8 +16,8 @@ use k8s_openapi::api::storage::v1::{
 use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
-const RECLAIM: &[&str] = &["Delete", "Retain"];
-const BINDING: &[&str] = &["Immediate", "WaitForFirstConsumer"];
+const RECLAIM_POLICIES: &[&str] = &["Delete", "Retain"];
+const BINDING_MODES: &[&str] = &["Immediate", "WaitForFirstConsumer"];
 const NO_UPDATE_PERIOD: &str = "spec.nodeAllocatableUpdatePeriodSeconds has no effect: a node reads a driver's volume limit only when the driver registers";
 const FS_GROUP_POLICIES: &[&str] = &["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLES: &[&str] = &["Ephemeral", "Persistent"];
@@ -95,8 +95,12 @@ fn default_suffix(class: &Value) -> &'static str {
 fn check_class(errors: &mut ErrorList, class: &Value) {
     provisioner(errors, &Path::root("provisioner"), text(class, "provisioner"));
     parameters(errors, class, true);
-    errors.one_of(&Path::root("reclaimPolicy"), text(class, "reclaimPolicy"), RECLAIM);
-    errors.one_of(&Path::root("volumeBindingMode"), text(class, "volumeBindingMode"), BINDING);
+    errors.one_of(&Path::root("reclaimPolicy"), text(class, "reclaimPolicy"), RECLAIM_POLICIES);
+    errors.one_of(
+        &Path::root("volumeBindingMode"),
+        text(class, "volumeBindingMode"),
+        BINDING_MODES,
+    );
     topologies(errors, class);
 }
 

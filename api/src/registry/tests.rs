@@ -27,7 +27,7 @@ fn create(mut object: Value) -> Value {
 }
 
 #[test]
-fn defaults_are_those_of_a_real_server() {
+fn defaults_match_kube_apiserver() {
     let pairs: Vec<Value> = serde_json::from_str(include_str!("testdata/defaults.json")).unwrap();
     assert!(pairs.len() > 15);
     for pair in pairs {
@@ -119,7 +119,7 @@ fn generation_counts_desired_state_changes() {
 }
 
 #[test]
-fn each_writer_keeps_the_others_half() {
+fn spec_and_status_updates_do_not_overwrite_each_other() {
     let old = deployment();
     let kind = kind_of(&old);
     let mut new = old.clone();
@@ -185,7 +185,7 @@ fn pod_update_allows_only_mutable_fields() {
 }
 
 #[test]
-fn only_a_load_balancer_has_its_addresses() {
+fn load_balancer_status_requires_type_load_balancer() {
     let errors = |kind: &str, before: Value| {
         let service = |status: Value| {
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
@@ -254,7 +254,7 @@ fn service_keeps_allocations_until_its_type_changes() {
 }
 
 #[test]
-fn frozen_configuration_does_not_change() {
+fn immutable_config_rejects_updates() {
     let old = create(
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "immutable": true, "data": {"a": "b"}}),
     );
@@ -369,7 +369,7 @@ fn invalid_objects_report_the_expected_error() {
 }
 
 #[test]
-fn rows_fit_the_columns_and_selectable_values_the_fields() {
+fn cells_match_columns_and_selectable_values_match_fields() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     for kind in &builtin().kinds {
         let object = create(json!({"apiVersion": kind.api_version(), "kind": kind.kind,
@@ -439,7 +439,7 @@ fn node_service_deployment_and_event_rows_have_expected_cells() {
 }
 
 #[test]
-fn look_ups_find_kinds_by_any_name() {
+fn kinds_are_found_by_any_of_their_names() {
     let all = builtin();
     for name in ["po", "pod", "pods", "Pod", "POD"] {
         assert_eq!(all.by_short_name(name).unwrap().kind, "Pod");
@@ -455,7 +455,7 @@ fn look_ups_find_kinds_by_any_name() {
 }
 
 #[test]
-fn index_terms_name_what_is_looked_up() {
+fn index_terms_cover_the_lookup_keys() {
     let terms = |object: Value| index_terms(kind_of(&object), &object);
     assert_eq!(
         terms(
@@ -700,7 +700,7 @@ fn places(value: &Value, at: String, all: &mut Vec<String>) {
 
 /// Strategies run on values that passed the schema, but must not panic on any value.
 #[test]
-fn no_shape_makes_the_rules_panic() {
+fn strategies_never_panic_on_malformed_objects() {
     let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
     let pairs: Vec<Value> = serde_json::from_str(include_str!("testdata/defaults.json")).unwrap();
     let odd = [

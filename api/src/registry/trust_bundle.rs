@@ -1,4 +1,4 @@
-//! ClusterTrustBundle. Its certificates are read by the API server (`apiserver/src/certificates`).
+//! The registry entry of ClusterTrustBundle. The API server parses its certificates (`apiserver/src/certificates`).
 
 use super::access::{get, text};
 use super::builder::define;

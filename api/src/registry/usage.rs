@@ -49,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_uses_what_its_containers_do() {
+    fn pod_usage_is_the_sum_of_its_containers() {
         let kind = builtin().resource("metrics.k8s.io", "v1beta1", "pods").unwrap();
         let row = |containers| {
             let object = json!({"metadata": {"name": "p"}, "window": "15.2s",

@@ -405,7 +405,7 @@ fn finished_migration_status_is_final() {
         let shown = change(Target::Status, &old, json!({"status": status}));
         let fits = match expected {
             "" => shown.is_empty(),
-            suffix => matches!(&shown[..], [fault] if fault.ends_with(suffix)),
+            suffix => matches!(&shown[..], [only_error] if only_error.ends_with(suffix)),
         };
         assert!(fits, "{expected:?} {shown:?}");
     }
@@ -484,7 +484,7 @@ fn updates_of_immutable_fields_are_rejected() {
 }
 
 #[test]
-fn a_daemon_sets_template_is_counted() {
+fn daemon_set_template_change_increments_template_generation() {
     let old = daemon_set(json!({}));
     let note = "deprecated.daemonset.template.generation";
     assert_eq!(old["metadata"]["annotations"][note], "1");

@@ -1,4 +1,4 @@
-//! PersistentVolume and PersistentVolumeClaim.
+//! The registry entries of PersistentVolume and PersistentVolumeClaim.
 
 use super::access::{
     carry_over, child, default_to, equivalent, existing, fields, get, items, len, remove, text,
@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 const SPEC: Path<'static> = Path::root("spec");
 const ACCESS_MODES: &[&str] =
     &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
-const RECYCLES: &str = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
-const RECLAIM: &[&str] = &["Delete", "Recycle", "Retain"];
+const RECYCLE_DEPRECATED: &str = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
+const RECLAIM_POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
 const VOLUME_MODES: &[&str] = &["Block", "Filesystem"];
-const FIXED_CLAIM: &str = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
+const IMMUTABLE_CLAIM_SPEC: &str = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![volume(), claim()]
@@ -84,7 +84,7 @@ fn volume() -> Kind {
             },
             cells: volume_cells,
             warnings: |volume| match text(spec(volume), "persistentVolumeReclaimPolicy") {
-                "Recycle" => vec![RECYCLES.into()],
+                "Recycle" => vec![RECYCLE_DEPRECATED.into()],
                 _ => Vec::new(),
             },
             selectable: |volume| vec![crate::meta::metadata_str(volume, "name").into()],
@@ -131,8 +131,12 @@ fn check_volume(errors: &mut ErrorList, volume: &Value) {
     access_modes(errors, &path, spec);
     capacity(errors, spec);
     let policy = text(spec, "persistentVolumeReclaimPolicy");
-    if !policy.is_empty() && !RECLAIM.contains(&policy) {
-        errors.not_supported(&SPEC.field("persistentVolumeReclaimPolicy"), policy, RECLAIM);
+    if !policy.is_empty() && !RECLAIM_POLICIES.contains(&policy) {
+        errors.not_supported(
+            &SPEC.field("persistentVolumeReclaimPolicy"),
+            policy,
+            RECLAIM_POLICIES,
+        );
     }
     let mut sources = 0;
     for (kind, source) in fields(spec) {
@@ -391,7 +395,7 @@ fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
         remove(spec, "volumeAttributesClassName");
     }
     if !equivalent(&now, &before) {
-        errors.forbidden(&SPEC, FIXED_CLAIM);
+        errors.forbidden(&SPEC, IMMUTABLE_CLAIM_SPEC);
     }
     let storage = |claim: &Value| -> Option<Quantity> {
         let requests = get(get(spec(claim), "resources")?, "requests")?;

@@ -1,4 +1,4 @@
-//! MutatingWebhookConfiguration and ValidatingWebhookConfiguration.
+//! The registry entries of MutatingWebhookConfiguration and ValidatingWebhookConfiguration.
 
 use super::access::{default_to, get, int, items, items_mut, len, text};
 use super::builder::{Builder, define};
@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 /// The maximum number of match conditions.
 const MAX_CONDITIONS: usize = 64;
-const FORMAT: &str = "; desired format: https://host[/path]";
+const URL_FORMAT_HINT: &str = "; desired format: https://host[/path]";
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
 pub(super) fn entries() -> Vec<Kind> {
@@ -236,11 +236,15 @@ pub(super) fn client_config(errors: &mut ErrorList, path: &Path<'_>, config: &Va
 
 fn webhook_url(errors: &mut ErrorList, path: &Path<'_>, url: &str) {
     let Some((scheme, rest)) = url.split_once("://") else {
-        let detail = format!("'https' is the only allowed URL scheme{FORMAT}");
+        let detail = format!("'https' is the only allowed URL scheme{URL_FORMAT_HINT}");
         return errors.invalid(path, "", detail);
     };
     if scheme != "https" {
-        errors.invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORMAT}"));
+        errors.invalid(
+            path,
+            scheme,
+            format!("'https' is the only allowed URL scheme{URL_FORMAT_HINT}"),
+        );
     }
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, behind) = rest.split_at(end);
@@ -249,7 +253,7 @@ fn webhook_url(errors: &mut ErrorList, path: &Path<'_>, url: &str) {
         None => (None, authority),
     };
     if host.is_empty() {
-        errors.invalid(path, host, format!("host must be specified{FORMAT}"));
+        errors.invalid(path, host, format!("host must be specified{URL_FORMAT_HINT}"));
     }
     if let Some(user) = user {
         let detail = "user information is not permitted in the URL";

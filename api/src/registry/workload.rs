@@ -1,4 +1,4 @@
-//! Deployment and ReplicaSet.
+//! The registry entries of Deployment and ReplicaSet.
 
 use super::access::{carry_over, child, default_to, get, int, len, name_cell, same_field, text};
 use super::age::age_cell;
@@ -15,7 +15,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use serde_json::{Map, Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
-const PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
+const INVALID_PERCENT: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
 /// The columns of ReplicaSets and ReplicationControllers.
 pub(super) const REPLICA_COLUMNS: [(&str, &str, i32); 8] = [
@@ -223,7 +223,7 @@ fn rolling_update(errors: &mut ErrorList, path: &Path<'_>, rolling: &Value) {
 pub(super) fn count_or_percent(errors: &mut ErrorList, path: &Path<'_>, value: &Value) {
     match value {
         Value::String(text) if percent::parse(text).is_some() => {}
-        Value::String(text) => errors.invalid(path, text.as_str(), PERCENT),
+        Value::String(text) => errors.invalid(path, text.as_str(), INVALID_PERCENT),
         number => errors.non_negative(path, number.as_i64()),
     }
 }
@@ -336,7 +336,7 @@ pub(super) fn named_template_warnings(object: &Value) -> Vec<String> {
     warnings
 }
 
-/// Containers, images and selector.
+/// The cells of the columns `Containers`, `Images` and `Selector`.
 pub(super) fn template_cells(spec: &Value) -> [Value; 3] {
     let none = Value::Null;
     let (names, images) = containers(spec.pointer("/template/spec").unwrap_or(&none));

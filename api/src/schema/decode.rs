@@ -14,9 +14,9 @@ use std::fmt;
 /// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// They are dropped silently.
+    /// Unknown fields are dropped silently.
     Ignore,
-    /// They are dropped with a warning; the server's default.
+    /// Unknown fields are dropped with a warning. This is the server's default.
     #[default]
     Warn,
     /// The request is rejected.
@@ -38,9 +38,9 @@ impl FieldValidation {
 /// A decoded object.
 #[derive(Debug, PartialEq)]
 pub struct Decoded {
-    /// What was sent, without unknown fields.
+    /// The object without its unknown fields.
     pub value: Value,
-    /// Texts for `Warning` headers; empty unless the validation is `Warn`.
+    /// The messages for `Warning` headers; empty unless the validation is `Warn`.
     pub warnings: Vec<String>,
 }
 
@@ -49,8 +49,8 @@ const MAX_DEPTH: usize = 200;
 /// The limit of objects in one body. An empty object takes 3 bytes to send but hundreds in memory, so the body size
 /// limit is not enough.
 const MAX_OBJECTS: usize = 300_000;
-/// Go stops counting strict errors here.
-const MAX_STRICT: usize = 100;
+/// The maximum number of strict decoding errors that are reported, as in Go.
+const MAX_STRICT_ERRORS: usize = 100;
 
 /// Decodes a JSON body.
 ///
@@ -74,7 +74,7 @@ pub fn decode(
     })
 }
 
-/// Runs the same pass over a value.
+/// Like [`decode`], for an already parsed value.
 ///
 /// # Errors
 /// As [`decode`], except for syntax errors.
@@ -279,14 +279,14 @@ fn unrecognized(def: &TypeDef, body: &[u8], error: &serde_json::Error) -> ApiErr
 
 /// The beginning of a body, as upstream quotes it.
 fn summary(body: &[u8]) -> String {
-    const SHOWN: usize = 30;
+    const MAX_SHOWN: usize = 30;
     match std::str::from_utf8(body) {
         _ if body.is_empty() => "<empty>".into(),
-        Ok(text) if body.len() > SHOWN => {
-            format!("{} ...", text.chars().take(SHOWN).collect::<String>())
+        Ok(text) if body.len() > MAX_SHOWN => {
+            format!("{} ...", text.chars().take(MAX_SHOWN).collect::<String>())
         }
         Ok(text) => text.into(),
-        Err(_) => body.iter().take(SHOWN / 2).fold("0x".into(), |s, b| format!("{s}{b:02x}")),
+        Err(_) => body.iter().take(MAX_SHOWN / 2).fold("0x".into(), |s, b| format!("{s}{b:02x}")),
     }
 }
 
@@ -355,7 +355,10 @@ impl<'s> Context<'s> {
     }
 
     fn strict(&mut self, what: &str, name: &str) {
-        if !self.quiet && self.mode != FieldValidation::Ignore && self.strict.len() < MAX_STRICT {
+        if !self.quiet
+            && self.mode != FieldValidation::Ignore
+            && self.strict.len() < MAX_STRICT_ERRORS
+        {
             let path = self.full_path();
             let dot = if path.is_empty() { "" } else { "." };
             let text = format!("{what} field \"{path}{dot}{name}\"");
@@ -365,7 +368,7 @@ impl<'s> Context<'s> {
         }
     }
 
-    /// `spec.containers[0].ports`
+    /// The current field path, such as `spec.containers[0].ports`.
     fn full_path(&self) -> String {
         let mut out = String::new();
         for segment in &self.path {
@@ -385,7 +388,7 @@ impl<'s> Context<'s> {
         out
     }
 
-    /// `struct field Container.spec.containers.image`, or `value`.
+    /// The location as Go's errors print it: `struct field Container.spec.containers.image`, or `value`.
     fn go_place(&self) -> String {
         let fields: Vec<(&str, TypeId)> = self
             .path
@@ -465,7 +468,7 @@ fn zero(ty: &FieldType) -> Value {
     }
 }
 
-/// What `null` in a list or map stands for.
+/// The value that `null` decodes to inside a list or map.
 fn absent(ty: &FieldType, lenient: bool) -> Value {
     if lenient { Value::Null } else { zero(ty) }
 }
@@ -654,7 +657,7 @@ impl Seen {
     }
 }
 
-/// A key of a structure: a field's position, or the unknown name.
+/// Decodes a struct's key to the field's position, or to its name if the field is unknown.
 pub(super) struct Key<'s> {
     pub fields: &'s super::Fields,
 }

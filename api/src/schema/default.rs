@@ -1,4 +1,4 @@
-//! Values of absent fields: the defaults that the table states, and Go's zero values.
+//! Fills absent fields with the defaults from the type table and with Go's zero values.
 
 use super::{Field, FieldType, Schema, TypeId};
 use crate::quantity::Quantity;
@@ -83,7 +83,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fills_only_what_is_absent() {
+    fn defaults_fill_only_absent_fields() {
         let mut pod = json!({"spec": {"containers": [
             {"name": "a", "ports": [{"containerPort": 1}, {"containerPort": 2, "protocol": "UDP"}]},
         ]}});
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_are_whole_thousandths() {
+    fn resource_quantities_are_rounded_to_milli_units() {
         let schema = builtin();
         let round = |name: &str, mut value: Value| {
             apply_defaults(schema, schema.id(name).unwrap(), &mut value);

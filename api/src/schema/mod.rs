@@ -38,14 +38,13 @@ pub struct Schema {
     names: HashMap<String, TypeId>,
 }
 
-/// A structure with named fields.
+/// A struct type.
 #[derive(Clone, Debug)]
 pub struct TypeDef {
-    /// `core.v1.PodSpec`, `meta.v1.ObjectMeta`: group's first label, version, type.
+    /// The first label of the group, the version and the type name, as in `core.v1.PodSpec` or `meta.v1.ObjectMeta`.
     pub name: String,
-    /// By JSON name.
     pub fields: Fields,
-    /// `x-kubernetes-map-type: atomic`: apply and patch treat the structure as one value.
+    /// `x-kubernetes-map-type: atomic`: apply and patch treat the struct as one value.
     pub atomic: bool,
     /// Whether the type has a protobuf encoding.
     pub has_protobuf: bool,
@@ -58,14 +57,14 @@ pub struct TypeDef {
     pub(crate) layouts: Vec<Layout>,
 }
 
-/// The fields of a structure, sorted by JSON name.
+/// The fields of a struct, sorted by JSON name.
 #[derive(Clone, Debug, Default)]
 pub struct Fields(Box<[Field]>);
 
 /// One protobuf message's fields, sorted by number.
 pub(crate) type Layout = Box<[(u32, Slot)]>;
 
-/// What a protobuf field number means.
+/// The target of a protobuf field number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Slot {
     /// The field with this position in [`Fields`].
@@ -74,7 +73,7 @@ pub(crate) enum Slot {
     Inlined(u32),
 }
 
-/// One field of a structure.
+/// A field of a struct.
 #[derive(Clone, Debug)]
 pub struct Field {
     /// The JSON name.
@@ -82,7 +81,7 @@ pub struct Field {
     pub ty: FieldType,
     /// An object without this field is rejected.
     pub required: bool,
-    /// A zero value (`""`, 0, false, an empty list) differs from no value.
+    /// Whether a zero value (`""`, 0, false, an empty list) is distinct from an absent field.
     pub keep_zero: bool,
     /// The Go field is a pointer, so unset differs from zero.
     pub pointer: bool,
@@ -98,7 +97,7 @@ pub struct Field {
     pub patch_merge_key: Option<String>,
     /// A static default.
     pub default: Option<Value>,
-    /// The map's quantities are kept in whole thousandths, rounded up.
+    /// Whether the map's quantities are rounded up to milli units.
     pub milli: bool,
     /// The protobuf field number; 0 if the field has none.
     pub number: u32,
@@ -106,14 +105,11 @@ pub struct Field {
     pub go_name: Option<Box<str>>,
 }
 
-/// What a field, an item or a map's value holds.
+/// The type of a field, a list item or a map value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FieldType {
-    /// A single value.
     Scalar(Scalar),
-    /// A structure.
     Struct(TypeId),
-    /// A list.
     List {
         /// The item type.
         item: Box<FieldType>,
@@ -127,25 +123,20 @@ pub enum FieldType {
         /// Apply treats the map as one value instead of one per key.
         atomic: bool,
     },
-    /// Anything (`RawExtension`, `JSON`, `FieldsV1`).
+    /// Arbitrary JSON (`RawExtension`, `JSON`, `FieldsV1`).
     Any,
     /// A struct or another type, distinguished by the JSON type (`JSONSchemaPropsOrBool`). Unknown fields of the struct
     /// are dropped silently, as upstream, which uses a separate decoder there.
     Either(Box<(FieldType, FieldType)>),
 }
 
-/// A value without parts.
+/// A scalar type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scalar {
-    /// A string.
     String,
-    /// A signed 32-bit number.
     Int32,
-    /// A signed 64-bit number.
     Int64,
-    /// A double.
     Double,
-    /// true or false.
     Bool,
     /// Base64 in JSON.
     Bytes,
@@ -175,24 +166,24 @@ pub enum ListKind {
 /// The built-in types.
 pub fn builtin() -> &'static Schema {
     static BUILTIN: LazyLock<Schema> = LazyLock::new(|| {
-        // The table is compiled in and a test loads it, so this can't fail in a build that passed.
+        // The table is compiled in and a test parses it, so this cannot fail in a tested build.
         table::parse(include_str!("types.tbl")).expect("the compiled-in type table is well formed")
     });
     &BUILTIN
 }
 
 impl Schema {
-    /// The type with this name.
+    /// Looks up a type's ID by name.
     pub fn id(&self, name: &str) -> Option<TypeId> {
         self.names.get(name).copied()
     }
 
-    /// The type behind an id of this schema.
+    /// The definition of a type. `id` must belong to this schema.
     pub fn get(&self, id: TypeId) -> &TypeDef {
         &self.types[id.0 as usize]
     }
 
-    /// The type with this name.
+    /// Looks up a type's definition by name.
     pub fn type_def(&self, name: &str) -> Option<&TypeDef> {
         self.id(name).map(|id| self.get(id))
     }
@@ -223,7 +214,7 @@ impl Schema {
 }
 
 impl TypeDef {
-    /// `PodSpec`
+    /// The name without group and version, such as `PodSpec`.
     pub fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or(&self.name)
     }
@@ -235,7 +226,7 @@ impl TypeDef {
 }
 
 impl Fields {
-    /// From fields in any order; the last of two with one name wins.
+    /// Sorts `fields` by name. If two have the same name, the last one wins.
     pub fn new(mut fields: Vec<Field>) -> Self {
         fields.reverse();
         fields.sort_by(|a, b| a.name.cmp(&b.name));
@@ -269,12 +260,10 @@ impl Fields {
         self.0.iter().map(|f| (&*f.name, f))
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -336,7 +325,7 @@ impl Scalar {
     }
 }
 
-/// Whether Go would leave the value out of a field with `omitempty`.
+/// Whether Go would omit the value from a field with `omitempty`.
 pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,

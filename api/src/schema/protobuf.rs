@@ -15,7 +15,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Map, Number, Value};
 
-/// The media type.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// The media type of a watch: frames of [`watch_frame`].
 pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
@@ -25,10 +24,10 @@ const MAGIC: &[u8] = b"k8s\0";
 const ENVELOPE_TAIL: &[u8] = b"\x1a\0\x22\0";
 /// Deeper nesting is rejected. The deepest API type is far below this limit.
 const MAX_DEPTH: usize = 100;
-/// As in [`super::decode`]: an empty message takes two bytes to send.
+/// The same limit as in [`super::decode`]. It is needed because an empty message takes only two bytes on the wire.
 const MAX_OBJECTS: usize = 300_000;
 
-/// An object with its envelope.
+/// Encodes an object with its envelope.
 ///
 /// # Errors
 /// 406 if the type has no protobuf form.
@@ -41,8 +40,7 @@ pub fn encode(
     Ok(envelope(gvk, &encode_message(schema, id, value)?))
 }
 
-/// An object's message without the envelope, for lists (see [`encode_list`]). Managed fields may
-/// be packed.
+/// Encodes an object without the envelope, for lists (see [`encode_list`]). Managed fields may be packed.
 ///
 /// # Errors
 /// 406 if the type has no protobuf form.
@@ -56,7 +54,7 @@ pub fn encode_message(schema: &Schema, id: TypeId, value: &Value) -> Result<Vec<
     Ok(writer.finish())
 }
 
-/// 406 if the type has no protobuf form.
+/// Fails with 406 if the type has no protobuf form.
 pub(super) fn check_form(def: &TypeDef) -> Result<(), ApiError> {
     if def.has_protobuf {
         return Ok(());
@@ -65,7 +63,7 @@ pub(super) fn check_form(def: &TypeDef) -> Result<(), ApiError> {
     Err(ApiError::new(Reason::NotAcceptable, why))
 }
 
-/// The envelope around a message.
+/// Wraps a message in the envelope.
 pub fn envelope(gvk: &GroupVersionKind, message: &[u8]) -> Bytes {
     [&envelope_head(gvk, message.len()).finish(), message, ENVELOPE_TAIL].concat().into()
 }
@@ -93,7 +91,7 @@ pub fn encode_list(
         .id("meta.v1.ListMeta")
         .ok_or_else(|| ApiError::internal("the schema has no ListMeta"))?;
     let metadata = encode_message(schema, id, metadata)?;
-    // A byte of tag, and the length at seven bits a byte.
+    // One byte for the tag, then the length as a varint with seven bits per byte.
     let size = |field: &[u8]| 2 + field.len().max(1).ilog2() as usize / 7 + field.len();
     let sizes = move |items: &[Bytes]| items.iter().map(|item| size(item)).sum::<usize>();
     let mut head = envelope_head(gvk, size(&metadata) + sizes(&items));
@@ -107,7 +105,7 @@ pub fn encode_list(
     Ok([head.finish().into()].into_iter().chain(pieces).chain([ENVELOPE_TAIL.into()]))
 }
 
-/// One frame of a watch: four bytes of length, then a `WatchEvent` with an enveloped object.
+/// Encodes a watch frame: a four-byte length, then a `WatchEvent` with an enveloped object.
 pub fn watch_frame(event: &str, object: &[u8]) -> Bytes {
     let mut writer = Writer::after(vec![0; 4]);
     writer.string(1, event);
@@ -146,10 +144,10 @@ pub fn decode_message(schema: &Schema, id: TypeId, message: &[u8]) -> Result<Val
     Decoder { schema, objects: 0 }.structure(id, message, 0).map(Value::Object).map_err(bad)
 }
 
-/// The group, version and kind that an envelope names.
+/// Reads the group, version and kind from an envelope.
 ///
 /// # Errors
-/// 400 for a broken envelope.
+/// 400 for a malformed envelope.
 pub fn peek_kind(body: &[u8]) -> Result<GroupVersionKind, ApiError> {
     open(body).map(|u| GroupVersionKind::new(&u.api_version, &u.kind)).map_err(bad)
 }
@@ -189,7 +187,7 @@ fn write_structure(schema: &Schema, def: &TypeDef, map: &Map<String, Value>, w: 
     });
 }
 
-/// Null stands for Go's zero value.
+/// Encodes one field. Null is encoded as Go's zero value.
 pub(super) fn write_field(
     schema: &Schema,
     number: u32,
@@ -427,7 +425,7 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    /// One item, or several numbers that are packed into one field.
+    /// Decodes one list item, or several numbers from a packed field.
     fn items(
         &mut self,
         item: &FieldType,
@@ -586,7 +584,7 @@ fn read_scalar(scalar: Scalar, number: u32, raw: Raw<'_>) -> Result<Value, WireE
     })
 }
 
-/// The numbers of fields 1 and 2.
+/// Reads the integer values of fields 1 and 2.
 fn numbers(message: &[u8]) -> Result<[u64; 2], WireError> {
     let mut out = [0; 2];
     let mut reader = Reader::new(message);
@@ -627,8 +625,8 @@ fn read_quantity(message: &[u8]) -> Result<Value, WireError> {
 /// Converts a double as Go prints it: without a fraction, as an integer.
 fn double(value: f64) -> Value {
     // Every integer up to this value is exact as a double.
-    const WHOLE: f64 = 9_007_199_254_740_992.0;
-    match value.fract() == 0.0 && value.abs() < WHOLE {
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+    match value.fract() == 0.0 && value.abs() < MAX_EXACT_INTEGER {
         true => (value as i64).into(),
         false => Number::from_f64(value).into(),
     }

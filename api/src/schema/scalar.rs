@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 
-/// The text in the form in which Go writes it, or Go's error.
+/// Normalizes a scalar to the form that Go writes, or returns Go's error message.
 pub(super) fn normalize(scalar: Scalar, text: &str) -> Result<String, String> {
     match scalar {
         Scalar::Time => time(text),
@@ -43,7 +43,7 @@ pub(super) fn time_text(seconds: i64) -> String {
     clamp(seconds, 0).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The text of a time with microseconds.
+/// Formats a time with microsecond precision.
 pub(super) fn micro_time_text(seconds: i64, nanos: i32) -> String {
     let time = clamp(seconds, nanos);
     let micros = time.subsec_nanosecond().abs() / 1000;
@@ -52,12 +52,12 @@ pub(super) fn micro_time_text(seconds: i64, nanos: i32) -> String {
 
 fn clamp(seconds: i64, nanos: i32) -> Timestamp {
     /// The first second of the year 1.
-    const FIRST: i64 = -62_135_596_800;
-    let seconds = seconds.max(FIRST);
+    const MIN_SECONDS: i64 = -62_135_596_800;
+    let seconds = seconds.max(MIN_SECONDS);
     Timestamp::new(seconds, nanos.clamp(0, 999_999_999)).unwrap_or(Timestamp::MAX)
 }
 
-/// Seconds and nanoseconds of a time's text.
+/// Parses a time into seconds and nanoseconds.
 pub(super) fn time_parts(text: &str) -> Option<(i64, i32)> {
     let time: Timestamp = text.parse().ok()?;
     Some((time.as_second(), time.subsec_nanosecond()))
@@ -78,12 +78,12 @@ fn base64_text(text: &str) -> Result<String, String> {
     Err(format!("illegal base64 data at input byte {offset}"))
 }
 
-const QUANTITY_FORM: &str = "^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$";
+const QUANTITY_PATTERN: &str = "^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$";
 
-/// Quantities are put in their canonical form.
+/// Converts a quantity to its canonical form.
 fn quantity(text: &str) -> Result<String, String> {
     crate::quantity::canonical(text.trim())
-        .map_err(|_| format!("quantities must match the regular expression '{QUANTITY_FORM}'"))
+        .map_err(|_| format!("quantities must match the regular expression '{QUANTITY_PATTERN}'"))
 }
 
 #[cfg(test)]

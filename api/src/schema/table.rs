@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 #[derive(Debug, thiserror::Error)]
 #[error("type table, line {line}: {why}")]
 pub struct TableError {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
     /// The cause.
     pub why: String,
@@ -103,7 +103,8 @@ fn close((mut def, raw): (TypeDef, Vec<RawField>)) -> TypeDef {
     def
 }
 
-/// The message with the fields whose remaining paths are given; nested messages are appended.
+/// Builds a message's layout from the remaining protobuf paths of its fields. Nested messages are appended to
+/// `layouts`.
 fn layout(placed: &[(&[u32], u32)], layouts: &mut Vec<Layout>) -> Layout {
     let mut slots: BTreeMap<u32, Slot> = BTreeMap::new();
     let mut inlined: BTreeMap<u32, Vec<(&[u32], u32)>> = BTreeMap::new();

@@ -30,7 +30,7 @@ pub fn transcode(schema: &Schema, id: TypeId, json: &[u8]) -> Result<Vec<u8>, Ap
     Ok(w.finish())
 }
 
-/// Writes the fields of a structure.
+/// Writes the fields of a struct.
 struct Structure<'a> {
     schema: &'a Schema,
     def: &'a TypeDef,

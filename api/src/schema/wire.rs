@@ -16,7 +16,7 @@ impl Writer {
         self.out
     }
 
-    /// How many bytes are written.
+    /// The number of bytes written.
     pub fn len(&self) -> usize {
         self.out.len()
     }
@@ -74,7 +74,7 @@ impl Writer {
         self.bytes(number, value.as_bytes());
     }
 
-    /// A string field, left out when empty.
+    /// Writes a string field, unless it is empty.
     pub fn text(&mut self, number: u32, value: &str) {
         if !value.is_empty() {
             self.string(number, value);

@@ -76,7 +76,7 @@ fn invalid_label_selectors_report_the_cause() {
 }
 
 #[test]
-fn typed_selectors() {
+fn typed_selectors_are_converted() {
     let s = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "Exists"}]});
     assert_eq!(LabelSelector::from_value(&s).unwrap().to_string(), "a=b,c");
     let empty = LabelSelector::from_value(&json!({})).unwrap();
@@ -88,7 +88,7 @@ fn typed_selectors() {
 }
 
 #[test]
-fn field_selectors() {
+fn field_selectors_parse_and_match() {
     let s = FieldSelector::parse("metadata.name=a,spec.x!=b,c==d\\,e").unwrap();
     assert_eq!(s.to_string(), "c=d\\,e,metadata.name=a,spec.x!=b");
     assert_eq!(s.exact("metadata.name"), Some("a"));

@@ -20,7 +20,7 @@ impl Mark {
 /// Advances through a text by characters. YAML's syntax is ASCII, except for three line breaks.
 pub(super) struct Cursor<'t> {
     text: &'t str,
-    /// In bytes.
+    /// The offset in bytes.
     offset: usize,
     pub at: Mark,
 }
@@ -66,22 +66,22 @@ impl<'t> Cursor<'t> {
         self.break_len(0) > 0
     }
 
-    /// A blank or tab.
+    /// Whether the cursor is at a space or tab.
     pub fn is_blank(&self) -> bool {
         matches!(self.byte(0), b' ' | b'\t')
     }
 
-    /// A line break or the end.
+    /// Whether the cursor is at a line break or the end of the input.
     pub fn ends_line(&self) -> bool {
         self.is(0) || self.is_break()
     }
 
-    /// A blank, a tab, a line break or the end.
+    /// Whether the character `ahead` of the cursor is a space, a tab, a line break or the end of the input.
     pub fn ends_word(&self, ahead: usize) -> bool {
         matches!(self.byte(ahead), 0 | b' ' | b'\t') || self.break_len(ahead) > 0
     }
 
-    /// `---` or `...` alone at the start of a line.
+    /// Whether the cursor is at a standalone `---` or `...` at the start of a line.
     pub fn is_document_mark(&self) -> bool {
         let marks = self.starts_with("---") || self.starts_with("...");
         self.column() == 0 && marks && self.ends_word(3)
@@ -96,7 +96,7 @@ impl<'t> Cursor<'t> {
         Some(c)
     }
 
-    /// Skips a byte-order mark at the start of a line, as `cat` of two files leaves it. It takes no column.
+    /// Skips a byte-order mark at the start of a line, as left by concatenating files. The column does not advance.
     pub fn skip_byte_order_mark(&mut self) {
         if self.column() == 0 && self.starts_with("\u{feff}") {
             self.offset += '\u{feff}'.len_utf8();

@@ -20,7 +20,7 @@ use std::collections::HashMap;
 
 /// Deeper nesting is rejected, because every consumer of a value recurses.
 pub const MAX_DEPTH: usize = 200;
-/// How much aliases may add to one document, as [`weight`] counts (an alias bomb adds billions).
+/// The maximum [`weight`] that aliases may add to one document. An alias bomb adds billions.
 pub const MAX_ALIASED: usize = 100_000;
 /// The limit on the total [`weight`] of anchored values, each of which is copied.
 const MAX_ANCHORED: usize = 1_000_000;
@@ -32,7 +32,7 @@ const CORE_TAG: &str = "tag:yaml.org,2002:";
 pub struct Document {
     /// The content.
     pub value: Value,
-    /// The line where it begins, from 1.
+    /// The line on which the document begins, starting at 1.
     pub line: usize,
     /// The position of each key or list item, by path (`spec.containers[0].image`).
     pub positions: HashMap<String, Position>,
@@ -43,7 +43,6 @@ pub struct Document {
 /// A one-based position in a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// The line.
     pub line: usize,
     /// The column, in characters.
     pub column: usize,
@@ -53,11 +52,10 @@ pub struct Position {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct YamlError {
-    /// The line, from 1.
+    /// The line, starting at 1.
     pub line: usize,
-    /// The column, from 1.
+    /// The column, starting at 1.
     pub column: usize,
-    /// What is wrong.
     pub message: String,
 }
 
@@ -122,7 +120,7 @@ pub fn parse_plain(text: &str) -> Result<Value, String> {
     resolve_plain(text)
 }
 
-/// Replaces the byte-order marks outside of JSON strings by as many bytes of spaces.
+/// Replaces each byte-order mark outside of JSON strings with the same number of bytes of spaces.
 fn blank_marks(json: &str) -> String {
     let (mut out, mut in_string, mut escaped) = (String::with_capacity(json.len()), false, false);
     for c in json.chars() {
@@ -146,7 +144,7 @@ fn make_integers(value: &mut Value) {
 }
 
 fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
-    // Files that were joined with `cat` each have their byte-order mark. Spaces keep the offsets.
+    // Concatenated files may each have a byte-order mark. Replacing them with spaces preserves the offsets.
     let text = &blank_marks(text);
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<Value>();
     let mut documents = Vec::new();
@@ -461,7 +459,7 @@ fn merge_sources(value: Value, at: Position) -> Result<Vec<Map<String, Value>>, 
     }
 }
 
-/// Keys are text in JSON: a number or a bool becomes its text.
+/// Converts a key to a string, as JSON requires. Numbers and booleans are formatted.
 fn key_text(value: &Value) -> Option<String> {
     match value {
         Value::String(s) => Some(s.clone()),
@@ -470,8 +468,7 @@ fn key_text(value: &Value) -> Option<String> {
     }
 }
 
-/// What a copy of a value costs: one for itself and each value in it, and one for each 64 bytes
-/// of text.
+/// The cost of copying a value: 1 for the value and for each nested value, plus 1 for every 64 bytes of text.
 fn weight(value: &Value) -> usize {
     let text = |s: &str| s.len() / 64;
     1 + match value {
@@ -518,7 +515,7 @@ fn resolve_tagged(text: &str, tag: &str) -> Result<Value, String> {
     }
 }
 
-/// A plain scalar by YAML 1.1's rules as Go's reader has them.
+/// Resolves a plain scalar by the rules of YAML 1.1, as Go's parser implements them.
 fn resolve_plain(text: &str) -> Result<Value, String> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
@@ -543,7 +540,7 @@ fn resolve_plain(text: &str) -> Result<Value, String> {
     Ok(number.unwrap_or_else(|| Value::String(text.into())))
 }
 
-/// An integer in Go's notation (`0x`, `0o`, `0b`, a leading 0 for octal), else a decimal fraction.
+/// Parses an integer in Go's notation (`0x`, `0o`, `0b`, a leading 0 for octal), or else a float.
 fn number(plain: &str) -> Option<Value> {
     integer(plain).or_else(|| float(plain))
 }
@@ -572,7 +569,7 @@ fn integer(plain: &str) -> Option<Value> {
     }
 }
 
-/// A decimal fraction; whole ones below 10^21 are written without a point, as Go does.
+/// Parses a float. Whole numbers below 10^21 are written without a decimal point, as in Go.
 fn float(plain: &str) -> Option<Value> {
     let unsigned = plain.strip_prefix(['+', '-']).unwrap_or(plain);
     let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
@@ -592,7 +589,7 @@ fn float(plain: &str) -> Option<Value> {
     from_float(plain.parse().ok()?)
 }
 
-/// An integer if the number is whole. None if JSON cannot represent it.
+/// Converts a float, to an integer if it is whole. Returns `None` if JSON cannot represent it.
 fn from_float(value: f64) -> Option<Value> {
     if value.fract() == 0.0 && value.abs() < 9_007_199_254_740_992.0 {
         // Below 2^53 the conversion is exact.

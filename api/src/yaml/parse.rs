@@ -4,7 +4,7 @@ use super::scan::{Scanner, Token};
 use super::{Position, YamlError, error};
 use std::collections::HashMap;
 
-/// What a document consists of.
+/// A parser event. A document is a sequence of events.
 pub(super) enum Event {
     Scalar {
         text: String,
@@ -25,7 +25,7 @@ pub(super) trait Sink {
     fn event(&mut self, event: Event, at: Position) -> Result<(), YamlError>;
 }
 
-/// Reads documents.
+/// Parses tokens into events.
 pub(super) struct Parser<'t> {
     scanner: Scanner<'t>,
     /// The prefix of each tag handle.
@@ -120,7 +120,7 @@ impl<'t> Parser<'t> {
         sink.event(Event::Scalar { text: String::new(), plain: true, tag: None, anchor: None }, at)
     }
 
-    /// A node, or nothing if one of these tokens is next.
+    /// Parses a node, or emits an empty one if the next token is one of `tokens`.
     fn node_unless(
         &mut self,
         sink: &mut impl Sink,
@@ -134,8 +134,8 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// The anchor and the tag before a node, in any order.
-    fn description(&mut self) -> Result<(Option<String>, Option<String>), YamlError> {
+    /// Parses the anchor and the tag before a node, in either order.
+    fn node_properties(&mut self) -> Result<(Option<String>, Option<String>), YamlError> {
         let (mut anchor, mut tag) = (None, None);
         loop {
             match self.scanner.peek()? {
@@ -153,7 +153,7 @@ impl<'t> Parser<'t> {
     /// `bare_items`: list items may be at the same column as their key.
     fn node(&mut self, sink: &mut impl Sink, block: bool, bare_items: bool) -> Parsed {
         let at = self.scanner.peek()?.1;
-        let (anchor, tag) = self.description()?;
+        let (anchor, tag) = self.node_properties()?;
         let is_described = anchor.is_some() || tag.is_some();
         match &self.scanner.peek()?.0 {
             Token::Alias(name) if !is_described => {
@@ -207,7 +207,7 @@ impl<'t> Parser<'t> {
         sink.event(Event::End, end)
     }
 
-    /// A list at the same column as its key, which has no end token of its own.
+    /// Parses an indentless sequence: a list at the same column as its key, which has no end token.
     fn bare_list(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
         use Token::{BlockEnd, Item, Key, Value};
         sink.event(Event::List(anchor), at)?;

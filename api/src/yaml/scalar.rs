@@ -10,7 +10,7 @@ struct Gap {
     blanks: String,
     first_break: String,
     more_breaks: String,
-    /// A line has ended.
+    /// Whether the gap contains a line break.
     broken: bool,
 }
 
@@ -87,7 +87,7 @@ pub(super) fn plain(
     Ok((text, gap.broken))
 }
 
-/// A scalar in single or double quotes.
+/// Scans a single-quoted or double-quoted scalar.
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
     let (start, quote) = (cursor.position(), cursor.byte(0));
     let fail = |problem| Err(error(start, format!("while scanning a quoted scalar, {problem}")));
@@ -263,7 +263,7 @@ fn empty_lines(
     own: &mut usize,
     indent: isize,
 ) -> Result<String, YamlError> {
-    const TAB: &str = "while scanning a block scalar, found a tab character where an indentation space is expected";
+    const TAB_INDENT_ERROR: &str = "while scanning a block scalar, found a tab character where an indentation space is expected";
     let (mut breaks, mut deepest) = (String::new(), 0);
     loop {
         let is_indent = |cursor: &Cursor<'_>| *own == 0 || cursor.column() < *own;
@@ -274,7 +274,7 @@ fn empty_lines(
         // A tab after enough indentation is content of the first line, although kubectl rejects it.
         let is_text = *own == 0 && cursor.column() as isize > indent;
         if is_indent(cursor) && cursor.is(b'\t') && !is_text {
-            return Err(error(cursor.position(), TAB));
+            return Err(error(cursor.position(), TAB_INDENT_ERROR));
         }
         if !cursor.is_break() {
             break;

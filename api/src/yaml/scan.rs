@@ -6,13 +6,13 @@ use super::{Position, YamlError, error, scalar};
 use std::collections::VecDeque;
 
 /// A key without `?` must be on one line and within this many characters.
-const MAX_KEY: usize = 1024;
+const MAX_KEY_LEN: usize = 1024;
 
 /// A token, without its position.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
     StreamEnd,
-    /// `%NAME` with its words.
+    /// `%NAME` with its parameters.
     Directive(Vec<String>),
     /// `---`
     DocumentStart,
@@ -41,7 +41,7 @@ pub(super) enum Token {
     Alias(String),
     /// `&name`
     Anchor(String),
-    /// `!`, `!name`, `!handle!name`, `!<uri>`: the handle (`!`, `!!`, or empty for a whole one), the rest.
+    /// `!`, `!name`, `!handle!name` or `!<uri>`, as the handle (`!`, `!!`, or empty for a verbatim tag) and the suffix.
     Tag(String, String),
     /// The text, and whether it is a plain scalar.
     Scalar(String, bool),
@@ -50,20 +50,20 @@ pub(super) enum Token {
 /// The possible start of a simple key, on one flow level.
 #[derive(Clone, Copy)]
 struct Candidate {
-    /// Its number among all tokens.
+    /// The index of its first token in the token stream.
     token: usize,
     at: Mark,
     /// Only a key is valid here.
     required: bool,
 }
 
-/// Reads tokens.
+/// Splits the input into tokens.
 pub(super) struct Scanner<'t> {
     cursor: Cursor<'t>,
     tokens: VecDeque<(Token, Position)>,
-    /// How many tokens were taken.
+    /// The number of tokens consumed.
     taken: usize,
-    /// The column of the innermost block; -1 outside of all.
+    /// The column of the innermost block; -1 outside any block.
     indent: isize,
     outer_indents: Vec<isize>,
     /// One entry per flow level, the outermost first.
@@ -106,7 +106,7 @@ impl<'t> Scanner<'t> {
         Ok(self.tokens.pop_front().unwrap_or(end))
     }
 
-    /// While the next token may turn out to be a key, its colon has to be looked for.
+    /// Whether more input must be scanned. That is the case while the next token may still turn out to be a key.
     fn needs_more(&mut self) -> Result<bool, YamlError> {
         if self.tokens.is_empty() {
             return Ok(true);
@@ -132,13 +132,13 @@ impl<'t> Scanner<'t> {
         error(self.cursor.position(), message)
     }
 
-    /// Drops candidates whose colon can't come any more.
+    /// Drops key candidates that can no longer be followed by a colon.
     fn forget_stale(&mut self) -> Result<(), YamlError> {
         let Mark { index, line, .. } = self.cursor.at;
         for (level, place) in self.candidates.iter_mut().enumerate() {
             let Some(key) = place else { continue };
             // In flow context a key may span lines, although kubectl rejects that.
-            if (level == 0 && key.at.line < line) || key.at.index + MAX_KEY < index {
+            if (level == 0 && key.at.line < line) || key.at.index + MAX_KEY_LEN < index {
                 if key.required {
                     return Err(no_colon(key));
                 }
@@ -155,7 +155,7 @@ impl<'t> Scanner<'t> {
         }
     }
 
-    /// Notes that a key may begin here.
+    /// Records that a key may begin here.
     fn note_candidate(&mut self) -> Result<(), YamlError> {
         if !self.key_allowed {
             return Ok(());
@@ -170,8 +170,8 @@ impl<'t> Scanner<'t> {
         Ok(())
     }
 
-    /// Opens a block if this column is deeper than the last one's. `before` is the number of the
-    /// token that the block begins with; None if that comes next.
+    /// Opens a block if this column is indented further than the current block. `before` is the index of the block's
+    /// first token; `None` if that is the next token.
     fn indent_to(&mut self, at: Mark, opening: Token, before: Option<usize>) {
         let column = at.column as isize;
         if self.in_flow() || self.indent >= column {
@@ -182,7 +182,7 @@ impl<'t> Scanner<'t> {
         self.tokens.insert(place, (opening, at.position()));
     }
 
-    /// Closes the blocks that are deeper than a column.
+    /// Closes the blocks that are indented further than `column`.
     fn unindent_to(&mut self, column: isize) {
         while !self.in_flow() && self.indent > column {
             self.push(Token::BlockEnd, self.cursor.at);

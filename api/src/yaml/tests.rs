@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 #[test]
-fn scalars_as_kubectl_reads_them() {
+fn scalars_are_parsed_as_by_kubectl() {
     let cases = [
         ("on", json!(true)),
         ("yes", json!(true)),
@@ -60,7 +60,7 @@ fn documents_parse_as_in_libyaml() {
             "a:\tx\t# c\nb: [\tx,\t z]\n\t\nc: x\tz\n \t # d\n",
             json!({"a": "x", "b": ["x", "z"], "c": "x\tz"}),
         ),
-        // A block's end, and the end of the text.
+        // Block scalars at the end of a block or of the input.
         ("a: |\n", json!({"a": ""})),
         ("a: |", json!({"a": ""})),
         ("a: |\n  x", json!({"a": "x\n"})),
@@ -68,12 +68,12 @@ fn documents_parse_as_in_libyaml() {
         ("a: |+\n  x\n\nb: z\n", json!({"a": "x\n\n", "b": "z"})),
         ("a: >\n  x\n  z\n\n    w\n  v\n", json!({"a": "x z\n\n  w\nv\n"})),
         ("a: |2\n    x\n  z\n", json!({"a": "  x\nz\n"})),
-        // Lists at the column of their key, keys with a question mark, values left out.
+        // Indentless lists, explicit `?` keys and omitted values.
         ("a:\n- x\n-\n- - z\nb:\n", json!({"a": ["x", null, ["z"]], "b": null})),
         ("? a\n: x\n? b\n", json!({"a": "x", "b": null})),
         ("a: [x: z, {w}]\n", json!({"a": [{"x": "z"}, {"w": null}]})),
         ("a: {\"b\":1,c: http://x/y?z#w}\n", json!({"a": {"b": 1, "c": "http://x/y?z#w"}})),
-        // Texts over several lines, comments, line breaks of all systems.
+        // Multi-line scalars, comments, and all styles of line break.
         (
             "a: x\n  z # c\n# d\nb: x#z\r\nc: 1\u{85}d: 2\n",
             json!({"a": "x z", "b": "x#z", "c": 1, "d": 2}),
@@ -86,7 +86,7 @@ fn documents_parse_as_in_libyaml() {
             "a: {x\n  z: w, \"b\"\n  : 1}\nc: [ :z, u?v ]\n",
             json!({"a": {"x z": "w", "b": 1}, "c": [":z", "u?v"]}),
         ),
-        // Tags, and anchors that are named again.
+        // Tags and redefined anchors.
         (
             "a: ! 12\nb: [!!str, !!str 1]\nc: !x yes\n",
             json!({"a": "12", "b": ["", "1"], "c": "yes"}),
@@ -170,7 +170,7 @@ fn syntax_errors_name_the_line() {
 }
 
 #[test]
-fn documents_and_positions() {
+fn documents_have_positions() {
     let text = "# only a comment\n---\na: 1\n---\n---\nspec:\n  list:\n  - name: x\n    image: y\n";
     let documents = parse_documents(text).unwrap();
     assert_eq!(documents.len(), 2);
@@ -191,7 +191,7 @@ fn json_streams_have_positions() {
 }
 
 #[test]
-fn values_are_read_like_documents() {
+fn parse_value_agrees_with_parse_documents() {
     for text in ["a: {b: [on, 0755, {c: }]}", "{\"a\": [1, 2]}", "{a: b}", "- x\n- y: z\n", "", "1"]
     {
         let documents = parse_documents(text).unwrap();
@@ -201,7 +201,7 @@ fn values_are_read_like_documents() {
 }
 
 #[test]
-fn long_texts_are_not_multiplied() {
+fn excessive_aliasing_of_long_strings_is_rejected() {
     let long = "x".repeat(1 << 20);
     let aliases = format!("a: &a {long}\nb: [{}*a]\n", "*a, ".repeat(500));
     let e = parse_value(&aliases).unwrap_err();

@@ -35,9 +35,9 @@ pub enum PeerError {
     /// The connection could not be established.
     #[error("{address}: {action}: {why}")]
     Connect {
-        /// Host and port.
+        /// The peer's host and port.
         address: String,
-        /// `connecting`, `TLS handshake`, `HTTP/2 handshake`
+        /// The step that failed: `connecting`, `TLS handshake` or `HTTP/2 handshake`.
         action: &'static str,
         why: String,
     },

@@ -9,7 +9,7 @@ use std::fmt::Display;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
-const KEY: &str = "rkube-refusal";
+const REJECTION_METADATA_KEY: &str = "rkube-refusal";
 const REMOVED: &str = "removed";
 const UNKNOWN: &str = "unknown";
 
@@ -23,13 +23,13 @@ impl Rejection {
             Rejection::Unknown => (Code::Unavailable, UNKNOWN, "is not known to this member yet"),
         };
         let mut metadata = MetadataMap::new();
-        metadata.insert(KEY, MetadataValue::from_static(word));
+        metadata.insert(REJECTION_METADATA_KEY, MetadataValue::from_static(word));
         Status::with_metadata(code, format!("member {member:016x} {message}"), metadata)
     }
 
     /// The membership rejection in a status, if there is one.
     pub(crate) fn of(status: &Status) -> Option<Self> {
-        let word = status.metadata().get(KEY)?;
+        let word = status.metadata().get(REJECTION_METADATA_KEY)?;
         match (status.code(), word.as_bytes()) {
             (Code::FailedPrecondition, word) if word == REMOVED.as_bytes() => {
                 Some(Rejection::Removed)

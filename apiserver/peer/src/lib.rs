@@ -36,6 +36,6 @@ pub const FRAME_VERSION: u32 = rkube_store::FRAME_VERSION as u32;
 /// The oldest frame version that this release can still read and write.
 pub const OLDEST_FRAME_VERSION: u32 = 1;
 /// The maximum size of a frame.
-pub const FRAME_BYTES: usize = 64 << 20;
+pub const MAX_FRAME_BYTES: usize = 64 << 20;
 /// The maximum size of a message: one frame and a small overhead.
-const MESSAGE_BYTES: usize = FRAME_BYTES + (1 << 10);
+const MAX_MESSAGE_BYTES: usize = MAX_FRAME_BYTES + (1 << 10);

@@ -19,13 +19,13 @@ use tracing::{info, warn};
 /// The timeout for connecting and receiving the response to the hello.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The backoff for redialling a peer.
-const REDIAL: Exponential =
+const REDIAL_BACKOFF: Exponential =
     Exponential { base: Duration::from_millis(50), max: Duration::from_secs(1) };
 /// How long to wait for the peer to confirm a graceful close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How an attempt or its link ended.
-enum End {
+/// The reason why a connection attempt or an established link ended.
+enum LinkEnd {
     /// An established link failed.
     Broke(PeerError),
     /// No link was established.
@@ -43,7 +43,7 @@ pub(crate) async fn run<I: Inbox>(
     peer: Arc<PeerState>,
     mut address: watch::Receiver<String>,
 ) {
-    let mut backoff = Backoff::new(REDIAL);
+    let mut backoff = Backoff::new(REDIAL_BACKOFF);
     let mut last_error = String::new();
     let mut as_listed = true;
     let name = format!("{:016x}", peer.id);
@@ -53,19 +53,19 @@ pub(crate) async fn run<I: Inbox>(
         let end = attempt(&shared, &peer, &target, &mut address).await;
         peer.dropped.add(peer.queue.close());
         let error = match end {
-            End::Changed => {
-                (backoff, as_listed) = (Backoff::new(REDIAL), true);
+            LinkEnd::Changed => {
+                (backoff, as_listed) = (Backoff::new(REDIAL_BACKOFF), true);
                 if address.has_changed().is_err() {
                     return;
                 }
                 continue;
             }
-            End::Broke(error) => {
+            LinkEnd::Broke(error) => {
                 warn!(peer = name, address = target, %error, "link to peer failed, will reconnect");
-                backoff = Backoff::new(REDIAL);
+                backoff = Backoff::new(REDIAL_BACKOFF);
                 error
             }
-            End::Failed(error) => {
+            LinkEnd::Failed(error) => {
                 as_listed = !as_listed;
                 // Log each distinct error once, not on every attempt.
                 let why = error.to_string();
@@ -90,7 +90,7 @@ pub(crate) async fn run<I: Inbox>(
         if changed.is_err() {
             return;
         }
-        backoff = Backoff::new(REDIAL);
+        backoff = Backoff::new(REDIAL_BACKOFF);
     }
 }
 
@@ -100,17 +100,17 @@ async fn attempt<I: Inbox>(
     peer: &Arc<PeerState>,
     target: &str,
     address: &mut watch::Receiver<String>,
-) -> End {
+) -> LinkEnd {
     let number = shared.next_link();
     peer.queue.prepare(number);
     let dialled = tokio::select! {
         dialled = tokio::time::timeout(DIAL_TIMEOUT, dial(shared, peer, target, number)) => dialled,
-        _ = address.changed() => return End::Changed,
+        _ = address.changed() => return LinkEnd::Changed,
     };
     let mut link = match dialled {
         Ok(Ok(link)) => link,
-        Ok(Err(error)) => return End::Failed(error),
-        Err(_) => return End::Failed(PeerError::Timeout(DIAL_TIMEOUT)),
+        Ok(Err(error)) => return LinkEnd::Failed(error),
+        Err(_) => return LinkEnd::Failed(PeerError::Timeout(DIAL_TIMEOUT)),
     };
     info!(
         peer = %format_args!("{:016x}", peer.id), address = target, version = link.version,
@@ -126,7 +126,7 @@ async fn attempt<I: Inbox>(
     match broke {
         Some(status) => {
             shared.broke(peer);
-            End::Broke(
+            LinkEnd::Broke(
                 status.unwrap_or_else(|| Status::unavailable("the peer closed the link")).into(),
             )
         }
@@ -134,7 +134,7 @@ async fn attempt<I: Inbox>(
             // Close gracefully, so that the peer does not treat this member as dead.
             peer.dropped.add(peer.queue.close());
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, link.replies.message()).await;
-            End::Changed
+            LinkEnd::Changed
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::inbox::Inbox;
 use crate::queue::{Queue, amount};
 use crate::state::{PeerMetrics, PeerState};
 use crate::tls::PeerTls;
-use crate::{FRAME_BYTES, PeerStatus, clock, link, serve};
+use crate::{MAX_FRAME_BYTES, PeerStatus, clock, link, serve};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::RwLock;
@@ -56,7 +56,7 @@ impl PeerConfig {
             version,
             address: String::new(),
             former_clusters: Vec::new(),
-            queue_bytes: FRAME_BYTES,
+            queue_bytes: MAX_FRAME_BYTES,
             queue_frames: 1 << 16,
             tasks: Tasks::default(),
         }
@@ -142,7 +142,7 @@ impl<I: Inbox> Peers<I> {
         Peers { shared: Arc::new(shared) }
     }
 
-    /// The sending side, for [`rkube_store::Store::connect`]. When it is dropped its links end.
+    /// Returns the sending side, for [`rkube_store::Store::connect`]. Dropping it closes its links.
     pub fn transport(&self) -> Links<I> {
         let shared = Arc::clone(&self.shared);
         Links { shared, outgoing: BTreeMap::new(), tasks: JoinSet::new() }
@@ -249,7 +249,7 @@ impl<I: Inbox> Transport for Links<I> {
     fn send(&mut self, to: u64, frame: Bytes) {
         let Some(outgoing) = self.outgoing.get(&to) else { return };
         let amount = amount(std::slice::from_ref(&frame));
-        if frame.len() > FRAME_BYTES || !outgoing.peer.queue.push(frame) {
+        if frame.len() > MAX_FRAME_BYTES || !outgoing.peer.queue.push(frame) {
             outgoing.peer.dropped.add(amount);
         }
     }

@@ -13,10 +13,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Bytes of frames that go out in one message, unless a single frame is larger.
-const BATCH_BYTES: usize = 1 << 20;
+/// The maximum total size of the frames in one message, unless a single frame is larger.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// How many frames, and how many bytes.
+/// A number of frames and their total size in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
     pub(crate) frames: u64,
@@ -28,7 +28,7 @@ enum LinkState {
     /// No link: frames are dropped.
     #[default]
     Closed,
-    /// Frames wait for the link of this number.
+    /// Frames are queued until the link with this number is accepted.
     Opening(u64),
     /// Frames are sent over the link of this number.
     Open(u64),
@@ -52,7 +52,7 @@ struct State {
     waker: Option<Waker>,
 }
 
-/// Frames for one peer.
+/// The queue of outgoing frames for one peer.
 pub(crate) struct Queue {
     state: Mutex<State>,
     max_bytes: usize,
@@ -64,7 +64,7 @@ impl Queue {
         Queue { state: Mutex::default(), max_bytes, max_frames }
     }
 
-    /// Adds a frame; false if it was dropped.
+    /// Queues a frame. Returns `false` if the frame was dropped.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
         let mut state = self.state.lock();
         let fits = state.frames.len() < self.max_frames
@@ -132,12 +132,12 @@ impl Queue {
     }
 }
 
-/// How many of the frames with these lengths go into one message: at least one if there is one.
+/// Returns how many frames of these lengths fit into one message. The first frame always fits.
 fn batch(lengths: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let fits = |(i, length): &(usize, usize)| {
         bytes += length;
-        *i == 0 || bytes <= BATCH_BYTES
+        *i == 0 || bytes <= MAX_BATCH_BYTES
     };
     lengths.enumerate().take_while(fits).count()
 }
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn batch_is_limited_by_bytes_but_never_empty() {
         assert_eq!(batch([].into_iter()), 0);
-        assert_eq!(batch([BATCH_BYTES * 3, 1].into_iter()), 1);
+        assert_eq!(batch([MAX_BATCH_BYTES * 3, 1].into_iter()), 1);
         assert_eq!(batch([1, 2, 3].into_iter()), 3);
-        assert_eq!(batch([BATCH_BYTES - 1, 1, 1].into_iter()), 2);
-        assert_eq!(batch([1, BATCH_BYTES].into_iter()), 1);
+        assert_eq!(batch([MAX_BATCH_BYTES - 1, 1, 1].into_iter()), 2);
+        assert_eq!(batch([1, MAX_BATCH_BYTES].into_iter()), 1);
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_out_before_the_link_is_accepted() {
+    fn no_frames_are_sent_before_the_link_is_accepted() {
         let queue = Arc::new(Queue::new(100, 3));
         queue.prepare(1);
         let mut link = outbound(&queue, 1);

@@ -4,7 +4,7 @@
 //! member's. A client without a certificate from the CA costs one handshake, which times out within seconds. A client
 //! whose certificate is not a member's gets an error and is disconnected.
 
-use crate::MESSAGE_BYTES;
+use crate::MAX_MESSAGE_BYTES;
 use crate::dial::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 use crate::inbox::Inbox;
 use crate::name::identity_of;
@@ -28,15 +28,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that is not a member may take to read its error.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long links may take to end when the server stops.
-const GRACE: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// A member needs one stream for its link, and occasionally one for a status request.
-const STREAMS: u32 = 16;
+const MAX_STREAMS: u32 = 16;
 /// How much a peer may send on one link before the store has consumed it.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// Larger than the usual 16 KiB, for less work per byte.
-const HTTP_FRAME: u32 = 256 << 10;
-const HEADER_BYTES: u32 = 16 << 10;
+/// Larger than the default of 16 KiB, to reduce the per-frame overhead.
+const MAX_HTTP2_FRAME_BYTES: u32 = 256 << 10;
+const MAX_HEADER_BYTES: u32 = 16 << 10;
 
 /// Accepts connections until `stop`, and then closes all links gracefully. Dropping the future aborts them.
 pub(crate) async fn serve<I: Inbox>(
@@ -57,7 +57,7 @@ pub(crate) async fn serve<I: Inbox>(
     }
     drop(listener);
     let ended = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(GRACE, ended).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, ended).await.is_err() {
         warn!(
             connections = connections.len(),
             "shutdown grace period expired, closing the remaining peer connections"
@@ -94,7 +94,7 @@ async fn connection<I: Inbox>(
         }
     };
     let service = PeerService { shared, caller, stop: stop.clone() };
-    let server = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES);
+    let server = PeerServer::new(service).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let connection =
         builder().serve_connection(TokioIo::new(stream), TowerToHyperService::new(server));
     tokio::pin!(connection);
@@ -117,10 +117,10 @@ fn builder() -> http2::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(HTTP_FRAME)
-        .max_header_list_size(HEADER_BYTES);
+        .max_frame_size(MAX_HTTP2_FRAME_BYTES)
+        .max_header_list_size(MAX_HEADER_BYTES);
     builder
 }

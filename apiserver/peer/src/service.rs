@@ -88,7 +88,7 @@ async fn hello(requests: &mut Streaming<LinkRequest>) -> Result<Hello, Status> {
         .ok_or_else(|| Status::invalid_argument("the first message of a link must be a hello"))
 }
 
-/// The receiving end of a link. While it lives no other link of its peer takes frames.
+/// The receiving end of a link. While it exists, no other link from the same peer delivers frames.
 struct IncomingLink<I: Inbox> {
     shared: Arc<Shared<I>>,
     peer: Arc<PeerState>,

@@ -36,7 +36,7 @@ pub struct PeerMetrics {
     pub receiving: bool,
 }
 
-/// Frames and bytes.
+/// Counters of frames and bytes.
 #[derive(Default)]
 pub(crate) struct Count {
     frames: AtomicU64,
@@ -59,7 +59,7 @@ pub(crate) type LinkId = (u64, u64);
 
 /// Which links with a peer are up, and the last failure.
 #[derive(Default)]
-struct Up {
+struct LinkStatus {
     sending: bool,
     receiving: bool,
     made: u64,
@@ -82,7 +82,7 @@ struct Incoming {
 pub(crate) enum LinkOrder {
     /// It is not newer than the newest link so far.
     Stale,
-    /// It is the first one, or the next one of the same process.
+    /// The link is the peer's first, or a newer one from the same process.
     Next,
     /// It comes from a new process, so the peer's previous process is dead.
     Restarted,
@@ -97,14 +97,14 @@ fn link_order(newest: Option<LinkId>, new: LinkId) -> LinkOrder {
     }
 }
 
-/// One peer.
+/// The link state and metrics of one peer.
 pub(crate) struct PeerState {
     pub(crate) id: u64,
     pub(crate) queue: Arc<Queue>,
     pub(crate) sent: Count,
     pub(crate) received: Count,
     pub(crate) dropped: Count,
-    up: Mutex<Up>,
+    up: Mutex<LinkStatus>,
     incoming: Mutex<Incoming>,
     /// The address that the peer has advertised, if any.
     advertised: Mutex<Option<String>>,
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_break_together_break_once() {
+    fn simultaneous_link_failures_count_as_one_break() {
         let (peer, start) = (peer(), Instant::now());
         peer.sending();
         peer.receiving();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn only_newer_links_replace() {
+    fn link_order_detects_stale_links_and_restarts() {
         assert_eq!(link_order(None, (1, 1)), LinkOrder::Next);
         assert_eq!(link_order(Some((1, 1)), (1, 2)), LinkOrder::Next);
         assert_eq!(link_order(Some((1, 2)), (1, 2)), LinkOrder::Stale);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_link_leaves_the_newer_one_alone() {
+    fn stale_link_does_not_cancel_the_newer_one() {
         let peer = peer();
         let (_, newer) = peer.replace_incoming((1, 2));
         assert_eq!(peer.replace_incoming((1, 1)).0, LinkOrder::Stale);

@@ -25,11 +25,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-const CLUSTER: u64 = 0xc1;
-const LIMIT: Duration = Duration::from_secs(20);
+const CLUSTER_ID: u64 = 0xc1;
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn member(member_id: u64) -> Identity {
-    Identity { cluster_id: CLUSTER, member_id }
+    Identity { cluster_id: CLUSTER_ID, member_id }
 }
 
 /// A certificate authority.
@@ -80,7 +80,7 @@ enum Event {
 }
 
 /// A fake store that forwards every call to the test as an event.
-struct Fake {
+struct FakeStore {
     identity: Identity,
     rejected: Mutex<HashMap<u64, Rejection>>,
     events: mpsc::UnboundedSender<Event>,
@@ -88,7 +88,7 @@ struct Fake {
     gate: Semaphore,
 }
 
-impl Inbox for Arc<Fake> {
+impl Inbox for Arc<FakeStore> {
     fn identity(&self) -> Identity {
         self.identity
     }
@@ -121,10 +121,10 @@ impl Inbox for Arc<Fake> {
 /// A running member.
 struct Node {
     address: String,
-    fake: Arc<Fake>,
+    fake: Arc<FakeStore>,
     events: mpsc::UnboundedReceiver<Event>,
-    peers: Peers<Arc<Fake>>,
-    links: Links<Arc<Fake>>,
+    peers: Peers<Arc<FakeStore>>,
+    links: Links<Arc<FakeStore>>,
     stop: CancellationToken,
     serving: AbortOnDropHandle<()>,
 }
@@ -137,7 +137,8 @@ impl Node {
     async fn with(identity: Identity, tls: PeerTls, change: impl FnOnce(&mut PeerConfig)) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
         let gate = Semaphore::new(Semaphore::MAX_PERMITS);
-        let fake = Arc::new(Fake { identity, rejected: Mutex::default(), events: sender, gate });
+        let fake =
+            Arc::new(FakeStore { identity, rejected: Mutex::default(), events: sender, gate });
         let mut config = PeerConfig::new(tls, "1.2.3");
         change(&mut config);
         let peers = Peers::new(config, Arc::clone(&fake), Handle::current());
@@ -162,7 +163,10 @@ impl Node {
     }
 
     async fn event(&mut self) -> Event {
-        tokio::time::timeout(LIMIT, self.events.recv()).await.expect("something happens").unwrap()
+        tokio::time::timeout(TEST_TIMEOUT, self.events.recv())
+            .await
+            .expect("something happens")
+            .unwrap()
     }
 
     async fn frame(&mut self, from: u64) -> Bytes {
@@ -194,10 +198,10 @@ async fn until(condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(LIMIT, wait).await.expect("the condition comes true");
+    tokio::time::timeout(TEST_TIMEOUT, wait).await.expect("the condition comes true");
 }
 
-/// Two members that are linked both ways.
+/// Starts two members and links them in both directions.
 async fn pair(ca: &Ca) -> (Node, Node) {
     let (mut one, mut two) = (Node::start(ca, 1).await, Node::start(ca, 2).await);
     one.set_members(&[(1, &one.address.clone()), (2, &two.address)]);
@@ -210,7 +214,7 @@ async fn pair(ca: &Ca) -> (Node, Node) {
 /// A hello from a member to member 1.
 fn hello(sender_id: u64, epoch: u64, link: u64) -> Hello {
     Hello {
-        cluster_id: CLUSTER,
+        cluster_id: CLUSTER_ID,
         sender_id,
         receiver_id: 1,
         epoch,
@@ -224,15 +228,15 @@ fn hello(sender_id: u64, epoch: u64, link: u64) -> Hello {
 }
 
 /// A link that the test drives directly.
-struct Raw {
+struct RawLink {
     requests: mpsc::UnboundedSender<LinkRequest>,
     replies: Streaming<LinkReply>,
     _connection: Connection,
 }
 
-impl Raw {
+impl RawLink {
     /// Dials member 1 and waits until the link is accepted.
-    async fn dial(tls: &PeerTls, address: &str, hello: Hello) -> Result<Raw, Status> {
+    async fn dial(tls: &PeerTls, address: &str, hello: Hello) -> Result<RawLink, Status> {
         let mut connection = connect(tls, member(1), address)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -241,7 +245,7 @@ impl Raw {
         let stream = futures::stream::poll_fn(move |cx| sent.poll_recv(cx));
         let mut replies = connection.client.link(stream).await?.into_inner();
         replies.message().await?.expect("a first reply");
-        Ok(Raw { requests, replies, _connection: connection })
+        Ok(RawLink { requests, replies, _connection: connection })
     }
 
     fn send(&self, frame: &'static [u8]) {
@@ -249,9 +253,9 @@ impl Raw {
         self.requests.send(LinkRequest { hello: None, frames }).unwrap();
     }
 
-    /// Why the link ended, once it has.
+    /// Waits for the link to end and returns its status.
     async fn end(mut self) -> Status {
-        let end = tokio::time::timeout(LIMIT, self.replies.message()).await.expect("an end");
+        let end = tokio::time::timeout(TEST_TIMEOUT, self.replies.message()).await.expect("an end");
         end.expect_err("a reason")
     }
 }

@@ -25,11 +25,11 @@ fn bad<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> TlsError {
 
 /// A member's certificate and trusted CAs, for both ends of a connection. Clones share them.
 #[derive(Clone)]
-pub struct PeerTls(pub(crate) Arc<Mutex<Ends>>);
+pub struct PeerTls(pub(crate) Arc<Mutex<TlsConfigs>>);
 
 /// The server and client configurations for new connections.
 #[derive(Clone)]
-pub(crate) struct Ends {
+pub(crate) struct TlsConfigs {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     roots: Arc<RootCertStore>,
@@ -82,11 +82,11 @@ impl PeerTls {
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
         let (server, client) = (Arc::new(server), Arc::new(client));
-        let ends = Ends { server, client, roots, distrusted: CancellationToken::new() };
+        let ends = TlsConfigs { server, client, roots, distrusted: CancellationToken::new() };
         Ok(PeerTls(Arc::new(Mutex::new(ends))))
     }
 
-    pub(crate) fn ends(&self) -> Ends {
+    pub(crate) fn ends(&self) -> TlsConfigs {
         self.0.lock().clone()
     }
 
@@ -105,7 +105,7 @@ impl PeerTls {
     /// Also serves this certificate to clients that request this name ([`crate::peer_name`]).
     pub fn with_alias(self, name: String, certificate: Arc<dyn ResolvesServerCert>) -> Self {
         let otherwise = Arc::clone(&self.ends().server.cert_resolver);
-        let resolver = OtherName { name, certificate, otherwise };
+        let resolver = SniResolver { name, certificate, otherwise };
         Arc::make_mut(&mut self.0.lock().server).cert_resolver = Arc::new(resolver);
         self
     }
@@ -113,13 +113,13 @@ impl PeerTls {
 
 /// Resolves one server name to a specific certificate, and all others to the default.
 #[derive(Debug)]
-struct OtherName {
+struct SniResolver {
     name: String,
     certificate: Arc<dyn ResolvesServerCert>,
     otherwise: Arc<dyn ResolvesServerCert>,
 }
 
-impl ResolvesServerCert for OtherName {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.server_name() == Some(&self.name) {
             true => self.certificate.resolve(hello),

@@ -9,7 +9,7 @@ use super::lifecycle::namespace_key;
 use rkube_api::{ApiError, FieldError};
 use serde_json::Value;
 
-const LABEL: &str = "resource.kubernetes.io/admin-access";
+const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The lists in ResourceClaims and their templates, each with the field of an item that sets admin access.
 const FIELDS: [(&str, &str); 3] = [
@@ -40,11 +40,11 @@ impl Plugin for DeviceAdminAccess {
             let Some(path) = newly_set(&a.object, a.old) else { return Ok(()) };
             let stored = context.storage.fresh_view().await?.get(&namespace_key(&a.namespace));
             let namespace = stored.and_then(|n| serde_json::from_slice::<Value>(&n.json()).ok());
-            if namespace.is_some_and(|n| n["metadata"]["labels"][LABEL] == "true") {
+            if namespace.is_some_and(|n| n["metadata"]["labels"][ADMIN_ACCESS_LABEL] == "true") {
                 return Ok(());
             }
             let detail = format!(
-                "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
+                "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
             );
             let error = FieldError::Forbidden { path, detail };
             Err(ApiError::invalid(&a.kind.group, &a.kind.kind, &a.name, &[error]))

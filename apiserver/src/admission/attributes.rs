@@ -9,7 +9,7 @@ use rkube_api::schema::TypeId;
 use rkube_api::{ApiError, GroupVersionKind};
 use serde_json::{Value, json};
 
-/// What a request does to an object.
+/// The admission operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// A new object, or something posted to a subresource (a binding, an eviction).
@@ -34,22 +34,22 @@ impl Operation {
     }
 }
 
-/// One request under admission.
+/// The attributes of a request that admission plugins see.
 pub struct Attributes<'a> {
     /// The request: query, headers, time, warnings.
     pub cx: &'a Cx,
     pub operation: Operation,
-    /// The kind whose resource the request names.
+    /// The kind of the requested resource.
     pub kind: &'a Kind,
     /// The kind of [`Attributes::object`]. It differs from the resource's kind only for some subresources.
     pub object_kind: GroupVersionKind,
-    /// The type of [`Attributes::object`] in the schema; None if it has none there.
+    /// The schema type of [`Attributes::object`], or `None` if the schema has no type for it.
     pub object_type: Option<TypeId>,
     /// `status`, `scale`, `binding`, …; empty for the object itself.
     pub subresource: &'a str,
     /// Empty for cluster-scoped objects. For a Namespace, its own name.
     pub namespace: String,
-    /// Empty while it is still to be generated.
+    /// The object's name. Empty until it is generated from `generateName`.
     pub name: String,
     /// The new object; null on delete. Its managed fields are packed, so use [`Attributes::plain_object`] to pass it to
     /// webhooks and policies.
@@ -106,7 +106,7 @@ impl Reinvocation {
 static NONE: Value = Value::Null;
 
 impl<'a> Attributes<'a> {
-    /// A request for an object of the resource's own kind.
+    /// Builds the attributes of a request whose object has the kind of the resource itself.
     pub fn of(
         cx: &'a Cx,
         kind: &'a Kind,
@@ -169,12 +169,12 @@ impl<'a> Attributes<'a> {
         plain(self.old)
     }
 
-    /// Whether the request is for an object itself, of this group and plural.
+    /// Whether the request is for this group and resource, and not for a subresource.
     pub fn is_main(&self, group: &str, plural: &str) -> bool {
         self.subresource.is_empty() && self.kind.plural == plural && self.kind.group == group
     }
 
-    /// 403 about the resource, as upstream's `admission.NewForbidden` words it.
+    /// Builds a 403 error for the resource, with the message of upstream's `admission.NewForbidden`.
     pub fn forbidden(&self, why: impl std::fmt::Display) -> ApiError {
         let generated = metadata_str(&self.object, "generateName");
         let name = match (self.name.is_empty(), generated.is_empty()) {
@@ -195,7 +195,7 @@ fn plain(value: &Value) -> Value {
     value
 }
 
-/// The options of a request as reviews show them.
+/// Builds the `options` field of an admission review.
 fn options(cx: &Cx, operation: Operation, dry_run: bool) -> Value {
     let kind = match (operation, cx.info.verb) {
         (Operation::Connect, _) => return Value::Null,

@@ -3,7 +3,7 @@
 
 use crate::authz::rbac::escalation::only_gc_fields_differ;
 use crate::authz::{Attributes, Authorizer};
-use crate::certificates::{CLIENT, PLURAL, bundle, parse, signer};
+use crate::certificates::{CLIENT_SIGNER, PLURAL, bundle, parse, signer};
 use crate::context::Cx;
 use crate::identity::MASTERS;
 use rkube_api::meta::metadata_str;
@@ -39,8 +39,8 @@ pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
         let error = FieldError::Invalid { path: "spec.request".into(), value, detail: why };
         ApiError::invalid(CERTIFICATES, "CertificateSigningRequest", &name, &[error])
     })?;
-    if signer(csr) == CLIENT && request.organizations.iter().any(|o| o == MASTERS) {
-        let why = format!("use of {CLIENT} signer with {MASTERS} group is not allowed");
+    if signer(csr) == CLIENT_SIGNER && request.organizations.iter().any(|o| o == MASTERS) {
+        let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(ApiError::forbidden(CERTIFICATES, PLURAL, &name, why));
     }
     Ok(())

@@ -21,7 +21,7 @@ pub type PluginFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
 
 /// An admission plugin. Plugins keep no per-request state.
 pub trait Plugin: Send + Sync {
-    /// Upstream's name.
+    /// The plugin's name in upstream.
     fn name(&self) -> &'static str;
 
     /// Whether the plugin applies to the request. Called first and often, so it must be cheap.

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 const GROUP: &str = "resource.k8s.io";
 const RESOURCE: &str = "resourceclaims";
-/// The key of the node in the identity of a pod's service account.
-const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+/// The key in a service account's user info `extra` that holds the name of the pod's node.
+const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// Checks that the user may make the changes of a status update.
 ///
@@ -58,7 +58,7 @@ pub fn authorize(
             errors.push(forbidden(&format!("status.{key}"), "binding", verb, &denial));
         }
     }
-    let own_node = cx.identity.extra.get(NODE_NAME);
+    let own_node = cx.identity.extra.get(NODE_NAME_KEY);
     let is_local = own_node.is_some_and(|node| is_allocated_on(&now["allocation"], node));
     let scopes = is_local.then_some("associated-node").into_iter().chain(["arbitrary-node"]);
     let verbs: Vec<String> = scopes.map(|scope| format!("{scope}:{verb}")).collect();
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_selector_of_one_node_name_is_associated() {
+    fn allocation_is_on_a_node_only_if_it_selects_that_node_by_name() {
         let on = |values: &[&str]| {
             let field = json!({"key": "metadata.name", "operator": "In", "values": values});
             let allocation =

@@ -64,7 +64,7 @@ fn check_delete(a: &Attributes<'_>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The key of a namespace.
+/// Returns the store key of a namespace.
 pub fn namespace_key(namespace: &str) -> Key {
     Key::new("namespaces", "", namespace)
 }

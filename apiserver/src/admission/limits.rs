@@ -131,9 +131,9 @@ fn check(limit: &Value, is_pod: bool, spec: &Value, errors: &mut Vec<String>) {
                 errors.extend(below("PersistentVolumeClaim", &name, bound, &requests));
             }
             for (name, bound) in amounts(&limit["max"]) {
-                if let Some(asked) = requests.get(&name).filter(|asked| **asked > bound) {
+                if let Some(requested) = requests.get(&name).filter(|asked| **asked > bound) {
                     errors.push(format!(
-                        "maximum {name} usage per PersistentVolumeClaim is {bound}, but request is {asked}"
+                        "maximum {name} usage per PersistentVolumeClaim is {bound}, but request is {requested}"
                     ));
                 }
             }
@@ -146,7 +146,9 @@ fn below(kind: &str, name: &str, bound: Quantity, requests: &Amounts) -> Option<
     let head = format!("minimum {name} usage per {kind} is {bound}");
     match requests.get(name) {
         None => Some(format!("{head}. No request is specified")),
-        Some(asked) if *asked < bound => Some(format!("{head}, but request is {asked}")),
+        Some(requested) if *requested < bound => {
+            Some(format!("{head}, but request is {requested}"))
+        }
         Some(_) => None,
     }
 }
@@ -167,8 +169,8 @@ fn check_bounds(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mu
             (Some(given), _) if *given > bound => {
                 errors.push(format!("{head}, but limit is {given}"));
             }
-            (_, Some(asked)) if *asked > bound => {
-                errors.push(format!("{head}, but request is {asked}"));
+            (_, Some(requested)) if *requested > bound => {
+                errors.push(format!("{head}, but request is {requested}"));
             }
             _ => {}
         }
@@ -204,7 +206,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults_are_filled_and_noted() {
+    fn default_resources_are_applied_and_recorded_in_an_annotation() {
         let range = json!({"spec": {"limits": [{"type": "Container",
             "default": {"cpu": "500m", "memory": "500Mi"}, "defaultRequest": {"cpu": "100m"}}]}});
         let mut pod = json!({"metadata": {}, "spec": {"containers": [

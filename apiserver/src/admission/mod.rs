@@ -97,7 +97,7 @@ fn check_escalation(
     if kind.group != RBAC {
         return Ok(());
     }
-    let may = |asked: &authz::Attributes<'_>| authorizer.decide(&cx.identity, asked).is_ok();
+    let may = |access: &authz::Attributes<'_>| authorizer.decide(&cx.identity, access).is_ok();
     escalation::check(&cx.identity, &authorizer.roles(), &may, kind, (new, old))
 }
 

@@ -4,15 +4,15 @@ use rkube_api::ApiError;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Namespaces share this many locks.
-const LOCKS: usize = 64;
+/// The number of lock stripes.
+const LOCK_COUNT: usize = 64;
 
-/// A lock for each namespace; some share one.
+/// Per-namespace locks. They are striped, so several namespaces may share a lock.
 pub struct NamespaceLocks(Vec<Semaphore>);
 
 impl Default for NamespaceLocks {
     fn default() -> Self {
-        NamespaceLocks((0..LOCKS).map(|_| Semaphore::new(1)).collect())
+        NamespaceLocks((0..LOCK_COUNT).map(|_| Semaphore::new(1)).collect())
     }
 }
 
@@ -21,7 +21,7 @@ impl NamespaceLocks {
     pub async fn of(&self, namespace: &str) -> Result<SemaphorePermit<'_>, ApiError> {
         let mut hasher = DefaultHasher::new();
         namespace.hash(&mut hasher);
-        let at = (hasher.finish() % LOCKS as u64) as usize;
+        let at = (hasher.finish() % LOCK_COUNT as u64) as usize;
         self.0[at].acquire().await.map_err(ApiError::internal)
     }
 }

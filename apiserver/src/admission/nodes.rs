@@ -35,7 +35,7 @@ impl Plugin for NodeRestriction {
 /// Taints a new node, so that no pods are scheduled to it until a controller has seen it become ready.
 pub struct TaintNodesByCondition;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
+const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 
 impl Plugin for TaintNodesByCondition {
     fn name(&self) -> &'static str {
@@ -47,7 +47,7 @@ impl Plugin for TaintNodesByCondition {
     }
 
     fn admit_now(&self, _context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        let taint = json!({"key": NOT_READY, "effect": "NoSchedule"});
+        let taint = json!({"key": NOT_READY_TAINT, "effect": "NoSchedule"});
         let Some(spec) = a.object.get_mut("spec").filter(|spec| spec.is_object()) else {
             a.object["spec"] = json!({"taints": [taint]});
             return Ok(());
@@ -56,7 +56,7 @@ impl Plugin for TaintNodesByCondition {
             spec["taints"] = json!([taint]);
             return Ok(());
         };
-        if !taints.iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule") {
+        if !taints.iter().any(|t| t["key"] == NOT_READY_TAINT && t["effect"] == "NoSchedule") {
             taints.push(taint);
         }
         Ok(())

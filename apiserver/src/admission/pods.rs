@@ -9,12 +9,12 @@ use rkube_api::authority::ROOT_CA;
 use rkube_store::{Key, View};
 use serde_json::{Value, json};
 
-/// Where containers look for the token.
+/// The mount path of the service account token.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The name prefix of the token volume.
-const TOKEN_VOLUME: &str = "kube-api-access-";
+const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 /// As in upstream: an hour plus seven seconds, which distinguishes injected tokens from others.
-const TOKEN_SECONDS: i64 = 3607;
+const TOKEN_EXPIRATION_SECONDS: i64 = 3607;
 
 /// Sets the service account of a new pod, checks that it exists, and applies its settings.
 pub struct ServiceAccount;
@@ -69,7 +69,7 @@ fn add_default_tolerations(config: &ApiServerConfig, pod: &mut Value) {
     tolerate(spec, "node.kubernetes.io/unreachable", config.default_unreachable_toleration_seconds);
 }
 
-/// Adds a toleration of `NoExecute` for a time, unless the pod has one for the key or for all.
+/// Adds a `NoExecute` toleration with `tolerationSeconds`, unless the pod already has one for this key or for all keys.
 fn tolerate(spec: &mut serde_json::Map<String, Value>, key: &str, seconds: i64) {
     let list = spec.entry("tolerations").or_insert_with(|| json!([]));
     let Some(list) = list.as_array_mut() else { return };
@@ -128,8 +128,8 @@ fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
 /// Mounts the token into every container that has no mount at that path.
 fn mount_token(spec: &mut Value, suffix: &str) {
     let had = list(spec, "volumes").filter_map(|v| v["name"].as_str());
-    let had = had.filter(|n| n.starts_with(TOKEN_VOLUME)).map(str::to_owned).next();
-    let name = had.clone().unwrap_or_else(|| format!("{TOKEN_VOLUME}{suffix}"));
+    let had = had.filter(|n| n.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned).next();
+    let name = had.clone().unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
     let mut needed = false;
     for key in ["initContainers", "containers"] {
         let containers = spec.get_mut(key).and_then(Value::as_array_mut);
@@ -161,7 +161,7 @@ fn token_volume(name: &str) -> Value {
     json!({
         "name": name,
         "projected": {"defaultMode": 420, "sources": [
-            {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+            {"serviceAccountToken": {"expirationSeconds": TOKEN_EXPIRATION_SECONDS, "path": "token"}},
             {"configMap": {"name": ROOT_CA,
                 "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [{"path": "namespace",
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_is_mounted_once_and_only_where_it_is_wanted() {
+    fn token_is_mounted_once_unless_automount_is_disabled() {
         let pod = |spec: Value| {
             let mut pod = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
             pod["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());

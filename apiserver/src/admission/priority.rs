@@ -92,7 +92,7 @@ fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
     })
 }
 
-/// The lowest of the classes that are marked as the default.
+/// Returns the `globalDefault` PriorityClass with the lowest value.
 fn default_class(view: &View) -> Option<Value> {
     let scope = Scope::all(CLASSES);
     // This runs for every pod, and most classes lack the field, so skip parsing them.
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_without_the_fields_keeps_them() {
+    fn update_that_omits_priority_fields_keeps_their_old_values() {
         let mut pod = json!({"spec": {"priority": null}});
         keep_priority(&mut pod, &json!({"spec": {"priority": 3, "preemptionPolicy": "Never"}}));
         assert_eq!(pod["spec"], json!({"priority": 3, "preemptionPolicy": "Never"}));

@@ -5,7 +5,7 @@ use rkube_api::family::{Dual, Family};
 use serde_json::Value;
 
 /// The spec fields with one entry per IP family, each with its singular and plural name for messages.
-const LISTS: [(&str, &str, &str); 2] =
+const PER_FAMILY_FIELDS: [(&str, &str, &str); 2] =
     [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
 
 /// The IP families of a Service whose spec changes from `old` to `spec`, or `None` if its lists contradict each other.
@@ -66,7 +66,7 @@ fn policy_error(spec: &Value, detail: String) -> FieldError {
 
 /// Adding or removing a second IP family requires a matching `ipFamilyPolicy`.
 fn check_policy(spec: &Value, old: &Value) -> Result<(), FieldError> {
-    for (key, one, several) in LISTS {
+    for (key, one, several) in PER_FAMILY_FIELDS {
         let detail = match (is_dual(spec), list(old, key).len(), list(spec, key).len()) {
             (true, 2, 1) => format!("must be 'SingleStack' to release the secondary {one}"),
             (false, _, 2) => format!(

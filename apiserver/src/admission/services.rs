@@ -108,14 +108,14 @@ fn addresses(
         let ranges = || std::iter::once(primary).chain(further().map(|(_, range)| range));
         let address = match requested {
             "" => ranges().find_map(|range| draw_address(range, view, attempt)).ok_or_else(full)?,
-            asked if old["clusterIPs"][index] == asked => {
-                all.push(asked.to_owned());
+            explicit if old["clusterIPs"][index] == explicit => {
+                all.push(explicit.to_owned());
                 continue;
             }
-            asked => check_address(ranges, view, asked)?,
+            explicit => check_address(ranges, view, explicit)?,
         };
         if !primary.contains(address) {
-            // The ServiceCIDR must not begin to terminate before the Service is stored.
+            // The ServiceCIDR must not start terminating before the Service is stored.
             let source = further().find(|(_, range)| range.contains(address));
             wanted.extend(source.map(|(key, _)| Precondition::Live(key)));
         }
@@ -174,7 +174,7 @@ fn full() -> FieldError {
     }
 }
 
-/// A free address of the range, if it has one.
+/// Picks a free address from the range, or returns `None` if it is full.
 fn draw_address(range: Range, view: &View, attempt: usize) -> Option<IpAddr> {
     use rand::Rng;
     if range.dynamic_band().is_empty() {
@@ -225,8 +225,8 @@ fn node_ports(
     Ok(())
 }
 
-/// The node port that the same port has for another protocol, if it is free for this protocol.
-/// As upstream, only a new Service shares node ports in this way.
+/// Returns the node port that the same port uses for another protocol, if it is free for this protocol. As in upstream,
+/// only a new Service shares node ports in this way.
 fn shared_node_port(ports: &[Value], port: &Value) -> Option<u64> {
     let is_taken = |number: u64| {
         ports.iter().any(|p| p["nodePort"] == number && p["protocol"] == port["protocol"])
@@ -245,15 +245,15 @@ fn health_port(
     wanted: &mut Vec<Precondition>,
 ) -> Result<(), FieldError> {
     let of = |service: &Value| service["spec"]["healthCheckNodePort"].as_u64().unwrap_or(0);
-    let asked = of(service);
-    if asked != 0 && old.is_some_and(|old| of(old) == asked) {
+    let requested_port = of(service);
+    if requested_port != 0 && old.is_some_and(|old| of(old) == requested_port) {
         return Ok(());
     }
-    let port = match asked {
+    let port = match requested_port {
         0 => allocate_port(config, view, &ports_of(service), attempt)?,
-        asked => {
-            check_port(config, view, asked, "spec.healthCheckNodePort")?;
-            asked
+        requested_port => {
+            check_port(config, view, requested_port, "spec.healthCheckNodePort")?;
+            requested_port
         }
     };
     service["spec"]["healthCheckNodePort"] = port.into();

@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const SWAGGER: &str = "/openapi/v2";
+const OPENAPI_V2_PATH: &str = "/openapi/v2";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The discovery document at a path, if there is one.
@@ -167,7 +167,7 @@ async fn fetch_cached(
     Some(body)
 }
 
-/// The entries of an `APIResourceList` as aggregated discovery has them.
+/// Converts the entries of an `APIResourceList` to the aggregated discovery format.
 fn aggregated(remote: &Remote, list: &Value) -> Vec<Value> {
     let entries = list["resources"].as_array().cloned().unwrap_or_default();
     let kind = |entry: &Value| {
@@ -256,7 +256,7 @@ pub async fn swaggers(api: &Arc<Core>) -> Vec<Swagger> {
 }
 
 async fn swagger(api: &Arc<Core>, remote: &Remote) -> Option<Swagger> {
-    let body = fetch_cached(api, &api.aggregation.swaggers, remote, SWAGGER).await?;
+    let body = fetch_cached(api, &api.aggregation.swaggers, remote, OPENAPI_V2_PATH).await?;
     Some(Swagger { prefix: format!("/apis/{}/{}", remote.group, remote.version), body })
 }
 
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_lists_become_aggregated_ones() {
+    fn api_resource_list_is_converted_to_aggregated_discovery() {
         let remote = Remote {
             name: "v1.a.b".into(),
             group: "a.b".into(),

@@ -155,7 +155,7 @@ async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<Reque
     let (sender, connection) = tokio::time::timeout(CONNECT_TIMEOUT, work)
         .await
         .map_err(|_| "i/o timeout".to_owned())??;
-    // Ends when the sender and the body are dropped.
+    // The connection task ends when the sender and the body are dropped.
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// The store resource of APIServices.
-pub const STORED: &str = "apiservices.apiregistration.k8s.io";
+pub const STORE_RESOURCE: &str = "apiservices.apiregistration.k8s.io";
 pub const RESOURCE: (&str, &str, &str) = ("apiregistration.k8s.io", "v1", "apiservices");
 
 /// A group version that an aggregated server serves.
@@ -59,7 +59,7 @@ pub fn is_available(service: &Value) -> bool {
 
 /// All aggregated group versions.
 pub fn remotes(view: &View) -> Vec<Remote> {
-    let all = Scope::all(STORED);
+    let all = Scope::all(STORE_RESOURCE);
     view.range(&all, None).filter_map(|o| Remote::read(&o)).collect()
 }
 
@@ -80,6 +80,7 @@ pub fn remote_for_path(api: &Core, path: &str) -> Option<Remote> {
     {
         return None;
     }
-    let object = api.storage.view().get(&Key::new(STORED, "", &format!("{version}.{group}")))?;
+    let object =
+        api.storage.view().get(&Key::new(STORE_RESOURCE, "", &format!("{version}.{group}")))?;
     Remote::read(&object)
 }

@@ -50,7 +50,7 @@ impl Backends {
         registry
     }
 
-    /// Waits until the log can take the events of another request.
+    /// Waits until the log has capacity for the events of another request.
     pub async fn wait_for_capacity(&self) {
         if let Some((_, backlog)) = &self.log {
             backlog.wait_for_capacity().await;

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 /// The size at which the backlog counts as full.
 const MAX_BYTES: usize = 16 << 20;
 /// The maximum number of events in a batch, as in upstream, and the size at which a batch is closed.
-const BATCH_EVENTS: usize = 400;
-const BATCH_BYTES: usize = 1 << 20;
+const MAX_BATCH_EVENTS: usize = 400;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// An event as JSON, on one line.
 pub type Line = Arc<str>;
@@ -41,19 +41,20 @@ impl Backlog {
         self.0.send_modify(|state| state.closed = true);
     }
 
-    /// Waits until it is closed.
+    /// Waits until the backlog is closed.
     pub async fn closed(&self) {
         self.until(|_| false).await;
     }
 
-    /// Waits until it is not full.
+    /// Waits until the backlog is not full.
     pub async fn wait_for_capacity(&self) {
         self.until(|state| state.bytes < MAX_BYTES).await;
     }
 
-    /// Waits until there is enough for a whole batch.
+    /// Waits until the backlog holds a full batch.
     pub async fn whole_batch(&self) {
-        self.until(|state| state.lines.len() >= BATCH_EVENTS || state.bytes >= BATCH_BYTES).await;
+        self.until(|state| state.lines.len() >= MAX_BATCH_EVENTS || state.bytes >= MAX_BATCH_BYTES)
+            .await;
     }
 
     /// The oldest events, as soon as there is one. Returns `None` once the backlog is closed and empty.
@@ -61,8 +62,8 @@ impl Backlog {
         self.until(|state| !state.lines.is_empty()).await;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         self.0.send_modify(|state| {
-            while batch.len() < BATCH_EVENTS
-                && bytes < BATCH_BYTES
+            while batch.len() < MAX_BATCH_EVENTS
+                && bytes < MAX_BATCH_BYTES
                 && let Some(line) = state.lines.pop_front()
             {
                 bytes += line.len();

@@ -7,7 +7,7 @@ use rkube_api::schema::{self, protobuf};
 use serde_json::Value;
 use std::io::Read;
 
-/// A larger body is left out of its event.
+/// Larger bodies are omitted from audit events.
 const MAX_BODY_BYTES: usize = 4 << 20;
 
 /// A copy of the bytes of a body seen so far.
@@ -71,7 +71,7 @@ fn from_protobuf(bytes: &[u8]) -> Option<Value> {
     Some(protobuf::decode(schema, id, bytes).ok()?.value)
 }
 
-/// Takes the managed fields out of an object, of the items of a list and of the rows of a table.
+/// Removes `managedFields` from an object, from the items of a list and from the rows of a table.
 pub fn omit_managed_fields(object: &mut Value) {
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.remove("managedFields");

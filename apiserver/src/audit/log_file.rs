@@ -10,11 +10,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-const STAMP: &str = "%Y-%m-%dT%H-%M-%S%.3f";
+const TIMESTAMP_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// The audit log file. It is reopened for each write, so that other processes may move or remove it at any time.
 pub struct LogFile {
-    /// None for standard output.
+    /// The path of the log file, or `None` for standard output.
     path: Option<PathBuf>,
     rotation: Rotation,
     /// When rotated files were last pruned.
@@ -34,7 +34,7 @@ impl LogFile {
         Ok(LogFile { path, rotation, pruned: Timestamp::UNIX_EPOCH })
     }
 
-    /// Writes whole lines, all of them or none.
+    /// Appends complete lines. Either all of them are written or none.
     pub fn append(&mut self, lines: &str, now: Timestamp) -> io::Result<()> {
         let Some(path) = &self.path else { return io::stdout().write_all(lines.as_bytes()) };
         let mut file = open(path)?;
@@ -73,7 +73,8 @@ fn around_stamp(path: &Path) -> (String, String) {
 fn free_name(path: &Path, mut time: Timestamp) -> PathBuf {
     let (before, after) = around_stamp(path);
     loop {
-        let name = path.with_file_name(format!("{before}{}{after}", time.strftime(STAMP)));
+        let name =
+            path.with_file_name(format!("{before}{}{after}", time.strftime(TIMESTAMP_FORMAT)));
         if !name.exists() {
             return name;
         }
@@ -86,7 +87,8 @@ fn prune(path: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
     let with_age = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let stamp = name.to_str()?.strip_prefix(&before)?.strip_suffix(&after)?;
-        let time = Offset::UTC.to_timestamp(DateTime::strptime(STAMP, stamp).ok()?).ok()?;
+        let time =
+            Offset::UTC.to_timestamp(DateTime::strptime(TIMESTAMP_FORMAT, stamp).ok()?).ok()?;
         Some((now.duration_since(time), entry.path()))
     };
     let mut full: Vec<_> = fs::read_dir(parent_dir(path))?.flatten().filter_map(with_age).collect();

@@ -25,7 +25,7 @@ impl AuditContext {
         self.0.is_some()
     }
 
-    /// Adds an annotation. The first value of a key stays, so that no webhook rewrites the server's own.
+    /// Adds an annotation. The first value of a key wins, so that a webhook cannot overwrite the server's annotations.
     pub fn annotate(&self, key: &str, value: &str) {
         if let Some(noted) = &self.0 {
             noted.lock().annotations.entry(key.into()).or_insert_with(|| value.into());

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Marks an event that lacks a body which its level requires.
-const TRUNCATED: &str = "audit.k8s.io/truncated";
+const TRUNCATED_ANNOTATION: &str = "audit.k8s.io/truncated";
 const MAX_USER_AGENT_BYTES: usize = 1024;
 
 /// The audit record of one request. The last event is emitted on drop, so a client cannot avoid the log by
@@ -115,7 +115,7 @@ impl Record {
 
     fn attach(&mut self, field: &str, object: Option<Value>) {
         match object {
-            None => self.context.annotate(TRUNCATED, "true"),
+            None => self.context.annotate(TRUNCATED_ANNOTATION, "true"),
             Some(Value::Null) => {}
             Some(mut object) => {
                 if self.config.omit_managed_fields {

@@ -18,7 +18,7 @@ use rkube_api::ApiError;
 use std::sync::Arc;
 
 /// The WebSocket subprotocol prefix in which a browser passes a token, because it cannot set other headers.
-const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+const BEARER_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Removes the token from a request's headers, so that no later handler sees or logs it.
 ///
@@ -43,8 +43,10 @@ pub fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
 fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<Option<String>, ()> {
     let values = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
     let words = values.filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim);
-    let (tokens, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with(SUBPROTOCOL));
-    let Some(encoded) = tokens.first().and_then(|t| t.strip_prefix(SUBPROTOCOL)) else {
+    let (tokens, rest): (Vec<&str>, Vec<&str>) =
+        words.partition(|w| w.starts_with(BEARER_SUBPROTOCOL_PREFIX));
+    let Some(encoded) = tokens.first().and_then(|t| t.strip_prefix(BEARER_SUBPROTOCOL_PREFIX))
+    else {
         return Ok(None);
     };
     // Require exactly one token and at least one real subprotocol.
@@ -66,7 +68,7 @@ pub struct Authenticator {
     pub storage: Storage,
     /// The OIDC issuers and the token review webhook.
     pub users: Users,
-    /// The client that calls them.
+    /// The client for calls to the OIDC issuers and the token review webhook.
     pub webhooks: Arc<WebhookClient>,
 }
 

@@ -9,11 +9,11 @@ use http::HeaderMap;
 use rkube_api::ApiError;
 use std::collections::BTreeMap;
 
-const USER: &str = "impersonate-user";
-const GROUP: &str = "impersonate-group";
-const UID: &str = "impersonate-uid";
-const EXTRA: &str = "impersonate-extra-";
-const AUTHENTICATION: &str = "authentication.k8s.io";
+const USER_HEADER: &str = "impersonate-user";
+const GROUP_HEADER: &str = "impersonate-group";
+const UID_HEADER: &str = "impersonate-uid";
+const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
+const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 
 /// The identity that a request wants to impersonate.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,9 +36,9 @@ impl Impersonation {
             values.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
         };
         let mut requested = Impersonation {
-            user: all(headers, USER).into_iter().next().unwrap_or_default(),
-            groups: all(headers, GROUP),
-            uid: all(headers, UID).into_iter().next().unwrap_or_default(),
+            user: all(headers, USER_HEADER).into_iter().next().unwrap_or_default(),
+            groups: all(headers, GROUP_HEADER),
+            uid: all(headers, UID_HEADER).into_iter().next().unwrap_or_default(),
             extra: BTreeMap::new(),
         };
         let names: Vec<String> = headers
@@ -47,7 +47,7 @@ impl Impersonation {
             .filter(|name| name.starts_with("impersonate-"))
             .collect();
         for name in names {
-            if let Some(key) = name.strip_prefix(EXTRA) {
+            if let Some(key) = name.strip_prefix(EXTRA_HEADER_PREFIX) {
                 let key = percent_decode(key, false).unwrap_or_else(|| key.to_owned());
                 requested.extra.entry(key.to_lowercase()).or_default().extend(all(headers, &name));
             }
@@ -81,11 +81,11 @@ impl Impersonation {
         };
         let groups = self.groups.iter().map(|g| of("", "groups", g));
         let uid = Some(self.uid.as_str()).filter(|u| !u.is_empty());
-        let uid = uid.map(|u| of(AUTHENTICATION, "uids", u));
+        let uid = uid.map(|u| of(AUTHENTICATION_GROUP, "uids", u));
         let extra = self.extra.iter().flat_map(|(key, values)| {
             values.iter().map(move |value| Attributes {
                 subresource: key,
-                ..of(AUTHENTICATION, "userextras", value)
+                ..of(AUTHENTICATION_GROUP, "userextras", value)
             })
         });
         std::iter::once(user).chain(groups).chain(uid).chain(extra).collect()
@@ -125,14 +125,16 @@ mod tests {
     #[test]
     fn headers_are_parsed_into_an_identity() {
         assert_eq!(take(&[]), Ok(None));
-        for alone in [(GROUP, "system:masters"), (UID, "u"), ("impersonate-extra-a", "b")] {
+        for alone in
+            [(GROUP_HEADER, "system:masters"), (UID_HEADER, "u"), ("impersonate-extra-a", "b")]
+        {
             assert_eq!(take(&[alone]).unwrap_err().reason.code(), 500, "{alone:?}");
         }
         let parsed = take(&[
-            (USER, "jane"),
-            (GROUP, "a"),
-            (GROUP, "b"),
-            (UID, "u"),
+            (USER_HEADER, "jane"),
+            (GROUP_HEADER, "a"),
+            (GROUP_HEADER, "b"),
+            (UID_HEADER, "u"),
             ("impersonate-extra-x%2fy", "1"),
         ]);
         let impersonation = parsed.unwrap().unwrap();
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn service_accounts_and_anonymous_get_their_implicit_groups() {
-        let impersonation = take(&[(USER, "system:serviceaccount:ns:sa")]).unwrap().unwrap();
+        let impersonation = take(&[(USER_HEADER, "system:serviceaccount:ns:sa")]).unwrap().unwrap();
         let permission = impersonation.required_permissions()[0];
         assert_eq!(
             (permission.resource, permission.namespace, permission.name),
@@ -166,7 +168,7 @@ mod tests {
         );
         let groups = impersonation.into_identity().groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:ns", AUTHENTICATED]);
-        let anonymous = take(&[(USER, ANONYMOUS)]).unwrap().unwrap().into_identity();
+        let anonymous = take(&[(USER_HEADER, ANONYMOUS)]).unwrap().unwrap().into_identity();
         assert_eq!(anonymous.groups, [UNAUTHENTICATED]);
     }
 }

@@ -17,13 +17,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Length of a token's id.
-pub const ID: usize = 6;
+pub const ID_LENGTH: usize = 6;
 /// Length of a token's secret: 165 bits.
-pub const SECRET: usize = 32;
+pub const SECRET_LENGTH: usize = 32;
 /// The namespace of the token Secrets.
 pub const NAMESPACE: &str = "kube-system";
 /// The key in a token's Secret that restricts it to one node name.
-pub const NODE: &str = "node-name";
+pub const NODE_NAME_KEY: &str = "node-name";
 /// The type of the Secrets that hold tokens.
 pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 
@@ -31,10 +31,10 @@ pub const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum TokenRole {
-    /// Nodes and members of the control plane.
+    /// The token can join nodes and control plane members.
     #[default]
     Any,
-    /// Nodes.
+    /// The token can join only nodes.
     Node,
 }
 
@@ -48,14 +48,14 @@ impl TokenRole {
     }
 }
 
-/// The name of the Secret of the token with this id.
+/// Returns the name of the Secret that stores the token with this ID.
 pub fn secret_name(id: &str) -> String {
     format!("bootstrap-token-{id}")
 }
 
-/// The id in a token; empty if there is none.
+/// Returns the ID part of a token, or an empty string if it has none.
 pub fn token_id(token: &str) -> &str {
-    token.split('.').next().filter(|id| id.len() == ID).unwrap_or("")
+    token.split('.').next().filter(|id| id.len() == ID_LENGTH).unwrap_or("")
 }
 
 /// Whether a string has the form `<id>.<secret>`.
@@ -63,7 +63,10 @@ pub fn looks_like_token(token: &str) -> bool {
     let fits = |part: &str| part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let parts = token.split_once('.');
     parts.is_some_and(|(id, secret)| {
-        id.len() == ID && (16..=SECRET).contains(&secret.len()) && fits(id) && fits(secret)
+        id.len() == ID_LENGTH
+            && (16..=SECRET_LENGTH).contains(&secret.len())
+            && fits(id)
+            && fits(secret)
     })
 }
 
@@ -78,7 +81,7 @@ fn secret_of<'a>(view: &View, token: &'a str) -> Option<(Value, &'a str)> {
     (same_id && !object.header.terminating).then_some((value, secret))
 }
 
-/// What a token allows.
+/// The permissions that a join token grants.
 pub struct Grant {
     pub role: TokenRole,
     pub node: String,
@@ -88,7 +91,7 @@ pub struct Grant {
 pub fn grant_of(view: &View, token: &str, now: Timestamp) -> Option<Grant> {
     let (object, secret) = secret_of(view, token)?;
     let role = role_in(&object, secret, now)?;
-    Some(Grant { role, node: data(&object, NODE).unwrap_or_default() })
+    Some(Grant { role, node: data(&object, NODE_NAME_KEY).unwrap_or_default() })
 }
 
 /// The role of the request's token. Does a linearizable read, because the token may have just been created through
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_compared_whole() {
+    fn constant_time_eq_compares_content_and_length() {
         assert!(constant_time_eq(b"abc", b"abc"));
         assert!(!constant_time_eq(b"abc", b"abd"));
         assert!(!constant_time_eq(b"abc", b"ab"));

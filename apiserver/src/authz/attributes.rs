@@ -10,7 +10,7 @@ pub struct Attributes<'a> {
     pub path: &'a str,
     pub verb: &'a str,
     pub group: &'a str,
-    /// The plural.
+    /// The plural resource name.
     pub resource: &'a str,
     /// The subresource, or empty.
     pub subresource: &'a str,
@@ -23,7 +23,7 @@ pub struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// The attributes of a request.
+    /// Builds the authorization attributes of a request.
     pub fn of(info: &'a RequestInfo, field_selector: &'a str) -> Self {
         Attributes {
             is_resource: info.is_resource,

@@ -46,7 +46,7 @@ impl Authorizer {
         authorize(identity, request, &self.storage.graph(), &self.roles())
     }
 
-    /// The rules of every subject, from local state.
+    /// Returns the RBAC index, built from local state.
     pub fn roles(&self) -> Arc<Index> {
         self.roles.index(&self.storage.view())
     }

@@ -20,7 +20,7 @@ use rkube_api::{ApiError, Reason, balancer, coredns};
 
 /// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
 /// addresses.
-const SETTINGS: [(&str, &str); 3] =
+const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 3] =
     [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS];
 
 /// Authorizes a request and returns the reason for allowing it, which may be empty.
@@ -161,7 +161,7 @@ fn referenced(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Re
     if request.name.is_empty() || request.namespace.is_empty() {
         return Err("can only read namespaced object of this type".into());
     }
-    let are_settings = SETTINGS.contains(&(request.namespace, request.name));
+    let are_settings = NODE_READABLE_CONFIG_MAPS.contains(&(request.namespace, request.name));
     if request.resource == "configmaps" && (request.name == ROOT_CA || are_settings) {
         return Ok(());
     }
@@ -255,10 +255,10 @@ mod tests {
     use crate::http::request_info::parse;
     use http::Method;
 
-    /// Node n1 runs pod a/p, which refers to a/x of each kind.
-    struct Fake;
+    /// A fake graph in which node `n1` runs pod `a/p`, which references the object `a/x` of each kind.
+    struct FakeGraph;
 
-    impl NodeGraph for Fake {
+    impl NodeGraph for FakeGraph {
         fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool {
             (node, namespace, pod) == ("n1", "a", "p")
         }
@@ -274,7 +274,7 @@ mod tests {
         let info = parse(&method, path, &query).unwrap();
         let selector = query.get("fieldSelector").unwrap_or("");
         let roles = Index::of(&crate::authz::rbac::defaults::objects());
-        authorize(identity, &Attributes::of(&info, selector), &Fake, &roles).is_ok()
+        authorize(identity, &Attributes::of(&info, selector), &FakeGraph, &roles).is_ok()
     }
 
     #[test]

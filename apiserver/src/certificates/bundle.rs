@@ -3,7 +3,7 @@
 use rkube_api::FieldError;
 use x509_parser::pem::Pem;
 
-const CERTIFICATE: &str = "CERTIFICATE";
+const CERTIFICATE_PEM_LABEL: &str = "CERTIFICATE";
 
 /// The errors in a bundle's PEM text, with upstream's messages. They omit the value, because it is long.
 pub fn validate(text: &str) -> Vec<FieldError> {
@@ -37,7 +37,7 @@ pub fn validate(text: &str) -> Vec<FieldError> {
 
 /// The DER of a PEM block, if it is a CA certificate.
 fn authority(block: Pem) -> Result<Vec<u8>, String> {
-    if block.label != CERTIFICATE {
+    if block.label != CERTIFICATE_PEM_LABEL {
         return Err(format!("has bad block type: {}", block.label));
     }
     let is_authority = block.parse_x509().map_err(|_| "does not parse as X.509")?.is_ca();

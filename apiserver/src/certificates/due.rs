@@ -67,14 +67,14 @@ mod tests {
             .collect();
         json!({
             "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"},
-            "spec": {"signerName": crate::certificates::KUBELET_CLIENT, "username": user,
+            "spec": {"signerName": crate::certificates::KUBELET_CLIENT_SIGNER, "username": user,
                 "usages": ["digital signature", "client auth"], "request": STANDARD.encode(pem)},
             "status": {"conditions": conditions},
         })
     }
 
     #[test]
-    fn requests_go_from_approval_to_certificate() {
+    fn next_action_approves_signs_or_fails_a_csr() {
         assert_eq!(next_action(&csr("system:node:n", &[])), CsrAction::ApproveIf("selfnodeclient"));
         assert_eq!(
             next_action(&csr("system:bootstrap:x", &[])),

@@ -18,11 +18,11 @@ use serde_json::Value;
 /// The plural name of the resource.
 pub const PLURAL: &str = "certificatesigningrequests";
 /// The signer of client certificates for users.
-pub const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-/// The signer of nodes' own certificates.
-pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
-const LEGACY: &str = "kubernetes.io/legacy-unknown";
+pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+/// The signer of kubelet client certificates.
+pub const KUBELET_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const KUBELET_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
+const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 /// Parses the PKCS #10 request in a CertificateSigningRequest.
 pub fn parse(csr: &Value) -> Result<Request, String> {

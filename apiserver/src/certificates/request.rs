@@ -10,21 +10,21 @@ use x509_parser::prelude::{FromDer, GeneralName};
 /// A certificate request with a verified signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// The user's name.
+    /// The subject's common name, which is the user name.
     pub common_name: String,
-    /// The groups.
+    /// The subject's organizations, which are the user's groups.
     pub organizations: Vec<String>,
-    /// DNS names.
+    /// The DNS SANs.
     pub dns: Vec<String>,
-    /// Addresses, as bytes.
+    /// The IP address SANs, as bytes.
     pub addresses: Vec<Vec<u8>>,
-    /// Mail addresses.
+    /// The email SANs.
     pub emails: Vec<String>,
-    /// URIs.
+    /// The URI SANs.
     pub uris: Vec<String>,
-    /// The subject's DER.
+    /// The DER-encoded subject.
     pub subject: Vec<u8>,
-    /// The public key's DER (SubjectPublicKeyInfo).
+    /// The DER-encoded public key (SubjectPublicKeyInfo).
     pub key: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ impl Request {
             return Err("trailing data".into());
         }
         let info = &csr.certification_request_info;
-        // x509-parser does not know P-521.
+        // x509-parser does not support P-521.
         if csr.verify_signature().is_err()
             && !is_signed_by(info.subject_pki.raw, info.raw, &csr.signature_value.data)
         {

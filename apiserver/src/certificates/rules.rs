@@ -1,18 +1,18 @@
 //! Upstream's rules for what each built-in signer may sign.
 
 use super::request::Request;
-use super::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY};
+use super::{CLIENT_SIGNER, KUBELET_CLIENT_SIGNER, KUBELET_SERVING_SIGNER, LEGACY_SIGNER};
 use crate::identity::NODES;
 
 const NODE_PREFIX: &str = "system:node:";
 
-/// Whether a signer may sign a request for these usages; None for a signer that is not ours.
+/// Checks whether `signer` may sign the request for these usages. Returns `None` if the signer is not built in.
 pub fn check(signer: &str, request: &Request, usages: &[&str]) -> Option<Result<(), String>> {
     Some(match signer {
-        CLIENT => client(usages),
-        KUBELET_CLIENT => kubelet_client(request, usages),
-        KUBELET_SERVING => kubelet_serving(request, usages),
-        LEGACY => Ok(()),
+        CLIENT_SIGNER => client(usages),
+        KUBELET_CLIENT_SIGNER => kubelet_client(request, usages),
+        KUBELET_SERVING_SIGNER => kubelet_serving(request, usages),
+        LEGACY_SIGNER => Ok(()),
         _ => return None,
     })
 }
@@ -84,7 +84,7 @@ pub fn approved_by(
     usages: &[&str],
     user: &str,
 ) -> Option<&'static str> {
-    let is_client = signer == KUBELET_CLIENT && kubelet_client(request, usages).is_ok();
+    let is_client = signer == KUBELET_CLIENT_SIGNER && kubelet_client(request, usages).is_ok();
     match (is_client, request.common_name == user) {
         (false, _) => None,
         (true, true) => Some("selfnodeclient"),
@@ -96,8 +96,8 @@ pub fn approved_by(
 mod tests {
     use super::*;
 
-    const USUAL: [&str; 2] = ["digital signature", "client auth"];
-    const SERVING: [&str; 2] = ["digital signature", "server auth"];
+    const CLIENT_USAGES: [&str; 2] = ["digital signature", "client auth"];
+    const SERVING_USAGES: [&str; 2] = ["digital signature", "server auth"];
 
     fn node() -> Request {
         Request {
@@ -116,34 +116,36 @@ mod tests {
         let user = Request { common_name: "jane".into(), ..Request::default() };
         let mailed = Request { emails: vec!["a@b".into()], ..named.clone() };
         let table: [(&str, &Request, &[&str], bool); 13] = [
-            (KUBELET_CLIENT, &node(), &USUAL, true),
-            (KUBELET_CLIENT, &node(), &["client auth"], false),
-            (KUBELET_CLIENT, &node(), &SERVING, false),
-            (KUBELET_CLIENT, &named, &USUAL, false),
-            (KUBELET_CLIENT, &master, &USUAL, false),
-            (KUBELET_CLIENT, &nameless, &USUAL, false),
-            (KUBELET_CLIENT, &user, &USUAL, false),
-            (KUBELET_SERVING, &named, &SERVING, true),
-            (KUBELET_SERVING, &named, &USUAL, false),
-            (KUBELET_SERVING, &node(), &SERVING, false),
-            (KUBELET_SERVING, &mailed, &SERVING, false),
-            (CLIENT, &user, &["client auth"], true),
-            (CLIENT, &user, &["client auth", "server auth"], false),
+            (KUBELET_CLIENT_SIGNER, &node(), &CLIENT_USAGES, true),
+            (KUBELET_CLIENT_SIGNER, &node(), &["client auth"], false),
+            (KUBELET_CLIENT_SIGNER, &node(), &SERVING_USAGES, false),
+            (KUBELET_CLIENT_SIGNER, &named, &CLIENT_USAGES, false),
+            (KUBELET_CLIENT_SIGNER, &master, &CLIENT_USAGES, false),
+            (KUBELET_CLIENT_SIGNER, &nameless, &CLIENT_USAGES, false),
+            (KUBELET_CLIENT_SIGNER, &user, &CLIENT_USAGES, false),
+            (KUBELET_SERVING_SIGNER, &named, &SERVING_USAGES, true),
+            (KUBELET_SERVING_SIGNER, &named, &CLIENT_USAGES, false),
+            (KUBELET_SERVING_SIGNER, &node(), &SERVING_USAGES, false),
+            (KUBELET_SERVING_SIGNER, &mailed, &SERVING_USAGES, false),
+            (CLIENT_SIGNER, &user, &["client auth"], true),
+            (CLIENT_SIGNER, &user, &["client auth", "server auth"], false),
         ];
         for (signer, request, usages, fine) in table {
             let result = check(signer, request, usages).unwrap();
             assert_eq!(result.is_ok(), fine, "{signer} {request:?} {usages:?} {result:?}");
         }
-        assert_eq!(check("example.com/x", &user, &USUAL), None);
+        assert_eq!(check("example.com/x", &user, &CLIENT_USAGES), None);
     }
 
     #[test]
     fn only_kubelet_client_certificates_are_auto_approved() {
-        let approved = |request: &Request, user| approved_by(KUBELET_CLIENT, request, &USUAL, user);
+        let approved = |request: &Request, user| {
+            approved_by(KUBELET_CLIENT_SIGNER, request, &CLIENT_USAGES, user)
+        };
         assert_eq!(approved(&node(), "system:node:n1"), Some("selfnodeclient"));
         assert_eq!(approved(&node(), "system:bootstrap:x"), Some("nodeclient"));
         let user = Request { common_name: "jane".into(), ..Request::default() };
         assert_eq!(approved(&user, "jane"), None);
-        assert_eq!(approved_by(CLIENT, &node(), &USUAL, "system:node:n1"), None);
+        assert_eq!(approved_by(CLIENT_SIGNER, &node(), &CLIENT_USAGES, "system:node:n1"), None);
     }
 }

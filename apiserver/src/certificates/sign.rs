@@ -17,12 +17,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-const OCTETS: u8 = 0x04;
-const BITS: u8 = 0x03;
-const OID: u8 = 0x06;
-const TRUE: &[u8] = &[0x01, 0x01, 0xff];
+const TAG_OCTET_STRING: u8 = 0x04;
+const TAG_BIT_STRING: u8 = 0x03;
+const TAG_OID: u8 = 0x06;
+const DER_TRUE: &[u8] = &[0x01, 0x01, 0xff];
 /// Seconds by which `notBefore` is backdated to allow for clock skew, as in upstream.
-const BACKDATE: i64 = 5 * 60;
+const BACKDATE_SECONDS: i64 = 5 * 60;
 /// The maximum lifetime in seconds.
 const MAX_LIFETIME: i64 = 365 * 24 * 3600;
 
@@ -37,7 +37,7 @@ fn algorithm(key: &KeyPair) -> Result<Vec<u8>, PkiError> {
     ];
     let found = known.into_iter().find(|(algorithm, ..)| key.algorithm() == *algorithm);
     let (_, id, parameters) = found.ok_or_else(|| failed(&"unsupported CA key algorithm"))?;
-    Ok(sequence(&[&tlv(OID, id), parameters]))
+    Ok(sequence(&[&tlv(TAG_OID, id), parameters]))
 }
 
 /// A usage's bit in `keyUsage`. CA usages are never granted.
@@ -54,7 +54,7 @@ fn key_usage_bit(usage: &str) -> Option<u32> {
     })
 }
 
-/// A usage in `extKeyUsage`, as the contents of its OID.
+/// Returns the OID contents that represent a usage in `extKeyUsage`.
 fn extended_usage(usage: &str) -> Option<Vec<u8>> {
     let purpose = |last: u8| vec![0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, last];
     Some(match usage {
@@ -72,10 +72,10 @@ fn extended_usage(usage: &str) -> Option<Vec<u8>> {
     })
 }
 
-/// An extension below id-ce (2.5.29).
+/// Encodes an extension whose OID is under id-ce (2.5.29).
 fn extension(number: u8, critical: bool, contents: &[u8]) -> Vec<u8> {
-    let id = tlv(OID, &[0x55, 0x1d, number]);
-    sequence(&[&id, if critical { TRUE } else { &[] }, &tlv(OCTETS, contents)])
+    let id = tlv(TAG_OID, &[0x55, 0x1d, number]);
+    sequence(&[&id, if critical { DER_TRUE } else { &[] }, &tlv(TAG_OCTET_STRING, contents)])
 }
 
 fn key_usage(usages: &[&str]) -> Option<Vec<u8>> {
@@ -86,7 +86,7 @@ fn key_usage(usages: &[&str]) -> Option<Vec<u8>> {
     let bytes = bits.to_be_bytes();
     let used = if bytes[1] == 0 { &bytes[..1] } else { &bytes[..] };
     let unused = used[used.len() - 1].trailing_zeros() as u8;
-    Some(extension(15, true, &tlv(BITS, &[&[unused], used].concat())))
+    Some(extension(15, true, &tlv(TAG_BIT_STRING, &[&[unused], used].concat())))
 }
 
 fn alternative_names(request: &Request) -> Option<Vec<u8>> {
@@ -100,7 +100,7 @@ fn alternative_names(request: &Request) -> Option<Vec<u8>> {
 
 fn time(at: i64) -> Result<Vec<u8>, PkiError> {
     let stamp = Timestamp::from_second(at).map_err(|e| failed(&e))?.to_zoned(TimeZone::UTC);
-    // RFC 5280: two digits of the year until 2049.
+    // RFC 5280 requires two-digit years (UTCTime) through 2049.
     Ok(match stamp.year() {
         ..2050 => tlv(0x17, stamp.strftime("%y%m%d%H%M%SZ").to_string().as_bytes()),
         _ => tlv(0x18, stamp.strftime("%Y%m%d%H%M%SZ").to_string().as_bytes()),
@@ -127,11 +127,12 @@ pub fn sign(
     let (_, ca) = X509Certificate::from_der(&ca).map_err(|e| failed(&e))?;
     let end = now + seconds.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME);
     let validity =
-        [time(now - BACKDATE)?, time(end.min(ca.validity().not_after.timestamp()))?].concat();
+        [time(now - BACKDATE_SECONDS)?, time(end.min(ca.validity().not_after.timestamp()))?]
+            .concat();
     let mut extensions = extension(19, true, &sequence(&[]));
     extensions.extend(key_usage(usages).into_iter().flatten());
     let purposes = usages.iter().filter_map(|u| extended_usage(u));
-    let purposes: Vec<u8> = purposes.flat_map(|oid| tlv(OID, &oid)).collect();
+    let purposes: Vec<u8> = purposes.flat_map(|oid| tlv(TAG_OID, &oid)).collect();
     if !purposes.is_empty() {
         extensions.extend(extension(37, false, &tlv(SEQUENCE, &purposes)));
     }
@@ -139,7 +140,7 @@ pub fn sign(
     extensions.extend(alternative_names(request).into_iter().flatten());
     let algorithm = algorithm(pki.ca_key())?;
     let mut serial: [u8; 16] = rand::random();
-    // Positive and not zero, as RFC 5280 wants it.
+    // RFC 5280 requires a positive, non-zero serial number.
     serial[0] = (serial[0] & 0x7f) | 0x01;
     let body = sequence(&[
         &tlv(0xa0, &[0x02, 0x01, 0x02]),
@@ -152,7 +153,7 @@ pub fn sign(
         &tlv(0xa3, &tlv(SEQUENCE, &extensions)),
     ]);
     let signature = pki.ca_key().sign(&body).map_err(|e| failed(&e))?;
-    let signature = tlv(BITS, &[&[0][..], &signature].concat());
+    let signature = tlv(TAG_BIT_STRING, &[&[0][..], &signature].concat());
     Ok(to_pem(&sequence(&[&body, &algorithm, &signature])))
 }
 
@@ -183,9 +184,9 @@ mod tests {
         params.subject_alt_names.push(SanType::IpAddress([10, 0, 0, 7].into()));
         params.distinguished_name.push(DnType::CommonName, "jane");
         params.distinguished_name.push(DnType::OrganizationName, "a");
-        // The same attribute by its number: the only way to two groups with rcgen.
+        // Adding the attribute by its OID is the only way to get two organizations with rcgen.
         params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "b");
-        // Basic constraints: a CA.
+        // A `basicConstraints` extension that requests a CA certificate.
         let ca = CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 3, 1, 1, 0xff]);
         params.custom_extensions.push(ca);
         let csr = params.serialize_request(&key).unwrap().pem().unwrap();

@@ -4,10 +4,10 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 /// How long a finished request and a pending one are kept, in seconds, as in upstream.
-const SETTLED: i64 = 3600;
-const PENDING: i64 = 24 * 3600;
+const FINISHED_TTL_SECONDS: i64 = 3600;
+const PENDING_TTL_SECONDS: i64 = 24 * 3600;
 
-/// Whether a request has a condition.
+/// Whether a CSR has a condition of this type.
 pub fn has(csr: &Value, kind: &str) -> bool {
     let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();
     conditions.into_iter().any(|c| c["type"] == kind)
@@ -22,9 +22,9 @@ pub fn expiry(csr: &Value) -> Option<i64> {
         settled,
         has(csr, "Approved") && csr["status"]["certificate"].is_null() && !has(csr, "Failed"),
     ) {
-        (Some(settled), false) => Some(settled + SETTLED),
-        (Some(settled), true) => Some(settled + PENDING),
-        (None, _) => Some(seconds(&csr["metadata"]["creationTimestamp"])? + PENDING),
+        (Some(settled), false) => Some(settled + FINISHED_TTL_SECONDS),
+        (Some(settled), true) => Some(settled + PENDING_TTL_SECONDS),
+        (None, _) => Some(seconds(&csr["metadata"]["creationTimestamp"])? + PENDING_TTL_SECONDS),
     }
 }
 
@@ -46,11 +46,11 @@ mod tests {
 
     #[test]
     fn finished_requests_expire_sooner_than_pending_ones() {
-        assert_eq!(expiry(&csr(&[])), Some(PENDING));
-        assert_eq!(expiry(&csr(&["Denied"])), Some(100 + SETTLED));
-        assert_eq!(expiry(&csr(&["Approved"])), Some(100 + PENDING));
+        assert_eq!(expiry(&csr(&[])), Some(PENDING_TTL_SECONDS));
+        assert_eq!(expiry(&csr(&["Denied"])), Some(100 + FINISHED_TTL_SECONDS));
+        assert_eq!(expiry(&csr(&["Approved"])), Some(100 + PENDING_TTL_SECONDS));
         let mut signed = csr(&["Approved"]);
         signed["status"]["certificate"] = "x".into();
-        assert_eq!(expiry(&signed), Some(100 + SETTLED));
+        assert_eq!(expiry(&signed), Some(100 + FINISHED_TTL_SECONDS));
     }
 }

@@ -29,7 +29,7 @@ pub struct TokenWebhookConfig {
 pub struct AuditConfig {
     /// A `Policy` of `audit.k8s.io/v1`.
     pub policy_file: PathBuf,
-    /// The log; `-` is standard output.
+    /// The path of the audit log; `-` means standard output.
     pub log_path: Option<PathBuf>,
     pub rotation: Rotation,
     /// A kubeconfig that specifies the audit webhook.
@@ -61,7 +61,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Upstream's 400 reads and 200 writes in flight are one number here.
+    /// The default limits. Upstream's separate in-flight limits (400 reads, 200 writes) are a single limit here.
     pub const DEFAULT: Self = Limits {
         body_bytes: MAX_REQUEST_BYTES,
         requests_in_flight: 600,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[error("failed to load {what} {path}: {why}")]
 pub struct SettingsError {
-    /// What the file is for.
+    /// The purpose of the file, for the error message.
     pub what: &'static str,
     pub path: PathBuf,
     pub why: String,

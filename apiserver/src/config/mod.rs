@@ -19,7 +19,7 @@ pub struct ApiServerConfig {
     pub bind_address: IpAddr,
     /// The port to listen on.
     pub secure_port: u16,
-    /// Where nodes and pods reach this server; also the address behind the Service `kubernetes`.
+    /// The address at which nodes and pods reach this server. It is also the endpoint of the `kubernetes` Service.
     pub advertise_address: IpAddr,
     /// The human-readable name of this control plane member.
     pub member_name: String,
@@ -27,11 +27,11 @@ pub struct ApiServerConfig {
     pub peer_port: u16,
     /// The Raft election timeout; `None` uses the value stored in the cluster.
     pub election_timeout: Option<Duration>,
-    /// The file of the key with which the store is encrypted; None for one in the data directory.
+    /// The file that holds the store's encryption key, or `None` to keep the key in the data directory.
     pub encryption_key: Option<PathBuf>,
     /// The virtual IP of the API, which one member at a time holds.
     pub api_address: Option<IpAddr>,
-    /// More names and addresses for the server's certificate.
+    /// Additional DNS names and IP addresses for the serving certificate.
     pub extra_sans: Vec<String>,
     /// The default seconds for which a pod tolerates a node that is not ready.
     pub default_not_ready_toleration_seconds: i64,
@@ -45,19 +45,19 @@ pub struct ApiServerConfig {
     pub service_cidr: Dual<IpNet>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
-    /// The first and the last port that `nodePort` may be.
+    /// The inclusive range of node ports.
     pub node_ports: (u16, u16),
-    /// A watch without `timeoutSeconds` lives between once and twice this long.
+    /// A watch without `timeoutSeconds` times out after one to two times this duration.
     pub min_request_timeout: Duration,
     /// How far back lists, continue tokens and watches may read.
     pub watch_history: Duration,
-    /// How long a request that is not a watch may take.
+    /// The timeout of requests other than watches.
     pub request_timeout: Duration,
     /// How long an Event is kept.
     pub event_ttl: Duration,
     /// How long a shutdown waits for requests in flight.
     pub shutdown_grace: Duration,
-    /// Connections served at a time; more wait in the listen queue.
+    /// The maximum number of concurrent connections. Further ones wait in the listen queue.
     pub max_connections: usize,
     pub limits: Limits,
     /// The external authenticators.
@@ -67,7 +67,7 @@ pub struct ApiServerConfig {
 }
 
 impl ApiServerConfig {
-    /// The defaults, with state below `data_dir`.
+    /// Returns the default settings, with state stored under `data_dir`.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
         ApiServerConfig {
             data_dir: data_dir.into(),
@@ -99,7 +99,7 @@ impl ApiServerConfig {
         }
     }
 
-    /// The address of the Service `kubernetes`.
+    /// Returns the cluster IP of the `kubernetes` Service.
     pub fn service_address(&self) -> IpAddr {
         nth(self.service_cidr.primary(), 1)
     }

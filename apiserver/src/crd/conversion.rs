@@ -9,7 +9,7 @@ use rkube_api::registry::custom::Webhook;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a webhook may take.
+/// The timeout of a conversion webhook call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP: &str = "apiextensions.k8s.io";
 
@@ -53,7 +53,7 @@ pub async fn convert(
     Ok(())
 }
 
-/// `stable.example.com/v1, Kind=CronTab`
+/// Formats an object's group, version and kind as `stable.example.com/v1, Kind=CronTab`.
 fn gvk(object: &Value) -> String {
     let (api_version, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
     let (group, version) = split_api_version(api_version.unwrap_or(""));

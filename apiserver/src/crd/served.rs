@@ -18,7 +18,7 @@ use tokio::sync::watch;
 /// The store resource of CustomResourceDefinitions.
 pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 
-/// All kinds at one moment.
+/// A snapshot of all served kinds.
 pub struct Snapshot {
     pub registry: Arc<Registry>,
     /// The discovery documents for these kinds.
@@ -128,7 +128,7 @@ impl Served {
         if known.is_some() || !info.group.contains('.') {
             return known;
         }
-        // Without a leader, the local result stands.
+        // Without a leader, keep the result of the local lookup.
         storage.fresh_view().await.ok()?;
         self.resource(storage, name)
     }
@@ -228,7 +228,7 @@ pub async fn follow(served: &Served, storage: &Storage) {
         let view = storage.view();
         served.refresh(storage);
         let Ok(mut watch) = storage.watch(Scope::all(DEFINITIONS), view.revision()) else {
-            // A snapshot was installed in between: the state is newer than the view.
+            // A store snapshot was installed in the meantime, so the state is newer than the view.
             tokio::task::yield_now().await;
             continue;
         };

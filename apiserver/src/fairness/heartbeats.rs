@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The resource of leases in the store.
+/// The store resource of Leases.
 pub const LEASES: &str = "leases.coordination.k8s.io";
 /// The namespace of node leases.
 pub const LEASE_NAMESPACE: &str = "kube-node-lease";

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 /// Numbers requests in order of arrival.
 type Ticket = u64;
 
-/// The seats of one server.
+/// The concurrency slots of a server, called seats as in API Priority and Fairness.
 pub struct Seats {
     all: usize,
     /// The maximum number of seated and queued requests of one user.
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn floods_share_the_seats_and_leave_some() {
+    fn flooding_users_share_seats_and_leave_some_for_others() {
         let seats = Seats::new(12, 20);
         let flood = |user| std::iter::from_fn(|| seats.arrive(user)).collect::<Vec<_>>();
         let seated = |all: &[Arrival]| all.iter().take_while(|a| is_seated(a)).count();
@@ -157,7 +157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nobody_waits_in_vain_and_no_seat_is_lost(
+        fn requests_never_wait_needlessly_and_seats_never_leak(
             steps in prop::collection::vec((0..4, 0..60usize), 0..80),
         ) {
             let (seats, mut here) = (Seats::new(5, 8), Vec::<Arrival>::new());

@@ -14,10 +14,10 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// A user is heavy if they have more concurrent requests than the gate's width, or are more than `BURST` ahead of one
-/// request per `REQUEST_INTERVAL`.
+/// A user is heavy if they have more concurrent requests than the gate's width, or are more than `BURST_WINDOW` ahead
+/// of one request per `REQUEST_INTERVAL`.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
-const BURST: Duration = Duration::from_millis(100);
+const BURST_WINDOW: Duration = Duration::from_millis(100);
 /// How long a user counts as active after a request.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(2);
 
@@ -64,8 +64,8 @@ impl Throttle {
             return Gate(None);
         };
         user.seen = now;
-        user.due = (user.due + REQUEST_INTERVAL).clamp(now, now + 2 * BURST);
-        let is_heavy = present > self.width || user.due > now + BURST;
+        user.due = (user.due + REQUEST_INTERVAL).clamp(now, now + 2 * BURST_WINDOW);
+        let is_heavy = present > self.width || user.due > now + BURST_WINDOW;
         Gate((is_heavy && others_active).then(|| Arc::clone(&user.turns)))
     }
 }
@@ -115,7 +115,7 @@ mod tests {
 
     /// Runs on one thread, where the order is deterministic.
     #[tokio::test]
-    async fn a_request_overtakes_the_flood_that_came_before_it() {
+    async fn request_runs_before_earlier_requests_of_a_throttled_user() {
         let (turns, order) = (Arc::new(Semaphore::new(1)), Arc::new(Mutex::new(Vec::new())));
         let flood = (0..50).map(|_| ("flood", Gate(Some(Arc::clone(&turns)))));
         let requests = flood.chain([("jane", Gate(None))]).map(|(user, gate)| {

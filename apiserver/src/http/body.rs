@@ -1,4 +1,4 @@
-//! Bodies of requests and responses.
+//! Request and response body types, and size limits for reading request bodies.
 
 use bytes::Bytes;
 use futures::Stream;
@@ -17,13 +17,13 @@ pub const MAX_REQUEST_BYTES: usize = 3 * 1024 * 1024;
 /// How much of an oversized body is read and discarded.
 const MAX_DRAINED_BYTES: usize = 64 * 1024 * 1024;
 
-/// Any failure of a body.
+/// The error type of request and response bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The body of a request, whatever transport it came by.
+/// A request body, independent of the transport.
 pub type RequestBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A stream of chunks that is a response.
+/// The chunks of a streamed response body.
 pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>;
 
 /// The body of a response.

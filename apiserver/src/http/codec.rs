@@ -7,20 +7,20 @@ use rkube_api::schema::{self, Decoded, FieldValidation, Schema, TypeId, protobuf
 use rkube_api::{ApiError, GroupVersionKind};
 use serde_json::Value;
 
-/// The type of a kind.
+/// Returns the schema type of a kind.
 ///
 /// # Errors
-/// 500 if the schema lacks it.
+/// 500 if the schema has no such type.
 pub fn type_of(schema: &Schema, kind: &Kind) -> Result<TypeId, ApiError> {
     schema
         .id(&kind.type_name)
         .ok_or_else(|| ApiError::internal(format!("the schema has no type {}", kind.type_name)))
 }
 
-/// A type by its name in the schema.
+/// Looks up a schema type by name.
 ///
 /// # Errors
-/// 500 if the schema lacks it.
+/// 500 if the schema has no such type.
 pub fn type_named(schema: &Schema, name: &str) -> Result<TypeId, ApiError> {
     schema.id(name).ok_or_else(|| ApiError::internal(format!("the schema has no type {name}")))
 }
@@ -44,15 +44,15 @@ pub fn decode(
     }
 }
 
-/// An object's protobuf message without its envelope.
+/// Encodes an object as a protobuf message, without the envelope.
 ///
 /// # Errors
-/// 406 if the kind has none.
+/// 406 if the kind has no protobuf encoding.
 pub fn message(schema: &Schema, kind: &Kind, value: &Value) -> Result<Bytes, ApiError> {
     Ok(protobuf::encode_message(schema, type_of(schema, kind)?, value)?.into())
 }
 
-/// The protobuf message of an object's metadata alone.
+/// Encodes only an object's metadata as a protobuf message.
 ///
 /// # Errors
 /// 406 if the schema has no such type.
@@ -61,14 +61,14 @@ pub fn partial_message(schema: &Schema, value: &Value) -> Result<Bytes, ApiError
     Ok(protobuf::encode_message(schema, id, value)?.into())
 }
 
-/// The envelope around a message.
+/// Wraps a message in the Kubernetes protobuf envelope.
 pub fn envelope(api_version: &str, kind: &str, message: &[u8]) -> Bytes {
     protobuf::envelope(&GroupVersionKind::new(api_version, kind), message)
 }
 
-/// Appends one frame of a watch.
-pub fn watch_frame(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
-    piece.extend_from_slice(&protobuf::watch_frame(word, object));
+/// Appends one watch event as a protobuf frame.
+pub fn watch_frame(chunk: &mut Vec<u8>, event_type: &str, object: &[u8]) {
+    chunk.extend_from_slice(&protobuf::watch_frame(event_type, object));
 }
 
 /// Encodes a built-in object and its envelope, based on its `apiVersion` and `kind`. Returns `None` if it has no

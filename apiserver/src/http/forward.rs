@@ -55,7 +55,7 @@ pub fn chunks<S: Send + 'static>(
 
 /// Removes hop-by-hop headers.
 pub fn strip_hop_headers(headers: &mut HeaderMap) {
-    const HOP: [HeaderName; 7] = [
+    const HOP_BY_HOP_HEADERS: [HeaderName; 7] = [
         header::CONNECTION,
         header::PROXY_AUTHENTICATE,
         header::PROXY_AUTHORIZATION,
@@ -71,7 +71,7 @@ pub fn strip_hop_headers(headers: &mut HeaderMap) {
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in HOP.into_iter().chain(named) {
+    for name in HOP_BY_HOP_HEADERS.into_iter().chain(named) {
         headers.remove(name);
     }
     headers.remove("keep-alive");
@@ -93,7 +93,7 @@ pub fn switch(
     Ok(Response::from_parts(head, Body::Empty))
 }
 
-/// A connection after its upgrade.
+/// An upgraded connection.
 pub type Stream = TokioIo<Upgraded>;
 
 /// Once both connections are upgraded, runs `joined` to relay between them until it ends or the server stops.

@@ -8,9 +8,9 @@ use http::{HeaderValue, Response, header};
 use std::io::Write;
 
 /// Smaller bodies are not compressed, as in upstream.
-pub const THRESHOLD: usize = 128 * 1024;
+pub const THRESHOLD_BYTES: usize = 128 * 1024;
 
-/// Whether an `Accept-Encoding` names gzip.
+/// Whether an `Accept-Encoding` header accepts gzip.
 pub fn is_accepted(accept_encoding: &str) -> bool {
     accept_encoding.split(',').any(|part| {
         let mut words = part.split(';').map(str::trim);
@@ -25,7 +25,7 @@ pub fn compress(response: &mut Response<Body>, accept_encoding: &str) {
         return;
     }
     match std::mem::replace(response.body_mut(), Body::Empty) {
-        Body::Full(bytes) if bytes.len() > THRESHOLD => {
+        Body::Full(bytes) if bytes.len() > THRESHOLD_BYTES => {
             let pieces = Gzipped::new(std::iter::once(Ok(bytes)));
             *response.body_mut() = Body::stream(futures::stream::iter(pieces));
             let headers = response.headers_mut();

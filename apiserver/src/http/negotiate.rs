@@ -68,13 +68,13 @@ pub struct Clause<'a> {
 }
 
 impl<'a> Clause<'a> {
-    /// A parameter's value, empty if there is none.
+    /// Returns the value of a parameter, or an empty string if it is absent.
     pub fn param(&self, name: &str) -> &'a str {
         self.params.iter().find(|(k, _)| *k == name).map_or("", |(_, v)| v)
     }
 }
 
-/// The clauses of an `Accept` header, best first.
+/// Parses the clauses of an `Accept` header, most preferred first.
 pub fn clauses(accept: &str) -> Vec<Clause<'_>> {
     let mut list: Vec<Clause<'_>> =
         accept.split(',').map(str::trim).filter(|c| !c.is_empty()).map(parse_clause).collect();
@@ -94,10 +94,10 @@ fn parse_clause(text: &str) -> Clause<'_> {
     Clause { media_type, params, quality }
 }
 
-/// The best representation of an object or list among those that `accept` names.
+/// Negotiates the representation of an object or list from the `Accept` header.
 ///
 /// # Errors
-/// 406 if none of them is served.
+/// 406 if none of the requested representations is supported.
 pub fn accepted(accept: Option<&str>) -> Result<Accepted, ApiError> {
     let Some(accept) = accept.filter(|a| !a.trim().is_empty()) else { return Ok(PLAIN) };
     clauses(accept).iter().find_map(served).ok_or_else(not_acceptable)
@@ -202,7 +202,7 @@ pub fn content_encoding(content_type: Option<&str>) -> Result<Encoding, ApiError
     }
 }
 
-/// A content type without its parameters.
+/// Strips the parameters from a content type.
 pub fn media_type(content_type: Option<&str>) -> &str {
     content_type.unwrap_or("").split(';').next().unwrap_or("").trim()
 }

@@ -160,7 +160,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wherever_it_is_cut(value in value(), cut in 0usize..200) {
+        fn output_does_not_depend_on_chunk_boundaries(value in value(), cut in 0usize..200) {
             let text = value.to_string();
             let (head, tail) = text.as_bytes().split_at(cut.min(text.len()));
             let mut indenter = Indenter::default();

@@ -1,4 +1,4 @@
-//! Query strings.
+//! Parsing of URL query strings.
 
 use percent_encoding::percent_decode_str;
 use rkube_api::ApiError;
@@ -9,7 +9,7 @@ use std::borrow::Cow;
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Decodes a query string; what is not valid UTF-8 is dropped.
+    /// Decodes a query string. Parameters that are not valid UTF-8 are dropped.
     pub fn parse(text: &str) -> Self {
         let pair = |part: &str| {
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
@@ -38,10 +38,10 @@ impl Query {
         self.get(key).map(|text| text != "0" && !text.eq_ignore_ascii_case("false"))
     }
 
-    /// A whole number.
+    /// Parses a parameter as an integer.
     ///
     /// # Errors
-    /// 400 for anything else.
+    /// 400 if the value is not an integer.
     pub fn number(&self, key: &str) -> Result<Option<i64>, ApiError> {
         self.text(key)
             .map(|v| {
@@ -55,7 +55,7 @@ impl Query {
     }
 }
 
-/// Undoes percent encoding (and `+` for a space in a query); None if the result is not UTF-8.
+/// Decodes percent encoding and, if `plus` is set, `+` as a space. Returns `None` if the result is not UTF-8.
 pub fn percent_decode(text: &str, plus: bool) -> Option<String> {
     let text: Cow<'_, str> =
         if plus && text.contains('+') { text.replace('+', " ").into() } else { text.into() };

@@ -12,20 +12,20 @@ use rkube_api::selector::FieldSelector;
 /// The parts of a request that routing and authorization look at.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
-    /// Below `/api` or `/apis` and naming a resource.
+    /// Whether this is a resource request: the path is under `/api` or `/apis` and names a resource.
     pub is_resource: bool,
     /// The decoded path.
     pub path: String,
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete` or `deletecollection`. For a non-resource request,
     /// the lowercase method.
     pub verb: &'static str,
-    /// Empty for the core group.
+    /// The API group, empty for the core group.
     pub group: String,
-    /// `v1`
+    /// The API version, such as `v1`.
     pub version: String,
-    /// Empty for cluster scope and for all namespaces.
+    /// The namespace, empty for cluster-scoped and all-namespaces requests.
     pub namespace: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
     /// `status`, `log`, …; empty for the object itself.
     pub subresource: String,
@@ -33,7 +33,7 @@ pub struct RequestInfo {
     pub name: String,
     /// Whether the name is in the path.
     pub named: bool,
-    /// What follows a `proxy` subresource, without the leading slash.
+    /// The path after a `proxy` subresource, without the leading slash.
     pub rest: String,
     /// The same path as it was sent, still encoded and with its leading slash: `/a%2Fb/`.
     pub tail: String,
@@ -49,7 +49,7 @@ impl RequestInfo {
             )
     }
 
-    /// `pods/log`, or `pods`.
+    /// Returns the resource with its subresource, if any: `pods/log` or `pods`.
     pub fn full_resource(&self) -> String {
         if self.subresource.is_empty() {
             self.resource.clone()
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_names_the_object() {
+    fn field_selector_on_the_name_sets_the_request_name() {
         let i = info(Method::GET, "/api/v1/secrets?watch=true&fieldSelector=metadata.name%3Dx");
         assert_eq!((i.verb, &*i.name, i.named), ("watch", "x", false));
     }
@@ -372,29 +372,29 @@ mod tests {
         ) {
             let query = Query::parse(&format!("fieldSelector={}", selector.replace('=', "%3D")));
             let Ok(info) = parse(&method, &path, &query) else { return Ok(()) };
-            let asked = crate::authz::Attributes::of(&info, "");
+            let attributes = crate::authz::Attributes::of(&info, "");
             // Nothing is lost or hidden: the path can be rebuilt from the authorizer's attributes.
             let whole: Vec<&str> = info.path.split('/').skip(1).collect();
             prop_assert!(whole == [""] || whole.iter().all(|s| !matches!(*s, "" | "." | "..")), "{whole:?}");
             if !info.is_resource {
                 return Ok(());
             }
-            let mut parts: Vec<&str> = match asked.group {
+            let mut parts: Vec<&str> = match attributes.group {
                 "" => vec!["api", &info.version],
                 group => vec!["apis", group, &info.version],
             };
-            let is_namespace = asked.group.is_empty() && asked.resource == "namespaces" && info.named;
-            if !asked.namespace.is_empty() && !is_namespace {
-                parts.extend(["namespaces", asked.namespace]);
+            let is_namespace = attributes.group.is_empty() && attributes.resource == "namespaces" && info.named;
+            if !attributes.namespace.is_empty() && !is_namespace {
+                parts.extend(["namespaces", attributes.namespace]);
             }
-            parts.push(asked.resource);
+            parts.push(attributes.resource);
             if info.named {
-                parts.push(asked.name);
+                parts.push(attributes.name);
             }
-            parts.extend([asked.subresource, &info.rest].into_iter().filter(|p| !p.is_empty()));
+            parts.extend([attributes.subresource, &info.rest].into_iter().filter(|p| !p.is_empty()));
             // The deprecated watch path has one more segment, which becomes the verb.
-            let root = format!("/{}", parts[..if asked.group.is_empty() { 2 } else { 3 }].join("/"));
-            let old = info.path.strip_prefix(&format!("{root}/watch/")).filter(|_| asked.verb == "watch");
+            let root = format!("/{}", parts[..if attributes.group.is_empty() { 2 } else { 3 }].join("/"));
+            let old = info.path.strip_prefix(&format!("{root}/watch/")).filter(|_| attributes.verb == "watch");
             let plain = old.map_or(info.path.to_string(), |below| format!("{root}/{below}"));
             prop_assert_eq!(format!("/{}", parts.join("/")), plain);
             let kind = rkube_api::registry::builtin().resource(&info.group, &info.version, &info.resource);
@@ -403,12 +403,12 @@ mod tests {
                 return Ok(());
             }
             let key = crate::object::key_of(kind, &info.namespace, &info.name);
-            prop_assert_eq!(&*key.name, asked.name);
-            let cluster = if is_namespace { asked.name } else { "" };
-            prop_assert_eq!(if kind.namespaced { &*key.namespace } else { cluster }, asked.namespace);
+            prop_assert_eq!(&*key.name, attributes.name);
+            let cluster = if is_namespace { attributes.name } else { "" };
+            prop_assert_eq!(if kind.namespaced { &*key.namespace } else { cluster }, attributes.namespace);
             // A list that is authorized for one name selects only that object.
             if !info.named && let Ok(selector) = FieldSelector::parse(&selector) {
-                prop_assert_eq!(selector.exact("metadata.name").unwrap_or(""), asked.name);
+                prop_assert_eq!(selector.exact("metadata.name").unwrap_or(""), attributes.name);
             }
         }
     }

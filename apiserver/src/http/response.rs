@@ -15,7 +15,7 @@ pub fn method_not_allowed() -> ApiError {
     )
 }
 
-/// A response of bytes with a content type.
+/// Builds a response from bytes and a content type.
 pub fn bytes(
     code: StatusCode,
     content_type: &'static str,
@@ -29,12 +29,12 @@ pub fn bytes(
     response
 }
 
-/// A response of JSON.
+/// Builds a JSON response.
 pub fn json(code: StatusCode, value: &Value) -> Response<Body> {
     bytes(code, "application/json", json_text::to_string(value))
 }
 
-/// A response of plain text.
+/// Builds a plain text response.
 pub fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     bytes(code, "text/plain; charset=utf-8", body)
 }
@@ -71,7 +71,7 @@ pub fn encode(object: &Value, encoding: Encoding) -> Option<Bytes> {
     }
 }
 
-/// The `Status` of a deletion that is complete.
+/// Builds the `Status` of a completed deletion.
 pub fn deleted(group: &str, resource: &str, name: &str, uid: &str) -> Value {
     let mut details = json!({"name": name, "kind": resource, "uid": uid});
     if !group.is_empty() {
@@ -82,7 +82,7 @@ pub fn deleted(group: &str, resource: &str, name: &str, uid: &str) -> Value {
     })
 }
 
-/// Adds `Warning` headers, each text once, 4 KiB in all at most (as upstream).
+/// Adds deduplicated `Warning` headers, up to 4 KiB in total (as in upstream).
 pub fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
     let mut remaining: usize = 4096;
     let mut seen: Vec<&str> = Vec::new();

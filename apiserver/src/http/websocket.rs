@@ -20,10 +20,10 @@ use hyper_util::rt::TokioIo;
 use rkube_streaming::websocket::{self, Piece};
 use tokio_util::sync::CancellationToken;
 
-const BINARY: &str = "binary.k8s.io";
-const BASE64: &str = "base64.binary.k8s.io";
+const BINARY_SUBPROTOCOL: &str = "binary.k8s.io";
+const BASE64_SUBPROTOCOL: &str = "base64.binary.k8s.io";
 /// The subprotocol prefix that carries a browser's token and does not describe the stream.
-const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+const BEARER_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 /// The handshake headers, which must not be forwarded to a kubelet.
 const HANDSHAKE_HEADERS: [HeaderName; 6] = [
     header::UPGRADE,
@@ -118,7 +118,8 @@ fn is_websocket(headers: &HeaderMap) -> bool {
 fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let all = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let all = all.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    all.map(str::trim).filter(|name| !name.is_empty() && !name.starts_with(BEARER))
+    all.map(str::trim)
+        .filter(|name| !name.is_empty() && !name.starts_with(BEARER_SUBPROTOCOL_PREFIX))
 }
 
 /// The first offered subprotocol that is supported for logs, or `None` if only others are offered.
@@ -128,8 +129,8 @@ fn log_protocol(headers: &HeaderMap) -> Option<(Option<String>, Framing)> {
         return Some((None, Framing::Bytes));
     }
     let known = offered.find_map(|name| match name {
-        BINARY => Some((name, Framing::Bytes)),
-        BASE64 => Some((name, Framing::Base64)),
+        BINARY_SUBPROTOCOL => Some((name, Framing::Bytes)),
+        BASE64_SUBPROTOCOL => Some((name, Framing::Base64)),
         _ => None,
     });
     known.map(|(name, cut)| (Some(name.to_owned()), cut))
@@ -173,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn logs_are_bytes_or_base64() {
+    fn logs_are_streamed_as_binary_or_base64() {
         let cases = [
             (vec![], Some((None, Framing::Bytes))),
-            (vec!["binary.k8s.io"], Some((Some(BINARY), Framing::Bytes))),
-            (vec!["x, base64.binary.k8s.io"], Some((Some(BASE64), Framing::Base64))),
+            (vec!["binary.k8s.io"], Some((Some(BINARY_SUBPROTOCOL), Framing::Bytes))),
+            (vec!["x, base64.binary.k8s.io"], Some((Some(BASE64_SUBPROTOCOL), Framing::Base64))),
             (vec!["base64url.bearer.authorization.k8s.io.YQ, binary.k8s.io"], {
-                Some((Some(BINARY), Framing::Bytes))
+                Some((Some(BINARY_SUBPROTOCOL), Framing::Bytes))
             }),
             (vec!["v4.channel.k8s.io"], None),
         ];

@@ -9,7 +9,8 @@
 pub mod renewal;
 
 use crate::authn::join_token::{
-    Grant, ID, NAMESPACE, NODE, SECRET, TOKEN_TYPE, TokenRole, check_grant, secret_name,
+    Grant, ID_LENGTH, NAMESPACE, NODE_NAME_KEY, SECRET_LENGTH, TOKEN_TYPE, TokenRole, check_grant,
+    secret_name,
 };
 use crate::context::Cx;
 use crate::core::Core;
@@ -41,7 +42,7 @@ const ANY_NODE: &str = "*";
 /// The default lifetime of a token.
 const DEFAULT_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// What a joining node sends.
+/// The body of a join request.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct JoinRequest {
@@ -111,7 +112,7 @@ impl NewToken {
 /// Creates and stores a token, and returns its full text including the CA hash.
 pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, ApiError> {
     let now = Timestamp::now();
-    let (id, secret) = (ids::token_part(ID), ids::token_part(SECRET));
+    let (id, secret) = (ids::token_part(ID_LENGTH), ids::token_part(SECRET_LENGTH));
     let b64 = |text: &str| STANDARD.encode(text);
     let mut object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": TOKEN_TYPE,
@@ -126,7 +127,7 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
         object["data"]["expiration"] = b64(&end).into();
     }
     if !new.node.is_empty() {
-        object["data"][NODE] = b64(&new.node).into();
+        object["data"][NODE_NAME_KEY] = b64(&new.node).into();
     }
     let kind = api.kind(("", "v1", "secrets"))?;
     let info = RequestInfo {

@@ -3,7 +3,7 @@
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
 use crate::leader::{bootstrap, front_proxy};
-use crate::outbound::front_proxy::{NAMESPACE, SECRET};
+use crate::outbound::front_proxy::{CA_SECRET_NAME, NAMESPACE};
 use rkube_api::ApiError;
 use rkube_api::authority::{CA_HASHES, ca_hashes};
 use rkube_store::Scope;
@@ -14,7 +14,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Republishes the CAs on every change, for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
-    let secret = Scope { name: Some(SECRET.into()), ..Scope::namespace("secrets", NAMESPACE) };
+    let secret =
+        Scope { name: Some(CA_SECRET_NAME.into()), ..Scope::namespace("secrets", NAMESPACE) };
     loop {
         let (rotated, revision) = (api.keys.changed(), api.storage.view().revision());
         if let Err(error) = publish(api, term).await {

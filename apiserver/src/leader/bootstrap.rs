@@ -31,7 +31,7 @@ pub async fn create_bootstrap_objects(api: &Arc<Core>, term: u64) -> Result<(), 
         let service = kubernetes_service(api);
         ensure(api, term, ("", "v1", "services"), "default", service).await?;
         endpoints::publish(api, term, &api.storage.members()).await?;
-        // A webhook or a quota must not block the start: `cluster_dns::run` logs the error and retries.
+        // A webhook or a quota must not block startup: `cluster_dns::run` logs the error and retries.
         let _ = cluster_dns::publish(api, term).await;
         Ok(())
     };
@@ -62,7 +62,7 @@ async fn populate_namespace(api: &Arc<Core>, term: u64, namespace: &str) -> Resu
     Ok(())
 }
 
-/// The Service by which pods reach the API.
+/// Builds the `kubernetes` Service, through which pods reach the API server.
 pub fn kubernetes_service(api: &Core) -> Value {
     let config = &api.config;
     let address = config.service_address();

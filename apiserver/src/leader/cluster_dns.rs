@@ -15,7 +15,7 @@ const NAME: &str = "kube-dns";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Creates the Service again when it is deleted or could not be created at startup.
+/// Recreates the Service when it is deleted or could not be created at startup.
 pub async fn run(api: &Arc<Core>, term: u64) {
     let service = Scope { name: Some(NAME.into()), ..Scope::namespace("services", NAMESPACE) };
     loop {

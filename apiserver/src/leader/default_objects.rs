@@ -14,25 +14,27 @@ use rkube_store::{Key, View};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const FLOW: &str = "flowcontrol.apiserver.k8s.io";
-const STORAGE: &str = "storage.k8s.io";
-const NETWORKING: &str = "networking.k8s.io";
+const FLOW_CONTROL_GROUP: &str = "flowcontrol.apiserver.k8s.io";
+const STORAGE_GROUP: &str = "storage.k8s.io";
+const NETWORKING_GROUP: &str = "networking.k8s.io";
 
 /// Creates the objects that are missing.
 pub async fn create(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
-    let levels = levels()
-        .map(|level| ensure(api, term, (FLOW, "v1", "prioritylevelconfigurations"), "", level));
-    let schemas =
-        schemas().map(|schema| ensure(api, term, (FLOW, "v1", "flowschemas"), "", schema));
+    let levels = levels().map(|level| {
+        ensure(api, term, (FLOW_CONTROL_GROUP, "v1", "prioritylevelconfigurations"), "", level)
+    });
+    let schemas = schemas()
+        .map(|schema| ensure(api, term, (FLOW_CONTROL_GROUP, "v1", "flowschemas"), "", schema));
     let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
         "metadata": {"name": "kubernetes"},
         "spec": {"cidrs": Vec::from_iter(api.config.service_cidr.iter())}});
-    let range = ensure(api, term, (NETWORKING, "v1", "servicecidrs"), "", range);
+    let range = ensure(api, term, (NETWORKING_GROUP, "v1", "servicecidrs"), "", range);
     let is_default = default_storage_class(&api.storage.view()).is_none();
-    let class = ensure(api, term, (STORAGE, "v1", "storageclasses"), "", storage_class(is_default));
+    let class =
+        ensure(api, term, (STORAGE_GROUP, "v1", "storageclasses"), "", storage_class(is_default));
     let is_default = default_ingress_class(&api.storage.view()).is_none();
     let entrance = ingress_class(is_default);
-    let entrance = ensure(api, term, (NETWORKING, "v1", "ingressclasses"), "", entrance);
+    let entrance = ensure(api, term, (NETWORKING_GROUP, "v1", "ingressclasses"), "", entrance);
     tokio::try_join!(try_join_all(levels), try_join_all(schemas), range, class, entrance)?;
     Ok(())
 }
@@ -64,7 +66,7 @@ fn storage_class(is_default: bool) -> Value {
 
 /// A mandatory flow control object, which ensures that no user is locked out.
 fn mandatory(kind: &str, name: &str, spec: Value) -> Value {
-    json!({"apiVersion": format!("{FLOW}/v1"), "kind": kind,
+    json!({"apiVersion": format!("{FLOW_CONTROL_GROUP}/v1"), "kind": kind,
         "metadata": {"name": name, "annotations": {"apf.kubernetes.io/autoupdate-spec": "true"}},
         "spec": spec})
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of objects deleted per batch.
-const BATCH: usize = 200;
+const DELETE_BATCH_SIZE: usize = 200;
 
 /// Reconciles definitions for the leader's term.
 pub async fn run(api: &Arc<Core>, term: u64) {
@@ -85,7 +85,7 @@ impl Round<'_> {
     /// they are gone.
     async fn finalize(&self, definition: &Value) -> Result<bool, ApiError> {
         let finalizers = metadata::finalizers(definition);
-        if !finalizers.contains(&crd::CLEANUP) {
+        if !finalizers.contains(&crd::CLEANUP_FINALIZER) {
             return Ok(true);
         }
         let resource = metadata_str(definition, "name");
@@ -94,7 +94,7 @@ impl Round<'_> {
         if !objects.is_empty() {
             let text = "CustomResource deletion is in progress";
             self.set_terminating(definition, true, "InstanceDeletionInProgress", text).await?;
-            for batch in objects.chunks(BATCH) {
+            for batch in objects.chunks(DELETE_BATCH_SIZE) {
                 self.delete(batch).await?;
             }
             return Ok(false);
@@ -111,7 +111,7 @@ impl Round<'_> {
             let mut new = old.clone();
             let held = new["metadata"]["finalizers"].as_array_mut();
             if let Some(held) = held {
-                held.retain(|f| f != crd::CLEANUP);
+                held.retain(|f| f != crd::CLEANUP_FINALIZER);
             }
             Ok(new)
         })

@@ -20,8 +20,8 @@ const NAMESPACE: &str = "default";
 const SERVICE: &str = "kubernetes";
 const RESOURCE: (&str, &str, &str) = ("discovery.k8s.io", "v1", "endpointslices");
 /// The legacy Endpoints resource, which old clients read.
-const OLD_RESOURCE: (&str, &str, &str) = ("", "v1", "endpoints");
-const STORED: &str = "endpointslices.discovery.k8s.io";
+const LEGACY_RESOURCE: (&str, &str, &str) = ("", "v1", "endpoints");
+const STORE_RESOURCE: &str = "endpointslices.discovery.k8s.io";
 /// The label key and value that mark these slices as managed by the API server.
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "rkube-apiserver";
@@ -53,7 +53,7 @@ pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(
     for slice in &wanted {
         put(api, term, slice).await?;
     }
-    put_as(api, term, OLD_RESOURCE, &["subsets"], &legacy_endpoints(&addresses)).await?;
+    put_as(api, term, LEGACY_RESOURCE, &["subsets"], &legacy_endpoints(&addresses)).await?;
     remove_others(api, term, &wanted).await
 }
 
@@ -70,14 +70,14 @@ fn addresses(api: &Core, members: &[Member]) -> Vec<SocketAddr> {
     found.filter(|a| !a.ip().is_loopback() && !a.ip().is_unspecified()).collect()
 }
 
-/// The address in a URL such as `https://192.0.2.1:6443`; None for a name.
+/// Parses the address of a URL such as `https://192.0.2.1:6443`. Returns `None` if the host is a DNS name.
 fn address_of(url: &str) -> Option<SocketAddr> {
     let uri: http::Uri = url.parse().ok()?;
     let ip: IpAddr = uri.host()?.trim_matches(['[', ']']).parse().ok()?;
     Some(SocketAddr::new(ip, uri.port_u16().unwrap_or(443)))
 }
 
-/// The slices of these addresses, which are in the members' order.
+/// Builds the EndpointSlices for these addresses, which are in member order.
 fn slices(addresses: &[SocketAddr]) -> Vec<Value> {
     let mut groups: Vec<((bool, u16), Vec<String>)> = Vec::new();
     for address in addresses {
@@ -133,7 +133,7 @@ fn legacy_endpoints(addresses: &[SocketAddr]) -> Value {
 
 async fn put(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
     let name = rkube_api::meta::metadata_str(wanted, "name").to_owned();
-    let old = api.storage.fresh_view().await?.get(&Key::new(STORED, NAMESPACE, &name));
+    let old = api.storage.fresh_view().await?.get(&Key::new(STORE_RESOURCE, NAMESPACE, &name));
     let old = old.and_then(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     if let Some(old) = &old
         && old["addressType"] != wanted["addressType"]
@@ -165,9 +165,9 @@ async fn put_as(
     .await
 }
 
-/// Deletes slices of members that are gone.
+/// Deletes the EndpointSlices of removed members.
 async fn remove_others(api: &Arc<Core>, term: u64, wanted: &[Value]) -> Result<(), ApiError> {
-    let scope = Scope::namespace(STORED, NAMESPACE);
+    let scope = Scope::namespace(STORE_RESOURCE, NAMESPACE);
     let view = api.storage.fresh_view().await?;
     for object in view.range(&scope, None) {
         let ours = object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == MANAGER);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_come_from_urls() {
+    fn endpoint_addresses_are_parsed_from_urls() {
         assert_eq!(address_of("https://192.0.2.1:6443"), "192.0.2.1:6443".parse().ok());
         assert_eq!(address_of("https://[2001:db8::1]"), "[2001:db8::1]:443".parse().ok());
         assert_eq!(address_of("https://member-1:6443"), None);

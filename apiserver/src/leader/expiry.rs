@@ -10,7 +10,7 @@ use std::time::Duration;
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Large enough to keep up with an event storm, and small enough not to delay other writes.
-const BATCH: usize = 200;
+const DELETE_BATCH_SIZE: usize = 200;
 
 /// Sweeps periodically for the leader's term.
 pub async fn run(api: &Core, term: u64) {
@@ -23,7 +23,7 @@ pub async fn run(api: &Core, term: u64) {
 
 async fn sweep(api: &Core, term: u64, now: i64) {
     let expired = expired(&api.storage.view(), now);
-    for batch in expired.chunks(BATCH) {
+    for batch in expired.chunks(DELETE_BATCH_SIZE) {
         // An object that was updated concurrently fails the whole batch. The rest of the batch is deleted in the next
         // sweep.
         let preconditions =

@@ -2,7 +2,7 @@
 
 use crate::core::Core;
 use crate::leader::ensure::{amend, ensure};
-use crate::outbound::front_proxy::{CLIENT, NAMESPACE, SECRET, read};
+use crate::outbound::front_proxy::{CA_SECRET_NAME, CLIENT_NAME, NAMESPACE, read};
 use crate::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,13 +16,13 @@ const CONFIG_MAP: &str = "extension-apiserver-authentication";
 
 /// Creates the CA if it is missing, and updates the `extension-apiserver-authentication` ConfigMap.
 pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
-    let key = Key::new("secrets", NAMESPACE, SECRET);
+    let key = Key::new("secrets", NAMESPACE, CA_SECRET_NAME);
     if api.storage.view().get(&key).is_none() {
         let ca = pki::make_ca("rkube-front-proxy-ca", SystemTime::now());
         let ca = ca.map_err(ApiError::internal)?;
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
-            "metadata": {"name": SECRET},
+            "metadata": {"name": CA_SECRET_NAME},
             "data": {"tls.crt": STANDARD.encode(&ca.certificate), "tls.key": STANDARD.encode(&ca.key)},
         });
         ensure(api, term, ("", "v1", "secrets"), NAMESPACE, secret).await?;
@@ -36,7 +36,7 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
         "data": {
             "client-ca-file": api.pki().bundle(),
             "requestheader-client-ca-file": ca.certificate,
-            "requestheader-allowed-names": json!([CLIENT]).to_string(),
+            "requestheader-allowed-names": json!([CLIENT_NAME]).to_string(),
             "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
             "requestheader-group-headers": r#"["X-Remote-Group"]"#,
             "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,

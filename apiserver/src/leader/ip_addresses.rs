@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESOURCE: (&str, &str, &str) = ("networking.k8s.io", "v1", "ipaddresses");
 const SERVICES: &str = "services";
 /// The prefix of the index term that finds a Service by its cluster IP.
-const TERM: &str = "clusterIP=";
+const INDEX_TERM_PREFIX: &str = "clusterIP=";
 
 /// The action for one address.
 #[derive(Debug, PartialEq)]
@@ -70,7 +70,10 @@ fn addresses(object: &Object) -> Vec<String> {
     match &*object.key.resource {
         SERVICES => {
             let terms = object.header.index.iter();
-            terms.filter_map(|term| term.strip_prefix(TERM)).map(str::to_owned).collect()
+            terms
+                .filter_map(|term| term.strip_prefix(INDEX_TERM_PREFIX))
+                .map(str::to_owned)
+                .collect()
         }
         _ => vec![object.key.name.to_string()],
     }
@@ -96,7 +99,7 @@ async fn reconcile(api: &Arc<Core>, term: u64, dirty: &mut BTreeSet<String>) -> 
 async fn reconcile_one(api: &Arc<Core>, term: u64, address: &str) -> Result<(), ApiError> {
     loop {
         let view = api.storage.view();
-        let holder = view.indexed(SERVICES, &format!("{TERM}{address}")).next();
+        let holder = view.indexed(SERVICES, &format!("{INDEX_TERM_PREFIX}{address}")).next();
         let existing = view.get(&Key::new(ADDRESSES, "", address));
         match step(holder.as_deref(), existing.as_deref()) {
             Step::Nothing => return Ok(()),

@@ -13,7 +13,8 @@ use std::time::Duration;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The health of a member that cannot write.
-const DISK_FULL: &str = "DiskFull: no room for the log; it serves again once there is some";
+const DISK_FULL: &str =
+    "DiskFull: no disk space for the log; the member resumes once space is freed";
 
 /// A snapshot of what this member knows about all members.
 struct ClusterState {
@@ -26,7 +27,7 @@ struct ClusterState {
     statuses: HashMap<u64, Result<PeerStatus, String>>,
 }
 
-/// The members as objects.
+/// Lists the members as API objects.
 pub async fn list(api: &Core) -> Vec<Value> {
     let storage = &api.storage;
     let (own, members) = (storage.identity().member_id, storage.members());
@@ -140,17 +141,17 @@ impl ClusterState {
             return match silence {
                 0..=2 if self.status.disk_full => DISK_FULL.into(),
                 0..=2 => "Ok".into(),
-                _ => format!("NoLeader: none heard of for {silence} s"),
+                _ => format!("NoLeader: no contact with a leader for {silence} s"),
             };
         }
         match self.statuses.get(&member.id) {
             Some(Ok(status)) if status.leader == 0 => "NoLeader".into(),
             Some(Ok(status)) if status.disk_full => DISK_FULL.into(),
             Some(Ok(PeerStatus { clock_ahead: ahead @ 1.., .. })) => {
-                format!("ClockSkew: {ahead} s ahead of the member that says so")
+                format!("ClockSkew: {ahead} s ahead of the reporting member")
             }
             Some(Ok(PeerStatus { clock_ahead: ahead @ ..=-1, .. })) => {
-                format!("ClockSkew: {} s behind the member that says so", -ahead)
+                format!("ClockSkew: {} s behind the reporting member", -ahead)
             }
             Some(Ok(_)) => "Ok".into(),
             Some(Err(why)) => format!("Unreachable: {why}"),
@@ -175,7 +176,7 @@ fn role(member: &Member, leader: u64) -> &'static str {
     }
 }
 
-/// A uid that no other member of any cluster has.
+/// Derives a UID that is unique across the members of all clusters.
 fn uid(cluster_id: u64, member_id: u64) -> String {
     let bytes = (u128::from(cluster_id) << 64) | u128::from(member_id);
     let hex = format!("{bytes:032x}");
@@ -261,7 +262,7 @@ mod tests {
         let list = objects(&known, 7);
         let health = |member: usize| list[member]["status"]["health"].as_str().unwrap();
         assert!(health(0).starts_with("DiskFull") && health(1).starts_with("DiskFull"));
-        assert_eq!(health(3), "ClockSkew: 90 s behind the member that says so");
+        assert_eq!(health(3), "ClockSkew: 90 s behind the reporting member");
     }
 
     #[test]
@@ -271,7 +272,7 @@ mod tests {
         known.leadership.leader = 0;
         known.statuses.clear();
         let list = objects(&known, 7);
-        assert_eq!(list[0]["status"]["health"], "NoLeader: none heard of for 12 s");
+        assert_eq!(list[0]["status"]["health"], "NoLeader: no contact with a leader for 12 s");
         assert_eq!(list[1]["status"]["role"], "voter");
         // The other members were not queried, so their health is empty.
         assert_eq!(list[1]["status"]["health"], "");

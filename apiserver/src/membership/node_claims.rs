@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_lives_for_the_grace_period() {
+    fn node_counts_as_alive_during_the_grace_period() {
         let now: Timestamp = "2030-01-01T00:01:00Z".parse().unwrap();
         let alive = |then: &str| still_alive(then.parse().unwrap(), Duration::from_secs(50), now);
         assert_eq!(alive("2030-01-01T00:00:40Z"), Some(31));

@@ -77,9 +77,9 @@ impl ClusterSettings {
 #[serde(rename_all = "camelCase")]
 pub struct MemberRequest {
     pub name: String,
-    /// Host and port of its peer service.
+    /// The host and port of the member's peer service.
     pub peer_address: String,
-    /// The URL of its API server.
+    /// The URL of the member's API server.
     #[serde(rename = "apiURL")]
     pub api_url: String,
     /// Its rkube version.
@@ -375,7 +375,7 @@ fn removable<'a>(
     Ok(member)
 }
 
-/// The name or id of the member that a request removes; None if it is another request.
+/// Returns the name or ID of the member to remove, or `None` if this is not a removal request.
 pub fn removed<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
     let target = path.strip_prefix(PATH)?.strip_prefix('/')?;
     (*method == Method::DELETE && !target.is_empty() && !target.contains('/')).then_some(target)
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_fresh() {
+    fn new_member_id_is_unused_and_fits_in_63_bits() {
         for _ in 0..1000 {
             let id = fresh_id(&[member(1, Role::Voter)]);
             assert!(id > 1 && id >> 63 == 0);
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_keeps_the_quorum() {
+    fn member_removal_must_preserve_quorum() {
         let three = [1, 2, 3].map(|id| member(id, Role::Voter));
         assert_eq!(decide(&three, "m2", &[1, 2, 3], false), Ok(2));
         for id in ["2", "0000000000000002"] {

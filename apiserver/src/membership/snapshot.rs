@@ -87,7 +87,7 @@ fn write(snapshot: SnapshotStream, dir: &Path) -> std::io::Result<(File, u64, St
     let path = dir.join(ids::uuid());
     let mut options = OpenOptions::new();
     let mut file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-    // It stays readable as long as it is open.
+    // The unlinked file stays readable as long as it is open.
     std::fs::remove_file(&path)?;
     let mut out = Hashed::new(&mut file);
     for chunk in snapshot {

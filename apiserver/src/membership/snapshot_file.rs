@@ -16,14 +16,13 @@ use std::io::{BufRead, BufReader, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 const MAGIC: &str = "rkube-snapshot";
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// The maximum length of a header line. A file with a longer line is not a snapshot.
 const MAX_LINE_BYTES: u64 = 4096;
 
 /// Why a file is not a valid snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// An I/O error.
     #[error("{action} {path}")]
     File {
         /// The failed operation, such as `failed to read`.
@@ -38,7 +37,9 @@ pub enum SnapshotError {
     #[error("{path} is damaged: {why}")]
     Damaged { path: PathBuf, why: String },
     /// A newer version of rkube wrote the file.
-    #[error("{path} has format {found}; this version of rkube supports formats up to {FORMAT}")]
+    #[error(
+        "{path} has format {found}; this version of rkube supports formats up to {FORMAT_VERSION}"
+    )]
     Newer { path: PathBuf, found: u32 },
 }
 
@@ -48,11 +49,11 @@ pub enum SnapshotError {
 pub struct Summary {
     #[serde(rename = "clusterID")]
     pub cluster_id: HexId,
-    /// The revision of its last change.
+    /// The revision of the last change in the snapshot.
     pub revision: u64,
-    /// How many objects it holds.
+    /// The number of objects in the snapshot.
     pub objects: u64,
-    /// Bytes of the state.
+    /// The size of the state in bytes.
     pub bytes: u64,
     /// SHA-256 of the state, in hexadecimal.
     pub sha256: String,
@@ -62,7 +63,7 @@ pub struct Summary {
     pub created: String,
 }
 
-/// Bytes in lower-case hexadecimal.
+/// Encodes bytes as lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
@@ -71,7 +72,7 @@ impl Summary {
     /// The two header lines.
     pub fn head(&self) -> Result<String, serde_json::Error> {
         let line = serde_json::to_string(self)?;
-        Ok(format!("{MAGIC} {FORMAT} {}\n{line}\n", hash_of_head(FORMAT, &line)))
+        Ok(format!("{MAGIC} {FORMAT_VERSION} {}\n{line}\n", hash_of_head(FORMAT_VERSION, &line)))
     }
 }
 
@@ -91,7 +92,7 @@ impl<W: Write> Hashed<W> {
         Hashed { out, hash: Sha256::new(), length: 0 }
     }
 
-    /// Length and SHA-256 of all that was written.
+    /// Returns the length and the SHA-256 of the written data.
     pub fn finish(self) -> (u64, String) {
         (self.length, hex(&self.hash.finalize()))
     }
@@ -160,7 +161,7 @@ fn read_head(path: &Path, file: &mut impl BufRead) -> Result<Summary, SnapshotEr
     }
     let format = match words.next().and_then(|w| w.parse::<u32>().ok()) {
         None => return Err(other("cannot parse the format version")),
-        Some(found) if found > FORMAT => {
+        Some(found) if found > FORMAT_VERSION => {
             return Err(SnapshotError::Newer { path: path.into(), found });
         }
         Some(format) => format,
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_file_gives_back_its_state() {
+    fn valid_snapshot_file_round_trips_the_state() {
         let (_dir, path, _) = file();
         let mut state = Vec::new();
         let summary = extract(&path, &mut state).unwrap();

@@ -1,7 +1,7 @@
 //! Exposes the other components of this process through the API server: their metrics in `/metrics` and their health
 //! checks in `/readyz`.
 
-use crate::monitoring::health::{COMPONENTS, Check, NODE};
+use crate::monitoring::health::{COMPONENTS_CHECK, Check, NODE_CHECK};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use rkube_process::Tasks;
@@ -34,7 +34,7 @@ impl Diagnostics {
     /// The supervisor of the tasks of the node that runs in this process. The `node` check reports their failures, but
     /// does not affect the server's readiness.
     pub fn node_tasks(&self) -> Tasks {
-        self.tasks.group(NODE)
+        self.tasks.group(NODE_CHECK)
     }
 
     /// Serves these metrics along with the server's own.
@@ -59,8 +59,8 @@ impl Diagnostics {
     /// Runs the components' checks.
     pub(crate) fn checks(&self) -> Vec<Check> {
         let own = [
-            Check { name: COMPONENTS, failure: self.tasks.failure() },
-            Check { name: NODE, failure: self.node_tasks().failure() },
+            Check { name: COMPONENTS_CHECK, failure: self.tasks.failure() },
+            Check { name: NODE_CHECK, failure: self.node_tasks().failure() },
         ];
         let checks = self.checks.lock();
         let others = checks.iter().map(|(name, check)| Check { name, failure: check() });

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 /// The check that fails until the member has caught up. It shows its reason, so that an operator can see what a
 /// starting member waits for.
-pub const CATCH_UP: &str = "bootstrap";
+pub const CATCH_UP_CHECK: &str = "bootstrap";
 /// The check that fails while the disk is full. It shows its reason too.
-pub const DISK: &str = "disk";
+pub const DISK_CHECK: &str = "disk";
 /// The check that reports which tasks are down.
-pub const COMPONENTS: &str = "components";
+pub const COMPONENTS_CHECK: &str = "components";
 /// The same for the tasks of the node in this process. It does not affect the server's readiness.
-pub const NODE: &str = "node";
+pub const NODE_CHECK: &str = "node";
 
 /// The delay between catch-up attempts. Each attempt also waits for a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -54,7 +54,7 @@ impl CaughtUp {
 
 /// The result of one health check.
 pub struct Check {
-    /// `ping`, `store`, `bootstrap`, `disk`
+    /// The name of the check, such as `ping`, `store`, `bootstrap` or `disk`.
     pub name: &'static str,
     /// Why the check failed; `None` if it passed.
     pub failure: Option<String>,
@@ -74,7 +74,7 @@ pub fn report(root: &str, only: Option<&str>, query: &Query, checks: &[Check]) -
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let counted = |c: &&Check| !excluded.contains(&c.name);
-    let failed = checks.iter().filter(counted).any(|c| c.failure.is_some() && c.name != NODE);
+    let failed = checks.iter().filter(counted).any(|c| c.failure.is_some() && c.name != NODE_CHECK);
     let verbose = query.get("verbose").is_some();
     let code = if failed { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
     if !failed && !verbose {
@@ -102,8 +102,8 @@ pub fn metrics(checks: impl Fn(&str) -> Vec<Check>) -> Response<Body> {
         "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n",
     );
     for root in ["healthz", "livez", "readyz"] {
-        for Check { name, failure: fault } in checks(root) {
-            let value = u8::from(fault.is_none());
+        for Check { name, failure: check_failure } in checks(root) {
+            let value = u8::from(check_failure.is_none());
             text += &format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{root}\"}} {value}\n");
         }
     }
@@ -114,7 +114,9 @@ fn line(check: &Check, counted: bool) -> String {
     match (&check.failure, counted) {
         (_, false) => format!("[+]{} excluded: ok\n", check.name),
         (None, true) => format!("[+]{} ok\n", check.name),
-        (Some(why), true) if [CATCH_UP, DISK, COMPONENTS, NODE].contains(&check.name) => {
+        (Some(why), true)
+            if [CATCH_UP_CHECK, DISK_CHECK, COMPONENTS_CHECK, NODE_CHECK].contains(&check.name) =>
+        {
             format!("[-]{} failed: {why}\n", check.name)
         }
         // As in upstream, withhold the reason, because anonymous clients can read the response.
@@ -130,7 +132,7 @@ mod tests {
         let checks = [
             Check { name: "ping", failure: None },
             Check { name: "store", failure: Some("gone".into()) },
-            Check { name: NODE, failure: Some("dns failed".into()) },
+            Check { name: NODE_CHECK, failure: Some("dns failed".into()) },
         ];
         report("readyz", only, &Query::parse(query), &checks).status().as_u16()
     }

@@ -1,4 +1,4 @@
-//! `/metrics`, with upstream's names.
+//! The Prometheus metrics served at `/metrics`, under upstream's names.
 
 use crate::http::body::Body;
 use crate::http::response;
@@ -11,27 +11,27 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-/// Labels of a request.
+/// The labels of the request counter.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct RequestLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
     pub group: String,
     pub version: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
     pub subresource: String,
-    /// The HTTP status.
+    /// The HTTP status code.
     pub code: u16,
 }
 
-/// Labels of a latency.
+/// The labels of the request duration histogram.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct LatencyLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
     pub group: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
 }
 
@@ -41,25 +41,25 @@ pub struct SliLabels {
     /// `GET`, `LIST`, …
     pub verb: String,
     pub group: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
     pub subresource: String,
     /// `resource`, `namespace` or `cluster`
     pub scope: &'static str,
 }
 
-/// Labels of a kind of request.
+/// The labels of the in-flight requests gauge.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub struct FlightLabels {
+pub struct InflightLabels {
     /// `mutating` or `readOnly`
     pub request_kind: &'static str,
 }
 
-/// Labels of a watched resource.
+/// The labels of per-resource metrics.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct KindLabels {
     pub group: String,
-    /// The plural.
+    /// The plural resource name.
     pub resource: String,
 }
 
@@ -68,12 +68,12 @@ pub struct Metrics {
     registry: Registry,
     /// Requests by outcome.
     pub requests: Family<RequestLabels, Counter>,
-    /// Seconds a request took.
+    /// Request durations in seconds.
     pub durations: Family<LatencyLabels, Histogram>,
-    /// The same for resource requests, with the labels and buckets of upstream's latency objectives.
+    /// Durations of resource requests, with the labels and buckets of upstream's latency SLOs.
     pub sli_durations: Family<SliLabels, Histogram>,
     /// Requests being served.
-    pub inflight: Family<FlightLabels, Gauge>,
+    pub inflight: Family<InflightLabels, Gauge>,
     /// Watches and other streams being served.
     pub long_running: Family<KindLabels, Gauge>,
     /// Events sent to watchers.
@@ -82,7 +82,7 @@ pub struct Metrics {
     pub objects: Family<KindLabels, Gauge>,
 }
 
-const BUCKETS: [f64; 14] =
+const DURATION_BUCKETS: [f64; 14] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0];
 
 impl Metrics {
@@ -90,7 +90,7 @@ impl Metrics {
         let mut registry = Registry::default();
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
         let requests = Family::<RequestLabels, Counter>::default();
-        let inflight = Family::<FlightLabels, Gauge>::default();
+        let inflight = Family::<InflightLabels, Gauge>::default();
         let long_running = Family::<KindLabels, Gauge>::default();
         let watch_events = Family::<KindLabels, Counter>::default();
         let objects = Family::<KindLabels, Gauge>::default();
@@ -169,10 +169,10 @@ impl Default for Metrics {
 }
 
 fn histogram() -> Histogram {
-    Histogram::new(BUCKETS)
+    Histogram::new(DURATION_BUCKETS)
 }
 
-/// Recording rules select the buckets of 1, 5 and 30 seconds.
+/// Creates an SLI histogram. Recording rules depend on the buckets of 1, 5 and 30 seconds.
 fn sli_histogram() -> Histogram {
     Histogram::new([0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 60.0])
 }

@@ -113,7 +113,7 @@ impl OpenApi {
     }
 }
 
-/// The protobuf form of a version's documents.
+/// The protobuf (gnostic) encoding of the documents of one OpenAPI version.
 struct Gnostic {
     accept: &'static str,
     content_type: &'static str,
@@ -173,7 +173,7 @@ fn document(
         .and_then(|v| v.to_str().ok())
         .is_some_and(|tags| tags.contains(&quoted));
     let accept = headers.get(header::ACCEPT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or("");
-    let zip = !known && body.len() > gzip::THRESHOLD && gzip::is_accepted(accept);
+    let zip = !known && body.len() > gzip::THRESHOLD_BYTES && gzip::is_accepted(accept);
     let mut response = if known {
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -5,12 +5,12 @@ use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-const DEFINITIONS: &str = "#/definitions/";
-const KINDS: &str = "x-kubernetes-group-version-kind";
+const DEFINITIONS_PREFIX: &str = "#/definitions/";
+const GVK_EXTENSION: &str = "x-kubernetes-group-version-kind";
 
 /// The OpenAPI v2 document of an aggregated server, for one group version.
 pub struct Swagger {
-    /// `/apis/sample.io/v1`
+    /// The path of the group version, such as `/apis/sample.io/v1`.
     pub prefix: String,
     pub body: Bytes,
 }
@@ -97,7 +97,9 @@ fn references(value: &Value) -> BTreeSet<String> {
         match value {
             Value::Object(map) => {
                 let name = map.get("$ref").and_then(Value::as_str);
-                found.extend(name.and_then(|n| n.strip_prefix(DEFINITIONS)).map(str::to_owned));
+                found.extend(
+                    name.and_then(|n| n.strip_prefix(DEFINITIONS_PREFIX)).map(str::to_owned),
+                );
                 open.extend(map.values());
             }
             Value::Array(items) => open.extend(items),
@@ -137,13 +139,15 @@ fn same(one: &Value, other: &Value) -> bool {
     let (Some(one), Some(other)) = (one.as_object(), other.as_object()) else {
         return one == other;
     };
-    let rest = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(KINDS));
-    let found = one.iter().filter(|(key, _)| *key != KINDS);
+    let rest = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(GVK_EXTENSION));
+    let found = one.iter().filter(|(key, _)| *key != GVK_EXTENSION);
     rest(one) == rest(other) && found.into_iter().all(|(key, value)| other.get(key) == Some(value))
 }
 
 fn add_kinds(there: &mut Value, other: &Value) {
-    let (Some(there), Some(more)) = (there[KINDS].as_array_mut(), other[KINDS].as_array()) else {
+    let (Some(there), Some(more)) =
+        (there[GVK_EXTENSION].as_array_mut(), other[GVK_EXTENSION].as_array())
+    else {
         return;
     };
     let new: Vec<Value> = more.iter().filter(|kind| !there.contains(kind)).cloned().collect();
@@ -157,9 +161,9 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
             Value::Object(map) => {
                 for (key, value) in map {
                     let name = value.as_str().filter(|_| key == "$ref");
-                    let name = name.and_then(|n| names.get(n.strip_prefix(DEFINITIONS)?));
+                    let name = name.and_then(|n| names.get(n.strip_prefix(DEFINITIONS_PREFIX)?));
                     match name {
-                        Some(name) => *value = format!("{DEFINITIONS}{name}").into(),
+                        Some(name) => *value = format!("{DEFINITIONS_PREFIX}{name}").into(),
                         None => open.push(value),
                     }
                 }
@@ -176,7 +180,7 @@ mod tests {
     use serde_json::json;
 
     fn refer(name: &str) -> Value {
-        json!({"$ref": format!("{DEFINITIONS}{name}")})
+        json!({"$ref": format!("{DEFINITIONS_PREFIX}{name}")})
     }
 
     #[test]
@@ -184,7 +188,7 @@ mod tests {
         let mut document = json!({
             "paths": {"/apis/a.io/v1/": {"get": "own"}},
             "definitions": {
-                "Meta": {"type": "object", KINDS: [{"kind": "A"}]},
+                "Meta": {"type": "object", GVK_EXTENSION: [{"kind": "A"}]},
                 "Time": {"type": "string"},
                 "Holder": {"properties": {"time": refer("Time")}},
             }
@@ -198,7 +202,7 @@ mod tests {
             },
             "definitions": {
                 "Thing": {"properties": {"meta": refer("Meta"), "holders": {"items": refer("Holder")}}},
-                "Meta": {"type": "object", KINDS: [{"kind": "A"}, {"kind": "B"}]},
+                "Meta": {"type": "object", GVK_EXTENSION: [{"kind": "A"}, {"kind": "B"}]},
                 "Holder": {"properties": {"time": refer("Time")}},
                 "Time": {"type": "integer"},
                 "Unused": {},
@@ -211,7 +215,7 @@ mod tests {
                 "/apis/a.io/v1/things": {"get": {"schema": refer("Thing")}},
             },
             "definitions": {
-                "Meta": {"type": "object", KINDS: [{"kind": "A"}, {"kind": "B"}]},
+                "Meta": {"type": "object", GVK_EXTENSION: [{"kind": "A"}, {"kind": "B"}]},
                 "Time": {"type": "string"},
                 "Holder": {"properties": {"time": refer("Time")}},
                 "Thing": {"properties": {"meta": refer("Meta"), "holders": {"items": refer("Holder_v2")}}},

@@ -20,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 const SLICES: &str = "endpointslices.discovery.k8s.io";
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// How long a connection to one address may take.
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// The timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next address is tried in parallel after this time (RFC 8305), so that an endpoint whose machine has
 /// died does not use up the timeout of a call.
@@ -197,7 +197,7 @@ fn is_service_name(host: &str, cluster_domain: &str) -> bool {
     short.unwrap_or(host).ends_with(".svc")
 }
 
-/// Whether an address belongs to a Node, its pod ranges or a ServiceCIDR.
+/// Whether `ip` belongs to `object`: a Node, including its pod CIDRs, or a ServiceCIDR.
 fn has_address(object: &Value, ip: IpAddr) -> bool {
     let list = |pointer| object.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
     let ranges = list("/spec/podCIDRs").chain(list("/spec/cidrs"));
@@ -211,7 +211,7 @@ pub fn endpoints(view: &View, namespace: &str, name: &str, port_name: &str) -> V
     let mut found = Vec::new();
     for object in view.range(&Scope::namespace(SLICES, namespace), None) {
         let of_service =
-            object.header.labels.iter().any(|(k, v)| &**k == SERVICE_NAME && &**v == name);
+            object.header.labels.iter().any(|(k, v)| &**k == SERVICE_NAME_LABEL && &**v == name);
         if of_service && let Ok(slice) = serde_json::from_slice(&object.json()) {
             found.extend(addresses(&slice, port_name));
         }
@@ -248,8 +248,8 @@ fn boxed(stream: impl Connection + 'static) -> Stream {
     Box::new(stream)
 }
 
-/// Starts each attempt when the one before has failed or taken [`ATTEMPT_DELAY`]. Returns the first success,
-/// or the last error.
+/// Starts each attempt when the previous one has failed or has run for [`ATTEMPT_DELAY`]. Returns the first success, or
+/// the last error.
 async fn first_success<T, F>(attempts: Vec<F>) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>>,
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_gives_the_ready_addresses_of_the_port() {
+    fn endpoint_slice_yields_ready_addresses_for_the_port() {
         let slice = json!({
             "ports": [{"name": "", "port": 8443}, {"name": "other", "port": 1}],
             "endpoints": [

@@ -16,9 +16,9 @@ use std::sync::Arc;
 /// The namespace of the CA's Secret.
 pub const NAMESPACE: &str = "kube-system";
 /// The name of the CA's Secret.
-pub const SECRET: &str = "front-proxy-ca";
+pub const CA_SECRET_NAME: &str = "front-proxy-ca";
 /// The common name that extension servers accept.
-pub const CLIENT: &str = "front-proxy-client";
+pub const CLIENT_NAME: &str = "front-proxy-client";
 
 /// This member's front proxy certificate, issued on first use.
 #[derive(Default)]
@@ -30,14 +30,14 @@ pub struct FrontProxy {
 impl FrontProxy {
     /// The certificate, or `None` while the CA does not exist.
     pub fn client(&self, storage: &Storage) -> Option<Pair> {
-        let object = storage.view().get(&Key::new("secrets", NAMESPACE, SECRET))?;
+        let object = storage.view().get(&Key::new("secrets", NAMESPACE, CA_SECRET_NAME))?;
         if let Some((uid, own)) = &*self.issued.lock()
             && **uid == *object.header.uid
         {
             return Some(own.pair());
         }
         let ca = read(&serde_json::from_slice(&object.json()).ok()?)?;
-        let own = pki::client_by(&ca, CLIENT).ok()?;
+        let own = pki::client_by(&ca, CLIENT_NAME).ok()?;
         *self.issued.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
         Some(own.pair())
     }

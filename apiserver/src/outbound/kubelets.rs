@@ -29,7 +29,7 @@ use tokio_rustls::client::TlsStream;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const KUBELET_PORT: u16 = 10250;
 
-/// Where a node's kubelet listens.
+/// The address of a node's kubelet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kubelet {
     /// The node's name, which its certificate must contain.
@@ -96,7 +96,7 @@ impl Kubelets {
         check_peer(kubelet, &stream)?;
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-        // Ends when the sender and the body are dropped.
+        // The connection task ends when the sender and the body are dropped.
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "connection to a kubelet ended");

@@ -7,19 +7,19 @@ use std::time::Duration;
 /// The status that a member reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Its Raft id.
+    /// The member's Raft ID.
     pub id: u64,
-    /// Its Raft term.
+    /// The member's Raft term.
     pub term: u64,
-    /// Index of the last log entry that it knows to be committed.
+    /// The member's commit index.
     pub commit: u64,
-    /// Index of the last log entry that it has applied.
+    /// The index of the last applied log entry.
     pub applied_index: u64,
-    /// Revision of the last change that it has applied.
+    /// The revision of the last applied change.
     pub revision: u64,
-    /// Running hash of its state at `applied_index`, the same on all members.
+    /// The running hash of the state at `applied_index`. It is the same on all members.
     pub state_hash: u64,
-    /// The leader's id as it knows it, 0 for none.
+    /// The ID of the leader known to the member, or 0 if there is none.
     pub leader: u64,
     /// Its rkube version.
     pub version: String,

@@ -44,9 +44,9 @@ pub struct Target {
 /// The credentials that this server presents to a webhook. Unused fields are empty.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
-    /// A certificate, PEM.
+    /// The PEM-encoded client certificate.
     pub certificate: String,
-    /// Its key, PEM.
+    /// The PEM-encoded client key.
     pub key: String,
     /// A bearer token.
     pub token: String,
@@ -81,7 +81,7 @@ pub enum CallError {
     /// The webhook responded with an error status.
     #[error("{message}")]
     Status {
-        /// The HTTP status.
+        /// The HTTP status code.
         code: u16,
         /// The error message.
         message: String,
@@ -144,7 +144,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Whether it is called by HTTPS.
+    /// Whether the webhook is called over HTTPS.
     pub fn has_tls(&self) -> bool {
         self.tls
     }
@@ -155,7 +155,7 @@ impl Target {
         tls_config(&self.ca_bundle, has_own.then_some(&Pair { certificate, key }))
     }
 
-    /// The name that its certificate must have, and its port.
+    /// Returns the host name that the webhook's certificate must match, and the port.
     fn authority(&self) -> (String, u16) {
         match &self.at {
             Location::Host(host, port) => (host.clone(), *port),
@@ -260,7 +260,7 @@ impl WebhookClient {
                 self.dialer.resolve(namespace, name, *port)
             }
         };
-        // Without any ready endpoint, a terminating one may still serve its open connection.
+        // If no endpoint is ready, a terminating one may still serve its open connection.
         let is_replaced = |address| match &place {
             Ok(Backend::Endpoints(ready)) => ready.iter().all(|e| e.address() != address),
             _ => false,
@@ -346,7 +346,7 @@ pub fn tls_error_message(error: &std::io::Error) -> String {
             UnknownIssuer | BadSignature => "certificate signed by unknown authority".into(),
             Expired | ExpiredContext { .. } => "certificate has expired or is not yet valid".into(),
             NotValidForNameContext { expected, presented } => {
-                // They come as `DnsName("a")`.
+                // The names are formatted as `DnsName("a")`.
                 let bare = |name: &String| name.split('"').nth(1).unwrap_or(name).to_owned();
                 let names: Vec<String> = presented.iter().map(bare).collect();
                 format!("certificate is valid for {}, not {}", names.join(", "), expected.to_str())

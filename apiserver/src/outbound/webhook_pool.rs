@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 const MAX_DESTINATIONS: usize = 256;
-/// Idle HTTP/1.1 connections per destination.
+/// The maximum number of idle HTTP/1.1 connections per destination.
 const MAX_IDLE: usize = 8;
 /// Connections to a destination without calls are closed after this time, as in Go.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -58,16 +58,15 @@ impl Sender {
 
 /// A connection to a webhook.
 pub struct Connection {
-    /// Sends its requests.
     pub sender: Sender,
-    /// The endpoint that it leads to, if the webhook is behind a Service with endpoints.
+    /// The connected endpoint, if the webhook is behind a Service with endpoints.
     pub endpoint: Option<SocketAddr>,
-    /// The proxy that reads and forwards its requests, if they are plain HTTP.
+    /// The HTTP proxy that forwards the requests, if they are plain HTTP.
     pub forwarder: Option<rkube_transport::proxy::Proxy>,
 }
 
 impl Connection {
-    /// Another handle to an HTTP/2 connection.
+    /// Returns another handle to an HTTP/2 connection, or `None` for HTTP/1.1.
     pub fn share(&self) -> Option<Self> {
         let Sender::Http2(sender) = &self.sender else { return None };
         Some(Connection {
@@ -100,7 +99,8 @@ struct Entry {
 }
 
 impl Pool {
-    /// A connection that is ready for a request. Those whose endpoint `is_removed` are closed.
+    /// Returns a connection that is ready for a request. Closes connections to endpoints for which `is_removed` is
+    /// true.
     pub fn take(
         &self,
         destination: Destination,
@@ -114,7 +114,7 @@ impl Pool {
         connections[ready].share().or_else(|| Some(connections.swap_remove(ready)))
     }
 
-    /// Keeps a connection for later calls. One with HTTP/2 replaces all others.
+    /// Stores a connection for later calls. An HTTP/2 connection replaces all others to the destination.
     pub fn put(&self, destination: Destination, connection: Connection) {
         let mut entries = self.0.lock();
         if entries.len() >= MAX_DESTINATIONS && !entries.contains_key(&destination) {
@@ -135,8 +135,8 @@ impl Pool {
         self.0.lock().retain(|_, entry| entry.used.elapsed() < IDLE_TIMEOUT);
     }
 
-    /// Runs a call. If it is dropped before it completes, at a timeout of its own or of its caller, all
-    /// connections to the destination leave the pool. Calls that are using them continue.
+    /// Runs a call. If the call is dropped before it completes, because it or its caller timed out, all connections to
+    /// the destination are evicted from the pool. Calls that are using them continue.
     pub async fn evict_unless_completed<T>(
         &self,
         destination: Destination,

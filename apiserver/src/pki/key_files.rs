@@ -64,7 +64,7 @@ pub fn create_dir(dir: &Path) -> Result<(), PkiError> {
     })
 }
 
-/// The content of a file; None if there is none.
+/// Reads a file. Returns `None` if it does not exist.
 pub fn read_file(path: &Path) -> Result<Option<String>, PkiError> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub struct ListedMember {
     pub id: HexId,
     pub name: String,
-    /// Host and port of its peer service.
+    /// The host and port of the member's peer service.
     pub peer_address: String,
 }
 
@@ -25,7 +25,7 @@ pub struct ListedMember {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum State {
-    /// It was added to a cluster.
+    /// The member was added to a cluster.
     Joined,
     /// It was permanently removed from its cluster.
     Removed,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_sixteen_digits() {
+    fn hex_id_has_exactly_sixteen_digits() {
         assert_eq!(HexId(255).to_string(), "00000000000000ff");
         assert_eq!("00000000000000fF".parse(), Ok(HexId(255)));
         for bad in ["", "ff", "+0000000000000ff", "g000000000000000", "00000000000000ff0"] {

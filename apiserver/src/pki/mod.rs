@@ -129,7 +129,7 @@ impl Pki {
         self.shared.clone()
     }
 
-    /// See [`SharedKeys::bundle`].
+    /// Returns the CA bundle; see [`SharedKeys::bundle`].
     pub fn bundle(&self) -> String {
         self.shared.bundle()
     }
@@ -144,7 +144,7 @@ impl Pki {
         self.issuer.key()
     }
 
-    /// The CA's certificate, PEM.
+    /// The PEM-encoded CA certificate.
     pub fn ca_pem(&self) -> &str {
         &self.shared.ca_certificate
     }
@@ -154,8 +154,8 @@ impl Pki {
         certificate_hash(&self.shared.ca_certificate)
     }
 
-    /// A kubeconfig for a client certificate. `others` are further servers of the cluster, in an
-    /// extension that rkubectl knows.
+    /// Builds a kubeconfig for a client certificate. `others` are the cluster's other servers, listed in an extension
+    /// that rkubectl reads.
     pub fn kubeconfig(&self, server: &str, others: &[String], client: &Pair) -> String {
         use base64::Engine;
         let members = match others {
@@ -219,7 +219,7 @@ impl Pki {
 
 /// A member's certificate for peer connections, and the CAs that it trusts for them.
 pub struct PeerPair {
-    /// The certificates of the CAs, PEM.
+    /// The PEM-encoded CA bundle.
     pub bundle: String,
     /// The member's certificate, valid for client and server use.
     pub own: Arc<Renewing>,
@@ -293,7 +293,7 @@ fn install_shared_keys(dir: &Path, store_dir: &Path, member: MemberFile) -> Resu
     MemberFile { keys: None, ..member }.save(store_dir)
 }
 
-/// Where clients on this machine reach the server.
+/// Returns the address at which clients on this machine reach the server.
 fn reachable(config: &ApiServerConfig) -> IpAddr {
     if config.bind_address.is_unspecified() {
         IpAddr::from([127, 0, 0, 1])
@@ -302,12 +302,12 @@ fn reachable(config: &ApiServerConfig) -> IpAddr {
     }
 }
 
-/// `host:port`, with brackets around IPv6.
+/// Formats `host:port`, with brackets around an IPv6 address.
 pub fn authority(address: IpAddr, port: u16) -> String {
     std::net::SocketAddr::new(address, port).to_string()
 }
 
-/// The names and addresses of the server's certificate.
+/// Returns the SANs of the serving certificate.
 pub(crate) fn server_sans(config: &ApiServerConfig) -> Vec<String> {
     let mut sans: Vec<String> = [
         "localhost",
@@ -382,7 +382,7 @@ fn ca_params(name: &str, now: SystemTime) -> CertificateParams {
     params
 }
 
-/// A client certificate by a CA other than the cluster's.
+/// Issues a client certificate signed by a CA other than the cluster CA.
 pub(crate) fn client_by(ca: &Pair, user: &'static str) -> Result<Arc<Renewing>, PkiError> {
     let issuer = issuer(ca)?;
     let make = move |now| issue(&issuer, &Subject::client(user, None), now);
@@ -397,7 +397,7 @@ fn issuer(ca: &Pair) -> Result<Issuer<'static, KeyPair>, PkiError> {
 
 fn serial() -> SerialNumber {
     let mut bytes: [u8; 16] = rand::random();
-    // Positive and not zero, as RFC 5280 wants it.
+    // RFC 5280 requires a positive, non-zero serial number.
     bytes[0] = (bytes[0] & 0x7f) | 0x01;
     SerialNumber::from(bytes.to_vec())
 }
@@ -509,7 +509,7 @@ fn ensure_key(path: &Path) -> Result<(), PkiError> {
     }
 }
 
-/// A new key for the tokens of service accounts, PEM.
+/// Generates a PEM-encoded service account signing key.
 pub(crate) fn make_token_key() -> Result<String, PkiError> {
     Ok(private_key::generate()
         .map_err(crypto("failed to generate the service account signing key"))?
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joined_member_never_makes_a_ca() {
+    fn joined_member_never_generates_a_ca() {
         for lost in ["ca.crt", "ca.key", "sa.key"] {
             let (_founder, dir, _) = joined();
             let config = config(dir.path());
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn the_admins_kubeconfig_names_the_other_members() {
+    fn admin_kubeconfig_lists_the_other_members() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path());
         let pki = Pki::open(&config, SystemTime::now()).unwrap();

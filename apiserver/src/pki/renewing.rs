@@ -18,11 +18,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// A certificate is due for renewal this long before it expires.
 const RENEW_BEFORE: Duration = Duration::from_secs(60 * 24 * 3600);
 
-type Issue = Box<dyn Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync>;
+type IssueFn = Box<dyn Fn(SystemTime) -> Result<Pair, PkiError> + Send + Sync>;
 
 /// A certificate and its key, renewed on demand.
 pub struct Renewing {
-    issue: Issue,
+    issue: IssueFn,
     current: Mutex<Arc<Issued>>,
 }
 

@@ -15,11 +15,11 @@ const FILE: &str = "keys.json";
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SharedKeys {
-    /// The certificate of the CA that signs, PEM.
+    /// The PEM-encoded certificate of the signing CA.
     pub ca_certificate: String,
-    /// Its key, PEM.
+    /// The PEM-encoded key of the signing CA.
     pub ca_key: String,
-    /// Signs service account tokens, PEM.
+    /// The PEM-encoded service account signing key.
     pub service_account_key: String,
     /// The state of key rotation.
     #[serde(default, skip_serializing_if = "Rotation::is_none")]
@@ -31,7 +31,7 @@ pub struct SharedKeys {
 #[serde(rename_all = "camelCase")]
 pub struct Rotation {
     version: Version,
-    /// How many steps were taken.
+    /// The number of rotation steps taken so far.
     pub generation: u64,
     pub(crate) ca: Option<Overlap<Pair>>,
     pub(crate) token_key: Option<Overlap<String>>,
@@ -125,7 +125,7 @@ impl SharedKeys {
         key_files::write_file(&dir.join("ca.crt"), self.ca_certificate.as_bytes(), false)
     }
 
-    /// The CA that signs.
+    /// Returns the certificate and key of the signing CA.
     pub fn ca(&self) -> Pair {
         Pair { certificate: self.ca_certificate.clone(), key: self.ca_key.clone() }
     }

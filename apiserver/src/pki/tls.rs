@@ -30,7 +30,7 @@ fn verifier(pki: &Pki) -> Result<Arc<Verifier>, PkiError> {
         .map_err(|e| tls_error("failed to load the cluster CA bundle", e))
 }
 
-/// The server's side: HTTP/2 and HTTP/1.1, client certificates optional.
+/// The server's TLS configuration: HTTP/2 and HTTP/1.1, with optional client certificates.
 #[derive(Clone)]
 pub struct ServerTls {
     pub config: Arc<ServerConfig>,
@@ -38,7 +38,7 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// With the server's certificate and the cluster's CA.
+    /// Builds the configuration from the serving certificate and the cluster CA.
     ///
     /// # Errors
     /// If a certificate or key is unusable.
@@ -142,10 +142,10 @@ mod tests {
 
     const DAY: u64 = 24 * 3600;
     /// When the PKIs of these tests are created.
-    const MADE: u64 = 2_000_000_000;
+    const CREATED_AT: u64 = 2_000_000_000;
 
     fn made() -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(MADE)
+        SystemTime::UNIX_EPOCH + Duration::from_secs(CREATED_AT)
     }
 
     fn pki() -> (tempfile::TempDir, Pki) {
@@ -170,17 +170,17 @@ mod tests {
     fn cluster_certificate_is_accepted_until_it_expires() {
         let (_dir, pki) = pki();
         let tls = ServerTls::new(&pki).unwrap();
-        let end = MADE + 365 * DAY;
+        let end = CREATED_AT + 365 * DAY;
         let identity = Identity::new("kubernetes-admin", [crate::identity::MASTERS.to_owned()]);
         let known = Caller::Known { identity, until: Some(at(end)) };
         let (mut chain, _) = pki.admin.pair_at(made()).der().unwrap();
-        for now in [MADE, end] {
+        for now in [CREATED_AT, end] {
             assert_eq!(tls.caller(&chain, at(now)), known);
         }
         // The CA expires later, so adding it changes nothing.
         chain.extend(pki.ca_pair().der().unwrap().0);
-        assert_eq!(tls.caller(&chain, at(MADE)), known);
-        assert_eq!(tls.caller(&[], at(MADE)), Caller::anonymous());
+        assert_eq!(tls.caller(&chain, at(CREATED_AT)), known);
+        assert_eq!(tls.caller(&[], at(CREATED_AT)), Caller::anonymous());
     }
 
     #[test]
@@ -188,10 +188,10 @@ mod tests {
         let ((_dir, pki), (_other_dir, other)) = (pki(), pki());
         let tls = ServerTls::new(&pki).unwrap();
         let cases = [
-            (&pki.admin.pair_at(made()), MADE + 365 * DAY + 1, "expired"),
-            (&pki.admin.pair_at(made()), MADE - DAY, "not valid yet"),
-            (&pki.server.pair_at(made()), MADE, "extended key usage"),
-            (&other.admin.pair_at(made()), MADE, "BadSignature"),
+            (&pki.admin.pair_at(made()), CREATED_AT + 365 * DAY + 1, "expired"),
+            (&pki.admin.pair_at(made()), CREATED_AT - DAY, "not valid yet"),
+            (&pki.server.pair_at(made()), CREATED_AT, "extended key usage"),
+            (&other.admin.pair_at(made()), CREATED_AT, "BadSignature"),
         ];
         for (pair, now, why) in cases {
             let reason = rejection(&tls, pair, now);
@@ -199,7 +199,8 @@ mod tests {
             assert!(reason.contains("the certificate of \"kube"), "{reason}");
         }
         let long = "x".repeat(10_000);
-        let truncated = rejection(&tls, &other.issue_client(&long, None, made()).unwrap(), MADE);
+        let truncated =
+            rejection(&tls, &other.issue_client(&long, None, made()).unwrap(), CREATED_AT);
         assert!(
             truncated.contains("BadSignature") && truncated.len() <= MAX_REASON_CHARS,
             "{truncated}"

@@ -60,8 +60,8 @@ pub async fn to_kubelet(
     Ok(reject_redirect(&backend).unwrap_or_else(|| stream_response(backend, sender)))
 }
 
-/// The node a request is for, and the path at its kubelet. None for the log of a pod that has no node
-/// yet: that log is empty.
+/// Returns the target node of a request and the path on its kubelet. Returns `None` for the log of an unscheduled pod,
+/// which is empty.
 fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError> {
     let info = &cx.info;
     if info.subresource != "log" {
@@ -165,7 +165,7 @@ fn kubelet_query(cx: &Cx, subresource: &str) -> Result<String, ApiError> {
             }
         }
     } else if subresource == "portforward" {
-        // A SPDY client names its ports stream by stream, a WebSocket client here.
+        // A SPDY client specifies the port on each stream; a WebSocket client specifies its ports in the query.
         pairs.extend(cx.query.all("ports").map(|ports| ("port".into(), ports.into())));
     } else {
         for (name, renamed) in

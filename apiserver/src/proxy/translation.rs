@@ -49,7 +49,7 @@ impl Translation {
         Some(Translation { protocol, accept: HeaderValue::try_from(accept).ok()? })
     }
 
-    /// Turns the request for the kubelet into one for SPDY.
+    /// Converts the request to the kubelet into a SPDY upgrade request.
     pub fn request_spdy<T>(&self, request: &mut Request<T>) {
         *request.method_mut() = Method::POST;
         let headers = request.headers_mut();

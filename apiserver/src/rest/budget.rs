@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 const RESOURCE: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
 /// The maximum number of evictions that the controller has not confirmed yet, as in upstream.
-const MAX_PENDING: usize = 2000;
+const MAX_DISRUPTED_PODS: usize = 2000;
 /// The `Retry-After` for a budget that the controller has not processed yet.
-const RETRY_SECONDS: u32 = 10;
+const RETRY_AFTER_SECONDS: u32 = 10;
 
 /// The condition under which an eviction is allowed.
 #[derive(Debug, PartialEq)]
@@ -108,14 +108,14 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
     let observed = status["observedGeneration"].as_i64().unwrap_or(0);
     if observed < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
         let why = format!("The disruption budget {name} is still being processed by the server.");
-        return Err(budget_violation(why, Some(RETRY_SECONDS)));
+        return Err(budget_violation(why, Some(RETRY_AFTER_SECONDS)));
     }
     let forbidden = |why| Err(ApiError::forbidden("policy", "poddisruptionbudgets", name, why));
     let left = status["disruptionsAllowed"].as_i64().unwrap_or(0);
     if left < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
-    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_PENDING) {
+    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS) {
         return forbidden(
             "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
         );
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_spent_until_nothing_is_left() {
+    fn evictions_consume_the_budget_until_it_is_exhausted() {
         let now = Timestamp::UNIX_EPOCH;
         let spent = spend_one(&budget(1), &pod("p"), now).unwrap();
         assert_eq!(spent["status"]["disruptionsAllowed"], 0);
@@ -228,7 +228,7 @@ mod tests {
         let mut new = budget(5);
         new["metadata"]["generation"] = 2.into();
         let error = spend_one(&new, &pod("p"), Timestamp::UNIX_EPOCH).unwrap_err();
-        assert_eq!(error.retry_after_seconds, Some(RETRY_SECONDS));
+        assert_eq!(error.retry_after_seconds, Some(RETRY_AFTER_SECONDS));
     }
 
     #[test]

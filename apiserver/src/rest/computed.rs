@@ -44,10 +44,10 @@ pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>
     values.into_iter().map(place).collect()
 }
 
-/// One object of a computed kind.
+/// Returns one object of a computed kind.
 ///
 /// # Errors
-/// 404 if there is none.
+/// 404 if it does not exist.
 pub async fn object(api: &Core, cx: &Cx, kind: &Kind) -> Result<Arc<Object>, ApiError> {
     let name = cx.info.name.as_str();
     let missing = match kind.namespaced {

@@ -160,9 +160,9 @@ pub async fn create_value(
             Proposed::PreconditionFailed { precondition, current } => {
                 let failed = conditions.meaning(precondition);
                 let again = match failed {
-                    Failed::Name => generated,
-                    Failed::Allocated => true,
-                    Failed::Namespace | Failed::Definition => false,
+                    FailedPrecondition::Name => generated,
+                    FailedPrecondition::Allocated => true,
+                    FailedPrecondition::Namespace | FailedPrecondition::Definition => false,
                 };
                 match unallocated.as_ref().filter(|_| again && attempt < MAX_ATTEMPTS) {
                     Some(unallocated) => admitted.object.clone_from(unallocated),
@@ -174,7 +174,7 @@ pub async fn create_value(
     }
 }
 
-/// Adds what the client left out, before admission sees the object.
+/// Fills in the fields that the client omitted, before admission sees the object.
 fn complete(cx: &Cx, kind: &Kind, id: TypeId, value: &mut Value, managed: bool) {
     if !managed && !value["metadata"]["managedFields"].is_array() {
         metadata::of(value).remove("managedFields");
@@ -221,52 +221,58 @@ async fn allocate(
 /// The preconditions of a create, and what a failure of each one means.
 struct Conditions {
     all: Vec<Precondition>,
-    about: Vec<Failed>,
+    about: Vec<FailedPrecondition>,
 }
 
 /// The subject of a failed precondition.
 #[derive(Clone, Copy)]
-enum Failed {
+enum FailedPrecondition {
     Name,
     Namespace,
     Definition,
-    /// An address or port.
+    /// An allocated address or port.
     Allocated,
 }
 
 impl Conditions {
     fn of(kind: &Kind, key: &Key, allocated: Vec<Precondition>) -> Self {
-        let mut conditions = vec![(Failed::Name, Precondition::Absent(key.clone()))];
+        let mut conditions = vec![(FailedPrecondition::Name, Precondition::Absent(key.clone()))];
         if kind.namespaced {
             let live = Precondition::Live(namespace_key(&key.namespace));
-            conditions.push((Failed::Namespace, live));
+            conditions.push((FailedPrecondition::Namespace, live));
         }
         // A custom object is created only while its definition exists and is not terminating.
         if let Some(custom) = &kind.custom {
             let definition = Key::new(served::DEFINITIONS, "", &custom.definition);
-            conditions.push((Failed::Definition, Precondition::Live(definition)));
+            conditions.push((FailedPrecondition::Definition, Precondition::Live(definition)));
         }
-        conditions.extend(allocated.into_iter().map(|condition| (Failed::Allocated, condition)));
+        conditions.extend(
+            allocated.into_iter().map(|condition| (FailedPrecondition::Allocated, condition)),
+        );
         let (about, all) = conditions.into_iter().unzip();
         Self { all, about }
     }
 
     /// The subject of the precondition at this index.
-    fn meaning(&self, index: usize) -> Failed {
-        self.about.get(index).copied().unwrap_or(Failed::Allocated)
+    fn meaning(&self, index: usize) -> FailedPrecondition {
+        self.about.get(index).copied().unwrap_or(FailedPrecondition::Allocated)
     }
 }
 
-impl Failed {
+impl FailedPrecondition {
     /// The error for the client. `exists` is whether an object exists at the precondition's key.
     fn error(self, kind: &Kind, key: &Key, generated: bool, exists: bool) -> ApiError {
         let (group, plural) = (&kind.group, &kind.plural);
         match self {
-            Failed::Name if generated => ApiError::generated_name_taken(group, plural, &key.name),
-            Failed::Name => ApiError::already_exists(group, plural, &key.name),
-            Failed::Namespace => namespace_error(kind, &key.namespace, &key.name, exists),
-            Failed::Definition => terminating(),
-            Failed::Allocated => {
+            FailedPrecondition::Name if generated => {
+                ApiError::generated_name_taken(group, plural, &key.name)
+            }
+            FailedPrecondition::Name => ApiError::already_exists(group, plural, &key.name),
+            FailedPrecondition::Namespace => {
+                namespace_error(kind, &key.namespace, &key.name, exists)
+            }
+            FailedPrecondition::Definition => terminating(),
+            FailedPrecondition::Allocated => {
                 let why = "an IP address or port was allocated concurrently";
                 ApiError::conflict(group, plural, &key.name, why)
             }
@@ -289,7 +295,7 @@ fn track(cx: &Cx, kind: &Kind, id: TypeId, value: &mut Value) {
 
 fn generate_name(value: &mut Value) {
     let prefix = value["metadata"]["generateName"].as_str().unwrap_or("");
-    // The name must stay within 63 bytes, so that it can be a label.
+    // The name must not exceed 63 bytes, so that it can be used as a label.
     let mut end = prefix.len().min(58);
     while !prefix.is_char_boundary(end) {
         end -= 1;

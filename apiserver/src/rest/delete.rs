@@ -25,8 +25,8 @@ use std::sync::Arc;
 const MAX_ATTEMPTS: usize = 10;
 /// The default of `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
-const ORPHAN: &str = "orphan";
-const FOREGROUND: &str = "foregroundDeletion";
+const ORPHAN_FINALIZER: &str = "orphan";
+const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
 /// The parsed `DeleteOptions`.
 #[derive(Clone, Debug, Default)]
@@ -85,7 +85,7 @@ impl Deletion {
         Ok(deletion)
     }
 
-    /// As `DeleteOptions`.
+    /// Converts the deletion to `DeleteOptions`.
     fn as_options(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
         if let Some(seconds) = self.grace_seconds {
@@ -150,7 +150,7 @@ fn options_in(api: &Core, cx: &Cx, body: &Bytes) -> Result<Value, ApiError> {
     let encoding = negotiate::content_encoding(Some(cx.header(header::CONTENT_TYPE)))?;
     let id = codec::type_named(api.schema, "meta.v1.DeleteOptions")?;
     let mut options = codec::decode(api.schema, id, encoding, body, FieldValidation::Ignore)?.value;
-    // Every group's version has these options.
+    // `DeleteOptions` exists in every group version.
     let version = options["apiVersion"].as_str().filter(|v| !v.is_empty()).unwrap_or("v1");
     let gvk = GroupVersionKind::new(version, "DeleteOptions");
     expect_kind(&mut options, &gvk)?;
@@ -268,7 +268,9 @@ async fn admit(
 fn mark(kind: &Kind, value: &mut Value, deletion: &Deletion, now: Timestamp) -> bool {
     let grace = grace_seconds(kind, value, deletion);
     let before = value["metadata"].clone();
-    let decided = metadata::finalizers(value).iter().any(|f| matches!(*f, ORPHAN | FOREGROUND));
+    let decided = metadata::finalizers(value)
+        .iter()
+        .any(|f| matches!(*f, ORPHAN_FINALIZER | FOREGROUND_FINALIZER));
     let default = (kind.orphans && !decided).then_some("Orphan");
     propagate(value, deletion.propagation.as_deref().or(default));
     let metadata = &value["metadata"];
@@ -309,11 +311,11 @@ fn grace_seconds(kind: &Kind, value: &Value, deletion: &Deletion) -> i64 {
     deletion.grace_seconds.unwrap_or(own)
 }
 
-/// Adds or removes the finalizers that stand for a propagation policy.
+/// Adds or removes the finalizers that implement a propagation policy.
 fn propagate(value: &mut Value, policy: Option<&str>) {
     let wanted = match policy {
-        Some("Orphan") => Some(ORPHAN),
-        Some("Foreground") => Some(FOREGROUND),
+        Some("Orphan") => Some(ORPHAN_FINALIZER),
+        Some("Foreground") => Some(FOREGROUND_FINALIZER),
         Some(_) => None,
         // Without a policy, keep the finalizers of an earlier delete.
         None => return,
@@ -321,7 +323,7 @@ fn propagate(value: &mut Value, policy: Option<&str>) {
     let had = metadata::finalizers(value);
     let mut list: Vec<String> = had
         .iter()
-        .filter(|f| !matches!(**f, ORPHAN | FOREGROUND))
+        .filter(|f| !matches!(**f, ORPHAN_FINALIZER | FOREGROUND_FINALIZER))
         .map(|f| (*f).to_owned())
         .collect();
     list.extend(wanted.map(str::to_owned));
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bound_and_running_pod_has_grace() {
+    fn only_a_bound_running_pod_gets_a_grace_period() {
         let registry = rkube_api::registry::builtin();
         let pods = registry.resource("", "v1", "pods").unwrap();
         let maps = registry.resource("", "v1", "configmaps").unwrap();
@@ -407,14 +409,14 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_finalizers() {
+    fn propagation_policies_map_to_finalizers() {
         let mut value = json!({"metadata": {"finalizers": ["a.b/c"]}});
         propagate(&mut value, Some("Foreground"));
-        assert_eq!(metadata::finalizers(&value), ["a.b/c", FOREGROUND]);
+        assert_eq!(metadata::finalizers(&value), ["a.b/c", FOREGROUND_FINALIZER]);
         propagate(&mut value, Some("Orphan"));
-        assert_eq!(metadata::finalizers(&value), ["a.b/c", ORPHAN]);
+        assert_eq!(metadata::finalizers(&value), ["a.b/c", ORPHAN_FINALIZER]);
         propagate(&mut value, None);
-        assert_eq!(metadata::finalizers(&value), ["a.b/c", ORPHAN]);
+        assert_eq!(metadata::finalizers(&value), ["a.b/c", ORPHAN_FINALIZER]);
         propagate(&mut value, Some("Background"));
         assert_eq!(metadata::finalizers(&value), ["a.b/c"]);
     }

@@ -108,7 +108,7 @@ async fn mark_disruption_target(
             (&deletion.revision, "resourceVersion", "ResourceVersion"),
         ] {
             let found = metadata_str(old, field);
-            if let Some(expected) = precondition.as_ref().filter(|asked| *asked != found) {
+            if let Some(expected) = precondition.as_ref().filter(|required| *required != found) {
                 let why = format!(
                     "the {word} in the precondition ({expected}) does not match the {word} in record ({found}). The object might have been deleted and then recreated"
                 );

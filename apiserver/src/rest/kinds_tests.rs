@@ -22,16 +22,16 @@ const TESTED_ELSEWHERE: [&str; 4] = [
     "certificates.k8s.io",
 ];
 
-struct Host {
+struct TestServer {
     api: Arc<ApiServer>,
     _dir: tempfile::TempDir,
 }
 
-impl Host {
+impl TestServer {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let api = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
-        Host { api, _dir: dir }
+        TestServer { api, _dir: dir }
     }
 
     async fn send(
@@ -96,7 +96,7 @@ impl Host {
     }
 }
 
-/// A small object of each kind: those whose defaults are known, and some more.
+/// Returns a small sample object of each kind whose defaults are known, and of some others.
 fn samples() -> Vec<Value> {
     let known = include_str!("../../../api/src/registry/testdata/defaults.json");
     let known: Vec<Value> = serde_json::from_str(known).unwrap();
@@ -117,7 +117,7 @@ fn collection(kind: &Kind) -> String {
 
 #[tokio::test]
 async fn every_kind_supports_the_standard_verbs() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     let samples = samples();
     let can_be_made = |kind: &&Arc<Kind>| kind.verbs.iter().any(|verb| verb == "create");
     for kind in host.api.core.registry.kinds.iter().filter(can_be_made) {
@@ -139,7 +139,7 @@ async fn every_kind_supports_the_standard_verbs() {
     }
 }
 
-async fn check_verbs(host: &Host, kind: &Kind, name: &str, object: &Value) {
+async fn check_verbs(host: &TestServer, kind: &Kind, name: &str, object: &Value) {
     let all = collection(kind);
     let one = format!("{all}/{name}");
     let what = &kind.plural;
@@ -190,8 +190,8 @@ async fn check_verbs(host: &Host, kind: &Kind, name: &str, object: &Value) {
 }
 
 #[tokio::test]
-async fn both_forms_of_an_autoscaler_are_one_object() {
-    let host = Host::start().await;
+async fn autoscaler_v1_and_v2_serve_the_same_object() {
+    let host = TestServer::start().await;
     let path =
         |v: &str| format!("/apis/autoscaling/{v}/namespaces/default/horizontalpodautoscalers");
     let new = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
@@ -211,8 +211,8 @@ async fn both_forms_of_an_autoscaler_are_one_object() {
 }
 
 #[tokio::test]
-async fn a_jobs_pods_bear_its_generated_name_and_uid() {
-    let host = Host::start().await;
+async fn job_pod_template_has_the_generated_job_name_and_uid() {
+    let host = TestServer::start().await;
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"generateName": "j-"},
         "spec": {"template": {"spec": {"restartPolicy": "Never",
@@ -230,8 +230,8 @@ async fn a_jobs_pods_bear_its_generated_name_and_uid() {
 }
 
 #[tokio::test]
-async fn a_pods_containers_are_resized_and_debugged_by_their_subresources() {
-    let host = Host::start().await;
+async fn resize_and_ephemeral_containers_subresources_update_the_pod() {
+    let host = TestServer::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "containers": [{"name": "c", "image": "a:1", "resources": {"requests": {"cpu": "1"}}}]}});
@@ -253,7 +253,7 @@ async fn a_pods_containers_are_resized_and_debugged_by_their_subresources() {
 
 #[tokio::test]
 async fn creating_an_unimplemented_kind_returns_a_warning() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
         "metadata": {"name": "c"}, "spec": {}});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
@@ -275,7 +275,7 @@ async fn creating_an_unimplemented_kind_returns_a_warning() {
 
 #[tokio::test]
 async fn admin_access_to_devices_needs_a_label_on_the_namespace() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     let scope = "/apis/resource.k8s.io/v1/namespaces/default";
     let label = async |value: &str| {
         let patch = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": value}}});
@@ -311,7 +311,7 @@ async fn admin_access_to_devices_needs_a_label_on_the_namespace() {
 
 #[tokio::test]
 async fn namespace_is_dropped_from_cluster_scoped_objects() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "r", "namespace": "default"}, "rules": []});
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
@@ -320,8 +320,8 @@ async fn namespace_is_dropped_from_cluster_scoped_objects() {
 }
 
 #[tokio::test]
-async fn resources_are_kept_in_their_canonical_form() {
-    let host = Host::start().await;
+async fn resource_quantities_are_stored_in_canonical_form() {
+    let host = TestServer::start().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "containers": [{"name": "c", "image": "a:1", "resources": {
             "requests": {"cpu": "1500u", "memory": 256_000_000}, "limits": {"cpu": 0.5}}}]}});
@@ -333,7 +333,7 @@ async fn resources_are_kept_in_their_canonical_form() {
 
 #[tokio::test]
 async fn generated_responses_have_upstream_key_order() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     for (path, accept, text) in [
         (
             "/api/v1/namespaces/default/pods/nope",
@@ -358,7 +358,7 @@ async fn generated_responses_have_upstream_key_order() {
 
 #[tokio::test]
 async fn every_cluster_has_the_mandatory_objects() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     for path in [
         "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/exempt",
         "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas/catch-all",
@@ -375,7 +375,7 @@ async fn every_cluster_has_the_mandatory_objects() {
 
 #[tokio::test]
 async fn pod_peer_exposes_only_a_few_fields_of_the_pod() {
-    let host = Host::start().await;
+    let host = TestServer::start().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}},
         "spec": {"containers": [{"name": "c", "image": "i", "env": [{"name": "K", "value": "secret"}],
             "ports": [{"name": "http", "containerPort": 80}]}]}});

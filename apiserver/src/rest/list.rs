@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The contents of a continue token. It is opaque to clients; the version is for the server's use.
 #[derive(Serialize, Deserialize)]
-struct Continue {
+struct ContinueToken {
     v: String,
     /// The revision of the first page, or -1 to continue at the current revision.
     rv: i64,
@@ -44,7 +44,7 @@ struct Continue {
 
 const CONTINUE_VERSION: &str = "meta.k8s.io/v1";
 /// Decodes as Go does, ignoring trailing bits.
-const LENIENT: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
         .with_encode_padding(false)
@@ -55,9 +55,9 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 /// and clients rely on getting a 410.
 const MAX_SECONDS: i64 = 300;
 
-impl Continue {
+impl ContinueToken {
     fn encode(revision: i64, last: &Key, since: i64, remaining: Option<usize>) -> String {
-        let token = Continue {
+        let token = ContinueToken {
             v: CONTINUE_VERSION.into(),
             rv: revision,
             start: format!("{}/{}", last.namespace, last.name),
@@ -67,13 +67,13 @@ impl Continue {
         URL_SAFE_NO_PAD.encode(json!(token).to_string())
     }
 
-    fn decode(text: &str, scope: &Scope) -> Result<(Continue, Key), ApiError> {
+    fn decode(text: &str, scope: &Scope) -> Result<(ContinueToken, Key), ApiError> {
         let bad = |why: &str| ApiError::bad_request(format!("invalid continue token: {why}"));
         let invalid = |why: String| bad(&format!("continue key is not valid: {why}"));
-        let bytes = LENIENT
+        let bytes = LENIENT_BASE64
             .decode(text.trim_end_matches('='))
             .map_err(|e| invalid(format!("illegal base64 data: {e}")))?;
-        let token: Continue = serde_json::from_slice(&bytes)
+        let token: ContinueToken = serde_json::from_slice(&bytes)
             .map_err(|e| invalid(decode::syntax_error(&bytes, &e)))?;
         if token.v != CONTINUE_VERSION {
             let why = "server does not recognize this encoded version";
@@ -104,10 +104,10 @@ impl Continue {
 ///
 /// 400 for an invalid token.
 pub fn read_continue(text: &str, scope: &Scope) -> Result<(i64, Key), ApiError> {
-    Continue::decode(text, scope).map(|(token, key)| (token.rv, key))
+    ContinueToken::decode(text, scope).map(|(token, key)| (token.rv, key))
 }
 
-/// One page.
+/// One page of a paginated list.
 struct Page {
     objects: Vec<Arc<Object>>,
     revision: u64,
@@ -116,7 +116,7 @@ struct Page {
 }
 
 impl Page {
-    /// `metadata` of the list.
+    /// Builds the `metadata` of the list.
     fn metadata(&self) -> Value {
         let mut metadata = json!({"resourceVersion": self.revision.to_string()});
         if let Some(token) = &self.continue_token {
@@ -174,7 +174,7 @@ async fn page(
         let view = options.view(api, scope).await?;
         return read_page(api, &view, kind, options, scope, (None, None), now).await;
     };
-    let (token, after) = Continue::decode(token, scope)?;
+    let (token, after) = ContinueToken::decode(token, scope)?;
     let Ok(revision) = u64::try_from(token.rv) else {
         let view = options.latest(api, None).await?;
         return read_page(api, &view, kind, options, scope, (Some(&after), None), now).await;
@@ -195,7 +195,7 @@ fn continue_expired(after: &Key, now: i64) -> ApiError {
     let mut error = ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
     );
-    error.continue_token = Some(Continue::encode(-1, after, now, None));
+    error.continue_token = Some(ContinueToken::encode(-1, after, now, None));
     error
 }
 
@@ -249,7 +249,7 @@ async fn read_page(
             let before = selection.is_everything().then(|| remaining.unwrap_or_else(count));
             page.remaining = before.map(|before| before.saturating_sub(limit));
             page.continue_token =
-                Some(Continue::encode(revision, &last.key, since, page.remaining));
+                Some(ContinueToken::encode(revision, &last.key, since, page.remaining));
         }
     }
     page.objects = versions::to_served(&api.webhooks, kind, objects).await?;
@@ -346,7 +346,7 @@ fn respond_chunks(
     size: usize,
     encoding: Encoding,
 ) -> Response<Body> {
-    let zip = size > gzip::THRESHOLD && gzip::is_accepted(cx.header(header::ACCEPT_ENCODING));
+    let zip = size > gzip::THRESHOLD_BYTES && gzip::is_accepted(cx.header(header::ACCEPT_ENCODING));
     let body = if zip {
         Body::stream(futures::stream::iter(gzip::Gzipped::new(pieces)))
     } else if size < MAX_BUFFERED_BYTES {
@@ -435,11 +435,11 @@ mod tests {
     #[test]
     fn continue_token_round_trips_only_within_its_scope() {
         let key = Key::new("pods", "a", "x.y");
-        let token = Continue::encode(7, &key, 9, None);
+        let token = ContinueToken::encode(7, &key, 9, None);
         let all = Scope::all("pods");
         assert_eq!(read_continue(&token, &all).unwrap(), (7, key));
-        assert_eq!(Continue::decode(&token, &all).unwrap().0.since, 9);
-        assert!(Continue::decode(&token, &Scope::namespace("pods", "b")).is_err());
+        assert_eq!(ContinueToken::decode(&token, &all).unwrap().0.since, 9);
+        assert!(ContinueToken::decode(&token, &Scope::namespace("pods", "b")).is_err());
     }
 
     #[test]

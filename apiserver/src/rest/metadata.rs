@@ -24,7 +24,7 @@ pub fn of(value: &mut Value) -> &mut Map<String, Value> {
     }
 }
 
-/// The name in an object, empty if there is none.
+/// Returns `metadata.name`, or an empty string if it is not set.
 pub fn name(value: &Value) -> &str {
     rkube_api::meta::metadata_str(value, "name")
 }
@@ -82,7 +82,7 @@ pub fn prepare_update(value: &mut Value, old: &Value) {
     metadata.remove("resourceVersion");
 }
 
-/// Removes duplicate owner references; the warning names their uids.
+/// Removes duplicate owner references and returns a warning that lists their UIDs.
 pub fn dedup_owner_references(value: &mut Value) -> Option<String> {
     let owners =
         meta::at_mut(value, &["metadata", "ownerReferences"]).and_then(Value::as_array_mut)?;

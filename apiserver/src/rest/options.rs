@@ -10,7 +10,7 @@ use rkube_store::{Compacted, Object, Scope, View, ViewError};
 use std::time::Duration;
 
 /// The status cause by which clients recognize a future resource version.
-pub const TOO_LARGE: &str = "ResourceVersionTooLarge";
+pub const TOO_LARGE_CAUSE: &str = "ResourceVersionTooLarge";
 
 /// How long a read waits for a future revision.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ pub struct ListOptions {
     pub selection: Selection,
     /// The page size; 0 for no limit.
     pub limit: usize,
-    /// Where an earlier page ended.
+    /// The `continue` token from the previous page.
     pub continue_token: Option<String>,
     /// The requested resource version.
     pub revision: Option<u64>,
@@ -324,7 +324,7 @@ fn allows_stale(cx: &Cx) -> Result<bool, ApiError> {
     }
 }
 
-/// Adds a warning that tells the client how stale the read may be.
+/// Adds a warning that reports how stale the read may be.
 pub fn warn_stale(api: &Core, cx: &Cx) {
     let (name, silence) = (api.storage.own_name(), api.storage.leader_contact().as_secs());
     cx.warn([format!(
@@ -349,7 +349,7 @@ async fn latest(api: &Core, revision: Option<u64>, stale: bool) -> Result<View, 
 pub async fn exact(api: &Core, revision: u64, scope: &Scope) -> Result<View, ApiError> {
     let oldest = api.retention.oldest(&reached(api, revision).await?, scope);
     if revision < oldest {
-        return Err(view_error(Compacted { asked: revision, oldest }.into()));
+        return Err(view_error(Compacted { requested: revision, oldest }.into()));
     }
     api.storage.view_at(revision, &scope.resource).await.map_err(view_error)
 }
@@ -376,7 +376,7 @@ pub fn too_large(revision: u64, current: u64) -> ApiError {
         format!("Timeout: Too large resource version: {revision}, current: {current}"),
     );
     error.causes.push(Cause {
-        reason: TOO_LARGE.into(),
+        reason: TOO_LARGE_CAUSE.into(),
         message: "Too large resource version".into(),
         field: String::new(),
     });
@@ -389,8 +389,8 @@ fn view_error(error: ViewError) -> ApiError {
     match error {
         ViewError::Compacted(gone) => ApiError::expired(format!(
             "The resourceVersion for the provided list is too old: {} ({})",
-            gone.asked, gone.oldest
+            gone.requested, gone.oldest
         )),
-        ViewError::Future { asked, current } => too_large(asked, current),
+        ViewError::Future { requested, current } => too_large(requested, current),
     }
 }

@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 /// A parsed patch. `strict` lists the patch's own unknown and duplicate fields.
 pub enum Patch {
-    /// RFC 6902
+    /// JSON Patch (RFC 6902).
     Json(json::Operations),
-    /// RFC 7386
+    /// JSON Merge Patch (RFC 7386).
     Merge {
         value: Value,
         /// The strict decoding errors.
@@ -386,7 +386,7 @@ pub fn check_duplicates(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks the version, the types and the name of a configuration.
+/// Checks the version, the field types and the name of an apply configuration.
 fn check_config(cx: &Cx, kind: &Kind, id: TypeId, config: &Value) -> Result<(), ApiError> {
     apply::check_version(&kind.api_version(), config)?;
     apply::check_types(kind.schema(), id, &kind.kind, config)?;

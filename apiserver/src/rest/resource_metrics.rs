@@ -81,7 +81,7 @@ async fn fetch_usages(api: &Core, nodes: BTreeSet<String>) -> HashMap<String, Ar
     results.filter_map(std::future::ready).collect().await
 }
 
-/// The node that a pod is bound to, by the store's index.
+/// Returns the node that a pod is bound to, according to the store's index.
 fn node_of(pod: &Object) -> Option<&str> {
     pod.header.index.iter().find_map(|term| term.strip_prefix("node="))
 }
@@ -94,7 +94,7 @@ fn is_reachable(node: &Object) -> bool {
     !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
 }
 
-/// What the metrics of nodes and pods have in common.
+/// Builds the fields that NodeMetrics and PodMetrics have in common.
 fn metrics(kind: &str, object: &Object, amount: &Amount) -> Value {
     let time = |at: Timestamp| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let at = Timestamp::from_millisecond(amount.at).unwrap_or_default();

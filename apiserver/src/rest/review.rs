@@ -4,7 +4,7 @@ use crate::authz::Attributes;
 use crate::authz::rbac::Rule;
 use crate::context::Cx;
 use crate::core::Core;
-use crate::discovery::{VIRTUALS, Virtual};
+use crate::discovery::{VIRTUAL_RESOURCES, VirtualResource};
 use crate::http::body::Body;
 use crate::http::request_info::RequestInfo;
 use crate::http::{codec, response};
@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The virtual resource that a request names.
-pub fn find(info: &RequestInfo) -> Option<&'static Virtual> {
-    VIRTUALS.iter().find(|v| {
+/// Returns the virtual resource that a request is for, if any.
+pub fn find(info: &RequestInfo) -> Option<&'static VirtualResource> {
+    VIRTUAL_RESOURCES.iter().find(|v| {
         v.group == info.group
             && info.version == "v1"
             && v.plural == info.resource
@@ -37,7 +37,7 @@ pub fn find(info: &RequestInfo) -> Option<&'static Virtual> {
 pub async fn create(
     api: &Arc<Core>,
     cx: &Cx,
-    entry: &Virtual,
+    entry: &VirtualResource,
     body: &Bytes,
 ) -> Result<Response<Body>, ApiError> {
     let gvk = GroupVersionKind::new(&api_version(entry.group, "v1"), entry.kind);
@@ -74,7 +74,7 @@ fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
-fn invalid(entry: &Virtual, path: &str, value: Value, detail: &str) -> ApiError {
+fn invalid(entry: &VirtualResource, path: &str, value: Value, detail: &str) -> ApiError {
     let error = FieldError::Invalid { path: path.into(), value, detail: detail.into() };
     ApiError::invalid(entry.group, entry.kind, "", &[error])
 }
@@ -95,7 +95,7 @@ async fn token(api: &Core, spec: &Value) -> Result<Value, ApiError> {
 }
 
 /// Validates the spec of an access review.
-fn check(entry: &Virtual, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
+fn check(entry: &VirtualResource, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
     let [resource, other] =
         ["resourceAttributes", "nonResourceAttributes"].map(|key| spec[key].is_object());
     if entry.namespaced {
@@ -127,7 +127,7 @@ fn check(entry: &Virtual, cx: &Cx, spec: &Value) -> Result<(), ApiError> {
 }
 
 /// The subject of a SubjectAccessReview.
-fn subject(entry: &Virtual, spec: &Value) -> Result<Identity, ApiError> {
+fn subject(entry: &VirtualResource, spec: &Value) -> Result<Identity, ApiError> {
     let text = |key: &str| spec[key].as_str().unwrap_or("").to_owned();
     let (user, groups) = (text("user"), strings(&spec["groups"]));
     if user.is_empty() && groups.is_empty() {

@@ -4,11 +4,11 @@ use rkube_api::registry::Kind;
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 
-/// The type in the schema.
+/// The name of the `Scale` type in the schema.
 pub const TYPE: &str = "autoscaling.v1.Scale";
 pub const API_VERSION: &str = "autoscaling/v1";
 
-/// The scale of an object.
+/// Builds the `Scale` of an object.
 pub fn scale_of(kind: &Kind, value: &Value) -> Value {
     let metadata = &value["metadata"];
     let mut spec = json!({});

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 /// How much of its object a row includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncludeObject {
-    /// Nothing.
+    /// Rows include no object.
     None,
-    /// Its metadata; the default.
+    /// Rows include the object's metadata. This is the default.
     Metadata,
     /// The whole object.
     Object,
@@ -38,7 +38,7 @@ pub fn include_object(cx: &Cx) -> Result<IncludeObject, ApiError> {
     }
 }
 
-/// The definitions of a kind's columns.
+/// Builds the column definitions of a kind.
 pub fn columns(kind: &Kind) -> Value {
     let column = |c: &rkube_api::registry::Column| {
         json!({
@@ -49,7 +49,7 @@ pub fn columns(kind: &Kind) -> Value {
     kind.columns.iter().map(column).collect()
 }
 
-/// An object's row.
+/// Builds the table row of an object.
 pub fn row(cx: &Cx, kind: &Kind, value: &Value, include: IncludeObject) -> Value {
     let cells = kind.strategy.cells(value, cx.now);
     let object = match include {
@@ -60,7 +60,7 @@ pub fn row(cx: &Cx, kind: &Kind, value: &Value, include: IncludeObject) -> Value
     json!({"cells": cells, "object": object})
 }
 
-/// A table of rows.
+/// Builds a `Table` from columns and rows.
 pub fn table(cx: &Cx, metadata: Value, columns: Value, rows: Vec<Value>) -> Value {
     json!({
         "kind": "Table", "apiVersion": format!("meta.k8s.io/{}", cx.accepted.meta_version),
@@ -68,10 +68,10 @@ pub fn table(cx: &Cx, metadata: Value, columns: Value, rows: Vec<Value>) -> Valu
     })
 }
 
-/// A table of one object.
+/// Builds a `Table` with a single row.
 ///
 /// # Errors
-/// 422 for a bad `includeObject`.
+/// 422 for an invalid `includeObject`.
 pub fn of_one(cx: &Cx, kind: &Kind, value: &Value) -> Result<Value, ApiError> {
     let include = include_object(cx)?;
     let metadata =

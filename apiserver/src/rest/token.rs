@@ -7,7 +7,7 @@ use crate::http::{codec, negotiate, response};
 use crate::identity::{Identity, service_account_user};
 use crate::ids;
 use crate::rest::metadata;
-use crate::service_account::claims::{Claims, Named};
+use crate::service_account::claims::{Claims, ObjectRef};
 use crate::storage::graph::Graph;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
@@ -112,7 +112,7 @@ fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
-/// The claims of a token for the account of the request, bound to an object if one is named.
+/// Builds the token claims for the requested service account, bound to the object in `bound` if one is specified.
 fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
     let (namespace, name) = (cx.info.namespace.as_str(), cx.info.name.as_str());
     let find = |resource: &str, namespace: &str, name: &str| {
@@ -156,7 +156,7 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
             }
             claims.node = pod["spec"]["nodeName"].as_str().filter(|n| !n.is_empty()).map(|node| {
                 let object = view.get(&Key::new("nodes", "", node));
-                let bare = || Named { name: node.into(), uid: String::new() };
+                let bare = || ObjectRef { name: node.into(), uid: String::new() };
                 object.map_or_else(bare, |o| self::named(&o))
             });
         }
@@ -172,8 +172,8 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
     Ok(claims)
 }
 
-fn named(object: &Object) -> Named {
-    Named { name: object.key.name.to_string(), uid: object.header.uid.to_string() }
+fn named(object: &Object) -> ObjectRef {
+    ObjectRef { name: object.key.name.to_string(), uid: object.header.uid.to_string() }
 }
 
 /// A node may request tokens only for its own pods, and only for the audiences that those pods use.

@@ -38,9 +38,9 @@ pub enum Changed {
 
 /// The options of an update.
 pub struct Change<'a> {
-    /// Spec or status.
+    /// The part of the object that is updated, such as the spec or the status.
     pub target: Target,
-    /// The name in `managedFields`: `status`, `scale` or empty.
+    /// The subresource recorded in `managedFields`: `status`, `scale` or empty.
     pub subresource: &'a str,
     /// Whether this is a dry run.
     pub dry: bool,
@@ -504,7 +504,7 @@ pub fn is_released(kind: &Kind, value: &Value) -> bool {
         && !held_by_spec
 }
 
-/// Removes an object at a revision; None if it has changed.
+/// Removes an object if it is still at the given revision. Returns `None` if it has changed.
 pub async fn remove(
     api: &Core,
     cx: &Cx,
@@ -568,7 +568,7 @@ pub async fn finalize(
     ))
 }
 
-/// Writes a value at a revision; None if the object has changed.
+/// Writes a value if the object is still at the given revision. Returns `None` if it has changed.
 pub async fn store_at(
     api: &Core,
     cx: &Cx,

@@ -43,12 +43,12 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// With fewer watchers, events are never delayed.
 const MIN_WATCHERS_TO_BATCH: usize = 40;
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// The last bookmark comes this long before the end.
+/// The last bookmark is sent this long before the watch times out.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// The annotation of the bookmark that ends the initial objects.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
-/// Where a watch begins.
+/// The starting point of a watch.
 struct Start {
     initial: Vec<Arc<Object>>,
     /// Whether a bookmark follows the initial objects.
@@ -120,7 +120,7 @@ fn respond(accepted: Accepted, body: Body) -> Response<Body> {
 /// Whether the error is about an expired or future revision.
 fn is_reported_as_event(error: &ApiError) -> bool {
     error.reason == Reason::Expired
-        || error.causes.iter().any(|cause| cause.reason == options::TOO_LARGE)
+        || error.causes.iter().any(|cause| cause.reason == options::TOO_LARGE_CAUSE)
 }
 
 /// A watch that sends one ERROR event and ends.
@@ -129,7 +129,7 @@ fn error_stream(accepted: Accepted, error: &ApiError) -> Result<Response<Body>, 
     Ok(respond(accepted, event.into()))
 }
 
-/// Between once and twice the configured time, so that watches do not all end at once.
+/// Returns one to two times the configured timeout, so that watches do not all end at once.
 fn default_timeout(api: &Core) -> Duration {
     api.config.min_request_timeout.mul_f64(1.0 + rand::random::<f64>())
 }
@@ -389,14 +389,19 @@ fn batch_delay(watchers: usize, bytes: usize) -> Option<Duration> {
         .then(|| MAX_BATCH_DELAY.min(BATCH_DELAY_PER_WATCHER * watchers as u32))
 }
 
-/// Appends one line of a JSON stream.
-fn json_line(piece: &mut Vec<u8>, word: &str, object: &[u8]) {
-    json_line_with(piece, word, object.len(), |piece| piece.extend_from_slice(object));
+/// Appends one watch event as a line of JSON.
+fn json_line(piece: &mut Vec<u8>, event_type: &str, object: &[u8]) {
+    json_line_with(piece, event_type, object.len(), |piece| piece.extend_from_slice(object));
 }
 
 /// Like [`json_line`], with an object of `len` bytes that `write` appends.
-fn json_line_with(piece: &mut Vec<u8>, word: &str, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
-    let (head, tail) = ([b"{\"type\":\"", word.as_bytes(), b"\",\"object\":"], b"}\n");
+fn json_line_with(
+    piece: &mut Vec<u8>,
+    event_type: &str,
+    len: usize,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    let (head, tail) = ([b"{\"type\":\"", event_type.as_bytes(), b"\",\"object\":"], b"}\n");
     piece.reserve(head.iter().map(|part| part.len()).sum::<usize>() + len + tail.len());
     head.iter().for_each(|part| piece.extend_from_slice(part));
     write(piece);
@@ -510,7 +515,7 @@ impl Writer {
                 super::object::partial(&plain, self.accepted.meta_version)
             }
             Shape::Table => {
-                // The row's object carries the annotation, as a client looks for it there.
+                // Put the annotation on the row's object, where clients look for it.
                 let version = self.accepted.meta_version;
                 let object = super::object::partial(&plain, version);
                 json!({
@@ -527,19 +532,19 @@ impl Writer {
         self.frame("ERROR", &error.to_status())
     }
 
-    fn frame(&self, word: &str, object: &Value) -> Result<Bytes, BoxError> {
-        frame(self.accepted, word, object)
+    fn frame(&self, event_type: &str, object: &Value) -> Result<Bytes, BoxError> {
+        frame(self.accepted, event_type, object)
     }
 }
 
 /// Encodes one event with a server-generated object.
-fn frame(accepted: Accepted, word: &str, object: &Value) -> Result<Bytes, BoxError> {
+fn frame(accepted: Accepted, event_type: &str, object: &Value) -> Result<Bytes, BoxError> {
     let mut piece = Vec::new();
     if accepted.encoding == Encoding::Protobuf {
         let body = codec::to_protobuf(object).ok_or("the object has no protobuf encoding")?;
-        codec::watch_frame(&mut piece, word, &body);
+        codec::watch_frame(&mut piece, event_type, &body);
     } else {
-        json_line(&mut piece, word, json_text::to_string(object).as_bytes());
+        json_line(&mut piece, event_type, json_text::to_string(object).as_bytes());
     }
     Ok(piece.into())
 }

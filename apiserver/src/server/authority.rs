@@ -3,7 +3,7 @@
 use crate::certificates::due;
 use crate::core::Core;
 use crate::identity::service_account_user;
-use crate::service_account::claims::{Claims, LEGACY_ISSUER, Named};
+use crate::service_account::claims::{Claims, LEGACY_ISSUER, ObjectRef};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use rkube_api::ApiError;
@@ -30,7 +30,7 @@ impl Authority for Core {
             namespace: account.namespace.clone(),
             account: account.name.clone(),
             account_uid: account.uid.clone(),
-            secret: Some(Named { name: secret.into(), uid: String::new() }),
+            secret: Some(ObjectRef { name: secret.into(), uid: String::new() }),
             ..Claims::default()
         };
         self.keys.now().token_key.sign(&claims.to_value(0))

@@ -28,8 +28,8 @@ pub fn spawn(
     });
     keep.task("leading", move |api| leader::run(api, terms.clone()));
     keep.task("contact", async |api| {
-        let refuses_clients = api.storage.store().rejects_clients();
-        api.contact.follow(|| api.storage.leader_contact(), refuses_clients).await;
+        let rejects_clients = api.storage.store().rejects_clients();
+        api.contact.follow(|| api.storage.leader_contact(), rejects_clients).await;
     });
     keep.task("retention", async |api| api.retention.follow(&api.storage).await);
     keep.task("served-kinds", async |api| served::follow(&api.served, &api.storage).await);

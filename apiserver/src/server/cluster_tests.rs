@@ -18,7 +18,7 @@ use tower::Service;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MEMBERS: &str = "/apis/rkube.dev/v1/members";
 
-struct Host {
+struct TestServer {
     api: Arc<ApiServer>,
     _dir: tempfile::TempDir,
 }
@@ -29,10 +29,10 @@ struct Reply {
     body: Value,
 }
 
-async fn start() -> Host {
+async fn start() -> TestServer {
     let dir = tempfile::tempdir().unwrap();
     let api = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
-    Host { api, _dir: dir }
+    TestServer { api, _dir: dir }
 }
 
 fn request(method: Method, path: &str, body: &Value) -> Request<Full<Bytes>> {
@@ -52,7 +52,7 @@ async fn call(mut service: LocalService, request: Request<Full<Bytes>>) -> Reply
     Reply { code: head.status.as_u16(), headers: head.headers, body }
 }
 
-impl Host {
+impl TestServer {
     fn admin(&self) -> LocalService {
         self.api.local(Identity::component("test"))
     }
@@ -71,7 +71,7 @@ fn map(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_write_of_an_old_term_changes_nothing() {
+async fn write_from_an_old_leader_term_has_no_effect() {
     let host = start().await;
     let term = host.term();
     let create = |name: &str| request(Method::POST, MAPS, &map(name));
@@ -129,7 +129,7 @@ async fn stale_read_returns_a_warning() {
 }
 
 #[tokio::test]
-async fn a_revision_of_the_future_is_waited_for() {
+async fn read_waits_for_a_future_revision() {
     let host = start().await;
     let next = host.api.core.storage.view().revision() + 1;
     let path = format!("{MAPS}?resourceVersion={next}&resourceVersionMatch=NotOlderThan");
@@ -174,9 +174,9 @@ async fn watches_end_without_a_leader_unless_they_may_be_stale() {
     }
 }
 
-struct Others;
+struct FakePeerStatuses;
 
-impl PeerStatuses for Others {
+impl PeerStatuses for FakePeerStatuses {
     fn statuses(
         &self,
         members: Vec<Member>,
@@ -193,7 +193,7 @@ impl PeerStatuses for Others {
 #[tokio::test]
 async fn members_are_computed_and_read_only() {
     let host = start().await;
-    host.api.set_peer_statuses(Arc::new(Others));
+    host.api.set_peer_statuses(Arc::new(FakePeerStatuses));
     let list = host.get(MEMBERS).await;
     assert_eq!((list.code, &list.body["kind"]), (200, &json!("MemberList")));
     let member = &list.body["items"][0];

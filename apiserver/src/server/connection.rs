@@ -37,7 +37,7 @@ const MAX_HEADER_BYTES: u32 = 64 * 1024;
 
 type Stream = Revocable<TcpStream>;
 
-/// Accepts until `shutdown`; each connection is served by a task of `tracker`.
+/// Accepts connections until `shutdown` is cancelled. Each connection is served by a task of `tracker`.
 pub async fn accept(
     api: &Arc<Core>,
     listener: &LimitedListener,
@@ -96,7 +96,7 @@ async fn serve_one(
         // A key was retired, so the client must authenticate again.
         () = distrusted.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(revocable::GRACE, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(revocable::GRACE_PERIOD, connection).await.unwrap_or(Ok(()))
         }
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();

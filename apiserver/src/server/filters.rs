@@ -15,7 +15,7 @@ use crate::http::{pretty, response};
 use crate::identity::{Identity, Peer, unauthorized};
 use crate::membership::requests;
 use crate::monitoring::metrics::{
-    FlightLabels, InflightGuard, KindLabels, LatencyLabels, RequestLabels, SliLabels,
+    InflightGuard, InflightLabels, KindLabels, LatencyLabels, RequestLabels, SliLabels,
 };
 use crate::server::routes;
 use crate::{ids, join};
@@ -121,7 +121,7 @@ fn track_inflight(api: &Core, method: &Method, info: &RequestInfo) -> InflightGu
         return InflightGuard::start(api.metrics.long_running.get_or_create_owned(&labels));
     }
     let reads = matches!(*method, Method::GET | Method::HEAD);
-    let labels = FlightLabels { request_kind: if reads { "readOnly" } else { "mutating" } };
+    let labels = InflightLabels { request_kind: if reads { "readOnly" } else { "mutating" } };
     InflightGuard::start(api.metrics.inflight.get_or_create_owned(&labels))
 }
 
@@ -218,7 +218,7 @@ async fn authenticate(
     Ok(())
 }
 
-/// Switches to the impersonated identity, if the request asks for one and is authorized to.
+/// Switches to the impersonated identity if the request specifies one and the user may impersonate it.
 async fn apply_impersonation(
     api: &Core,
     identity: &mut Identity,
@@ -243,7 +243,7 @@ async fn apply_impersonation(
     Ok(())
 }
 
-/// A verb as upstream's metrics name it.
+/// Converts a verb to the label value that upstream's metrics use.
 fn metric_verb(verb: &str) -> String {
     match verb {
         "create" => "POST".into(),

@@ -9,25 +9,25 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The path of the OpenID configuration document.
-pub const CONFIGURATION: &str = "/.well-known/openid-configuration";
+pub const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 /// The path of the public keys.
-pub const KEYS: &str = "/openid/v1/jwks";
+pub const JWKS_PATH: &str = "/openid/v1/jwks";
 
 /// Serves the two issuer discovery paths. Returns `None` for any other path.
 pub fn respond(api: &Core, path: &str) -> Option<Response<Body>> {
     let (config, keys) = (&api.config, api.keys.now());
     let (value, content_type) = match path {
-        CONFIGURATION => {
+        CONFIGURATION_PATH => {
             let address = crate::pki::authority(config.advertise_address, config.secure_port);
             let algorithms: BTreeSet<_> = keys.token_keys().map(TokenKey::algorithm).collect();
             let document = json!({
-                "issuer": keys.token_key.issuer(), "jwks_uri": format!("https://{address}{KEYS}"),
+                "issuer": keys.token_key.issuer(), "jwks_uri": format!("https://{address}{JWKS_PATH}"),
                 "response_types_supported": ["id_token"], "subject_types_supported": ["public"],
                 "id_token_signing_alg_values_supported": algorithms,
             });
             (document, "application/json")
         }
-        KEYS => {
+        JWKS_PATH => {
             let public: Vec<_> = keys.token_keys().map(TokenKey::public).collect();
             (json!({"keys": public}), "application/jwk-set+json")
         }

@@ -64,7 +64,7 @@ use tokio_util::task::TaskTracker;
 /// An API server and the store behind it.
 pub struct ApiServer {
     pub(crate) core: Arc<Core>,
-    /// The term while this member leads.
+    /// The current Raft term while this member is the leader, otherwise `None`.
     terms: watch::Receiver<Option<u64>>,
     /// The background tasks.
     tasks: TaskTracker,
@@ -185,7 +185,7 @@ impl ApiServer {
         crate::leader::default_objects::families(&self.core.storage.view())
     }
 
-    /// The CA's certificate, PEM.
+    /// The PEM-encoded CA certificate.
     pub fn ca_pem(&self) -> String {
         self.pki().ca_pem().to_owned()
     }
@@ -205,20 +205,20 @@ impl ApiServer {
         &self.core.diagnostics
     }
 
-    /// A service in this process that acts as `identity`.
+    /// Returns an in-process service whose requests are authenticated as `identity`.
     pub fn local(&self, identity: Identity) -> LocalService {
         LocalService::new(Arc::clone(&self.core), identity)
     }
 
-    /// Whether the server takes requests.
+    /// Whether the server is ready to serve requests.
     pub fn ready(&self) -> bool {
         self.core.caught_up.is_done() && !self.core.stopping.is_cancelled()
     }
 
-    /// A listener on the configured address.
+    /// Binds a listener to the configured address.
     ///
     /// # Errors
-    /// If the address is taken.
+    /// If the address is in use.
     pub async fn listen(&self) -> Result<TcpListener, StartError> {
         let address = SocketAddr::new(self.core.config.bind_address, self.core.config.secure_port);
         TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })

@@ -13,7 +13,7 @@ use crate::http::{gzip, response};
 use crate::identity::{Identity, unauthorized};
 use crate::join::{self, renewal};
 use crate::membership::{requests, rotation, snapshot};
-use crate::monitoring::health::{self, CATCH_UP, Check, DISK};
+use crate::monitoring::health::{self, CATCH_UP_CHECK, Check, DISK_CHECK};
 use crate::monitoring::metrics::KindLabels;
 use crate::server::issuer_discovery;
 use crate::{aggregation, rest};
@@ -143,10 +143,10 @@ fn checks(api: &Core, root: &str) -> Vec<Check> {
     ];
     if root == "readyz" {
         let failure_if = |is: bool, why: &str| is.then(|| why.to_owned());
-        checks.push(Check { name: CATCH_UP, failure: api.caught_up.failure() });
+        checks.push(Check { name: CATCH_UP_CHECK, failure: api.caught_up.failure() });
         let full = api.storage.status().disk_full;
         let why = "no disk space for the write-ahead log on this member: writes are blocked until space is freed";
-        checks.push(Check { name: DISK, failure: failure_if(full, why) });
+        checks.push(Check { name: DISK_CHECK, failure: failure_if(full, why) });
         let lost = "no contact with a leader: this member rejects writes and most reads";
         let lost = failure_if(api.contact.is_lost() && !full, lost);
         checks.push(Check { name: "leader", failure: lost });
@@ -186,7 +186,7 @@ async fn route_path(
             StatusCode::OK,
             &serde_json::json!({"paths": api.served.now().discovery.paths(&other_paths(api))}),
         ),
-        issuer_discovery::CONFIGURATION | issuer_discovery::KEYS if reads => {
+        issuer_discovery::CONFIGURATION_PATH | issuer_discovery::JWKS_PATH if reads => {
             issuer_discovery::respond(api, &info.path)
                 .unwrap_or_else(|| response::error(&ApiError::no_route(), PLAIN))
         }
@@ -218,15 +218,15 @@ async fn route_path(
     }
 }
 
-/// The paths outside of discovery, for the root's list.
+/// Returns the non-discovery paths that `/` lists.
 fn other_paths(api: &Core) -> Vec<String> {
     let plain = [
-        issuer_discovery::CONFIGURATION,
+        issuer_discovery::CONFIGURATION_PATH,
         "/metrics",
         "/metrics/slis",
         "/openapi/v2",
         "/openapi/v3",
-        issuer_discovery::KEYS,
+        issuer_discovery::JWKS_PATH,
         "/version",
     ];
     let mut paths: Vec<String> = plain.map(str::to_owned).into();

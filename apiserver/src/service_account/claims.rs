@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 /// The seconds for which a token outlives the deletion of its bound object, and the allowed clock skew between members,
 /// as in upstream.
-const LEEWAY: i64 = 60;
+const CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// A reference to an object that a token is bound to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Named {
+pub struct ObjectRef {
     pub name: String,
     pub uid: String,
 }
@@ -25,7 +25,7 @@ pub struct Named {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
     pub issuer: String,
-    /// The user.
+    /// The user name of the service account.
     pub subject: String,
     pub audiences: Vec<String>,
     /// In Unix seconds; `None` for a token that never expires.
@@ -37,12 +37,12 @@ pub struct Claims {
     pub namespace: String,
     pub account: String,
     pub account_uid: String,
-    /// The pod that it is bound to.
-    pub pod: Option<Named>,
-    /// The secret that it is bound to.
-    pub secret: Option<Named>,
-    /// The node that it is bound to, or that the pod is on.
-    pub node: Option<Named>,
+    /// The pod that the token is bound to.
+    pub pod: Option<ObjectRef>,
+    /// The Secret that the token is bound to.
+    pub secret: Option<ObjectRef>,
+    /// The node that the token is bound to, or that its pod runs on.
+    pub node: Option<ObjectRef>,
 }
 
 impl Claims {
@@ -54,7 +54,7 @@ impl Claims {
             let value = &own[key];
             value
                 .is_object()
-                .then(|| Named { name: text(&value["name"]), uid: text(&value["uid"]) })
+                .then(|| ObjectRef { name: text(&value["name"]), uid: text(&value["uid"]) })
         };
         let mut parsed = Claims {
             issuer: text(&claims["iss"]),
@@ -74,7 +74,7 @@ impl Claims {
             parsed.namespace = legacy("namespace");
             parsed.account = legacy("service-account.name");
             parsed.account_uid = legacy("service-account.uid");
-            parsed.secret = Some(Named { name: legacy("secret.name"), uid: String::new() });
+            parsed.secret = Some(ObjectRef { name: legacy("secret.name"), uid: String::new() });
         } else {
             let account = named("serviceaccount")?;
             parsed.namespace = text(&own["namespace"]);
@@ -107,7 +107,7 @@ impl Claims {
         if self.issuer == LEGACY_ISSUER {
             return self.to_legacy_value();
         }
-        let named = |n: &Named| match n.uid.as_str() {
+        let named = |n: &ObjectRef| match n.uid.as_str() {
             "" => json!({"name": n.name}),
             uid => json!({"name": n.name, "uid": uid}),
         };
@@ -143,7 +143,7 @@ pub fn identify(
     if claims.expires.is_some_and(|end| end <= now) {
         return Err("service account token has expired".into());
     }
-    if claims.not_before > now + LEEWAY {
+    if claims.not_before > now + CLOCK_SKEW_SECONDS {
         return Err("service account token is not valid yet".into());
     }
     let valid_for: Vec<String> = match legacy {
@@ -167,7 +167,7 @@ pub fn identify(
 /// Checks that all objects that the token is bound to exist with the UIDs in the token.
 fn check_bound_objects(claims: &Claims, view: &View, now: i64) -> Result<(), String> {
     let namespace = claims.namespace.as_str();
-    let account = Named { name: claims.account.clone(), uid: claims.account_uid.clone() };
+    let account = ObjectRef { name: claims.account.clone(), uid: claims.account_uid.clone() };
     // For a pod-bound token only the pod is checked, because its node may be recreated with a new UID.
     let node = claims.node.as_ref().filter(|_| claims.pod.is_none());
     let bound = [
@@ -202,14 +202,14 @@ fn is_in_secret(token: &str, claims: &Claims, view: &View) -> bool {
     kept.is_ok_and(|kept| kept == token.as_bytes())
 }
 
-/// Whether the object's deletion time passed more than `LEEWAY` ago, so that only finalizers keep it.
+/// Whether the object's deletion time passed more than `CLOCK_SKEW_SECONDS` ago, so that only finalizers keep it.
 fn is_long_gone(object: &Object, now: i64) -> bool {
     if !object.header.terminating {
         return false;
     }
     let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
     let end = value["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse().ok());
-    end.is_none_or(|end: Timestamp| end.as_second() + LEEWAY < now)
+    end.is_none_or(|end: Timestamp| end.as_second() + CLOCK_SKEW_SECONDS < now)
 }
 
 fn identity(claims: &Claims) -> Identity {
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn claims_round_trip_through_json() {
-        let named = |name: &str| Some(Named { name: name.into(), uid: format!("{name}-uid") });
+        let named = |name: &str| Some(ObjectRef { name: name.into(), uid: format!("{name}-uid") });
         let claims = Claims {
             issuer: "i".into(),
             subject: "system:serviceaccount:a:b".into(),
@@ -265,7 +265,7 @@ mod tests {
             namespace: "a".into(),
             account: "b".into(),
             account_uid: "u".into(),
-            secret: Some(Named { name: "s".into(), uid: String::new() }),
+            secret: Some(ObjectRef { name: "s".into(), uid: String::new() }),
             ..Claims::default()
         };
         assert_eq!(Claims::parse(&legacy.to_value(0)), Some(legacy));

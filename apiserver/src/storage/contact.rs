@@ -88,15 +88,15 @@ mod tests {
     use std::time::Instant;
 
     #[tokio::test]
-    async fn contact_is_lost_in_time_and_comes_back() {
+    async fn leader_contact_is_lost_after_the_timeout_and_recovers() {
         let timeout = Duration::from_millis(400);
         let last_contact = Arc::new(Mutex::new(Instant::now()));
         let contact = Arc::new(Contact::within(timeout));
         let (kept, last) = (Arc::clone(&contact), Arc::clone(&last_contact));
         let starved = watch::Sender::new(false);
-        let refuses_clients = starved.subscribe();
+        let rejects_clients = starved.subscribe();
         let keeper = tokio::spawn(async move {
-            kept.follow(move || last.lock().elapsed(), refuses_clients).await
+            kept.follow(move || last.lock().elapsed(), rejects_clients).await
         });
         let start = Instant::now();
         lost(&mut contact.subscribe()).await;
@@ -108,9 +108,9 @@ mod tests {
         // A full disk counts as lost contact at once, even while the leader is reachable.
         let long_timeout = Duration::from_secs(3600);
         let kept = Arc::new(Contact::within(long_timeout));
-        let (contact, refuses_clients) = (Arc::clone(&kept), starved.subscribe());
+        let (contact, rejects_clients) = (Arc::clone(&kept), starved.subscribe());
         let other =
-            tokio::spawn(async move { kept.follow(|| Duration::ZERO, refuses_clients).await });
+            tokio::spawn(async move { kept.follow(|| Duration::ZERO, rejects_clients).await });
         tokio::task::yield_now().await;
         starved.send_replace(true);
         lost(&mut contact.subscribe()).await;

@@ -12,9 +12,12 @@ pub trait NodeGraph {
     /// Whether this pod is bound to the node.
     fn is_bound(&self, node: &str, namespace: &str, pod: &str) -> bool;
 
-    /// Whether a pod bound to the node refers to this object (`secrets`, `configmaps`,
-    /// `serviceaccounts`, `resourceclaims`, `persistentvolumeclaims`; `persistentvolumes` by their claims), or an attachment
-    /// is to it (`volumeattachments`), or the node serves an Ingress or a Gateway that names this Secret (`secrets`).
+    /// Whether the node may need this object because
+    ///
+    /// - a pod bound to the node references it (`secrets`, `configmaps`, `serviceaccounts`, `resourceclaims`,
+    ///   `persistentvolumeclaims`, and `persistentvolumes` through their claims),
+    /// - it is an attachment to the node (`volumeattachments`), or
+    /// - the node serves an Ingress or a Gateway that references it (`secrets`).
     fn is_referenced(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
 }
 
@@ -233,7 +236,8 @@ fn refers(spec: &Value, resource: &str, name: &str) -> bool {
     }
 }
 
-/// Whether an object under one of these keys, at any depth, has the name in its field.
+/// Whether `value` references `name` at any depth. Each entry of `keys` is the key of a reference and the field that
+/// holds its name.
 fn any_reference(value: &Value, keys: &[(&str, &str)], name: &str) -> bool {
     match value {
         Value::Object(map) => map.iter().any(|(key, inner)| {

@@ -51,7 +51,7 @@ impl Storage {
         Ok(self.store.view())
     }
 
-    /// A resource as it was at a revision.
+    /// Returns a view of a resource at a past revision.
     ///
     /// # Errors
     ///
@@ -60,15 +60,15 @@ impl Storage {
         self.store.view_at(revision, resource).await
     }
 
-    /// Waits until a revision was reached.
+    /// Waits until this member has applied `revision`.
     pub async fn reach(&self, revision: u64) {
         self.store.wait_revision(revision).await;
     }
 
-    /// All changes of a scope after a revision.
+    /// Watches all changes of a scope after `revision`.
     ///
     /// # Errors
-    /// If the history does not go back that far or the revision has not come yet.
+    /// If the revision is compacted or in the future.
     pub fn watch(&self, interest: impl Into<Interest>, revision: u64) -> Result<Watch, WatchError> {
         self.store.watch(interest, revision)
     }
@@ -100,14 +100,14 @@ impl Storage {
         }
         let request_id = crate::ids::request_id();
         let command = Command { request_id, term, preconditions, writes };
-        // Requests that are ready run first, so that their writes come together and share a sync.
+        // Let other ready requests run first, so that their writes are batched into one fsync.
         tokio::task::yield_now().await;
         match self.store.propose(command).await.map_err(|e| store_error(&e))? {
             Outcome::Applied { revision, objects } => {
                 tracing::Span::current().record("revision", revision);
                 Ok(Proposed::Applied(objects))
             }
-            Outcome::Refused { precondition, current } => {
+            Outcome::Rejected { precondition, current } => {
                 Ok(Proposed::PreconditionFailed { precondition, current })
             }
             Outcome::Fenced { term: now } => Err(term_ended(term.unwrap_or(0), now)),
@@ -124,7 +124,7 @@ impl Storage {
         self.store.identity()
     }
 
-    /// The members as applied here, by id.
+    /// Returns the members in this member's applied state, ordered by ID.
     pub fn members(&self) -> Vec<Member> {
         self.store.members()
     }
@@ -148,7 +148,7 @@ impl Storage {
         self.store.change_members(change).await.map_err(|e| store_error(&e))
     }
 
-    /// How long ago this member last heard from a leader.
+    /// The time since this member's last contact with a leader.
     pub fn leader_contact(&self) -> Duration {
         self.store.leader_contact()
     }
@@ -170,12 +170,12 @@ impl Storage {
         own.map(|m| m.info.name).filter(|n| !n.is_empty()).unwrap_or_else(|| HexId(id).to_string())
     }
 
-    /// How many objects a resource has.
+    /// Returns the number of objects of a resource.
     pub fn count(&self, resource: &str) -> usize {
         self.store.view().count(&Scope::all(resource))
     }
 
-    /// Why the store has stopped, if it has.
+    /// Returns the error that stopped the store, if any.
     pub fn failure(&self) -> Option<String> {
         self.store.failure().map(|e| e.to_string())
     }

@@ -106,7 +106,7 @@ impl Retention {
         Ok(())
     }
 
-    /// Records checkpoints until it is dropped.
+    /// Records checkpoints until the future is dropped.
     pub async fn follow(&self, storage: &Storage) {
         let interval = (self.period / CHECKPOINTS_PER_PERIOD).max(MIN_CHECKPOINT_INTERVAL);
         loop {

@@ -18,7 +18,7 @@ pub const REVOKED_NODES: &str = "revoked-nodes";
 /// The ConfigMap with the control plane's settings.
 pub const CONTROL_PLANE: &str = "control-plane";
 /// The key of the election timeout in [`CONTROL_PLANE`].
-pub const ELECTION_TIMEOUT: &str = "election-timeout-milliseconds";
+pub const ELECTION_TIMEOUT_KEY: &str = "election-timeout-milliseconds";
 
 /// This member's copy of the settings.
 pub struct Settings {
@@ -87,10 +87,12 @@ fn revoked(view: &View) -> BTreeSet<String> {
 
 fn election_timeout(view: &View) -> Duration {
     let default = *ELECTION_TIMEOUTS.start();
-    let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT) else { return default };
+    let Some(text) = data(view, CONTROL_PLANE).remove(ELECTION_TIMEOUT_KEY) else { return default };
     let timeout = text.parse().ok().map(Duration::from_millis);
     timeout.filter(|timeout| ELECTION_TIMEOUTS.contains(timeout)).unwrap_or_else(|| {
-        tracing::warn!("ignoring {ELECTION_TIMEOUT} {text:?}: not within {ELECTION_TIMEOUTS:?}");
+        tracing::warn!(
+            "ignoring {ELECTION_TIMEOUT_KEY} {text:?}: not within {ELECTION_TIMEOUTS:?}"
+        );
         default
     })
 }

@@ -5,7 +5,7 @@ use super::scrape::{Name, Reading, Scrape};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The target window in milliseconds, if there are enough scrapes.
-const WINDOW: i64 = 10_000;
+const TARGET_WINDOW_MILLIS: i64 = 10_000;
 /// The shortest window that gives a meaningful rate, in milliseconds.
 const MIN_WINDOW: i64 = 500;
 /// The longest window, in milliseconds.
@@ -31,12 +31,12 @@ pub struct NodeUsage {
 }
 
 impl NodeUsage {
-    /// The node as a whole.
+    /// The usage of the whole node.
     pub fn node(&self) -> Option<&Amount> {
         self.amounts.get(&Name::default())
     }
 
-    /// The containers of a pod, by name.
+    /// The usage of a pod's containers, by container name.
     pub fn containers(&self, namespace: &str, pod: &str) -> Vec<(&str, &Amount)> {
         let first = (namespace.to_owned(), pod.to_owned(), String::new());
         let after = self.amounts.range(first..);
@@ -86,7 +86,7 @@ fn amount<'a>(reading: &Reading, earlier: impl Iterator<Item = &'a Reading>) -> 
         earlier.copied().chain(start).filter(|old| (MIN_WINDOW..=MAX_WINDOW).contains(&age(old)))
     {
         let is_of_another = old.at < reading.started_at || old.cpu_seconds > reading.cpu_seconds;
-        if is_of_another || base.as_ref().is_some_and(|base| age(base) >= WINDOW) {
+        if is_of_another || base.as_ref().is_some_and(|base| age(base) >= TARGET_WINDOW_MILLIS) {
             continue;
         }
         base = Some(old);
@@ -106,7 +106,8 @@ fn amount<'a>(reading: &Reading, earlier: impl Iterator<Item = &'a Reading>) -> 
 mod tests {
     use super::*;
 
-    /// The node's CPU seconds at a second, and a container's with its start.
+    /// Builds a scrape at `second` from the node's CPU seconds and, optionally, a container's start time and CPU
+    /// seconds.
     fn scrape(second: i64, node: f64, container: Option<(i64, f64)>) -> Scrape {
         let at = second * 1000;
         let reading = |started: i64, cpu_seconds| Reading {
@@ -122,7 +123,7 @@ mod tests {
         Scrape(all)
     }
 
-    /// Window in seconds and thousandths of a core.
+    /// Returns the window in seconds and the CPU usage in millicores.
     fn short(amount: Option<&Amount>) -> Option<(i64, i64)> {
         amount.map(|amount| (amount.window / 1000, amount.nanocores / 1_000_000))
     }

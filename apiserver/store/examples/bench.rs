@@ -182,7 +182,7 @@ fn rss() -> u64 {
     line.split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).unwrap_or(0)
 }
 
-/// User and system time of this process, by the kernel's clock ticks of 10 ms.
+/// Returns the user and system CPU time of this process, which the kernel counts in ticks of 10 ms.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("read stat");
     let fields: Vec<_> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

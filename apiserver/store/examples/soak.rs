@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 #[derive(Default)]
-struct Sum {
+struct Totals {
     runs: u64,
     simulated: Duration,
     acknowledged: u64,
@@ -25,7 +25,7 @@ fn main() {
     let minutes: f64 = args.next().map_or(1.0, |text| text.parse().expect("minutes"));
     let from: u64 = args.next().map_or(1_000, |text| text.parse().expect("the first seed"));
     let (begun, limit) = (Instant::now(), Duration::from_secs_f64(minutes * 60.0));
-    let (next, sum) = (AtomicU64::new(from), Mutex::new(Sum::default()));
+    let (next, sum) = (AtomicU64::new(from), Mutex::new(Totals::default()));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -56,7 +56,7 @@ fn main() {
     }
 }
 
-fn one(seed: u64, sum: &Mutex<Sum>) {
+fn one(seed: u64, sum: &Mutex<Totals>) {
     // Every third cluster has five members.
     let members = if seed.is_multiple_of(3) { 5 } else { 3 };
     let options = Options { members, ..Options::default() };

@@ -20,21 +20,21 @@ use raft::eraftpb::{ConfState, Entry, EntryType};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// By how much the revision is raised: more than a cluster writes during the useful life of a
-/// backup, so that it never goes back behind what clients have seen.
+/// How far the revision is raised: by more than a cluster writes during the useful life of a backup, so that clients
+/// never see the revision decrease.
 pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// What a snapshot holds.
+/// A summary of a snapshot's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
     /// The cluster that the snapshot was taken from.
     pub cluster_id: u64,
-    /// Index of the last log entry in it.
+    /// The index of the last log entry in the snapshot.
     pub index: u64,
-    /// The last revision in it.
+    /// The last revision in the snapshot.
     pub revision: u64,
-    /// How many objects it holds.
+    /// The number of objects.
     pub objects: u64,
     /// The state's running hash.
     pub state_hash: u64,
@@ -55,7 +55,6 @@ impl SnapshotInfo {
 
 /// A snapshot of the whole state, encoded on demand in chunks.
 pub struct SnapshotStream {
-    /// What it holds.
     pub info: SnapshotInfo,
     pub(crate) chunks: stream::Chunks,
 }
@@ -81,18 +80,18 @@ fn read_snapshot(file: &Path) -> Result<Snapshot, StoreError> {
     stream::decode(&bytes, file)
 }
 
-/// The member that a directory belongs to, if any. Changes nothing.
+/// Returns the identity of the member that owns a directory, if any, without modifying the directory.
 ///
 /// # Errors
-/// If there are files that can't be read.
+/// If its files cannot be read.
 pub fn existing(dir: &Path) -> Result<Option<Identity>, StoreError> {
     files::existing(&RealDisk, dir)
 }
 
-/// Checks that a file has a key for log and snapshots.
+/// Checks that a file contains a valid encryption key for the log and snapshots.
 ///
 /// # Errors
-/// If it is missing, unreadable, or holds something else.
+/// If the file is missing, unreadable or malformed.
 pub fn check_key(file: &Path) -> Result<(), StoreError> {
     let source = KeySource { file: Some(file.to_owned()), random: random_bytes() };
     source.find(&RealDisk, Path::new("")).map(drop)
@@ -188,7 +187,7 @@ fn apply_conf_change(conf_state: &mut ConfState, change: &MemberChange) {
     }
 }
 
-/// The requests of an entry, whether a normal one or a conf change.
+/// Decodes the requests in a normal entry or a conf change entry.
 fn items_of(entry: &Entry, names: &mut Interner) -> Result<Vec<Item>, StoreError> {
     let items = match entry.get_entry_type() {
         EntryType::EntryNormal => read_entry(&entry.data, names, ENTRY_VERSION),
@@ -198,11 +197,11 @@ fn items_of(entry: &Entry, names: &mut Interner) -> Result<Vec<Item>, StoreError
     items.map_err(|e| StoreError::Entry { index: entry.index, reason: e.to_string() })
 }
 
-/// Creates a new cluster of one member from the whole log of an old one, even its uncommitted
-/// entries. The old files are kept in `before-<cluster id>` below the directory.
+/// Creates a new single-member cluster from the whole log of an old one, including uncommitted entries. The old files
+/// are kept in the subdirectory `before-<cluster id>`.
 ///
 /// # Errors
-/// If the member runs, or its files are damaged; nothing is changed then.
+/// If the member is running or its files are corrupt. Nothing is changed in that case.
 pub fn recover(dir: &Path, key: Option<PathBuf>) -> Result<Identity, StoreError> {
     let _lock = DirLock::take(dir)?;
     finish_recovery(dir)?;
@@ -211,27 +210,27 @@ pub fn recover(dir: &Path, key: Option<PathBuf>) -> Result<Identity, StoreError>
     let (mut state, _) = state_at_end(&opened.core)?;
     opened.wal.close()?;
     state.roster = state.roster.single_member(old.member_id, identity.member_id, None);
-    let temporary = dir.join(RECOVERING);
+    let temporary = dir.join(RECOVERING_DIR);
     if temporary.exists() {
         std::fs::remove_dir_all(&temporary).map_err(|e| StoreError::io("remove", &temporary, e))?;
     }
     create_member(state, identity, &temporary, key)?;
-    // The point of no return: if it stops after this, the next open finishes the recovery.
-    rename(&temporary, &dir.join(format!("{RECOVERED}{:x}", old.cluster_id)))?;
+    // The commit point: if the process stops after this rename, the next open finishes the recovery.
+    rename(&temporary, &dir.join(format!("{RECOVERED_DIR_PREFIX}{:x}", old.cluster_id)))?;
     finish_recovery(dir)?;
     Ok(identity)
 }
 
-const RECOVERING: &str = "recovering";
-const RECOVERED: &str = "recovered-from-";
+const RECOVERING_DIR: &str = "recovering";
+const RECOVERED_DIR_PREFIX: &str = "recovered-from-";
 
-/// Replaces the old files by those of the recovered member, if a recovery has got that far.
+/// Replaces the old files with those of the recovered member, if a recovery has passed its commit point.
 pub(crate) fn finish_recovery(dir: &Path) -> Result<(), StoreError> {
     let names = RealDisk.list(dir).map_err(|source| StoreError::io("list", dir, source))?;
-    let Some(name) = names.iter().find(|name| name.starts_with(RECOVERED)) else {
+    let Some(name) = names.iter().find(|name| name.starts_with(RECOVERED_DIR_PREFIX)) else {
         return Ok(());
     };
-    let (from, old) = (dir.join(name), name.replacen(RECOVERED, "before-", 1));
+    let (from, old) = (dir.join(name), name.replacen(RECOVERED_DIR_PREFIX, "before-", 1));
     let aside = dir.join(old);
     RealDisk
         .create_dir(&aside)
@@ -248,7 +247,7 @@ pub(crate) fn finish_recovery(dir: &Path) -> Result<(), StoreError> {
     std::fs::remove_dir_all(&from).map_err(|source| StoreError::io("remove", &from, source))
 }
 
-/// State and conf state after the last entry of the log, even if it is not committed.
+/// Returns the state and conf state after the last log entry, even if that entry is not committed.
 fn state_at_end(core: &CoreConfig) -> Result<(State, ConfState), StoreError> {
     let (mut state, mut conf_state) = (core.state.clone(), core.conf_state.clone());
     let mut names = Interner::default();

@@ -1,8 +1,8 @@
 //! Encryption at rest: XChaCha20-Poly1305 with a key from a file.
 //!
-//! A nonce is 16 random bytes, new at each open, and a counter, so none is used twice with a key. A
-//! key on another disk protects the data if this one is stolen. One beside the data only makes a
-//! disk quick to wipe: to erase the key is enough. A second line in the file is the key before, see
+//! A nonce consists of 16 random bytes, regenerated at each open, and a counter, so no nonce is used twice with a key.
+//! A key on another disk protects the data if the data disk is stolen. A key stored with the data only makes the disk
+//! quick to wipe, since erasing the key is enough. A second line in the file holds the previous key, see
 //! [`crate::rekey`].
 
 use crate::disk::{self, Disk};
@@ -15,22 +15,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const KEY_BYTES: usize = 32;
-const NONCE: usize = 24;
-const PREFIX: usize = 16;
-const TAG: usize = 16;
+const NONCE_BYTES: usize = 24;
+const NONCE_PREFIX_BYTES: usize = 16;
+const TAG_BYTES: usize = 16;
 /// How many bytes encryption adds.
-pub(crate) const SEAL: usize = NONCE + TAG;
-/// What [`Cipher::check`] authenticates.
-const CHECK: &[u8] = b"rkube store key";
+pub(crate) const SEAL_BYTES: usize = NONCE_BYTES + TAG_BYTES;
+/// The data that [`Cipher::check`] authenticates.
+const KEY_CHECK_DATA: &[u8] = b"rkube store key";
 
 /// Where the key comes from.
 #[derive(Clone)]
 pub(crate) struct KeySource {
-    /// A file that the user provides; None: `key` in the store's directory, created with the store.
+    /// A key file that the user provides. `None` selects `key` in the store's directory, which is created with the
+    /// store.
     pub(crate) file: Option<PathBuf>,
-    /// From a secure random source, different at each open: a new key, and the prefix of the
-    /// nonces.
-    pub(crate) random: [u8; KEY_BYTES + PREFIX],
+    /// Bytes from a secure random source, different at each open: a new key and the nonce prefix.
+    pub(crate) random: [u8; KEY_BYTES + NONCE_PREFIX_BYTES],
 }
 
 impl KeySource {
@@ -38,13 +38,13 @@ impl KeySource {
         self.file.clone().unwrap_or_else(|| dir.join("key"))
     }
 
-    /// Reads the key. There may be none yet if it is the store's own.
-    pub(crate) fn find(&self, disk: &dyn Disk, dir: &Path) -> Result<Found, StoreError> {
+    /// Reads the key. A key that the store manages may not exist yet.
+    pub(crate) fn find(&self, disk: &dyn Disk, dir: &Path) -> Result<KeyFile, StoreError> {
         let path = self.path(dir);
         let file = match disk.open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return match self.file {
-                    None => Ok(Found { path, cipher: None, former: None }),
+                    None => Ok(KeyFile { path, cipher: None, former: None }),
                     Some(_) => Err(key_error(&path, "the file is missing")),
                 };
             }
@@ -54,7 +54,7 @@ impl KeySource {
         let (key, former) = parse(&text).ok_or_else(|| {
             key_error(&path, "the file does not hold 32 bytes as 64 hexadecimal digits")
         })?;
-        Ok(Found {
+        Ok(KeyFile {
             path,
             cipher: Some(self.cipher(&key)),
             former: former.map(|key| self.cipher(&key)),
@@ -71,15 +71,15 @@ impl KeySource {
     /// Puts a new key before the current one, unless the file already has two.
     pub(crate) fn add(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StoreError> {
         match self.find(disk, dir)? {
-            Found { former: Some(_), .. } => Ok(()),
-            Found { cipher: Some(present), .. } => {
+            KeyFile { former: Some(_), .. } => Ok(()),
+            KeyFile { cipher: Some(present), .. } => {
                 self.write(disk, dir, &[&self.cipher(&self.random[..KEY_BYTES]), &present])
             }
-            Found { path, .. } => Err(key_error(&path, "the file is missing")),
+            KeyFile { path, .. } => Err(key_error(&path, "the file is missing")),
         }
     }
 
-    /// Erases the former key, which nothing needs any more. The user's file is left to the user.
+    /// Erases the previous key, which is no longer needed. A user-provided file is not modified.
     pub(crate) fn keep_only(
         &self,
         disk: &dyn Disk,
@@ -98,7 +98,7 @@ impl KeySource {
     }
 
     fn cipher(&self, key: &[u8]) -> Arc<Cipher> {
-        let mut prefix = [0; PREFIX];
+        let mut prefix = [0; NONCE_PREFIX_BYTES];
         prefix.copy_from_slice(&self.random[KEY_BYTES..]);
         Arc::new(Cipher {
             key: *Key::from_slice(key),
@@ -110,14 +110,14 @@ impl KeySource {
 }
 
 /// A key file, and its cipher if the file exists.
-pub(crate) struct Found {
+pub(crate) struct KeyFile {
     pub(crate) path: PathBuf,
     pub(crate) cipher: Option<Arc<Cipher>>,
     /// The cipher of the previous key, from the file's second line.
     pub(crate) former: Option<Arc<Cipher>>,
 }
 
-impl Found {
+impl KeyFile {
     /// The error for data that this key can't decrypt.
     pub(crate) fn error(&self) -> StoreError {
         key_error(
@@ -134,7 +134,7 @@ fn key_error(file: &Path, reason: &str) -> StoreError {
     StoreError::Key { file: file.to_owned(), reason: reason.to_owned() }
 }
 
-/// The key, and the former one.
+/// Parses a key file into the current key and the previous one, if any.
 fn parse(text: &[u8]) -> Option<([u8; KEY_BYTES], Option<[u8; KEY_BYTES]>)> {
     let text = rkube_api::text::decode(text.to_vec()).ok()?;
     match text.split_whitespace().map(parse_key).collect::<Option<Vec<_>>>()?[..] {
@@ -155,17 +155,17 @@ fn parse_key(text: &str) -> Option<[u8; KEY_BYTES]> {
     Some(key)
 }
 
-/// Encrypts and decrypts. All writers with one key must share it, for the nonces' counter.
+/// Encrypts and decrypts. All writers that use one key must share one `Cipher`, because it holds the nonce counter.
 pub(crate) struct Cipher {
     key: Key,
     aead: XChaCha20Poly1305,
-    prefix: [u8; PREFIX],
+    prefix: [u8; NONCE_PREFIX_BYTES],
     sealed: AtomicU64,
 }
 
 impl Cipher {
-    /// Appends nonce, ciphertext and tag of the plaintext that `fill` writes. `head` gets the bytes
-    /// before them and their length, and returns the associated data.
+    /// Appends the nonce, ciphertext and tag for the plaintext that `fill` writes. `head` receives the preceding bytes
+    /// and the length of the appended ones, and returns the associated data.
     pub(crate) fn seal(
         &self,
         out: &mut Vec<u8>,
@@ -174,42 +174,46 @@ impl Cipher {
     ) {
         let start = out.len();
         let number = self.sealed.fetch_add(1, Ordering::Relaxed);
-        let mut nonce = [0; NONCE];
-        nonce[..PREFIX].copy_from_slice(&self.prefix);
-        nonce[PREFIX..].copy_from_slice(&number.to_le_bytes());
+        let mut nonce = [0; NONCE_BYTES];
+        nonce[..NONCE_PREFIX_BYTES].copy_from_slice(&self.prefix);
+        nonce[NONCE_PREFIX_BYTES..].copy_from_slice(&number.to_le_bytes());
         out.extend_from_slice(&nonce);
         fill(out);
-        let length = out.len() - start + TAG;
+        let length = out.len() - start + TAG_BYTES;
         let (before, sealed) = out.split_at_mut(start);
         let head = head(before, length);
         let tag = self
             .aead
-            .encrypt_in_place_detached(XNonce::from_slice(&nonce), &head, &mut sealed[NONCE..])
-            // Only beyond 256 GiB, and a record's length has 32 bits.
+            .encrypt_in_place_detached(
+                XNonce::from_slice(&nonce),
+                &head,
+                &mut sealed[NONCE_BYTES..],
+            )
+            // Encryption fails only beyond 256 GiB, and a record's length has 32 bits.
             .unwrap_or_default();
         out.extend_from_slice(&tag);
     }
 
     /// Decrypts what [`Cipher::seal`] appended; None if key, bytes or associated data differ.
     pub(crate) fn open(&self, sealed: &[u8], head: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, rest) = sealed.split_at_checked(NONCE)?;
-        let (text, tag) = rest.split_at_checked(rest.len().checked_sub(TAG)?)?;
+        let (nonce, rest) = sealed.split_at_checked(NONCE_BYTES)?;
+        let (text, tag) = rest.split_at_checked(rest.len().checked_sub(TAG_BYTES)?)?;
         let (nonce, tag) = (XNonce::from_slice(nonce), Tag::from_slice(tag));
         let mut text = text.to_vec();
         self.aead.decrypt_in_place_detached(nonce, head, &mut text, tag).ok()?;
         Some(text)
     }
 
-    /// [`SEAL`] bytes by which [`Cipher::is_same_key`] recognizes this key.
+    /// Returns a check value of [`SEAL_BYTES`] bytes by which [`Cipher::is_same_key`] recognizes this key.
     pub(crate) fn check(&self) -> Vec<u8> {
-        let mut check = Vec::with_capacity(SEAL);
-        self.seal(&mut check, |_| (), |_, _| CHECK.to_vec());
+        let mut check = Vec::with_capacity(SEAL_BYTES);
+        self.seal(&mut check, |_| (), |_, _| KEY_CHECK_DATA.to_vec());
         check
     }
 
     /// True if `check` was made with this key.
     pub(crate) fn is_same_key(&self, check: &[u8]) -> bool {
-        self.open(check, CHECK).is_some()
+        self.open(check, KEY_CHECK_DATA).is_some()
     }
 }
 
@@ -224,9 +228,9 @@ pub(crate) mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
 
-    /// A source whose key and nonces follow from a number.
+    /// Returns a source whose key and nonces are derived from `number`.
     pub(crate) fn source(number: u8) -> KeySource {
-        KeySource { file: None, random: [number; KEY_BYTES + PREFIX] }
+        KeySource { file: None, random: [number; KEY_BYTES + NONCE_PREFIX_BYTES] }
     }
 
     #[test]
@@ -237,7 +241,7 @@ pub(crate) mod tests {
         cipher.seal(&mut sealed, |out| out.extend_from_slice(b"text"), head);
         let bytes = &sealed[6..];
         assert_eq!(cipher.open(bytes, b"head").as_deref(), Some(&b"text"[..]));
-        assert_eq!(bytes.len(), SEAL + 4);
+        assert_eq!(bytes.len(), SEAL_BYTES + 4);
         assert!(cipher.open(bytes, b"tail").is_none());
         assert!(source(1).cipher(&[2; KEY_BYTES]).open(bytes, b"head").is_none());
         for cut in 0..bytes.len() {
@@ -260,7 +264,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_key_may_be_saved_by_any_editor() {
+    fn key_file_may_have_a_bom_crlf_or_utf16() {
         let digits = "0f".repeat(KEY_BYTES);
         let text = format!("\u{feff}{digits}\r\n");
         let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -21,17 +21,17 @@ use std::sync::Arc;
 pub(crate) const ENTRY_VERSION: u8 = 2;
 /// The version assumed of members that have not published theirs.
 pub(crate) const OLDEST_ENTRY_VERSION: u8 = 2;
-/// Entries of version 1 hold commands alone, without kinds and lengths.
+/// Version 1 entries contain only commands, without kinds and lengths.
 const FIRST_VERSION: u8 = 1;
 
 const ITEM_COMMAND: u8 = 1;
 const ITEM_CHANGE: u8 = 2;
 /// Offset of `since` in an item.
-const SINCE_AT: usize = 17;
-/// An item's kind, request id and `since`.
-pub(crate) const ITEM_HEAD: usize = 25;
+const SINCE_OFFSET: usize = 17;
+/// The size of an item's kind, request id and `since`.
+pub(crate) const ITEM_HEADER_BYTES: usize = 25;
 
-/// Why bytes can't be read.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error("is truncated")]
@@ -48,19 +48,19 @@ pub(crate) enum CodecError {
 
 type Read<T> = Result<T, CodecError>;
 
-/// Shares the strings that occur again and again: resources and namespaces.
+/// Interns frequently repeated strings: resources and namespaces.
 #[derive(Default)]
 pub(crate) struct Interner(HashSet<Arc<str>>);
 
-/// With this many strings, those that are not in use any more are dropped.
-const SWEEP_AT: usize = 4096;
+/// The number of interned strings at which unused ones are dropped.
+const SWEEP_THRESHOLD: usize = 4096;
 
 impl Interner {
     pub(crate) fn intern(&mut self, name: &str) -> Arc<str> {
         if let Some(known) = self.0.get(name) {
             return known.clone();
         }
-        if self.0.len() >= SWEEP_AT {
+        if self.0.len() >= SWEEP_THRESHOLD {
             self.0.retain(|name| Arc::strong_count(name) > 1);
         }
         let name: Arc<str> = name.into();
@@ -73,7 +73,7 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, n: u64) {
     out.extend_from_slice(&n.to_le_bytes());
 }
 
-/// A number in LEB128.
+/// Appends a number in LEB128.
 pub(crate) fn put_count(out: &mut Vec<u8>, mut n: usize) {
     while n >= 0x80 {
         out.push(n as u8 | 0x80);
@@ -130,9 +130,9 @@ pub(crate) fn write_command(out: &mut Vec<u8>, command: &Command) {
     write_command_body(out, command);
 }
 
-/// An item with a change of members.
+/// Encodes an item with a membership change.
 pub(crate) fn change_item(request_id: u128, change: &MemberChange) -> Vec<u8> {
-    let mut out = Vec::with_capacity(ITEM_HEAD + 128);
+    let mut out = Vec::with_capacity(ITEM_HEADER_BYTES + 128);
     write_item_head(&mut out, ITEM_CHANGE, request_id);
     write_change(&mut out, change);
     out
@@ -140,16 +140,16 @@ pub(crate) fn change_item(request_id: u128, change: &MemberChange) -> Vec<u8> {
 
 /// Sets `since` in an encoded item.
 pub(crate) fn stamp_since(item: &mut [u8], since: u64) {
-    item[SINCE_AT..ITEM_HEAD].copy_from_slice(&since.to_le_bytes());
+    item[SINCE_OFFSET..ITEM_HEADER_BYTES].copy_from_slice(&since.to_le_bytes());
 }
 
 /// The request id of an item; None if it is too short to be one.
 pub(crate) fn request_id(item: &[u8]) -> Option<u128> {
-    let id = item.get(1..SINCE_AT)?.try_into().ok()?;
-    Some(u128::from_le_bytes(id)).filter(|_| item.len() >= ITEM_HEAD)
+    let id = item.get(1..SINCE_OFFSET)?.try_into().ok()?;
+    Some(u128::from_le_bytes(id)).filter(|_| item.len() >= ITEM_HEADER_BYTES)
 }
 
-/// The item's change of members, if it has one.
+/// Returns the item's membership change, if it has one.
 pub(crate) fn change_of(item: &[u8]) -> Option<MemberChange> {
     if item.first() != Some(&ITEM_CHANGE) {
         return None;
@@ -168,7 +168,7 @@ pub(crate) fn put_item(data: &mut Vec<u8>, version: u8, item: &[u8]) {
     put_bytes(data, item);
 }
 
-/// Writes a change of members, as [`Reader::change`] reads it.
+/// Writes a membership change in the format of [`Reader::change`].
 fn write_change(out: &mut Vec<u8>, change: &MemberChange) {
     let (tag, id) = match change {
         MemberChange::Add { id, .. } => (1, *id),
@@ -256,14 +256,14 @@ pub(crate) fn write_remembered(out: &mut Vec<u8>, index: u64, id: u128, outcome:
     out.extend_from_slice(&id.to_le_bytes());
     let (tag, number) = match outcome {
         StoredOutcome::Applied { revision } => (1, revision),
-        StoredOutcome::Refused { precondition } => (2, u64::from(precondition)),
+        StoredOutcome::Rejected { precondition } => (2, u64::from(precondition)),
         StoredOutcome::Fenced => (3, 0),
     };
     out.push(tag);
     put_u64(out, number);
 }
 
-/// Reads what the functions above wrote.
+/// Decodes the values that the functions above encode.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.bytes()?).map_err(|_| CodecError::Text)
     }
 
-    /// `count` items; their number is bounded by the input, since each takes at least a byte.
+    /// Reads a count and that many items. The input bounds their number, since each takes at least a byte.
     pub(crate) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Read<T>) -> Read<Vec<T>> {
         let n = self.count()?;
         let mut items = Vec::with_capacity(n.min(self.rest.len()));
@@ -360,7 +360,7 @@ impl<'a> Reader<'a> {
         u32::try_from(self.u64()?).map_err(|_| CodecError::Range)
     }
 
-    /// One item, to its end.
+    /// Reads one complete item.
     pub(crate) fn item(&mut self, names: &mut Interner) -> Read<Item> {
         let (kind, request_id, since) = (self.u8()?, self.u128()?, self.u64()?);
         let item = match kind {
@@ -428,7 +428,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// One object.
     pub(crate) fn object(&mut self, names: &mut Interner) -> Read<Object> {
         let key = self.key(names)?;
         let (revision, created) = (self.u64()?, self.u64()?);
@@ -438,13 +437,13 @@ impl<'a> Reader<'a> {
         Object::from_parts(key, revision, created, json, splice_at, header).ok_or(CodecError::Range)
     }
 
-    /// One remembered request: index, id, outcome.
+    /// Reads a remembered request: index, id and outcome.
     pub(crate) fn remembered(&mut self) -> Read<(u64, u128, StoredOutcome)> {
         let (index, id) = (self.u64()?, self.u128()?);
         let (tag, number) = (self.u8()?, self.u64()?);
         let outcome = match tag {
             1 => StoredOutcome::Applied { revision: number },
-            2 => StoredOutcome::Refused { precondition: number as u32 },
+            2 => StoredOutcome::Rejected { precondition: number as u32 },
             3 => StoredOutcome::Fenced,
             tag => return Err(CodecError::Tag(tag)),
         };
@@ -452,8 +451,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Decodes the items of a log entry of a version up to `newest`; none for the empty entry of a new
-/// leader. Anything unknown is an error: a member that skipped it would diverge from the others.
+/// Decodes the items of a log entry whose version is at most `newest`. The empty entry of a new leader has none.
+/// Unknown content is an error: a member that skipped it would diverge from the others.
 pub(crate) fn read_entry(data: &[u8], names: &mut Interner, newest: u8) -> Read<Vec<Item>> {
     let mut reader = Reader::new(data);
     let mut items = Vec::new();
@@ -463,7 +462,7 @@ pub(crate) fn read_entry(data: &[u8], names: &mut Interner, newest: u8) -> Read<
     let version = reader.u8()?;
     while !reader.is_empty() {
         items.push(match version {
-            // Written by a single member, which had applied everything before.
+            // Version 1 entries were written by a single member, which had applied all earlier entries.
             FIRST_VERSION => {
                 let request_id = reader.u128()?;
                 let command = reader.command(request_id, names)?;
@@ -554,7 +553,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn no_input_panics(mut data in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(mut data in prop::collection::vec(any::<u8>(), 0..200)) {
             for first in [None, Some(FIRST_VERSION), Some(ENTRY_VERSION)] {
                 if let (Some(version), Some(first)) = (data.first_mut(), first) {
                     *version = first;

@@ -12,15 +12,14 @@ pub struct Command {
     pub request_id: u128,
     /// Reject the command unless this is the current leader term (of a leader scope).
     pub term: Option<u64>,
-    /// All must hold.
+    /// The command is applied only if all of these hold.
     pub preconditions: Vec<Precondition>,
-    /// Applied in order; of several writes to one key the last one counts. A put of what is there
-    /// already leaves the object at its revision.
+    /// Applied in order; the last write to a key wins. A put of an identical object does not change its revision.
     pub writes: Vec<Write>,
 }
 
 impl Command {
-    /// A command without preconditions.
+    /// Creates a command without preconditions.
     pub fn unconditional(request_id: u128, writes: Vec<Write>) -> Self {
         Self { request_id, writes, ..Self::default() }
     }
@@ -39,7 +38,6 @@ pub enum Precondition {
     NoneIndexed {
         /// See [`Key::resource`].
         resource: Arc<str>,
-        /// The term.
         term: Box<str>,
     },
 }
@@ -54,7 +52,6 @@ pub enum Write {
 }
 
 impl Write {
-    /// The key it changes.
     pub fn key(&self) -> &Key {
         match self {
             Self::Put(key, _) | Self::Delete(key) => key,
@@ -65,20 +62,19 @@ impl Write {
 /// The outcome of a command.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// It was applied.
+    /// The command was applied.
     Applied {
-        /// The revision it was applied at; the current one if it changed nothing.
+        /// The revision of the command, or the current revision if the command changed nothing.
         revision: u64,
-        /// For each write the object put (or found unchanged), or the one removed, with the
-        /// revision of its deletion in it (None if there was none). For a repeated request these
-        /// are the current objects.
+        /// For each write, the object that was stored (or found unchanged), or the deleted object with the revision of
+        /// its deletion (`None` if it did not exist). For a repeated request these are the current objects.
         objects: Vec<Option<Arc<Object>>>,
     },
     /// A precondition did not hold; nothing has changed.
-    Refused {
+    Rejected {
         /// The index of the failed precondition.
         precondition: usize,
-        /// The current object at its key; for [`Precondition::NoneIndexed`] the object found.
+        /// The current object at the precondition's key, or the matching object for [`Precondition::NoneIndexed`].
         current: Option<Arc<Object>>,
     },
     /// The command's leader term is over; nothing has changed.

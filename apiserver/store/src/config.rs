@@ -5,10 +5,10 @@ use crate::member::{Member, MemberInfo, TICK};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How a store is opened. Take the defaults of [`StoreConfig::new`] and change what differs.
+/// The settings for opening a store. [`StoreConfig::new`] provides the defaults.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// Has `wal/`, `snap/` and `history/`; created if missing.
+    /// The directory that contains `wal/`, `snap/` and `history/`. It is created if missing.
     pub dir: PathBuf,
     /// What to do if the directory has no member yet.
     pub bootstrap: Bootstrap,
@@ -21,7 +21,7 @@ pub struct StoreConfig {
     pub info: MemberInfo,
     /// Maximum snapshot bytes sent to one member per second.
     pub snapshot_bytes_per_second: usize,
-    /// Size of a log file, allocated ahead.
+    /// The preallocated size of a log file.
     pub segment_bytes: u64,
     /// A snapshot is taken when the log has grown by this much since the last one, and by half
     /// the size of the state.
@@ -32,20 +32,20 @@ pub struct StoreConfig {
     pub pending_bytes: usize,
     /// Maximum bytes of objects kept for watchers to catch up.
     pub history_bytes: usize,
-    /// How long events are kept at most.
+    /// The maximum age of events in the watch history.
     pub history_age: Duration,
-    /// For how many log entries a request id is remembered; the same on all members.
+    /// The number of log entries for which a request id is remembered. It must be the same on all members.
     pub remember_entries: u64,
     /// Keep old versions of objects in `history/` for exact reads beyond the watch history.
     pub archive: bool,
-    /// How many revisions `history/` keeps at least.
+    /// The minimum number of revisions that `history/` retains.
     pub archive_revisions: u64,
-    /// The archive's cache in bytes.
+    /// The size of the archive's cache in bytes.
     pub archive_cache_bytes: u64,
 }
 
 impl StoreConfig {
-    /// The defaults for a single member.
+    /// Returns the defaults for a single member.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),

@@ -29,17 +29,16 @@ const KEEP_BYTES_SENDING: usize = 128 << 20;
 /// far behind.
 const MAX_QUEUED_WRITES: usize = 4096;
 const MAX_QUEUED_WRITE_BYTES: usize = 64 << 20;
-/// Ticks between a leader's heartbeats and the least ticks without one before an election.
+/// The heartbeat interval, and the minimum election timeout, in ticks.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 pub(crate) const ELECTION_TICKS: usize = 10;
 
 /// The recovered state and the settings of a core.
 pub(crate) struct CoreConfig {
     pub(crate) identity: Identity,
-    /// Different at each start of the process: makes read contexts unique, and is the seed of the
-    /// election timeouts.
+    /// Different at each start of the process. It makes read contexts unique and seeds the election timeouts.
     pub(crate) nonce: u64,
-    /// For how many entries request ids are remembered; the same on all members.
+    /// The number of entries for which request ids are remembered. It must be the same on all members.
     pub(crate) remember: u64,
     pub(crate) state: State,
     pub(crate) conf_state: ConfState,
@@ -48,7 +47,7 @@ pub(crate) struct CoreConfig {
     pub(crate) entries: VecDeque<Entry>,
 }
 
-/// One member.
+/// The Raft node and state machine of one member.
 pub(crate) struct Core {
     raw: RawNode<MemLog>,
     state: State,
@@ -58,8 +57,7 @@ pub(crate) struct Core {
     conf_state: ConfState,
     /// Committed entries that are to be applied.
     committed: VecDeque<Entry>,
-    /// A hard state that goes with the next log write: a new commit index alone is not worth a
-    /// sync.
+    /// A hard state deferred to the next log write: a new commit index alone is not worth a sync.
     unsaved: Option<HardState>,
     /// Writes that are not reported as persisted yet.
     writing: VecDeque<Writing>,
@@ -97,11 +95,11 @@ pub(crate) struct ExportedState {
 /// What the shell has to execute, in this order.
 #[derive(Default)]
 pub(crate) struct Output {
-    /// To be sent at once.
+    /// Messages to send immediately.
     pub(crate) messages: Vec<Message>,
-    /// To be made durable and then reported.
+    /// A write to persist and then report with [`Core::persisted`].
     pub(crate) write: Option<LogWrite>,
-    /// To be sent once the write is durable.
+    /// Messages to send once the write is durable.
     pub(crate) messages_after: Vec<Message>,
     /// Reads that were confirmed: their context, and the index that they need.
     pub(crate) reads: Vec<(Vec<u8>, u64)>,
@@ -116,12 +114,12 @@ pub(crate) enum ItemResult {
     Change(Result<(), String>),
 }
 
-/// What has changed by applying entries.
+/// The changes that resulted from applying entries.
 #[derive(Default)]
 pub(crate) struct ApplyReport {
     /// The events of each revision, ascending.
     pub(crate) revisions: Vec<Vec<Arc<Event>>>,
-    /// Entries applied that carried items, and the items.
+    /// The number of applied entries that carried items, and the number of those items.
     pub(crate) batches: u64,
     pub(crate) items: u64,
     /// Members were added, removed or promoted, or have another address.
@@ -129,7 +127,7 @@ pub(crate) struct ApplyReport {
 }
 
 impl Core {
-    /// A member that resumes from its files.
+    /// Creates a core from the recovered state.
     pub(crate) fn new(config: CoreConfig) -> Result<Self, StoreError> {
         let state = config.state;
         let last = config.entries.back().map_or(state.applied_index, |entry| entry.index);
@@ -172,7 +170,7 @@ impl Core {
         })
     }
 
-    /// Makes the core behave like one of another release.
+    /// Overrides the newest readable entry version, to simulate another release.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn with_entry_version(mut self, newest_entry_version: u8) -> Self {
         self.newest_entry_version = newest_entry_version;
@@ -216,8 +214,8 @@ impl Core {
         taken
     }
 
-    /// Sends the commit index to the followers, unless the last append has. Raft would do so at
-    /// each commit; here the next entry can carry it, which saves a message each way.
+    /// Sends the commit index to the followers, unless the last append carried it. Raft would send it at each commit;
+    /// here the next entry can carry it, which saves a message each way.
     pub(crate) fn broadcast_commit(&mut self) {
         if self.is_leader() && self.commit() > self.sent_commit {
             self.sent_commit = self.commit();
@@ -236,21 +234,21 @@ impl Core {
         self.raw.propose_conf_change(item, all).is_ok()
     }
 
-    /// Checks a change against the members as this one knows them.
+    /// Validates a change against this member's view of the membership.
     pub(crate) fn check_change(&self, change: &MemberChange) -> Result<(), String> {
         self.state.roster.check(change, &self.conf_state)
     }
 
-    /// Requests a linearizable read. The context must never have been used before: Raft may confirm
-    /// an older request when a context comes back (etcd 20418). There is no response if there is no
-    /// leader, the write queue is full, or a message is lost.
+    /// Requests a linearizable read. The context must never have been used before: Raft may confirm an older request
+    /// when a context is reused (etcd 20418). There is no response if there is no leader, the write queue is full, or a
+    /// message is lost.
     pub(crate) fn read_index(&mut self, context: Vec<u8>) {
         if !self.is_write_queue_full() {
             self.raw.read_index(context);
         }
     }
 
-    /// The write with this number, and all before it, are durable.
+    /// Records that the write with this number and all earlier ones are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         while let Some(write) = self.writing.pop_front_if(|write| write.number <= number) {
             self.persisted_index = self.persisted_index.max(write.last_index);
@@ -260,13 +258,12 @@ impl Core {
         self.raw.on_persist_ready(number);
     }
 
-    /// A message from another member. Errors are ignored: Raft refuses messages that are out of
-    /// date.
+    /// Processes a message from another member. Errors are ignored: Raft rejects stale messages.
     ///
-    /// While the write queue is full, messages that could need another write are dropped, as on a
-    /// bad network. Raft alone sets no bound: each heartbeat response lets the leader send one more
-    /// message, however many are unacknowledged. A heartbeat of a durable term needs no write, so
-    /// it still gets its response and the leader stays.
+    /// While the write queue is full, messages that could need another write are dropped, as on a lossy network. Raft
+    /// itself sets no bound: each heartbeat response lets the leader send one more message, however many are
+    /// unacknowledged. A heartbeat of a durable term needs no write, so it still gets a response and the leader keeps
+    /// its leadership.
     pub(crate) fn step(&mut self, message: Message) {
         let needs_no_write = message.get_msg_type() == MessageType::MsgHeartbeat
             && message.term == self.persisted_term
@@ -276,12 +273,12 @@ impl Core {
         }
     }
 
-    /// The disk is so far behind that nothing more may be written.
+    /// True if the disk is so far behind that no more writes may be queued.
     fn is_write_queue_full(&self) -> bool {
         self.writing.len() >= MAX_QUEUED_WRITES || self.writing_bytes >= MAX_QUEUED_WRITE_BYTES
     }
 
-    /// A complete snapshot was received and is durable. Raft ignores it if the log is ahead of it.
+    /// Passes a complete, durable snapshot to Raft, which ignores it if the log is ahead of it.
     pub(crate) fn step_snapshot(&mut self, message: Message, state: State) {
         let metadata = message.get_snapshot().get_metadata();
         if (metadata.index, metadata.term) == (state.applied_index, state.applied_term) {
@@ -307,8 +304,8 @@ impl Core {
         }
     }
 
-    /// The leader may be dead: starts an election after a few ticks, at a different time on each
-    /// voter, unless a heartbeat comes first.
+    /// Called when the leader may be dead. Starts an election after a few ticks, at a different time on each voter,
+    /// unless a heartbeat arrives first.
     pub(crate) fn hasten_election(&mut self) {
         if self.raw.raft.state == StateRole::Candidate {
             // The pre-vote was won; the votes may take a while on slow disks.
@@ -322,12 +319,12 @@ impl Core {
         *elapsed = (*elapsed).max(ELECTION_TICKS);
     }
 
-    /// A member can't be reached: the leader probes it before it sends more.
+    /// Reports a member as unreachable, so that the leader probes it before sending more entries.
     pub(crate) fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
     }
 
-    /// Tells Raft whether a snapshot was sent.
+    /// Reports to Raft whether a snapshot was sent successfully.
     pub(crate) fn report_snapshot(&mut self, id: u64, sent: bool) {
         let status = if sent { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(id, status);
@@ -343,7 +340,7 @@ impl Core {
         self.raw.transfer_leader(id);
     }
 
-    /// The next output; None if there is none. To be called until then.
+    /// Returns the next output. Call it until it returns `None`.
     pub(crate) fn ready(&mut self) -> Result<Option<Output>, StoreError> {
         if self.raw.store().take_snapshot_request() {
             self.prepare_snapshot();
@@ -403,7 +400,7 @@ impl Core {
         Some(LogWrite { number: 0, entries: Vec::new(), hard_state, reset: None })
     }
 
-    /// Replaces the state by the snapshot's; the log starts over after its index.
+    /// Replaces the state with the snapshot's. The log restarts after the snapshot's index.
     fn install(&mut self, metadata: &SnapshotMetadata) -> Result<Reset, StoreError> {
         let (index, term) = (metadata.index, metadata.term);
         let state = self.incoming.take().filter(|state| state.applied_index == index);
@@ -414,7 +411,7 @@ impl Core {
         self.outgoing = None;
         self.persisted_index = self.persisted_index.min(index);
         self.raw.mut_store().reset(index, term);
-        // Raft would only notice at the next applied entry, and scans all unapplied ones before an
+        // Raft would otherwise update this only at the next applied entry, and it scans all unapplied entries before an
         // election.
         self.raw.raft.raft_log.applied = index;
         Ok(Reset { index, term, conf_state: self.conf_state.clone() })
@@ -446,15 +443,15 @@ impl Core {
         self.outgoing.clone().filter(|outgoing| outgoing.state.applied_index == index)
     }
 
-    /// Frees the state kept for snapshots: no transfer is in progress any more.
+    /// Frees the state kept for outgoing snapshots, once no transfer is in progress.
     pub(crate) fn release_outgoing(&mut self) {
         if self.outgoing.take().is_some() {
             self.raw.mut_store().offer_snapshot(None);
         }
     }
 
-    /// Applies committed entries and calls `on_result` with the id and result of each request. An
-    /// error is final: to continue would let this member diverge from the others.
+    /// Applies committed entries and calls `on_result` with the id and result of each request. An error is fatal:
+    /// continuing would let this member diverge from the others.
     pub(crate) fn apply(
         &mut self,
         on_result: &mut dyn FnMut(u128, ItemResult),
@@ -574,7 +571,7 @@ impl Core {
         &self.state
     }
 
-    /// The version in which entries are written: one that all members can read.
+    /// The version in which entries are written, which all members can read.
     pub(crate) fn entry_version(&self) -> u8 {
         self.state.roster.entry_version(&self.conf_state).min(self.newest_entry_version)
     }
@@ -635,7 +632,7 @@ impl Core {
     }
 }
 
-/// The change as Raft's; None if it affects neither voters nor learners.
+/// Converts a change to a Raft conf change. Returns `None` if it affects neither voters nor learners.
 fn conf_change(change: &MemberChange) -> Option<ConfChangeSingle> {
     let (kind, id) = match change {
         MemberChange::Add { id, .. } => (ConfChangeType::AddLearnerNode, *id),
@@ -648,8 +645,8 @@ fn conf_change(change: &MemberChange) -> Option<ConfChangeSingle> {
     Some(single)
 }
 
-/// The randomized election timeout. Raft would use a random source of its own; here the timeouts
-/// follow from the nonce, with a new one for each term, role and attempt.
+/// The randomized election timeout. Raft would use its own random source; here the timeouts are derived from the nonce,
+/// with a new one for each term, role and attempt.
 struct ElectionTimeout {
     random: u64,
     ticks: usize,
@@ -687,7 +684,7 @@ fn raft_config(id: u64, applied: u64) -> Config {
         election_tick: ELECTION_TICKS,
         heartbeat_tick: HEARTBEAT_TICKS,
         min_election_tick: ELECTION_TICKS,
-        // Not itself an election timeout, see `ElectionTimeout`.
+        // Only an upper bound: `ElectionTimeout` selects the actual timeout.
         max_election_tick: 2 * ELECTION_TICKS + 1,
         check_quorum: true,
         pre_vote: true,

@@ -1,4 +1,4 @@
-//! The store's errors. Their texts name the operation and its object.
+//! The store's errors. Their messages name the operation and its object.
 
 use crate::member::Identity;
 use std::path::PathBuf;
@@ -18,24 +18,21 @@ pub enum StoreError {
     /// The files are corrupt. Nothing was changed.
     #[error("{file} is damaged at offset {offset}: {reason}")]
     Corrupt {
-        /// The damaged file.
         file: PathBuf,
-        /// Where the damage begins.
+        /// The offset at which the corruption begins.
         offset: u64,
-        /// What is wrong there.
         reason: String,
     },
     /// The files were written by a newer release.
     #[error("{file} has format version {found}; this binary supports versions up to {known}")]
     NewerFormat {
-        /// The file.
         file: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u8,
-        /// The newest version known here.
+        /// The newest version that this release supports.
         known: u8,
     },
-    /// The directory belongs to another member, or its files to several: nothing was changed.
+    /// The directory belongs to another member, or its files belong to different members. Nothing was changed.
     #[error(
         "{dir} belongs to {found}, not to {expected}; a member whose disk was wiped or exchanged needs a \
          new id: remove the old member from the cluster and join again"
@@ -48,21 +45,19 @@ pub enum StoreError {
         /// The expected member.
         expected: Identity,
     },
-    /// The key does not open the files: nothing was changed.
+    /// The key does not decrypt the files. Nothing was changed.
     #[error("cannot use the store's encryption key {file}: {reason}; nothing was changed")]
     Key {
         /// The key file.
         file: PathBuf,
-        /// What is wrong with it.
         reason: String,
     },
-    /// A file operation failed. From a sync or a write of the log this is final: the store has
-    /// stopped and the process must end.
+    /// A file operation failed. For a sync or write of the log this is fatal: the store has stopped and the process
+    /// must exit.
     #[error("failed to {operation} {path}: {source}")]
     Io {
         /// `open`, `write`, `sync`, …
         operation: &'static str,
-        /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
         source: Arc<std::io::Error>,
@@ -77,19 +72,17 @@ pub enum StoreError {
     /// The command is larger than a log entry may be.
     #[error("the command has {bytes} bytes, which exceeds the log entry limit of {limit}")]
     TooLarge {
-        /// Its encoded size.
+        /// The command's encoded size.
         bytes: usize,
-        /// The limit.
         limit: usize,
     },
-    /// The store has stopped after a fatal error; the process must end.
+    /// The store has stopped after a fatal error; the process must exit.
     #[error("the store has stopped: {0}")]
     Failed(Arc<StoreError>),
     /// The store was shut down.
     #[error("the store is shut down")]
     Closed,
-    /// There was no leader in time, so the request was not sent. The text names the missing
-    /// members.
+    /// No leader was available in time, so the request was not sent. The message names the unreachable members.
     #[error("no quorum: {reason}")]
     NoQuorum {
         /// A human-readable description of the missing members.
@@ -116,15 +109,14 @@ pub enum StoreError {
     /// An entry of the log can't be decoded. Applying further entries would diverge, so the store stops.
     #[error("log entry {index}: {reason}")]
     Entry {
-        /// Its index.
+        /// The entry's log index.
         index: u64,
-        /// What is wrong.
         reason: String,
     },
 }
 
 impl StoreError {
-    /// An [`StoreError::Io`] of this operation.
+    /// Creates a [`StoreError::Io`] for an operation.
     pub(crate) fn io(
         operation: &'static str,
         path: impl Into<PathBuf>,
@@ -145,7 +137,7 @@ impl StoreError {
 }
 
 /// Runs a thread's work and turns a panic into an error, so that it can be reported.
-pub(crate) fn caught<T>(
+pub(crate) fn catch_panic<T>(
     thread: &'static str,
     work: impl FnOnce() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
@@ -158,10 +150,10 @@ pub(crate) fn caught<T>(
 
 /// The requested revision is older than what is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("revision {asked} has been compacted; the oldest available is {oldest}")]
+#[error("revision {requested} has been compacted; the oldest available is {oldest}")]
 pub struct Compacted {
     /// The requested revision.
-    pub asked: u64,
+    pub requested: u64,
     /// The oldest available revision.
     pub oldest: u64,
 }
@@ -169,20 +161,20 @@ pub struct Compacted {
 /// Why a view at a revision is not available.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ViewError {
-    /// Older than what is kept.
+    /// The revision is older than the retained history.
     #[error(transparent)]
     Compacted(#[from] Compacted),
-    /// Newer than what was applied here.
-    #[error("revision {asked} is in the future; the current one is {current}")]
+    /// The revision is newer than this member has applied.
+    #[error("revision {requested} is in the future; the current one is {current}")]
     Future {
         /// The requested revision.
-        asked: u64,
+        requested: u64,
         /// The current revision.
         current: u64,
     },
 }
 
-/// Why a watch can't begin.
+/// Why a watch cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// Events after the requested revision are no longer kept.

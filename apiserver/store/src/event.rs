@@ -3,7 +3,7 @@
 use crate::object::Object;
 use std::sync::Arc;
 
-/// Whether the object is there after the event.
+/// Whether the object exists after the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventKind {
     /// Created or changed.
@@ -12,15 +12,12 @@ pub enum EventKind {
     Delete,
 }
 
-/// The type that a watcher gets. It depends on the watcher: with a selector, a change can be
-/// `ADDED` or `DELETED`.
+/// The event type that a watcher receives. It depends on the watcher: with a selector, a modification can be `ADDED` or
+/// `DELETED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WatchType {
-    /// `ADDED`
     Added,
-    /// `MODIFIED`
     Modified,
-    /// `DELETED`
     Deleted,
 }
 
@@ -40,21 +37,20 @@ impl WatchType {
 pub struct Event {
     /// The revision of the change; all events of a command share it.
     pub revision: u64,
-    /// See [`EventKind`].
     pub kind: EventKind,
-    /// The object after the change; of a deletion the last bytes with the deletion's revision.
+    /// The object after the change. For a deletion, its last state with the deletion's revision.
     pub object: Arc<Object>,
-    /// The object before it, None if it was created.
+    /// The object before the change, or `None` if it was created.
     pub previous: Option<Arc<Object>>,
 }
 
 impl Event {
-    /// A creation or change.
+    /// Creates the event for a creation or modification.
     pub fn put(object: Arc<Object>, previous: Option<Arc<Object>>) -> Self {
         Self { revision: object.revision, kind: EventKind::Put, object, previous }
     }
 
-    /// A removal; `object` carries the deletion's revision.
+    /// Creates the event for a deletion. `object` carries the deletion's revision.
     pub fn delete(object: Arc<Object>, previous: Arc<Object>) -> Self {
         let previous = Some(previous);
         Self { revision: object.revision, kind: EventKind::Delete, object, previous }

@@ -44,7 +44,7 @@ pub(crate) struct Opened {
     pub(crate) core: CoreConfig,
     /// The index of the last entry in the newest snapshot, 0 without one.
     pub(crate) snapshot_index: u64,
-    /// For snapshots and the archive.
+    /// The cipher for snapshots and the archive.
     pub(crate) cipher: Arc<Cipher>,
 }
 
@@ -53,13 +53,13 @@ pub(crate) struct Opened {
 pub enum Bootstrap {
     /// Create a new cluster and its first member, with random ids.
     NewCluster,
-    /// Join an existing cluster as this member, which knows no others until it gets a snapshot.
+    /// Join an existing cluster with this identity. The member knows no other members until it receives a snapshot.
     Join(Identity),
     /// Fail: only an existing member is opened.
     Existing,
 }
 
-/// How to open.
+/// The settings for [`open`].
 pub(crate) struct OpenConfig<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) bootstrap: Bootstrap,
@@ -70,8 +70,8 @@ pub(crate) struct OpenConfig<'a> {
     pub(crate) key: KeySource,
 }
 
-/// The member that the directory belongs to, if any. Changes nothing. A member of version 1 has the
-/// cluster id 0 until it is opened.
+/// Returns the identity of the member that owns the directory, if any, without modifying the directory. A member of
+/// format version 1 has the cluster id 0 until it is opened.
 pub(crate) fn existing(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, StoreError> {
     let dirs = Dirs::of(dir);
     let log = none_if_missing(wal::identity(disk, &dirs.wal))?;
@@ -131,11 +131,11 @@ fn make_dirs(disk: &dyn Disk, dir: &Path, dirs: &Dirs) -> Result<(), StoreError>
 
 /// How the log continues.
 enum LogStart {
-    /// There is none yet.
+    /// There is no log yet.
     New,
-    /// After its last entry; entries up to this position are in the snapshot.
+    /// Continue after the log's last entry. Entries up to this position are in the snapshot.
     Keep(Position),
-    /// After the snapshot: the log ends before it, or has another entry at its index.
+    /// Restart after the snapshot: the log ends before it, or has a different entry at its index.
     Reset(Reset),
 }
 
@@ -182,9 +182,9 @@ fn first_identity(config: &OpenConfig<'_>) -> Result<Identity, StoreError> {
     }
 }
 
-/// There must be no gap between snapshot and log, and every entry known to be committed must be
-/// there. It is always safe to use a snapshot, even one that Raft was not told of: it has only
-/// committed entries, so a log that differs at its index has no committed ones after it.
+/// Decides how the log continues. There must be no gap between snapshot and log, and every entry known to be committed
+/// must be present. Using a snapshot is always safe, even if Raft was never notified of it: it contains only committed
+/// entries, so a log that differs at its index has no committed entries after it.
 fn log_start(log: &Recovered, snapshot: Option<&Snapshot>) -> Result<LogStart, String> {
     let at = snapshot.map(|snapshot| Position {
         index: snapshot.state.applied_index,
@@ -225,7 +225,7 @@ fn log_start(log: &Recovered, snapshot: Option<&Snapshot>) -> Result<LogStart, S
 }
 
 impl LogStart {
-    /// Adjusts the recovered log so that it continues from there.
+    /// Adjusts the recovered log to continue from this start.
     fn prepare(&self, log: &mut Recovered, identity: Identity, bootstrap: Bootstrap) {
         let at = match self {
             Self::New if bootstrap == Bootstrap::NewCluster => {
@@ -247,7 +247,7 @@ impl LogStart {
     }
 }
 
-/// Everything up to a state's position was committed, at the latest in its term.
+/// Raises the hard state to a state's position: everything up to it was committed, in its term at the latest.
 fn raise_hard_state(hard_state: &mut HardState, at: Position) {
     if hard_state.term < at.term {
         (hard_state.term, hard_state.vote) = (at.term, 0);

@@ -14,7 +14,7 @@ pub const FRAME_VERSION: u8 = 1;
 
 const RAFT: u8 = 1;
 const PROPOSE: u8 = 2;
-const REFUSE: u8 = 3;
+const REJECT: u8 = 3;
 const SNAPSHOT: u8 = 4;
 const CHUNK: u8 = 5;
 const ACK: u8 = 6;
@@ -26,11 +26,11 @@ pub(crate) enum Frame {
     /// Items for the leader to propose.
     Propose(Vec<Bytes>),
     /// The leader rejects these requests. No reason means that its disk is full.
-    Refuse {
+    Reject {
         ids: Vec<u128>,
         reason: Option<String>,
     },
-    /// A snapshot begins; the message is handed to Raft once all of it is there.
+    /// Starts a snapshot transfer. The message is passed to Raft once the whole snapshot has arrived.
     Snapshot {
         transfer: u64,
         message: Message,
@@ -42,7 +42,7 @@ pub(crate) enum Frame {
         last: bool,
         bytes: Bytes,
     },
-    /// Everything up to chunk `number` is written; or the receiver gives up.
+    /// Acknowledges that all chunks up to `number` are written, or aborts the transfer.
     Ack {
         transfer: u64,
         number: u64,
@@ -50,7 +50,7 @@ pub(crate) enum Frame {
     },
 }
 
-/// Why a frame can't be read.
+/// A frame decoding error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("the frame {0}")]
@@ -74,8 +74,8 @@ impl Frame {
                 put_count(&mut out, items.len());
                 items.iter().for_each(|item| put_bytes(&mut out, item));
             }
-            Self::Refuse { ids, reason } => {
-                out.push(REFUSE);
+            Self::Reject { ids, reason } => {
+                out.push(REJECT);
                 put_count(&mut out, ids.len());
                 ids.iter().for_each(|id| out.extend_from_slice(&id.to_le_bytes()));
                 out.extend_from_slice(reason.as_deref().unwrap_or_default().as_bytes());
@@ -111,10 +111,10 @@ impl Frame {
         Ok(match reader.u8()? {
             RAFT => Self::Raft(message(reader.rest())?),
             PROPOSE => Self::Propose(reader.list(|r| Ok(frame.slice_ref(r.bytes()?)))?),
-            REFUSE => {
+            REJECT => {
                 let ids = reader.list(Reader::u128)?;
                 let reason = String::from_utf8_lossy(reader.rest());
-                Self::Refuse { ids, reason: Some(reason.into_owned()).filter(|r| !r.is_empty()) }
+                Self::Reject { ids, reason: Some(reason.into_owned()).filter(|r| !r.is_empty()) }
             }
             SNAPSHOT => {
                 Self::Snapshot { transfer: reader.u64()?, message: message(reader.rest())? }
@@ -153,8 +153,8 @@ mod tests {
         for frame in [
             Frame::Raft(message.clone()),
             Frame::Propose(vec![Bytes::from_static(b"ab"), Bytes::new()]),
-            Frame::Refuse { ids: vec![7, u128::MAX], reason: None },
-            Frame::Refuse { ids: vec![7], reason: Some("no".into()) },
+            Frame::Reject { ids: vec![7, u128::MAX], reason: None },
+            Frame::Reject { ids: vec![7], reason: Some("no".into()) },
             Frame::Snapshot { transfer: 4, message },
             Frame::Chunk { transfer: 4, number: 0, last: true, bytes: Bytes::from_static(b"x") },
             Frame::Ack { transfer: 4, number: 9, failed: false },
@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_frame_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..120), kind in 0..8u8) {
+        fn decoding_arbitrary_frames_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..120), kind in 0..8u8) {
             let _ = Frame::decode(&bytes.clone().into());
             if bytes.len() > 1 {
                 (bytes[0], bytes[1]) = (FRAME_VERSION, kind);

@@ -6,7 +6,7 @@ use std::io::{Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Held for as long as the store lives; the kernel releases it when the process ends in any way.
+/// Held for the lifetime of the store. The kernel releases it however the process exits.
 pub(crate) struct DirLock {
     _file: File,
 }

@@ -8,9 +8,8 @@ use std::time::Duration;
 /// lost has to rejoin with another id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The cluster.
     pub cluster_id: u64,
-    /// The member, its Raft id; never 0.
+    /// The member's Raft id, which is never 0.
     pub member_id: u64,
 }
 
@@ -23,9 +22,8 @@ impl std::fmt::Display for Identity {
 /// Whether a member votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Receives the log and does not vote yet.
+    /// Receives the log but does not vote yet.
     Learner,
-    /// Votes.
     Voter,
 }
 
@@ -34,22 +32,21 @@ pub enum Role {
 pub struct MemberInfo {
     /// A human-readable name, unique among the members.
     pub name: String,
-    /// Host and port of its peer service.
+    /// The host and port of the member's peer service.
     pub peer_address: String,
-    /// The URL of its API server.
+    /// The URL of the member's API server.
     pub api_url: String,
     /// The version of its binary.
     pub version: String,
-    /// The newest version of log entries that it reads, set by the store; 0 until it is published.
+    /// The newest log entry version that the member can read. The store sets it; it is 0 until published.
     pub level: u8,
 }
 
-/// One member, as the log has it.
+/// A member as recorded in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its Raft id.
+    /// The member's Raft id.
     pub id: u64,
-    /// Whether it votes.
     pub role: Role,
     /// Its name, addresses and versions.
     pub info: MemberInfo,
@@ -64,7 +61,7 @@ impl std::fmt::Display for Member {
     }
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a learner, which the leader makes a voter once it has caught up.
@@ -76,7 +73,6 @@ pub enum MemberChange {
     },
     /// Replaces a member's info, which it publishes after a start.
     Update {
-        /// Its id.
         id: u64,
         /// The new info.
         info: MemberInfo,
@@ -99,16 +95,16 @@ pub struct Leadership {
     pub leads: bool,
 }
 
-/// Where frames to other members go. It is handed to [`crate::Store::connect`].
+/// Sends frames to other members. Pass it to [`crate::Store::connect`].
 pub trait Transport: Send {
     /// Sends frames in order, each at most once. Never blocks; drops frames if there are too many.
     fn send(&mut self, to: u64, frame: Bytes);
-    /// The current members, including this one; links to others are to be closed.
+    /// Sets the current members, including this one. Links to any other member must be closed.
     fn set_members(&mut self, members: &[Member]);
 }
 
-/// A tick of the members' clock: a leader sends heartbeats every second tick, and is replaced after
-/// ten to twenty ticks without one.
+/// The duration of a Raft tick. A leader sends heartbeats every second tick, and is replaced after ten to twenty ticks
+/// without one.
 pub const TICK: Duration = Duration::from_millis(50);
 
 /// The allowed range of the election timeout (ten ticks). The shortest is the default.

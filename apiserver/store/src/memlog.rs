@@ -1,5 +1,5 @@
-//! Raft's storage: the newest entries of the log, in memory. Of those that are applied only a few
-//! are kept, for followers that are a little behind.
+//! Raft's storage: the newest log entries, in memory. Only a few applied entries are kept, for followers that are
+//! slightly behind.
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
@@ -52,7 +52,7 @@ impl MemLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Starts over after a snapshot.
+    /// Restarts the log after a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
         (self.truncated_index, self.truncated_term) = (index, term);
         self.entries.clear();
@@ -111,7 +111,7 @@ impl Storage for MemLog {
         let place = |index: u64| (index - self.truncated_index - 1) as usize;
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
-        // At least one, however large.
+        // Return at least one entry, however large.
         let fits = |entry: &&Entry| {
             let first = bytes == 0;
             bytes += entry.data.len() as u64 + 32;
@@ -138,7 +138,7 @@ impl Storage for MemLog {
         Ok(self.last())
     }
 
-    /// Only index, term and members: the state is too large for a message and is sent in chunks.
+    /// Returns only the index, term and members: the state is too large for a message and is sent in chunks.
     fn snapshot(&self, request_index: u64, _to: u64) -> Result<Snapshot> {
         let fits = |metadata: &&SnapshotMetadata| {
             metadata.index >= request_index && metadata.index >= self.truncated_index

@@ -1,13 +1,13 @@
-//! Counters that the store's user may publish.
+//! The store's counters, which the caller may export as metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the buckets of [`Metrics::sync`], in microseconds; one more bucket is open.
+/// Upper bounds of the buckets of [`Metrics::sync`], in microseconds. A last bucket is unbounded.
 pub const SYNC_BUCKETS_MICROS: [u64; 12] =
     [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 102_400, 1_000_000];
 
-/// What the store has done since it was opened. All counters only grow.
+/// Monotonic counters of the store's activity since it was opened.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Commands proposed.
@@ -15,7 +15,7 @@ pub struct Metrics {
     /// Commands applied, including rejected ones.
     pub applied: AtomicU64,
     /// Commands rejected by a precondition or a fence.
-    pub refused: AtomicU64,
+    pub rejected: AtomicU64,
     /// Log entries that carried commands; `applied / batches` is the mean batch.
     pub batches: AtomicU64,
     /// Bytes written to the log.
@@ -41,7 +41,7 @@ impl Metrics {
     }
 }
 
-/// Counters order nothing, so relaxed will do.
+/// Relaxed ordering is enough, because the counters synchronize nothing.
 pub(crate) fn add(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
 }

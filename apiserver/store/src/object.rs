@@ -8,21 +8,21 @@ use serde_json::Value;
 use std::io::Write as _;
 use std::sync::{Arc, OnceLock};
 
-/// Where an object lives: resource, namespace (empty for cluster scope) and name.
+/// An object's key: resource, namespace (empty for cluster scope) and name.
 ///
-/// Keys order by resource, then namespace, then name, so that a list is a range.
+/// Keys are ordered by resource, then namespace, then name, so that a list is a range.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// `pods`, `deployments.apps`; names below `rkube/` are the store's user's own (allocations).
+    /// For example `pods` or `deployments.apps`. Names under `rkube/` are for the caller's internal records
+    /// (allocations).
     pub resource: Arc<str>,
     /// Empty for cluster scope.
     pub namespace: Arc<str>,
-    /// The object's name.
     pub name: Arc<str>,
 }
 
 impl Key {
-    /// A key of these parts; an empty namespace for cluster scope.
+    /// Creates a key. The namespace is empty for cluster scope.
     pub fn new(resource: &str, namespace: &str, name: &str) -> Self {
         Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
     }
@@ -46,17 +46,17 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Everything of one resource.
+    /// Selects all objects of a resource.
     pub fn all(resource: &str) -> Self {
         Self { resource: resource.into(), namespace: None, name: None }
     }
 
-    /// One namespace of a resource.
+    /// Selects the objects of a resource in one namespace.
     pub fn namespace(resource: &str, namespace: &str) -> Self {
         Self { resource: resource.into(), namespace: Some(namespace.into()), name: None }
     }
 
-    /// One object.
+    /// Selects a single object.
     pub fn object(key: &Key) -> Self {
         Self {
             resource: key.resource.clone(),
@@ -75,7 +75,7 @@ impl Scope {
     }
 }
 
-/// What the store needs of an object without parsing its JSON.
+/// The metadata that the store needs without parsing an object's JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// `metadata.uid`
@@ -93,15 +93,14 @@ pub struct Header {
     pub terminating: bool,
 }
 
-/// An object to be stored: JSON without `metadata.resourceVersion`, and the place
-/// where apply splices `"resourceVersion":"N",` in.
+/// An object to be stored: JSON without `metadata.resourceVersion`, and the offset at which apply inserts
+/// `"resourceVersion":"N",`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewObject {
-    /// JSON, compact.
+    /// Compact JSON.
     pub json: Bytes,
     /// Offset into `json`, right after the opening brace of `metadata` (which is never empty).
     pub splice_at: u32,
-    /// See [`Header`].
     pub header: Header,
 }
 
@@ -114,7 +113,7 @@ pub enum EncodeError {
     /// `metadata` is absent, is not an object, or has nothing but a resourceVersion.
     #[error("metadata is missing or empty")]
     NoMetadata,
-    /// The value can't be written.
+    /// The value cannot be serialized.
     #[error("failed to encode object: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -176,7 +175,6 @@ fn write_metadata(
 /// An object at a revision. Immutable and shared by the state, the history and all watchers.
 #[derive(Debug)]
 pub struct Object {
-    /// Where it lives.
     pub key: Key,
     /// The revision of its last change: its `metadata.resourceVersion`.
     pub revision: u64,
@@ -186,9 +184,8 @@ pub struct Object {
     json: Text,
     /// Offset into the JSON of `"resourceVersion":"N",`.
     pub splice_at: u32,
-    /// See [`Header`].
     pub header: Header,
-    /// See [`Object::encoding`]. Behind one pointer, since most objects never need any.
+    /// See [`Object::encoding`]. Boxed, because most objects never need another encoding.
     encodings: OnceLock<Box<[OnceLock<Bytes>; ENCODINGS]>>,
 }
 
@@ -196,7 +193,7 @@ pub struct Object {
 pub const ENCODINGS: usize = 3;
 
 impl Object {
-    /// The object that `new` becomes when it is put at `revision`.
+    /// Returns the object that results from putting `new` at `revision`.
     pub fn place(key: Key, new: &NewObject, created_revision: u64, revision: u64) -> Self {
         let (before, after) = new.json.split_at(new.splice_at as usize);
         Self {
@@ -210,7 +207,7 @@ impl Object {
         }
     }
 
-    /// The same object with another revision in its bytes: what watchers get of a deletion.
+    /// Returns a copy with another revision in its JSON, which watchers receive for a deletion.
     pub fn at_revision(&self, revision: u64) -> Self {
         let (before, after) = self.unspliced();
         Self {
@@ -224,7 +221,7 @@ impl Object {
         }
     }
 
-    /// An object from its stored parts; None if the bytes have no revision where they should.
+    /// Builds an object from its stored parts. Returns `None` if the JSON has no revision at the expected offset.
     pub(crate) fn from_parts(
         key: Key,
         revision: u64,
@@ -239,7 +236,7 @@ impl Object {
         Some(Self { key, revision, created_revision, json, splice_at, header, encodings })
     }
 
-    /// Its complete JSON, `metadata.resourceVersion` in it. May be put together for each call.
+    /// Returns the complete JSON, including `metadata.resourceVersion`. Each call may have to decompress it.
     pub fn json(&self) -> Bytes {
         self.json.whole()
     }
@@ -311,7 +308,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn encode_leaves_the_revision_out_and_place_puts_it_in() {
+    fn encode_omits_the_resource_version_and_place_inserts_it() {
         let value = json!({"kind": "Pod", "metadata": {"name": "a", "resourceVersion": "7"}});
         let new = NewObject::encode(&value, Header::default()).unwrap();
         assert!(!String::from_utf8_lossy(&new.json).contains("resourceVersion"));
@@ -342,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_top_metadata_is_spliced() {
+    fn resource_version_is_inserted_only_in_top_level_metadata() {
         let value = json!({"a": {"metadata": {"x": 1}}, "metadata": {"name": "n"}, "z": 1});
         let new = NewObject::encode(&value, Header::default()).unwrap();
         let object = Object::place(Key::new("x", "", "n"), &new, 3, 3);

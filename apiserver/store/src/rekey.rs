@@ -4,16 +4,16 @@
 //! store has opened without it, so after a crash the next open does the rest. Unreadable records are left unchanged,
 //! for the open to report or discard.
 
-use crate::cipher::{Cipher, Found, SEAL};
+use crate::cipher::{Cipher, KeyFile, SEAL_BYTES};
 use crate::disk::{self, Disk};
 use crate::error::StoreError;
 use crate::wal::record::{Record, read_record, write_record};
 use std::path::Path;
 
 /// Re-encrypts the files in these directories with the new key, if there is a former key.
-pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &Found) -> Result<(), StoreError> {
+pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &KeyFile) -> Result<(), StoreError> {
     let (Some(new), Some(former)) = (&key.cipher, &key.former) else { return Ok(()) };
-    // An editor may have written the new key a moment ago.
+    // Sync the key file, because an editor may have just written the new key.
     let synced = disk.open(&key.path).and_then(|file| file.sync());
     synced.map_err(|source| StoreError::io("sync", &key.path, source))?;
     let parent = key.path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -43,12 +43,12 @@ fn file(disk: &dyn Disk, path: &Path, former: &Cipher, new: &Cipher) -> Result<(
     if is_changed { disk::replace(disk, path, &bytes) } else { Ok(()) }
 }
 
-/// The record under the new key; None if it has nothing of the former one.
+/// Re-encrypts a record with the new key. Returns `None` if the record does not depend on the previous key.
 fn record(record: &Record<'_>, former: &Cipher, new: &Cipher) -> Option<Vec<u8>> {
     let mut payload = record.open(Some(former)).ok()?.into_owned();
     if !record.sealed {
-        // The head of a log file ends with a check of its key.
-        let check = payload.last_chunk_mut::<SEAL>();
+        // The header of a log file ends with a check value of its key.
+        let check = payload.last_chunk_mut::<SEAL_BYTES>();
         check.filter(|check| former.is_same_key(&check[..]))?.copy_from_slice(&new.check());
     }
     let (mut out, place) = (Vec::new(), (record.file, record.durable));

@@ -9,9 +9,9 @@
 //! The shell passes inputs in, then executes the effects that [`Replica::step`] returns until there are none. `T`
 //! identifies a caller: a reply channel in the shell, a number in a simulation. Time is counted in ticks.
 
+mod disk_full;
 mod members;
 mod reads;
-mod room;
 mod transfers;
 
 use crate::codec::{Interner, Reader, change_item, change_of, put_item, request_id, stamp_since};
@@ -23,26 +23,26 @@ use crate::frame::Frame;
 use crate::member::{Identity, Leadership, Member, MemberChange, MemberInfo, Role, TICK};
 use crate::state::State;
 use crate::transfer::{Incoming, Outbound, Received};
-use crate::wal::{LogWrite, Room};
+use crate::wal::{FreeSpace, LogWrite};
 use bytes::Bytes;
+use disk_full::DiskState;
 use raft::eraftpb::{Message, MessageType};
 use reads::Reads;
-use room::DiskState;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a caller waits for a leader, and for a response at all.
-pub(crate) const LEADERLESS_TICKS: u64 = 60;
-const RESPONSE_TICKS: u64 = 140;
+/// How long a caller waits for a leader, and for a response in total.
+pub(crate) const LEADER_TIMEOUT_TICKS: u64 = 60;
+const RESPONSE_TIMEOUT_TICKS: u64 = 140;
 /// A member that has sent nothing for this long is reported as missing.
-const SILENT_TICKS: u64 = 40;
-/// A learner that lacks no more entries than this becomes a voter.
-const CAUGHT_UP: u64 = 64;
-/// Entries that a leader has in flight. Meanwhile new writes are batched into the next entry, so a
-/// busy cluster needs few messages and syncs; a single write never waits.
-const IN_FLIGHT: u64 = 1;
-/// For how long a member that was started looks for others without a leader.
+const SILENCE_TIMEOUT_TICKS: u64 = 40;
+/// A learner that is at most this many entries behind is promoted to voter.
+const MAX_PROMOTION_LAG: u64 = 64;
+/// While a leader has this many entries in flight, new writes are batched into the next entry. A busy cluster thus
+/// needs few messages and syncs, and a single write never waits.
+const MAX_ENTRIES_IN_FLIGHT: u64 = 1;
+/// How long after startup a member that has had no contact with a leader starts elections early.
 const START_TICKS: u64 = 60;
 /// How often a leader checks whether a learner can be promoted, and a member whether the log has
 /// its current [`MemberInfo`].
@@ -58,8 +58,8 @@ pub(crate) struct ReplicaConfig {
     pub(crate) entry_bytes: usize,
     /// Maximum snapshot bytes sent to one member per tick.
     pub(crate) snapshot_bytes_per_tick: usize,
-    /// What the log can take now.
-    pub(crate) room: Room,
+    /// The log's current free space.
+    pub(crate) space: FreeSpace,
 }
 
 /// A member's Raft core with its pending requests and snapshot transfers.
@@ -70,16 +70,15 @@ pub(crate) struct Replica<T> {
     /// Used only to convert ticks into durations.
     pub(crate) tick_length: Duration,
     requests: u64,
-    /// By request id and order.
+    /// Keyed by request id and order of arrival.
     pending_writes: BTreeMap<(u128, u64), PendingWrite<T>>,
     queue: Queue,
-    /// Items to forward to the leader, and when some were last sent that are not known to be
-    /// applied.
+    /// Items to forward to the leader, and the time of the last forwarding that is not known to be applied.
     forward: Vec<Bytes>,
     forwarded: Option<u64>,
     reads: Reads<T>,
     /// When each other member last sent a frame.
-    last_heard: BTreeMap<u64, u64>,
+    last_contact: BTreeMap<u64, u64>,
     names: Interner,
     /// Frames that may only be sent once a write is durable, by its number.
     held_frames: VecDeque<(u64, Vec<(u64, Bytes)>)>,
@@ -102,10 +101,10 @@ struct PendingWrite<T> {
     caller: T,
     item: Bytes,
     received: u64,
-    /// When it was last sent or queued; None if never.
+    /// When the write was last sent or queued, or `None` if never.
     sent: Option<u64>,
     attempts: u32,
-    /// In ticks; doubled at each retry.
+    /// The retry delay in ticks, doubled at each retry.
     retry_after: u64,
 }
 
@@ -113,7 +112,7 @@ struct PendingWrite<T> {
 #[derive(Default)]
 struct Queue {
     items: VecDeque<Bytes>,
-    /// With the tick at which each came.
+    /// Membership changes, each with the tick at which it arrived.
     changes: VecDeque<(Bytes, MemberChange, u64)>,
     /// Requests in the queue or proposed in this term and not yet applied.
     known: HashSet<u128>,
@@ -127,7 +126,7 @@ pub(crate) enum WriteOutcome {
     MembersChanged,
 }
 
-/// What the shell has to do, in order.
+/// An action for the driver. Effects must be executed in order.
 pub(crate) enum Effect<T> {
     Send(u64, Bytes),
     Write(LogWrite),
@@ -135,7 +134,7 @@ pub(crate) enum Effect<T> {
     Prepare,
     /// The state was replaced by a snapshot; watchers and readers have to start over.
     Installed,
-    /// Events of new revisions; the state has them.
+    /// Publish the events of new revisions, which are already applied to the state.
     Publish {
         revisions: Vec<Vec<Arc<Event>>>,
         batches: u64,
@@ -146,7 +145,7 @@ pub(crate) enum Effect<T> {
     Written(T, Result<WriteOutcome, StoreError>),
     /// The read may use the state as it is now, or has failed.
     Read(T, Result<(), StoreError>),
-    /// A part of a snapshot to be written; then [`Replica::received`].
+    /// Write a chunk of a snapshot, then call [`Replica::received`].
     Receive(Received),
     /// This member was removed from the cluster.
     Removed,
@@ -167,7 +166,7 @@ impl<T> Replica<T> {
             forward: Vec::new(),
             forwarded: None,
             reads,
-            last_heard: BTreeMap::new(),
+            last_contact: BTreeMap::new(),
             names: Interner::default(),
             held_frames: VecDeque::new(),
             preparing: false,
@@ -212,7 +211,7 @@ impl<T> Replica<T> {
         self.submit(key);
     }
 
-    /// A change of the members.
+    /// Proposes a membership change.
     pub(crate) fn change(&mut self, change: &MemberChange, caller: T) {
         if let Err(reason) = self.core.check_change(change) {
             let error = StoreError::Members(reason);
@@ -222,7 +221,7 @@ impl<T> Replica<T> {
         self.accept(change_item(id, change), caller);
     }
 
-    /// A linearizable read.
+    /// Starts a linearizable read.
     pub(crate) fn read(&mut self, caller: T) {
         match self.rejection() {
             Some(error) => self.effects.push_back(Effect::Read(caller, Err(error))),
@@ -230,16 +229,16 @@ impl<T> Replica<T> {
         }
     }
 
-    /// A frame from another member. One that can't be decoded is dropped.
+    /// Handles a frame from another member. A frame that cannot be decoded is dropped.
     pub(crate) fn receive_frame(&mut self, from: u64, frame: &Bytes) {
-        self.last_heard.insert(from, self.now);
+        self.last_contact.insert(from, self.now);
         match Frame::decode(frame) {
             Ok(Frame::Raft(message)) if message.from == from => self.handle_message(message),
             Ok(Frame::Propose(items)) if self.core.is_leader() => {
                 items.into_iter().for_each(|item| self.enqueue_forwarded(item));
             }
-            Ok(Frame::Refuse { ids, reason: None }) => self.leader_disk_full(&ids),
-            Ok(Frame::Refuse { ids, reason: Some(reason) }) => {
+            Ok(Frame::Reject { ids, reason: None }) => self.leader_disk_full(&ids),
+            Ok(Frame::Reject { ids, reason: Some(reason) }) => {
                 self.fail_requests(&ids, &StoreError::Members(reason));
             }
             Ok(Frame::Snapshot { transfer, message }) if message.from == from => {
@@ -258,16 +257,16 @@ impl<T> Replica<T> {
         }
     }
 
-    /// The write with this number, and all before it, are durable.
-    pub(crate) fn persisted(&mut self, number: u64, room: Room) {
-        self.set_room(room);
+    /// Records that the write with this number and all earlier ones are durable.
+    pub(crate) fn persisted(&mut self, number: u64, space: FreeSpace) {
+        self.set_space(space);
         self.core.persisted(number);
         while let Some((_, frames)) = self.held_frames.pop_front_if(|(held, _)| *held <= number) {
             self.effects.extend(frames.into_iter().map(|(to, frame)| Effect::Send(to, frame)));
         }
     }
 
-    /// A tick of time has passed.
+    /// Advances time by one tick.
     pub(crate) fn tick(&mut self) {
         self.now += 1;
         self.core.tick();
@@ -275,7 +274,7 @@ impl<T> Replica<T> {
             self.last_leader_contact = self.now;
         }
         self.expire();
-        self.tick_room();
+        self.tick_disk_full();
         self.tick_transfers();
         if self.now.is_multiple_of(MAINTENANCE_TICKS) {
             self.maintain_members();
@@ -286,7 +285,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// The connection to a member broke. If it led it is probably dead.
+    /// Handles a broken connection to a member. If that member was the leader, it is probably dead.
     pub(crate) fn link_lost(&mut self, peer: u64) {
         self.stop_sending(peer);
         if self.core.is_leader() {
@@ -296,7 +295,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// Rejects new requests and, as leader, hands over to the most up-to-date voter.
+    /// Starts rejecting new requests. A leader also transfers its leadership to the most up-to-date voter.
     pub(crate) fn begin_close(&mut self) {
         self.closing = true;
         self.transfer_leadership();
@@ -316,7 +315,7 @@ impl<T> Replica<T> {
         self.closing && self.core.is_leader() && self.successor().is_some()
     }
 
-    // What the shell sees.
+    // State that the driver reads.
 
     pub(crate) fn core(&self) -> &Core {
         &self.core
@@ -343,7 +342,7 @@ impl<T> Replica<T> {
         self.core.state()
     }
 
-    /// No write of this member's callers is pending, nor any of its log.
+    /// True if no caller's write and no log write is pending.
     pub(crate) fn is_idle(&self) -> bool {
         self.pending_writes.is_empty()
             && self.queue.items.is_empty()
@@ -408,7 +407,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// The frame of a message. A snapshot is sent in chunks instead.
+    /// Encodes a message as a frame. A snapshot is sent in chunks instead.
     fn encode_message(&mut self, message: Message) -> Option<(u64, Bytes)> {
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.begin_sending(message);
@@ -443,7 +442,7 @@ impl<T> Replica<T> {
         Ok(applied > before || !self.effects.is_empty())
     }
 
-    /// Responds to all callers that have sent this request: one may have been repeated.
+    /// Responds to all callers that sent this request; there are several if it was repeated.
     fn complete(&mut self, id: u128, result: ItemResult) {
         let keys = self.write_keys(id);
         let Some((last, others)) = keys.split_last() else { return };
@@ -482,19 +481,19 @@ impl<T> Replica<T> {
         (nonce << 64) | u128::from(self.requests)
     }
 
-    /// Why no request is accepted now, if so.
+    /// Returns the error with which requests are currently rejected, if any.
     fn rejection(&self) -> Option<StoreError> {
         if self.closing {
             return Some(StoreError::Closed);
         }
-        let leaderless = !self.has_leader() && self.contact_ticks() > LEADERLESS_TICKS;
+        let leaderless = !self.has_leader() && self.contact_ticks() > LEADER_TIMEOUT_TICKS;
         self.disk_full_error().or_else(|| leaderless.then(|| self.no_quorum()))
     }
 
-    /// A learner never stands for election, so Raft keeps naming a leader that has long been
-    /// silent.
+    /// True if there is a live leader. A learner never starts an election, so its Raft node keeps reporting a leader
+    /// that has long been silent.
     fn has_leader(&self) -> bool {
-        self.core.leader() != 0 && self.contact_ticks() <= LEADERLESS_TICKS
+        self.core.leader() != 0 && self.contact_ticks() <= LEADER_TIMEOUT_TICKS
     }
 
     /// The time since the last message from a leader.
@@ -506,7 +505,8 @@ impl<T> Replica<T> {
         let own = self.config.identity.member_id;
         let seconds = self.leader_silence().as_secs();
         let voters = self.core.conf_state().voters.len();
-        let silent = |id| self.last_heard.get(&id).is_none_or(|at| self.now - at > SILENT_TICKS);
+        let silent =
+            |id| self.last_contact.get(&id).is_none_or(|at| self.now - at > SILENCE_TIMEOUT_TICKS);
         let away =
             |member: &Member| member.id != own && member.role == Role::Voter && silent(member.id);
         let away: Vec<_> =
@@ -562,11 +562,11 @@ impl<T> Replica<T> {
         self.reads.retry();
         let keys: Vec<_> = self.pending_writes.keys().copied().collect();
         keys.into_iter().for_each(|key| self.submit(key));
-        // A single member has no ticks, on which `maintain_members` would do it.
+        // A single-member cluster has no ticks, so `maintain_members` would never publish the info.
         self.publish_member_info();
     }
 
-    /// An item from another member. It is decoded here, since an invalid one in the log would stop
+    /// Queues an item forwarded by another member. It is decoded here, because an invalid item in the log would stop
     /// every member.
     fn enqueue_forwarded(&mut self, item: Bytes) {
         match Reader::new(&item).item(&mut self.names) {
@@ -603,7 +603,7 @@ impl<T> Replica<T> {
             return;
         }
         let busy = self.core.is_writing() || self.preparing || self.core.is_transferring();
-        if busy || self.core.uncommitted() >= IN_FLIGHT {
+        if busy || self.core.uncommitted() >= MAX_ENTRIES_IN_FLIGHT {
             return;
         }
         self.propose_changes();
@@ -611,7 +611,7 @@ impl<T> Replica<T> {
             return;
         }
         let (count, bytes) = self.queue.batch(self.config.entry_bytes);
-        if !self.config.room.fits(bytes) {
+        if !self.config.space.fits(bytes) {
             self.preparing = true;
             return self.effects.push_back(Effect::Prepare);
         }
@@ -657,8 +657,9 @@ impl<T> Replica<T> {
         let voters = &self.core.conf_state().voters;
         let left: Vec<_> = voters.iter().filter(|id| *id != removed).collect();
         let is_reachable = |id: &u64| {
-            let lately = |at: &u64| self.now - at < ELECTION_TICKS as u64;
-            *id == self.config.identity.member_id || self.last_heard.get(id).is_some_and(lately)
+            let is_recent = |at: &u64| self.now - at < ELECTION_TICKS as u64;
+            *id == self.config.identity.member_id
+                || self.last_contact.get(id).is_some_and(is_recent)
         };
         let active = left.iter().filter(|id| is_reachable(id)).count();
         if !voters.contains(removed) || active > left.len() / 2 {
@@ -675,11 +676,11 @@ impl<T> Replica<T> {
     fn reject_change(&mut self, item: &[u8], reason: String) {
         let id = request_id(item).unwrap_or_default();
         self.queue.known.remove(&id);
-        self.broadcast(Frame::Refuse { ids: vec![id], reason: Some(reason.clone()) });
+        self.broadcast(Frame::Reject { ids: vec![id], reason: Some(reason.clone()) });
         self.complete(id, ItemResult::Change(Err(reason)));
     }
 
-    /// Sends a frame to all other members; those that it does not concern ignore it.
+    /// Sends a frame to all other members. Members that it does not concern ignore it.
     fn broadcast(&mut self, frame: Frame) {
         let own = self.config.identity.member_id;
         let others = self.core.members().into_iter().filter(|member| member.id != own);
@@ -705,8 +706,8 @@ impl<T> Replica<T> {
         for (key, write) in &mut self.pending_writes {
             let age = self.now - write.received;
             match write.sent {
-                None if leaderless && age > LEADERLESS_TICKS => expired.push((*key, true)),
-                _ if age > RESPONSE_TICKS => expired.push((*key, write.sent.is_none())),
+                None if leaderless && age > LEADER_TIMEOUT_TICKS => expired.push((*key, true)),
+                _ if age > RESPONSE_TIMEOUT_TICKS => expired.push((*key, write.sent.is_none())),
                 Some(sent) if self.now - sent >= write.retry_after => {
                     write.retry_after *= 2;
                     retries.push(*key);
@@ -719,12 +720,12 @@ impl<T> Replica<T> {
             let error = if never_sent { self.no_quorum() } else { StoreError::Unknown };
             self.respond(key, Err(error));
         }
-        let timeout = if leaderless { LEADERLESS_TICKS } else { RESPONSE_TICKS };
+        let timeout = if leaderless { LEADER_TIMEOUT_TICKS } else { RESPONSE_TIMEOUT_TICKS };
         for caller in self.reads.expire_unconfirmed(self.now, timeout) {
             self.effects.push_back(Effect::Read(caller, Err(self.no_quorum())));
         }
         // There is a leader, but its entries do not become durable here: the disk may be full.
-        for caller in self.reads.expire_confirmed(self.now, RESPONSE_TICKS) {
+        for caller in self.reads.expire_confirmed(self.now, RESPONSE_TIMEOUT_TICKS) {
             self.effects.push_back(Effect::Read(caller, Err(StoreError::Unknown)));
         }
     }

@@ -54,7 +54,7 @@ impl Root {
         self.clone().into_objects()
     }
 
-    /// All objects in key order, of a copy that is held until the end.
+    /// Iterates over all objects in key order. The iterator owns its copy of the tree.
     pub(crate) fn into_objects(self) -> impl Iterator<Item = Arc<Object>> + Send + use<> {
         self.resources.into_iter().flat_map(|(_, r)| r.objects.into_iter().map(|entry| entry.0))
     }
@@ -73,7 +73,7 @@ impl Resource {
         self.objects.len()
     }
 
-    /// Whether both share the same tree, so that they are equal.
+    /// True if both share the same tree, which implies that they are equal.
     pub(crate) fn is_same(&self, other: &Resource) -> bool {
         self.objects.ptr_eq(&other.objects)
     }
@@ -159,7 +159,7 @@ impl ByKey {
     }
 }
 
-/// A place within a resource.
+/// A lookup key within a resource.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct At<'a> {
     namespace: &'a str,
@@ -185,7 +185,7 @@ impl ByTerm {
     }
 }
 
-/// A place in the index; without `at` the one before all objects of the term.
+/// A lookup key in the index. Without `at`, it sorts before all objects of the term.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TermAt<'a> {
     term: &'a str,

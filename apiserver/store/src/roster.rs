@@ -8,7 +8,7 @@ use crate::member::{Member, MemberChange, MemberInfo, Role};
 use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Part of the replicated state.
+/// The member list, which is part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Roster {
     infos: BTreeMap<u64, MemberInfo>,
@@ -116,7 +116,7 @@ impl Roster {
         self.removed.iter().for_each(|id| put_u64(out, *id));
     }
 
-    /// None if the bytes are not what [`Roster::encode`] wrote.
+    /// Decodes the output of [`Roster::encode`]. Returns `None` if it is malformed.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut roster = Self::default();
         for _ in 0..reader.count().ok()? {
@@ -128,8 +128,8 @@ impl Roster {
         Some(roster)
     }
 
-    /// The roster of a new cluster made from this one, with `new_id` as its only member. It gets
-    /// `info`, or that of `old_id`; all other ids count as removed.
+    /// Returns the roster of a new cluster derived from this one, with `new_id` as its only member. That member gets
+    /// `info`, or else the info of `old_id`. All other ids count as removed.
     pub(crate) fn single_member(&self, old_id: u64, new_id: u64, info: Option<MemberInfo>) -> Self {
         let mut roster = Self { removed: self.removed.clone(), ..Self::default() };
         roster.removed.extend(self.infos.keys().filter(|id| **id != new_id));
@@ -160,7 +160,7 @@ mod tests {
         roster.apply(&MemberChange::Add { id: 3, info: info("c") });
         roster.apply(&MemberChange::Remove(3));
         let conf = conf_state(&[1], &[2]);
-        let refused = [
+        let rejected = [
             MemberChange::Add { id: 0, info: info("x") },
             MemberChange::Add { id: 1, info: info("x") },
             MemberChange::Add { id: 2, info: info("x") },
@@ -173,7 +173,7 @@ mod tests {
             MemberChange::Remove(1),
             MemberChange::Remove(3),
         ];
-        for change in refused {
+        for change in rejected {
             assert!(roster.check(&change, &conf).is_err(), "{change:?}");
         }
         let accepted = [

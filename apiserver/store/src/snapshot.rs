@@ -82,7 +82,7 @@ fn write_file(
     Ok(at)
 }
 
-/// Heads and ends stay readable without the key.
+/// Returns the cipher for a kind of record. Head and end records stay readable without the key.
 fn cipher_for(kind: u8, cipher: &Cipher) -> Option<&Cipher> {
     matches!(kind, KIND_OBJECTS | KIND_REMEMBERED).then_some(cipher)
 }
@@ -113,12 +113,11 @@ fn remove(disk: &dyn Disk, dir: &Path, which: impl Fn(&str) -> bool) -> Result<(
     Ok(())
 }
 
-/// Loads the newest snapshot; None if there is none. If it is damaged that is an error, since the
-/// log before it is gone.
+/// Loads the newest snapshot, if any. A corrupt snapshot is an error, because the log before it has been deleted.
 pub(crate) fn load(
     disk: &dyn Disk,
     dir: &Path,
-    key: &cipher::Found,
+    key: &cipher::KeyFile,
     names: &mut Interner,
 ) -> Result<Option<Snapshot>, StoreError> {
     let Some(path) = newest(disk, dir)? else { return Ok(None) };
@@ -150,7 +149,7 @@ fn damaged(path: &Path, offset: u64, reason: &str) -> StoreError {
     StoreError::Corrupt { file: path.to_owned(), offset, reason: reason.to_owned() }
 }
 
-/// The member of the newest snapshot; None if there is none.
+/// Returns the member identity in the newest snapshot, if any.
 pub(crate) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, StoreError> {
     let Some(path) = newest(disk, dir)? else { return Ok(None) };
     let mut input = RecordReader::open(disk, &path)?;
@@ -180,7 +179,7 @@ fn snapshot_index(name: &str) -> Option<u64> {
 /// The next part of a snapshot to be encoded.
 enum Part {
     Head,
-    /// From this request on.
+    /// The remembered requests, starting at this position.
     Remembered(usize),
     Objects,
     End,
@@ -261,7 +260,7 @@ impl Records {
     }
 }
 
-/// The head starts with the member's id: [`stream::Receiver`] replaces it.
+/// Encodes the head. It must start with the member's id, which [`stream::Receiver`] replaces.
 fn encode_head(out: &mut Vec<u8>, snapshot: &Snapshot) {
     let (state, identity) = (&snapshot.state, snapshot.identity);
     for number in [
@@ -408,7 +407,7 @@ impl<'a> RecordReader<'a> {
     /// Sends all records, decrypted, until the receiver is dropped.
     fn read_all(
         mut self,
-        key: &cipher::Found,
+        key: &cipher::KeyFile,
         to: &SyncSender<PlainRecord>,
     ) -> Result<Self, StoreError> {
         loop {

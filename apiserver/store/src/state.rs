@@ -16,13 +16,13 @@ use raft::eraftpb::ConfState;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Everything that apply reads and changes.
+/// The replicated state: everything that apply reads and changes.
 #[derive(Clone, Default)]
 pub(crate) struct State {
     pub(crate) root: Root,
     /// Index of the last log entry applied.
     pub(crate) applied_index: u64,
-    /// Its term.
+    /// The term of the last log entry applied.
     pub(crate) applied_term: u64,
     /// Running hash over all changes, the same on every member at the same index.
     pub(crate) hash: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Applied {
     /// None if the request is so old that it is unknown whether it was applied before: it is not
     /// applied now.
     pub(crate) outcome: Option<Outcome>,
-    /// At one revision, in the order of the writes.
+    /// The command's events, all at one revision, in the order of the writes.
     pub(crate) events: Vec<Arc<Event>>,
 }
 
@@ -85,7 +85,7 @@ impl State {
         self.roster.encode(out);
     }
 
-    /// Reads what [`State::encode_system`] wrote; None if it is something else.
+    /// Decodes the output of [`State::encode_system`]. Returns `None` if it is malformed.
     pub(crate) fn decode_system(&mut self, bytes: &[u8]) -> Option<()> {
         let mut reader = Reader::new(bytes);
         self.remembered.forgotten = reader.u64().ok()?;
@@ -99,7 +99,7 @@ impl State {
         }
         let precondition = command.preconditions.iter().position(|p| !self.holds(p))?;
         let current = self.current_object(&command.preconditions[precondition]);
-        Some(Outcome::Refused { precondition, current })
+        Some(Outcome::Rejected { precondition, current })
     }
 
     fn holds(&self, precondition: &Precondition) -> bool {
@@ -197,10 +197,10 @@ impl State {
                 let now = |write: &Write| self.root.get(write.key()).cloned();
                 Outcome::Applied { revision, objects: command.writes.iter().map(now).collect() }
             }
-            StoredOutcome::Refused { precondition } => {
-                let refused = command.preconditions.get(precondition as usize);
-                let current = refused.and_then(|p| self.current_object(p));
-                Outcome::Refused { precondition: precondition as usize, current }
+            StoredOutcome::Rejected { precondition } => {
+                let failed = command.preconditions.get(precondition as usize);
+                let current = failed.and_then(|p| self.current_object(p));
+                Outcome::Rejected { precondition: precondition as usize, current }
             }
             StoredOutcome::Fenced => Outcome::Fenced { term: self.applied_term },
         }
@@ -211,7 +211,7 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoredOutcome {
     Applied { revision: u64 },
-    Refused { precondition: u32 },
+    Rejected { precondition: u32 },
     Fenced,
 }
 
@@ -219,8 +219,8 @@ impl StoredOutcome {
     fn of(outcome: &Outcome) -> Self {
         match outcome {
             Outcome::Applied { revision, .. } => Self::Applied { revision: *revision },
-            Outcome::Refused { precondition, .. } => {
-                Self::Refused { precondition: *precondition as u32 }
+            Outcome::Rejected { precondition, .. } => {
+                Self::Rejected { precondition: *precondition as u32 }
             }
             Outcome::Fenced { .. } => Self::Fenced,
         }
@@ -263,7 +263,7 @@ impl Remembered {
         }
     }
 
-    /// All in the order in which they came: index, id, outcome.
+    /// Iterates over index, id and outcome, in insertion order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u128, StoredOutcome)> + '_ {
         self.order.iter().map(|(index, id)| (*index, *id, self.outcomes[id]))
     }
@@ -317,7 +317,7 @@ mod tests {
             })
     }
 
-    /// The obvious implementation: a map, and nothing shared.
+    /// A naive reference implementation: a plain map without structural sharing.
     #[derive(Default)]
     struct Model {
         revision: u64,
@@ -358,9 +358,9 @@ mod tests {
                 return StoredOutcome::Fenced;
             }
             if let Some(place) = command.preconditions.iter().position(|p| !self.holds(p)) {
-                return StoredOutcome::Refused { precondition: place as u32 };
+                return StoredOutcome::Rejected { precondition: place as u32 };
             }
-            // The last write of a key counts; what is the same stays as it is.
+            // The last write to a key wins, and an identical value keeps its revision.
             let mut last = BTreeMap::new();
             for write in &command.writes {
                 last.insert(write.key().clone(), write);
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn request_ids_are_forgotten_by_index_and_by_number() {
+    fn request_ids_expire_by_log_index_and_by_count() {
         let mut state = State::default();
         let command = |id| Command::unconditional(id, Vec::new());
         state.begin_entry(1, 1, 10);

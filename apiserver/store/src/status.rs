@@ -5,7 +5,7 @@ use std::time::Duration;
 /// A member's own status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// This member's id.
     pub node_id: u64,
     /// The Raft term.
     pub term: u64,
@@ -34,9 +34,9 @@ pub struct Status {
 /// How far a member has replicated the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The member.
+    /// The member's id.
     pub id: u64,
-    /// The last index that it has acknowledged.
+    /// The last index that the member has acknowledged.
     pub matched: u64,
     /// The member has responded within the last election timeout.
     pub active: bool,

@@ -12,9 +12,9 @@ use crate::disk::{Disk, RealDisk};
 use crate::driver::Driver;
 use crate::driver::input::{Caller, Input, Proposer};
 use crate::driver::log_thread::LogThread;
-use crate::driver::receive_thread::{Place, ReceiveThread};
+use crate::driver::receive_thread::{Destination, ReceiveThread};
 use crate::driver::shared::Shared;
-use crate::error::{StoreError, ViewError, WatchError, caught};
+use crate::error::{StoreError, ViewError, WatchError, catch_panic};
 use crate::files::{self, Dirs, OpenConfig, Opened};
 use crate::lock::DirLock;
 use crate::member::{Identity, Leadership, Member, MemberChange, Transport};
@@ -48,7 +48,7 @@ struct Handle {
     inputs: UnboundedSender<Input>,
     /// One permit for each byte of pending proposals.
     permits: Arc<Semaphore>,
-    /// One for each byte of frames from other members.
+    /// One permit for each byte of queued frames from other members.
     frame_permits: Arc<Semaphore>,
     /// The first half of request ids: unique to this member and start. The second is a counter.
     nonce: u64,
@@ -62,7 +62,7 @@ struct Handle {
 }
 
 /// Maximum bytes of frames from other members that wait to be processed.
-const FRAME_BYTES: usize = 64 << 20;
+const MAX_QUEUED_FRAME_BYTES: usize = 64 << 20;
 
 impl Handle {
     fn request_id(&self) -> u128 {
@@ -85,7 +85,7 @@ impl Store {
         Self::open_on(config, Arc::new(RealDisk))
     }
 
-    /// Opens the store on some disk; lock and archive are on the real one all the same.
+    /// Opens the store on the given disk. The lock and the archive always use the real disk.
     pub(crate) fn open_on(config: StoreConfig, disk: Arc<dyn Disk>) -> Result<Self, StoreError> {
         disk.create_dir(&config.dir)
             .map_err(|source| StoreError::io("create directory", &config.dir, source))?;
@@ -139,8 +139,8 @@ impl Store {
         response.await.map_err(|_| gone())?
     }
 
-    /// All objects as they are now on this member, without waiting. After [`Store::read_barrier`]
-    /// it has every write that was acknowledged before.
+    /// Returns this member's current objects, without waiting. After [`Store::read_barrier`] the view contains every
+    /// write that was acknowledged before the barrier.
     pub fn view(&self) -> View {
         self.handle.shared.view.read().clone()
     }
@@ -156,14 +156,13 @@ impl Store {
         self.request(Input::Read(reply), response).await
     }
 
-    /// Everything in one resource as it was at a revision; other resources are as they are at
-    /// some later revision.
+    /// Returns a view of one resource at a revision. Other resources in the view are at some later revision.
     pub async fn view_at(&self, revision: u64, resource: &str) -> Result<View, ViewError> {
         let handle = &*self.handle;
         handle.view_cache.view_at(&handle.shared, handle.archive.as_ref(), revision, resource).await
     }
 
-    /// Watches a scope: all events after `from_revision`, in order, none twice, none left out.
+    /// Watches a scope. Every event after `from_revision` is delivered in order and exactly once.
     pub fn watch(
         &self,
         interest: impl Into<Interest>,
@@ -181,18 +180,18 @@ impl Store {
     pub async fn wait_revision(&self, revision: u64) {
         let mut seen = self.handle.shared.revision.subscribe();
         if seen.wait_for(|seen| *seen >= revision).await.is_err() {
-            // The store is gone, so the revision will never come.
+            // The store was dropped, so the revision will never be reached.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Which cluster this is, and which member.
+    /// Returns the ids of the cluster and of this member.
     pub fn identity(&self) -> Identity {
         self.handle.identity
     }
 
-    /// The members as this one knows them, by id; the seeds until a joining member gets its first
-    /// snapshot.
+    /// Returns this member's view of the membership, ordered by id. A joining member returns its seeds until it
+    /// receives its first snapshot.
     pub fn members(&self) -> Vec<Member> {
         self.handle.shared.members.borrow().clone()
     }
@@ -253,8 +252,8 @@ impl Store {
         let _ = self.handle.inputs.send(Input::Connect(transport));
     }
 
-    /// The runtime for links with other members: that of the thread that handles their frames. It
-    /// ends with the store. Long computations and blocking calls do not belong there.
+    /// Returns the runtime for links with other members, which runs on the thread that handles their frames and stops
+    /// with the store. Do not run long computations or blocking calls on it.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.handle.links
     }
@@ -262,14 +261,14 @@ impl Store {
     /// Passes in a frame from another member; the order must be that of the sender. Waits while too
     /// many are unprocessed.
     pub async fn receive(&self, from: u64, frame: Bytes) {
-        let bytes = frame.len().clamp(1, FRAME_BYTES) as u32;
+        let bytes = frame.len().clamp(1, MAX_QUEUED_FRAME_BYTES) as u32;
         let permits = self.handle.frame_permits.clone();
         if let Ok(permit) = permits.acquire_many_owned(bytes).await {
             let _ = self.handle.inputs.send(Input::Frame { from, frame, permit });
         }
     }
 
-    /// The connection to a member broke: if it led, it may be dead.
+    /// Reports a broken connection to a member. If that member was the leader, it may be dead.
     pub fn link_lost(&self, peer: u64) {
         let _ = self.handle.inputs.send(Input::LinkLost(peer));
     }
@@ -302,12 +301,12 @@ impl Store {
         response.await.map_err(|_| gone())
     }
 
-    /// What the store has done since it was opened.
+    /// Returns the counters of the store's activity since it was opened.
     pub fn metrics(&self) -> &Metrics {
         &self.handle.shared.metrics
     }
 
-    /// Why the store has stopped, if it has: the process should end then.
+    /// Returns the error that stopped the store, if any. The process should then exit.
     pub fn failure(&self) -> Option<StoreError> {
         self.handle.shared.failure()
     }
@@ -338,7 +337,7 @@ fn encoded_len(command: &Command) -> usize {
     writes.sum::<usize>() + 128
 }
 
-/// Recovers in this thread, then starts the others.
+/// Recovers the state in the calling thread, then starts the store's threads.
 fn start(
     mut config: StoreConfig,
     disk: Arc<dyn Disk>,
@@ -364,19 +363,19 @@ fn start(
         info: config.info.clone(),
         entry_bytes: config.entry_bytes,
         snapshot_bytes_per_tick: config.snapshot_bytes_per_tick(),
-        room: wal.room(),
+        space: wal.free_space(),
     };
     let mut replica = Replica::new(Core::new(opened.core)?, replica_config);
     recover_and_campaign(&mut replica, &mut wal, &shared, archive.as_mut())?;
 
     let permits = Arc::new(Semaphore::new(config.pending_bytes));
-    let frame_permits = Arc::new(Semaphore::new(FRAME_BYTES));
+    let frame_permits = Arc::new(Semaphore::new(MAX_QUEUED_FRAME_BYTES));
     let pending_bytes = config.pending_bytes;
     let (inputs, received) = unbounded_channel();
     let log = LogThread::start(wal, shared.clone(), inputs.clone())?;
     let own_inputs = inputs.clone();
     let place =
-        Place { disk: disk.clone(), dir: dirs.snap, identity, cipher: opened.cipher.clone() };
+        Destination { disk: disk.clone(), dir: dirs.snap, identity, cipher: opened.cipher.clone() };
     let mut driver = Driver {
         config,
         identity,
@@ -407,7 +406,7 @@ fn start(
     let run = move || {
         // After a panic Raft's state may be inconsistent, so the process has to restart from its
         // files.
-        if let Err(error) = caught("store-raft", || {
+        if let Err(error) = catch_panic("store-raft", || {
             runtime.block_on(driver.run());
             Ok(())
         }) {
@@ -465,10 +464,10 @@ fn recover_and_campaign(
             match effect {
                 Effect::Write(write) => {
                     wal.append(&write)?;
-                    replica.persisted(write.number, wal.room());
+                    replica.persisted(write.number, wal.free_space());
                 }
                 Effect::Prepare => {
-                    let prepared = wal.prepare().map(|()| wal.room());
+                    let prepared = wal.prepare().map(|()| wal.free_space());
                     replica.prepared(prepared);
                 }
                 Effect::Publish { revisions, .. } => {

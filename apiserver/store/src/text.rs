@@ -1,8 +1,8 @@
-//! An object's JSON in memory. Most objects of a large cluster are replicas that differ in a twentieth of
-//! their bytes, so a text is kept as its difference from a relative's: an LZ4 block with that text as the
-//! dictionary. Reading one back costs about as much as copying it twice.
+//! Compressed in-memory storage of an object's JSON. Most objects of a large cluster are replicas that differ in a
+//! twentieth of their bytes, so a text is stored as its difference from a similar base text: an LZ4 block with the base
+//! as the dictionary. Decompressing it costs about as much as copying it twice.
 //!
-//! Log, snapshots and the state's hash have the whole text, so members need not agree on what is shared.
+//! The log, snapshots and the state's hash use the whole text, so members need not agree on what is shared.
 
 use bytes::Bytes;
 use lz4_flex::block;
@@ -11,14 +11,15 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
-/// Shorter texts have little to save; in longer ones LZ4 would not reach back into the dictionary.
+/// The lengths of texts that are compressed. Shorter texts save little, and in longer ones LZ4 cannot reach back into
+/// the dictionary.
 const SHARED_LENGTHS: RangeInclusive<usize> = 256..=32 << 10;
-/// A text that does not shrink by this factor stays whole, and is its family's base from then on.
-const SHRINKS_BY: usize = 4;
+/// A text that does not shrink by this factor is stored uncompressed and becomes the new base of its group.
+const MIN_COMPRESSION_RATIO: usize = 4;
 
-/// Families that fall on one slot displace each other, which only costs memory.
+/// Groups that hash to the same slot evict each other, which only costs memory.
 const SLOTS: usize = 1 << 14;
-/// The newest base of each family. It lives as long as a text needs it.
+/// The newest base of each group. A base is freed when no text refers to it.
 static BASES: Mutex<[Option<Weak<Bytes>>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
 
 /// A JSON text, stored whole or as its difference from a shared base.
@@ -31,18 +32,18 @@ pub(crate) struct Text {
 }
 
 impl Text {
-    /// Keeps a text. Those of one `family` are likely to be alike.
-    pub(crate) fn new(family: impl Hash, whole: Bytes) -> Self {
+    /// Stores a text. Texts of the same `group` are expected to be similar.
+    pub(crate) fn new(group: impl Hash, whole: Bytes) -> Self {
         let len = whole.len();
         if !SHARED_LENGTHS.contains(&len) {
             return Text { base: Arc::new(whole), difference: None, len };
         }
-        let slot = BuildHasherDefault::<DefaultHasher>::new().hash_one(family) as usize % SLOTS;
+        let slot = BuildHasherDefault::<DefaultHasher>::new().hash_one(group) as usize % SLOTS;
         let newest = BASES.lock()[slot].as_ref().and_then(Weak::upgrade);
-        // A short text is not to keep a long one alive.
-        if let Some(base) = newest.filter(|base| base.len() <= SHRINKS_BY * len) {
+        // A short text must not keep a long base in memory.
+        if let Some(base) = newest.filter(|base| base.len() <= MIN_COMPRESSION_RATIO * len) {
             let difference = block::compress_with_dict(&whole, &base);
-            if difference.len() * SHRINKS_BY <= len {
+            if difference.len() * MIN_COMPRESSION_RATIO <= len {
                 return Text { base, difference: Some(difference.into()), len };
             }
         }
@@ -55,7 +56,7 @@ impl Text {
         self.len
     }
 
-    /// The text as it came.
+    /// Returns the original text.
     pub(crate) fn whole(&self) -> Bytes {
         if self.difference.is_none() {
             return Bytes::clone(&self.base);
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_texts_that_are_alike_share_a_base() {
+    fn only_similar_texts_share_a_base() {
         let first = noise(1, 4000);
         assert!(share_a_base(&first, &[&first[..100], b"another name", &first[110..]].concat()));
         assert!(!share_a_base(&first, &[&first[..2000], &noise(2, 2000)].concat()));

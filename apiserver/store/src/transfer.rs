@@ -14,15 +14,15 @@ use raft::eraftpb::Message;
 use std::iter::Peekable;
 
 /// Maximum number of unacknowledged chunks.
-const WINDOW: u64 = 4;
+const WINDOW_CHUNKS: u64 = 4;
 /// A transfer without progress for this long is dropped. The sync of a large snapshot may take a
 /// while.
-const STUCK_TICKS: u64 = 20 * ELECTION_TICKS as u64;
+const STALL_TIMEOUT_TICKS: u64 = 20 * ELECTION_TICKS as u64;
 
-/// The sender's end.
+/// The sending side of a transfer.
 pub(crate) struct Outbound {
     pub(crate) transfer: u64,
-    /// Sent first.
+    /// Raft's snapshot message, which is sent before the chunks.
     message: Option<Message>,
     chunks: Peekable<Chunks>,
     sent: u64,
@@ -62,7 +62,7 @@ impl Outbound {
         let transfer = self.transfer;
         let begin = self.message.take().map(|message| Frame::Snapshot { transfer, message });
         let mut frames: Vec<_> = begin.into_iter().collect();
-        while self.allowance > 0 && self.sent < self.acknowledged + WINDOW {
+        while self.allowance > 0 && self.sent < self.acknowledged + WINDOW_CHUNKS {
             let Some(bytes) = self.chunks.next() else { break };
             self.allowance = self.allowance.saturating_sub(bytes.len());
             self.sent += 1;
@@ -75,7 +75,7 @@ impl Outbound {
         frames
     }
 
-    /// Chunks up to `number` are written; true once all are.
+    /// Records that chunks up to `number` are written. Returns true once all chunks are.
     pub(crate) fn acknowledged(&mut self, number: u64, now: u64) -> bool {
         self.acknowledged = self.acknowledged.max(number.min(self.sent));
         self.last_activity = now;
@@ -87,11 +87,11 @@ impl Outbound {
     }
 
     pub(crate) fn is_stuck(&self, now: u64) -> bool {
-        now - self.last_activity > STUCK_TICKS
+        now - self.last_activity > STALL_TIMEOUT_TICKS
     }
 }
 
-/// The receiver's end.
+/// The receiving side of a transfer.
 pub(crate) struct Incoming {
     pub(crate) from: u64,
     pub(crate) transfer: u64,
@@ -104,7 +104,7 @@ pub(crate) struct Incoming {
 /// A chunk to be written.
 pub(crate) struct Received {
     pub(crate) transfer: u64,
-    /// From 1 on; the first one starts a new file.
+    /// The chunk's number, starting at 1. The first chunk starts a new file.
     pub(crate) number: u64,
     /// The file is complete with this chunk and has to be synced.
     pub(crate) last: bool,
@@ -120,7 +120,7 @@ impl Incoming {
         (self.from, self.transfer) == (from, transfer)
     }
 
-    /// The next chunk; None if one before it is missing.
+    /// Accepts the next chunk. Returns `None` if an earlier chunk is missing.
     pub(crate) fn accept_chunk(
         &mut self,
         number: u64,
@@ -141,6 +141,6 @@ impl Incoming {
     }
 
     pub(crate) fn is_stuck(&self, now: u64) -> bool {
-        now - self.last_activity > STUCK_TICKS
+        now - self.last_activity > STALL_TIMEOUT_TICKS
     }
 }

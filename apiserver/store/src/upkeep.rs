@@ -1,13 +1,13 @@
-//! When a snapshot is due, and when a closing member may stop; shared by driver and simulation.
+//! Decides when a snapshot is due and when a closing member may stop. The driver and the simulation share this code.
 
 use crate::error::StoreError;
 use crate::replica::Replica;
 use raft::eraftpb::Entry;
 
-/// How long a closing member waits for the other members, to take over or to commit its writes.
-const CLOSE_TICKS: u32 = 20;
+/// How long a closing member waits for the other members to take over or to commit its writes.
+const CLOSE_TIMEOUT_TICKS: u32 = 20;
 
-/// How much log there is since the last snapshot.
+/// Tracks the growth of the log since the last snapshot.
 #[derive(Default)]
 pub(crate) struct LogBytes {
     pub(crate) since_snapshot: u64,
@@ -17,7 +17,7 @@ pub(crate) struct LogBytes {
 }
 
 impl LogBytes {
-    /// After a snapshot at this index, with so many bytes since.
+    /// Starts counting from a snapshot's index and the bytes logged since that snapshot.
     pub(crate) fn new(snapshot_index: u64, since_snapshot: u64) -> Self {
         Self { since_snapshot, at_snapshot: 0, snapshot_index }
     }
@@ -38,8 +38,8 @@ impl LogBytes {
         self.at_snapshot = self.since_snapshot;
     }
 
-    /// The snapshot was taken at an index, or has failed: then the next one is due once the log has
-    /// grown by the same amount again.
+    /// Records the result of a snapshot. After a failure, the next one is due once the log has grown by the same amount
+    /// again.
     pub(crate) fn end(&mut self, taken: &Result<u64, StoreError>) {
         self.since_snapshot = self.since_snapshot.saturating_sub(self.at_snapshot);
         if let Ok(index) = taken {
@@ -48,7 +48,7 @@ impl LogBytes {
     }
 }
 
-/// About how many bytes of log the entries take.
+/// Estimates the size of the entries in the log.
 pub(crate) fn written_bytes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> u64 {
     entries.into_iter().map(|entry| entry.data.len() as u64 + 64).sum()
 }
@@ -57,7 +57,7 @@ pub(crate) fn written_bytes<'a>(entries: impl IntoIterator<Item = &'a Entry>) ->
 /// writes are done, or it has waited long enough. It always waits for a write to the log, unless the disk is full:
 /// space may never be freed.
 pub(crate) fn may_end<T>(replica: &Replica<T>, ticks: u32, disk_full: bool) -> bool {
-    let keeps_waiting = ticks < CLOSE_TICKS && !replica.core().is_single_member();
+    let keeps_waiting = ticks < CLOSE_TIMEOUT_TICKS && !replica.core().is_single_member();
     let settled = !replica.is_transferring_leadership() && replica.is_idle();
     settled || !keeps_waiting && (disk_full || !replica.core().is_writing())
 }

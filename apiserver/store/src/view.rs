@@ -10,12 +10,10 @@ use std::sync::Arc;
 pub struct View(pub(crate) Arc<Root>);
 
 impl View {
-    /// The revision of the view.
     pub fn revision(&self) -> u64 {
         self.0.revision
     }
 
-    /// The object with this key.
     pub fn get(&self, key: &Key) -> Option<Arc<Object>> {
         self.0.get(key).cloned()
     }
@@ -54,7 +52,7 @@ impl View {
         self.0.resources.get(resource).into_iter().flat_map(move |r| r.indexed(term, after))
     }
 
-    /// How many objects the scope has; for a whole resource without a walk.
+    /// Counts the objects in the scope. A whole resource is counted without iterating.
     pub fn count(&self, scope: &Scope) -> usize {
         match (&scope.namespace, &scope.name) {
             (None, None) => self.0.resources.get(&scope.resource).map_or(0, |r| r.len()),
@@ -67,7 +65,7 @@ impl View {
         Mark(self.0.resources.get(resource).cloned())
     }
 
-    /// Each resource that ever had an object, with how many it has.
+    /// Returns each resource that ever had an object, with its object count.
     pub fn resources(&self) -> Vec<(Arc<str>, usize)> {
         self.0.resources.iter().map(|(name, r)| (name.clone(), r.len())).collect()
     }
@@ -78,8 +76,8 @@ impl View {
 pub struct Mark(Option<Resource>);
 
 impl Mark {
-    /// Whether nothing was written to the resource between the two; takes constant time. (A change
-    /// that was undone counts too.)
+    /// True if the resource was not written between the two marks. A reverted change also counts as a write. Takes
+    /// constant time.
     pub fn is_same(&self, other: &Mark) -> bool {
         match (&self.0, &other.0) {
             (Some(own), Some(other)) => own.is_same(other),

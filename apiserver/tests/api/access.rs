@@ -280,7 +280,7 @@ async fn ambiguous_and_unknown_paths_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_restart_keeps_everything() {
+async fn restart_preserves_objects_and_the_ca() {
     let h = Harness::start().await;
     h.admin().post(MAPS, &config_map("kept")).await.expect(201);
     let ca = h.server.ca_pem();

@@ -73,7 +73,7 @@ pub async fn front_proxy_ca(admin: &Client) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn built_in_groups_are_local() {
+async fn built_in_groups_have_local_api_services() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let core = until(&admin, "v1.", "True", "Local").await;
@@ -90,7 +90,7 @@ async fn built_in_groups_are_local() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_go_to_the_server_behind_the_service() {
+async fn requests_are_proxied_to_the_aggregated_server() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let ca = front_proxy_ca(&admin).await;

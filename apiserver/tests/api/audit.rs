@@ -12,13 +12,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
-const ALL: &str = "omitStages: [RequestReceived]\nrules: [{level: RequestResponse}]";
+const LOG_ALL_POLICY: &str = "omitStages: [RequestReceived]\nrules: [{level: RequestResponse}]";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 async fn audited(policy: &str, webhook: Option<Value>) -> Harness {
     Harness::with(|config| {
         let write = |name: &str, text: String| {
-            // As PowerShell writes it.
+            // Use a BOM and CRLF line endings, as PowerShell does.
             let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
             let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
             std::fs::write(config.data_dir.join(name), bytes).unwrap();
@@ -133,8 +133,8 @@ async fn bodies_are_logged_as_json_for_every_encoding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_policy_gets_credentials_into_the_log() {
-    let harness = audited(ALL, None).await;
+async fn credentials_are_never_logged_under_any_policy() {
+    let harness = audited(LOG_ALL_POLICY, None).await;
     let admin = harness.admin();
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     admin.post(accounts, &json!({"metadata": {"name": "a"}})).await.expect(201);
@@ -159,7 +159,7 @@ async fn no_policy_gets_credentials_into_the_log() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admission_adds_audit_annotations() {
-    let harness = audited(ALL, None).await;
+    let harness = audited(LOG_ALL_POLICY, None).await;
     let admin = harness.admin();
     let hook = HookServer::start(|review| {
         let mut response = allowed(&review, &[]);
@@ -198,15 +198,15 @@ async fn admission_adds_audit_annotations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_hangs_up_is_in_the_log() {
-    let harness = audited(ALL, None).await;
+async fn request_of_a_disconnected_client_is_logged() {
+    let harness = audited(LOG_ALL_POLICY, None).await;
     let admin = harness.admin();
     let (hook, mut called) = HookServer::holding().await;
-    let patient = webhooks::validating("a", &hook, json!({"timeoutSeconds": 30}));
-    admin.post(webhooks::VALIDATING, &patient).await.expect(201);
+    let slow_webhook = webhooks::validating("a", &hook, json!({"timeoutSeconds": 30}));
+    admin.post(webhooks::VALIDATING, &slow_webhook).await.expect(201);
     let map = config_map("a");
     tokio::select! {
-        answer = admin.post(MAPS, &map) => panic!("{answer:?}"),
+        response = admin.post(MAPS, &map) => panic!("{response:?}"),
         _ = called.recv() => {}
     }
     let events = events(harness).await;
@@ -229,7 +229,7 @@ async fn a_webhook_that_failed_once_gets_all_events() {
     .await;
     let user = json!({"client-certificate-data": STANDARD.encode(own.cert.pem()),
         "client-key-data": STANDARD.encode(own.signing_key.serialize_pem())});
-    let harness = audited(ALL, Some(hook.kubeconfig(user))).await;
+    let harness = audited(LOG_ALL_POLICY, Some(hook.kubeconfig(user))).await;
     for name in ["a", "b", "c"] {
         harness.admin().post(MAPS, &config_map(name)).await.expect(201);
     }

@@ -15,12 +15,12 @@ const AUTOSCALERS: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpod
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 const MERGE: &str = "application/merge-patch+json";
-const RESOURCES: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods";
-const CUSTOM: &str = "/apis/custom.metrics.k8s.io/v1beta1/namespaces/default";
-const EXTERNAL: &str = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default";
+const RESOURCE_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/default/pods";
+const CUSTOM_METRICS: &str = "/apis/custom.metrics.k8s.io/v1beta1/namespaces/default";
+const EXTERNAL_METRICS: &str = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default";
 
 /// A cluster with fake metrics.
-struct World {
+struct Fixture {
     harness: Harness,
     admin: Client,
     server: HookServer,
@@ -28,16 +28,16 @@ struct World {
     metrics: Arc<Mutex<BTreeMap<String, Value>>>,
 }
 
-impl World {
+impl Fixture {
     async fn new() -> Self {
         let controllers = ["horizontal-pod-autoscaler", "deployment", "replicaset"];
         let harness = Harness::with_controllers(&controllers).await;
         let admin = harness.admin();
         let metrics: Arc<Mutex<BTreeMap<String, Value>>> = Arc::default();
-        let answers = Arc::clone(&metrics);
+        let served_metrics = Arc::clone(&metrics);
         let response = move |request: Request<Bytes>| {
             let path = request.uri().path();
-            let items = answers.lock().get(path).cloned();
+            let items = served_metrics.lock().get(path).cloned();
             let list = json!({"kind": "List", "apiVersion": "v1", "resources": [], "items": items});
             Response::new(Full::new(list.to_string().into()))
         };
@@ -46,7 +46,7 @@ impl World {
             "spec": {"type": "ExternalName", "externalName": "localhost",
                 "ports": [{"port": server.port()}]}});
         admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
-        World { harness, admin, server, metrics }
+        Fixture { harness, admin, server, metrics }
     }
 
     /// Registers the fake server for a metrics API group.
@@ -77,7 +77,10 @@ impl World {
                 "timestamp": "2026-01-01T00:01:00Z",
                 "containers": [{"name": "c", "usage": {"cpu": amount, "memory": "1Mi"}}]})
         };
-        self.set_metrics(RESOURCES, pods["items"].as_array().unwrap().iter().map(usage).collect());
+        self.set_metrics(
+            RESOURCE_METRICS,
+            pods["items"].as_array().unwrap().iter().map(usage).collect(),
+        );
     }
 
     /// Waits for a Deployment's pods, marks them ready as their kubelet would, and waits until the controllers and the
@@ -151,7 +154,7 @@ fn reason<'a>(status: &'a Value, condition: &str) -> &'a str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deployment_scales_with_cpu_usage() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     world.deploy(2).await;
     let cpu = json!([{"type": "Resource", "resource": {"name": "cpu",
         "target": {"type": "Utilization", "averageUtilization": 50}}}]);
@@ -181,7 +184,7 @@ async fn a_deployment_scales_with_cpu_usage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pod_and_object_metrics_drive_scaling() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     world.deploy(1).await;
     let value = |kind: &str, key: &str| json!({"type": kind, key: "10"});
     let metrics = json!([
@@ -205,8 +208,8 @@ async fn pod_and_object_metrics_drive_scaling() {
             "value": value}])
     };
     let pod = &pods["items"][0]["metadata"]["name"];
-    world.set_metrics(&format!("{CUSTOM}/pods/*/requests"), measured(pod, "19500m"));
-    let hits = format!("{CUSTOM}/ingresses.networking.k8s.io/i/hits");
+    world.set_metrics(&format!("{CUSTOM_METRICS}/pods/*/requests"), measured(pod, "19500m"));
+    let hits = format!("{CUSTOM_METRICS}/ingresses.networking.k8s.io/i/hits");
     world.set_metrics(&hits, measured(&json!("i"), "30"));
     world.change("web", json!({"maxReplicas": 9})).await;
     let status = world.until_status("web", |s| s["desiredReplicas"] == 3).await;
@@ -218,10 +221,10 @@ async fn pod_and_object_metrics_drive_scaling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_autoscalers_of_the_same_pods_do_not_scale() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     world.deploy(1).await;
     world.serve("external.metrics.k8s.io").await;
-    world.set_metrics(&format!("{EXTERNAL}/queue"), json!([{"value": "10"}]));
+    world.set_metrics(&format!("{EXTERNAL_METRICS}/queue"), json!([{"value": "10"}]));
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let queue = json!([{"type": "External", "external": {"metric": {"name": "queue"},
         "target": target}}]);
@@ -264,14 +267,14 @@ async fn define_workers(admin: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_custom_resource_scales_to_zero_and_back() {
-    let world = World::new().await;
+    let world = Fixture::new().await;
     define_workers(&world.admin).await;
     let workers = "/apis/rkube.test/v1/namespaces/default/workers";
     let worker = json!({"apiVersion": "rkube.test/v1", "kind": "Worker", "metadata": {"name": "w"},
         "spec": {"size": 1}, "status": {"size": 1, "selector": "app=w"}});
     world.admin.post(workers, &worker).await.expect(201);
     world.serve("external.metrics.k8s.io").await;
-    let queue = format!("{EXTERNAL}/queue");
+    let queue = format!("{EXTERNAL_METRICS}/queue");
     world.set_metrics(&queue, json!([{"value": "0"}]));
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let metrics = json!([{"type": "External", "external": {"metric": {"name": "queue"},

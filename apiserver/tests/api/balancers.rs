@@ -37,7 +37,7 @@ async fn until(admin: &Client, name: &str, addresses: &[&str], reason: Option<&s
 }
 
 #[tokio::test]
-async fn nodes_serve_load_balancers_one_service_a_port() {
+async fn ready_nodes_serve_one_load_balancer_per_port() {
     let h = Harness::with_controllers(&["service-lb"]).await;
     let admin = h.admin();
     for (name, ip) in [("n1", "10.0.0.1"), ("n2", "10.0.0.2")] {
@@ -78,7 +78,7 @@ async fn local_traffic_policy_allocates_a_health_check_node_port() {
 }
 
 #[tokio::test]
-async fn a_balancer_that_allocates_no_node_ports_keeps_and_checks_those_it_has() {
+async fn load_balancer_without_node_port_allocation_keeps_and_validates_its_node_ports() {
     let h = Harness::start().await;
     let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
     let created = admin.post(SERVICES, &balancer("web", json!({}))).await.expect(201);

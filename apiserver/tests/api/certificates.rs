@@ -112,7 +112,7 @@ async fn write_past_failed_handshake(
     stream.read(&mut [0; 1024]).await
 }
 
-/// The code and body of a GET on a connection that stays open.
+/// Sends a GET on a persistent connection and returns the status code and body.
 async fn get(sender: &mut SendRequest<Full<Bytes>>, path: &str) -> (u16, String) {
     let request = Request::get(path).header("host", "localhost").body(Full::default()).unwrap();
     sender.ready().await.unwrap();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// v1 has `host: a:1`, v2 has `host: a` and `port: 1`.
+/// Converts between v1, which has `host: a:1`, and v2, which has `host: a` and `port: 1`.
 fn convert(review: &Value) -> Value {
     let request = &review["request"];
     let wanted = request["desiredAPIVersion"].as_str().unwrap_or("");
@@ -60,7 +60,7 @@ async fn established(client: &Client) {
 }
 
 #[tokio::test]
-async fn a_webhook_converts_what_is_read_and_written() {
+async fn conversion_webhook_is_called_on_reads_and_writes() {
     let hook = HookServer::start(|review| convert(&review)).await;
     let h = Harness::start().await;
     let admin = h.admin();
@@ -102,7 +102,7 @@ async fn a_webhook_converts_what_is_read_and_written() {
 }
 
 #[tokio::test]
-async fn a_webhook_sees_objects_in_the_version_that_it_knows() {
+async fn admission_webhook_receives_objects_in_its_registered_version() {
     let hook = HookServer::start(|review| match review["kind"] == "ConversionReview" {
         true => convert(&review),
         false if review["request"]["operation"] == "CREATE" => common::hooks::patched(

@@ -82,7 +82,7 @@ fn all_updated(nodes: i64, generation: i64) -> impl Fn(&Value) -> bool {
 }
 
 #[tokio::test]
-async fn every_node_has_its_pod() {
+async fn daemon_set_runs_one_pod_per_node() {
     let h = Harness::with_controllers(&["daemonset"]).await;
     let admin = h.admin();
     join(&admin, "n1").await;
@@ -115,7 +115,7 @@ async fn every_node_has_its_pod() {
 }
 
 #[tokio::test]
-async fn a_new_template_rolls_out_and_back() {
+async fn new_template_is_rolled_out_and_rolled_back() {
     for max_surge in [0, 1] {
         let h = Harness::with_controllers(&["daemonset"]).await;
         let admin = h.admin();

@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-const FIRST: &str = "192.0.2.11";
-const SECOND: &str = "192.0.2.12";
+const FIRST_IP: &str = "192.0.2.11";
+const SECOND_IP: &str = "192.0.2.12";
 const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
 
 fn shell(script: &str) -> String {
@@ -23,7 +23,7 @@ fn shell(script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// An API server with a webhook behind a Service whose endpoint is `FIRST`, and a pooled connection to it.
+/// An API server with a webhook behind a Service whose endpoint is `FIRST_IP`, and a pooled connection to it.
 struct Fixture {
     harness: Harness,
     admin: Client,
@@ -43,16 +43,16 @@ impl Fixture {
         let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
         admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
         let slice = json!({"metadata": {"name": "hook", "labels": {"kubernetes.io/service-name": "hook"}},
-            "addressType": "IPv4", "ports": [{"port": hook.port()}], "endpoints": [{"addresses": [FIRST]}]});
+            "addressType": "IPv4", "ports": [{"port": hook.port()}], "endpoints": [{"addresses": [FIRST_IP]}]});
         admin.post(SLICES, &slice).await.expect(201);
         let service = json!({"name": "hook", "namespace": "default"});
         let settings = json!({"timeoutSeconds": timeout_seconds,
             "clientConfig": {"caBundle": hook.ca_bundle(), "service": service}});
         admin.post(VALIDATING, &validating("hook", &hook, settings)).await.expect(201);
-        let scene = Fixture { harness, admin, hook };
-        scene.write().await.expect(201);
-        assert_eq!(scene.hook.calls(), 1);
-        scene
+        let fixture = Fixture { harness, admin, hook };
+        fixture.write().await.expect(201);
+        assert_eq!(fixture.hook.calls(), 1);
+        fixture
     }
 
     async fn write(&self) -> ApiResponse {
@@ -81,57 +81,59 @@ fn drop_packets(matching: &str) {
 #[tokio::test]
 async fn replaced_endpoint_is_not_called_again() {
     for protocol in PROTOCOLS {
-        let scene = Fixture::start(protocol, 5).await;
-        drop_packets(&format!("ip daddr {FIRST}"));
-        scene.set_endpoints(&[SECOND]).await;
+        let fixture = Fixture::start(protocol, 5).await;
+        drop_packets(&format!("ip daddr {FIRST_IP}"));
+        fixture.set_endpoints(&[SECOND_IP]).await;
         for _ in 0..3 {
-            scene.write().await.expect(201);
+            fixture.write().await.expect(201);
         }
-        assert_eq!(scene.hook.connections.load(Ordering::SeqCst), 2, "{protocol}");
-        scene.harness.stop().await;
+        assert_eq!(fixture.hook.connections.load(Ordering::SeqCst), 2, "{protocol}");
+        fixture.harness.stop().await;
     }
 }
 
 #[tokio::test]
 async fn one_timeout_evicts_all_connections_to_a_dead_endpoint_that_is_still_ready() {
     for protocol in PROTOCOLS {
-        let scene = Fixture::start(protocol, 4).await;
-        for response in futures::future::join_all((0..8).map(|_| scene.write())).await {
+        let fixture = Fixture::start(protocol, 4).await;
+        for response in futures::future::join_all((0..8).map(|_| fixture.write())).await {
             response.expect(201);
         }
-        drop_packets(&format!("ip daddr {FIRST}"));
-        scene.set_endpoints(&[FIRST, SECOND]).await;
-        let message = scene.write().await.rejected(500, "InternalError");
+        drop_packets(&format!("ip daddr {FIRST_IP}"));
+        fixture.set_endpoints(&[FIRST_IP, SECOND_IP]).await;
+        let message = fixture.write().await.rejected(500, "InternalError");
         assert!(message.ends_with("context deadline exceeded"), "{protocol}: {message}");
         for _ in 0..8 {
-            scene.write().await.expect(201);
+            fixture.write().await.expect(201);
         }
-        scene.harness.stop().await;
+        fixture.harness.stop().await;
     }
 }
 
 #[tokio::test]
 async fn new_connection_does_not_wait_for_dead_endpoints() {
-    let scene = Fixture::start("h2", 4).await;
-    drop_packets(&format!("ip daddr 192.0.2.0/24 ip daddr != {SECOND}"));
-    scene.set_endpoints(&["192.0.2.21", "192.0.2.22", "192.0.2.23", "192.0.2.24", SECOND]).await;
-    scene.write().await.expect(201);
-    scene.harness.stop().await;
+    let fixture = Fixture::start("h2", 4).await;
+    drop_packets(&format!("ip daddr 192.0.2.0/24 ip daddr != {SECOND_IP}"));
+    fixture
+        .set_endpoints(&["192.0.2.21", "192.0.2.22", "192.0.2.23", "192.0.2.24", SECOND_IP])
+        .await;
+    fixture.write().await.expect(201);
+    fixture.harness.stop().await;
 }
 
 /// Pings close an idle HTTP/2 connection after 20 s, and keepalive probes any other one after 30 s.
 async fn idle_connection_to_a_dead_peer_is_closed(protocol: &str) {
-    let scene = Fixture::start(protocol, 5).await;
-    let [port] = &scene.connections()[..] else { panic!("expected one connection") };
+    let fixture = Fixture::start(protocol, 5).await;
+    let [port] = &fixture.connections()[..] else { panic!("expected one connection") };
     drop_packets(&format!("tcp sport {port}"));
     soon(async {
-        while scene.connections().contains(port) {
+        while fixture.connections().contains(port) {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     })
     .await;
-    scene.write().await.expect(201);
-    scene.harness.stop().await;
+    fixture.write().await.expect(201);
+    fixture.harness.stop().await;
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const TABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
+const CRONTABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
 const MERGE: &str = "application/merge-patch+json";
 
 fn version(name: &str, storage: bool, spec: Value) -> Value {
@@ -123,23 +123,23 @@ async fn a_definition_is_served_until_it_is_deleted() {
     assert!(v2["definitions"]["com.example.stable.v1.CronTab"].is_object());
     let mut held = tab("v1", "held", json!({}));
     held["metadata"]["finalizers"] = json!(["a.b/c"]);
-    admin.post(TABS, &held).await.expect(201);
-    admin.post(TABS, &tab("v1", "free", json!({}))).await.expect(201);
+    admin.post(CRONTABS, &held).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "free", json!({}))).await.expect(201);
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let deleted = admin.delete(&path).await.expect(200);
     assert_eq!(
         deleted["metadata"]["finalizers"],
         json!(["customresourcecleanup.apiextensions.k8s.io"])
     );
-    let rejected = admin.post(TABS, &tab("v1", "late", json!({}))).await;
+    let rejected = admin.post(CRONTABS, &tab("v1", "late", json!({}))).await;
     assert_eq!(
         rejected.rejected(405, "MethodNotAllowed"),
         "create not allowed while custom resource definition is terminating"
     );
-    let mut events = admin.watch(&format!("{TABS}?watch=1"), "application/json").await;
+    let mut events = admin.watch(&format!("{CRONTABS}?watch=1"), "application/json").await;
     let (mut free, mut marked) = (false, false);
     while !(free && marked) {
-        let list = admin.get(TABS).await.expect(200);
+        let list = admin.get(CRONTABS).await.expect(200);
         free = names(&list) == ["held"];
         marked = list["items"][0]["metadata"]["deletionTimestamp"].is_string();
         if !(free && marked) {
@@ -147,14 +147,14 @@ async fn a_definition_is_served_until_it_is_deleted() {
         }
     }
     let release = json!({"metadata": {"finalizers": null}});
-    admin.patch(&format!("{TABS}/held"), MERGE, &release).await.expect(200);
+    admin.patch(&format!("{CRONTABS}/held"), MERGE, &release).await.expect(200);
     gone(&admin, "crontabs.stable.example.com").await;
-    admin.get(TABS).await.rejected(404, "NotFound");
+    admin.get(CRONTABS).await.rejected(404, "NotFound");
     // A recreated definition has none of the old objects.
     let again = definition(json!([version("v1", true, spec())]));
     admin.post(DEFINITIONS, &again).await.expect(201);
     established(&admin, "crontabs.stable.example.com").await;
-    assert!(names(&admin.get(TABS).await.expect(200)).is_empty());
+    assert!(names(&admin.get(CRONTABS).await.expect(200)).is_empty());
 }
 
 #[tokio::test]
@@ -243,10 +243,10 @@ async fn invalid_definitions_get_upstream_messages() {
 }
 
 #[tokio::test]
-async fn objects_are_pruned_defaulted_and_checked() {
+async fn custom_resources_are_pruned_defaulted_and_validated() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let sent = tab("v1", "a", json!({"cron": "x", "foo": 1, "free": {"any": {"thing": 1}}}));
-    let response = admin.post(TABS, &sent).await;
+    let response = admin.post(CRONTABS, &sent).await;
     let warned = response.headers.get_all("warning").iter().map(|w| w.to_str().unwrap().to_owned());
     assert_eq!(warned.collect::<Vec<_>>(), ["299 - \"unknown field \\\"spec.foo\\\"\""]);
     let created = response.expect(201);
@@ -255,7 +255,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
         json!({"cron": "x", "color": "grey", "free": {"any": {"thing": 1}}})
     );
     assert_eq!(created["metadata"]["generation"], 1);
-    let strict = admin.post(&format!("{TABS}?fieldValidation=Strict"), &sent).await;
+    let strict = admin.post(&format!("{CRONTABS}?fieldValidation=Strict"), &sent).await;
     assert_eq!(
         strict.rejected(400, "BadRequest"),
         "CronTab in version \"v1\" cannot be handled as a CronTab: strict decoding error: unknown field \"spec.foo\""
@@ -265,7 +265,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
         "b",
         json!({"cron": "y", "replicas": 11, "color": 5, "ports": [{"port": 1}, {"port": 1}]}),
     );
-    let message = admin.post(TABS, &bad).await.rejected(422, "Invalid");
+    let message = admin.post(CRONTABS, &bad).await.rejected(422, "Invalid");
     for want in [
         "spec.cron: Invalid value: \"y\": spec.cron in body should match '^x'",
         "spec.replicas: Invalid value: 11: spec.replicas in body should be less than or equal to 10",
@@ -274,7 +274,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
     ] {
         assert!(message.contains(want), "{message}");
     }
-    let path = format!("{TABS}/a");
+    let path = format!("{CRONTABS}/a");
     let strategic = "application/strategic-merge-patch+json";
     admin.patch(&path, strategic, &json!({})).await.rejected(415, "UnsupportedMediaType");
     let protobuf = "application/vnd.kubernetes.protobuf";
@@ -286,15 +286,15 @@ async fn objects_are_pruned_defaulted_and_checked() {
         .send(Method::GET, &path, &[("accept", &format!("{protobuf},application/json"))], "")
         .await;
     assert_eq!(json.expect(200)["kind"], "CronTab");
-    let sent = admin.send(Method::POST, TABS, &[("content-type", protobuf)], "k8s\0").await;
+    let sent = admin.send(Method::POST, CRONTABS, &[("content-type", protobuf)], "k8s\0").await;
     sent.rejected(415, "UnsupportedMediaType");
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
-    let table = admin.send(Method::GET, TABS, &[("accept", table)], "").await.expect(200);
+    let table = admin.send(Method::GET, CRONTABS, &[("accept", table)], "").await.expect(200);
     let headings: Vec<&Value> =
         table["columnDefinitions"].as_array().unwrap().iter().map(|c| &c["name"]).collect();
     assert_eq!(headings, ["Name", "Replicas", "Age"]);
     assert_eq!(table["rows"][0]["cells"][1], Value::Null);
-    // The schema changes: the stored object is shown with the new default, without the old field.
+    // After a schema change, the stored object is served with the new default and without the removed field.
     let mut new = spec();
     new["extra"] = json!({"type": "integer", "default": 7});
     new.as_object_mut().unwrap().remove("free");
@@ -303,17 +303,17 @@ async fn objects_are_pruned_defaulted_and_checked() {
     admin.patch(&definition, MERGE, &change).await.expect(200);
     let seen = admin.get(&path).await.expect(200);
     assert_eq!(seen["spec"], json!({"cron": "x", "color": "grey", "extra": 7}));
-    assert_eq!(admin.get(TABS).await.expect(200)["items"][0]["spec"], seen["spec"]);
+    assert_eq!(admin.get(CRONTABS).await.expect(200)["items"][0]["spec"], seen["spec"]);
 }
 
 #[tokio::test]
-async fn status_and_scale_have_their_own_writers() {
+async fn status_and_scale_subresources_update_only_their_fields() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let mut sent = tab("v1", "a", json!({"replicas": 1}));
     sent["status"] = json!({"replicas": 9});
-    let created = admin.post(TABS, &sent).await.expect(201);
+    let created = admin.post(CRONTABS, &sent).await.expect(201);
     assert!(created["status"].is_null());
-    let path = format!("{TABS}/a");
+    let path = format!("{CRONTABS}/a");
     let status = json!({"spec": {"replicas": 5}, "status": {"replicas": 3, "selector": "a=b"}});
     let changed = admin.patch(&format!("{path}/status"), MERGE, &status).await.expect(200);
     assert_eq!(
@@ -338,7 +338,7 @@ async fn status_and_scale_have_their_own_writers() {
 }
 
 #[tokio::test]
-async fn versions_are_views_of_one_object() {
+async fn all_versions_serve_the_same_object() {
     let mut old = version("v1beta1", false, spec());
     old["deprecated"] = true.into();
     let (_h, admin) = with_tabs(json!([version("v1", true, spec()), old])).await;
@@ -346,7 +346,7 @@ async fn versions_are_views_of_one_object() {
     let mut events = admin
         .watch(&format!("{beta}?watch=1&fieldSelector=spec.color%3Dred"), "application/json")
         .await;
-    admin.post(TABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
     let event = events.next().await.unwrap();
     assert_eq!(
         (&event["type"], &event["object"]["apiVersion"]),
@@ -356,12 +356,18 @@ async fn versions_are_views_of_one_object() {
     let warning = response.headers["warning"].to_str().unwrap().to_owned();
     assert_eq!(warning, "299 - \"stable.example.com/v1beta1 CronTab is deprecated\"");
     assert_eq!(response.expect(201)["apiVersion"], "stable.example.com/v1beta1");
-    let list = admin.get(TABS).await.expect(200);
+    let list = admin.get(CRONTABS).await.expect(200);
     assert_eq!(list["items"][1]["apiVersion"], "stable.example.com/v1");
-    let red = admin.get(&format!("{TABS}?fieldSelector=spec.color%3Dred")).await.expect(200);
+    let red = admin.get(&format!("{CRONTABS}?fieldSelector=spec.color%3Dred")).await.expect(200);
     assert_eq!(names(&red), ["a"]);
-    admin.get(&format!("{TABS}?fieldSelector=spec.cron%3Dred")).await.rejected(400, "BadRequest");
-    admin.patch(&format!("{TABS}/a"), MERGE, &json!({"spec": {"color": "blue"}})).await.expect(200);
+    admin
+        .get(&format!("{CRONTABS}?fieldSelector=spec.cron%3Dred"))
+        .await
+        .rejected(400, "BadRequest");
+    admin
+        .patch(&format!("{CRONTABS}/a"), MERGE, &json!({"spec": {"color": "blue"}}))
+        .await
+        .expect(200);
     assert_eq!(events.next().await.unwrap()["type"], "DELETED");
     let groups = admin.get("/apis/stable.example.com").await.expect(200);
     assert_eq!(groups["preferredVersion"]["version"], "v1");
@@ -371,7 +377,7 @@ async fn versions_are_views_of_one_object() {
     let moved = admin.patch(&definition, MERGE, &swap).await.expect(200);
     assert_eq!(moved["status"]["storedVersions"], json!(["v1", "v1beta1"]));
     assert_eq!(
-        admin.get(&format!("{TABS}/a")).await.expect(200)["apiVersion"],
+        admin.get(&format!("{CRONTABS}/a")).await.expect(200)["apiVersion"],
         "stable.example.com/v1"
     );
     let one = json!({"spec": {"versions": [version("v1beta1", true, spec())]}});
@@ -387,7 +393,7 @@ async fn versions_are_views_of_one_object() {
     hidden["served"] = false.into();
     let swap = json!({"spec": {"versions": [hidden, version("v1beta1", true, spec())]}});
     admin.patch(&definition, MERGE, &swap).await.expect(200);
-    admin.get(TABS).await.rejected(404, "NotFound");
+    admin.get(CRONTABS).await.rejected(404, "NotFound");
     admin.get(&format!("{beta}/a")).await.expect(200);
 }
 
@@ -395,7 +401,7 @@ async fn versions_are_views_of_one_object() {
 async fn apply_tracks_ownership_of_list_map_entries() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let apply = "application/apply-patch+yaml";
-    let path = |manager: &str| format!("{TABS}/a?fieldManager={manager}");
+    let path = |manager: &str| format!("{CRONTABS}/a?fieldManager={manager}");
     let one = tab("v1", "a", json!({"ports": [{"port": 1, "name": "one"}]}));
     admin.patch(&path("first"), apply, &one).await.expect(201);
     let two = tab("v1", "a", json!({"ports": [{"port": 2, "name": "two"}]}));
@@ -444,7 +450,7 @@ async fn conflicting_names_are_not_accepted() {
 #[tokio::test]
 async fn validation_ratchets_and_evaluates_cel_rules() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
-    admin.post(TABS, &tab("v1", "a", json!({"cron": "x", "replicas": 9}))).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "a", json!({"cron": "x", "replicas": 9}))).await.expect(201);
     let mut new = spec();
     new["replicas"]["maximum"] = 5.into();
     let mut changed = version("v1", true, new);
@@ -453,7 +459,7 @@ async fn validation_ratchets_and_evaluates_cel_rules() {
     let change = json!({"spec": {"versions": [changed]}});
     let definition = format!("{DEFINITIONS}/crontabs.stable.example.com");
     admin.patch(&definition, MERGE, &change).await.expect(200);
-    let path = format!("{TABS}/a");
+    let path = format!("{CRONTABS}/a");
     let color = json!({"spec": {"color": "red"}});
     admin.patch(&path, MERGE, &color).await.expect(200);
     let eight = json!({"spec": {"replicas": 8}});
@@ -525,9 +531,11 @@ async fn a_kube_derive_definition_works_with_the_kube_client() {
 const SERVICE: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1.stable.example.com";
 
 async fn watch_from_now(client: &Client) -> common::Events {
-    let list = client.get(TABS).await.expect(200);
+    let list = client.get(CRONTABS).await.expect(200);
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap_or("");
-    client.watch(&format!("{TABS}?watch=1&resourceVersion={revision}"), "application/json").await
+    client
+        .watch(&format!("{CRONTABS}?watch=1&resourceVersion={revision}"), "application/json")
+        .await
 }
 
 #[tokio::test]
@@ -535,12 +543,12 @@ async fn a_watch_ends_when_its_definition_changes() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let mut events = watch_from_now(&admin).await;
-    admin.post(TABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "a", json!({"color": "red"}))).await.expect(201);
     assert_eq!(events.next().await.expect("an event")["type"], "ADDED");
     // A metadata change to the definition does not end the watch.
     let labels = json!({"metadata": {"labels": {"told": "yes"}}});
     admin.patch(&path, MERGE, &labels).await.expect(200);
-    admin.post(TABS, &tab("v1", "b", json!({}))).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "b", json!({}))).await.expect(201);
     assert_eq!(events.next().await.expect("an event")["object"]["metadata"]["name"], "b");
 
     let mut changed = spec();
@@ -548,7 +556,7 @@ async fn a_watch_ends_when_its_definition_changes() {
     let patch = json!({"spec": {"versions": [version("v1", true, changed)]}});
     admin.patch(&path, MERGE, &patch).await.expect(200);
     assert!(events.next().await.is_none(), "the watch is still open");
-    let mut events = admin.watch(&format!("{TABS}?watch=1"), "application/json").await;
+    let mut events = admin.watch(&format!("{CRONTABS}?watch=1"), "application/json").await;
     for name in ["a", "b"] {
         let object = events.next().await.expect("an event")["object"].take();
         assert_eq!(
@@ -562,7 +570,7 @@ async fn a_watch_ends_when_its_definition_changes() {
 async fn a_watch_sees_all_deletions_when_its_definition_is_deleted() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
     for name in ["a", "b"] {
-        admin.post(TABS, &tab("v1", name, json!({}))).await.expect(201);
+        admin.post(CRONTABS, &tab("v1", name, json!({}))).await.expect(201);
     }
     let mut events = watch_from_now(&admin).await;
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
@@ -606,7 +614,7 @@ async fn versions_that_are_defined_have_api_services() {
 }
 
 #[tokio::test]
-async fn quotas_count_custom_objects() {
+async fn quotas_count_custom_resources() {
     let h = Harness::with_controllers(&["resourcequota"]).await;
     let (_h, admin) = tabs_on(h, json!([version("v1", true, spec())])).await;
     let name = "count/crontabs.stable.example.com";
@@ -619,8 +627,8 @@ async fn quotas_count_custom_objects() {
         while events.next().await.expect("an event")["object"]["status"]["used"][name] != wanted {}
     };
     used("0").await;
-    admin.post(TABS, &tab("v1", "a", json!({}))).await.expect(201);
-    let rejected = admin.post(TABS, &tab("v1", "b", json!({}))).await;
+    admin.post(CRONTABS, &tab("v1", "a", json!({}))).await.expect(201);
+    let rejected = admin.post(CRONTABS, &tab("v1", "b", json!({}))).await;
     assert_eq!(
         rejected.rejected(403, "Forbidden"),
         format!(
@@ -628,9 +636,9 @@ async fn quotas_count_custom_objects() {
              {name}=1, used: {name}=1, limited: {name}=1"
         )
     );
-    admin.delete(&format!("{TABS}/a")).await.expect(200);
+    admin.delete(&format!("{CRONTABS}/a")).await.expect(200);
     used("0").await;
-    admin.post(TABS, &tab("v1", "b", json!({}))).await.expect(201);
+    admin.post(CRONTABS, &tab("v1", "b", json!({}))).await.expect(201);
 }
 
 #[tokio::test]
@@ -659,5 +667,8 @@ async fn definitions_round_trip_as_protobuf() {
     let response = admin.send(Method::GET, &path, &accept, "").await;
     let read = protobuf::decode(types, id, &response.bytes).unwrap().value;
     assert_eq!(read["spec"], plain["spec"]);
-    admin.post(TABS, &tab("v1", "a", json!({"anything": {"x": 8}}))).await.rejected(422, "Invalid");
+    admin
+        .post(CRONTABS, &tab("v1", "a", json!({"anything": {"x": 8}})))
+        .await
+        .rejected(422, "Invalid");
 }

@@ -24,12 +24,12 @@ async fn is_replaced_after(change: Value) {
 }
 
 #[tokio::test]
-async fn a_set_that_is_no_longer_its_own_is_replaced() {
+async fn replica_set_that_no_longer_matches_the_selector_is_replaced() {
     is_replaced_after(json!({"metadata": {"labels": {"app": "other"}}})).await;
 }
 
 #[tokio::test]
-async fn a_set_whose_template_was_edited_is_replaced() {
+async fn replica_set_with_an_edited_template_is_replaced() {
     let containers = json!([{"name": "c", "image": "a:2"}]);
     is_replaced_after(json!({"spec": {"template": {"spec": {"containers": containers}}}})).await;
 }

@@ -48,7 +48,7 @@ async fn the_controller_follows_crd_installation_and_removal() {
 }
 
 #[tokio::test]
-async fn a_node_reads_the_certificates_that_our_gateways_may_use() {
+async fn node_reads_only_certificates_that_built_in_gateways_may_use() {
     let h = Harness::with_controllers(&["gateway"]).await;
     let (admin, n1) = (h.admin(), h.node("n1"));
     admin.post("/api/v1/nodes", &node("n1")).await.expect(201);

@@ -4,9 +4,9 @@ use crate::common::{Client, Harness, PODS};
 use serde_json::{Value, json};
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
-const CRONS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
+const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 const MERGE: &str = "application/merge-patch+json";
-const TRACKING: &str = "batch.kubernetes.io/job-tracking";
+const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
 fn job(name: &str, spec: Value) -> Value {
     let mut job = json!({
@@ -86,12 +86,12 @@ async fn finish_pod(admin: &Client, pod: &Value, phase: &str) {
 }
 
 #[tokio::test]
-async fn a_job_completes_with_its_pods() {
+async fn job_completes_when_its_pods_succeed() {
     let h = Harness::with_controllers(&["job"]).await;
     let admin = h.admin();
     admin.post(JOBS, &job("sum", json!({"completions": 3, "parallelism": 2}))).await.expect(201);
     let first = pods(&admin, "sum", 2, is_new).await;
-    assert_eq!(first[0]["metadata"]["finalizers"], json!([TRACKING]));
+    assert_eq!(first[0]["metadata"]["finalizers"], json!([TRACKING_FINALIZER]));
     let running = until(&admin, JOBS, "sum", |job| job["status"]["active"] == 2).await;
     assert!(running["status"]["startTime"].is_string(), "{running}");
     finish_pod(&admin, &first[0], "Succeeded").await;
@@ -195,8 +195,8 @@ async fn a_cron_job_starts_jobs_and_records_their_completion() {
         "spec": {"schedule": "@every 1s", "concurrencyPolicy": "Forbid",
             "jobTemplate": {"metadata": {"labels": {"a": "b"}}, "spec": template}},
     });
-    admin.post(CRONS, &cron).await.expect(201);
-    let runs = until(&admin, CRONS, "tick", |cron| cron["status"]["active"].is_array()).await;
+    admin.post(CRON_JOBS, &cron).await.expect(201);
+    let runs = until(&admin, CRON_JOBS, "tick", |cron| cron["status"]["active"].is_array()).await;
     let status = &runs["status"];
     assert!(status["lastScheduleTime"].is_string(), "{status}");
     let name = status["active"][0]["name"].as_str().unwrap();
@@ -205,12 +205,12 @@ async fn a_cron_job_starts_jobs_and_records_their_completion() {
     let scheduled =
         &job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
     assert_eq!(*scheduled, status["lastScheduleTime"]);
-    let path = format!("{CRONS}/tick");
+    let path = format!("{CRON_JOBS}/tick");
     admin.patch(&path, MERGE, &json!({"spec": {"suspend": true}})).await.expect(200);
     let pod = pods(&admin, name, 1, is_new).await.remove(0);
     finish_pod(&admin, &pod, "Succeeded").await;
     let done = |cron: &Value| cron["status"]["lastSuccessfulTime"].is_string();
-    let ended = until(&admin, CRONS, "tick", done).await;
+    let ended = until(&admin, CRON_JOBS, "tick", done).await;
     assert!(ended["status"]["active"].is_null(), "{ended}");
     h.stop().await;
 }

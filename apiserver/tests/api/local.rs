@@ -8,7 +8,7 @@ use kube::api::{
 use rkube_apiserver::Identity;
 
 #[tokio::test]
-async fn kube_works_without_a_socket() {
+async fn kube_client_works_over_the_in_process_service() {
     use futures::TryStreamExt;
     let h = Harness::start().await;
     let service = h.server.local(Identity::component("test"));

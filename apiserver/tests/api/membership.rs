@@ -57,7 +57,7 @@ async fn joining_requires_a_member_token() {
 }
 
 #[tokio::test]
-async fn removals_and_snapshots_are_for_administrators() {
+async fn member_removal_and_snapshots_require_an_administrator() {
     let h = Harness::start().await;
     let path = format!("{PATH}/m2");
     for non_admin in [h.node("n1"), h.user("jane", None)] {

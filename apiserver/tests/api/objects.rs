@@ -75,7 +75,7 @@ async fn yaml_is_accepted_and_unknown_fields_are_reported() {
 }
 
 #[tokio::test]
-async fn the_server_owns_metadata() {
+async fn system_metadata_is_set_by_the_server() {
     let h = Harness::start().await;
     let admin = h.admin();
     let mut sent = config_map("m");
@@ -208,7 +208,7 @@ async fn all_four_patch_types_are_applied() {
 }
 
 #[tokio::test]
-async fn dry_runs_leave_nothing_behind() {
+async fn dry_run_persists_nothing() {
     let h = Harness::start().await;
     let admin = h.admin();
     // Compare only the items: the server's own writes after startup also advance the revision.
@@ -261,7 +261,7 @@ async fn deletion_honors_preconditions_finalizers_and_selectors() {
 }
 
 #[tokio::test]
-async fn pods_are_bound_once_and_deleted_with_grace() {
+async fn pods_are_bound_once_and_deleted_gracefully() {
     let h = Harness::start().await;
     let admin = h.admin();
     admin.post("/api/v1/nodes", &node("n1")).await.expect(201);

@@ -223,7 +223,7 @@ async fn a_resize_beyond_the_nodes_allocatable_is_forbidden() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn priorities_come_from_classes() {
+async fn pod_priority_is_resolved_from_its_priority_class() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let class = |name: &str, value: i64| {
@@ -330,7 +330,7 @@ async fn namespace_labels_enforce_pod_security() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_in_use_outlives_its_deletion() {
+async fn claim_in_use_is_protected_from_deletion() {
     let harness = Harness::with_controllers(&[
         "persistentvolumeclaim-protection",
         "persistentvolume-protection",

@@ -46,7 +46,7 @@ async fn node_proxy_keeps_escapes_and_rejects_traversal() {
 }
 
 #[tokio::test]
-async fn upgrades_are_passed_byte_for_byte() {
+async fn upgraded_connections_are_proxied_unchanged() {
     let h = Harness::start().await;
     let port = kubelet(&h, "n1").await;
     with_pod(&h, port).await;
@@ -99,7 +99,7 @@ async fn a_kubelet_with_another_nodes_certificate_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_node_that_claims_the_servers_address_gets_nothing() {
+async fn proxying_fails_if_a_node_claims_the_api_server_address() {
     let h = Harness::start().await;
     with_pod(&h, h.address.port()).await;
     let message = h.admin().get(&format!("{PODS}/p/log")).await.rejected(500, "InternalError");

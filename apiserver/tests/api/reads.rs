@@ -1,4 +1,4 @@
-//! Lists, watches, tables, protobuf, discovery.
+//! Tests of lists, watches, tables, protobuf and discovery.
 
 use crate::common::{Harness, MAPS, PODS, config_map, pod};
 use http::Method;
@@ -20,7 +20,7 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn pages_are_one_consistent_list() {
+async fn paginated_list_is_consistent() {
     let h = Harness::start().await;
     let admin = h.admin();
     fill(&h, 10).await;
@@ -173,7 +173,7 @@ async fn a_watch_sends_initial_events_and_a_bookmark() {
 }
 
 #[tokio::test]
-async fn a_watch_with_a_selector_sees_objects_come_and_go() {
+async fn watch_reports_objects_that_start_or_stop_matching_its_selector() {
     let h = Harness::start().await;
     let admin = h.admin();
     let path = format!("{MAPS}?watch=1&labelSelector=on%3Dyes");

@@ -8,8 +8,8 @@ use rkube_apiserver::pki::Pair;
 use serde_json::{Value, json};
 
 const PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-const KUBELET: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+const KUBELET_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 
 /// Generates a key and returns it with a CertificateSigningRequest for it.
 fn new_csr(name: &str, signer: &str, user: &str, group: &str) -> (KeyPair, Value) {
@@ -51,10 +51,10 @@ fn approved(mut csr: Value) -> Value {
 }
 
 #[tokio::test]
-async fn an_approved_request_becomes_a_user() {
+async fn certificate_of_an_approved_csr_authenticates_its_user() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let admin = h.admin();
-    let (key, object) = new_csr("jane", CLIENT, "jane", "team");
+    let (key, object) = new_csr("jane", CLIENT_SIGNER, "jane", "team");
     let created = admin.post(PATH, &object).await.expect(201);
     assert_eq!(created["spec"]["username"], "kubernetes-admin");
     admin.put(&format!("{PATH}/jane/approval"), &approved(created)).await.expect(200);
@@ -80,7 +80,7 @@ async fn an_approved_request_becomes_a_user() {
 async fn certificates_require_authorized_approval_and_signing() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let admin = h.admin();
-    let (_, master) = new_csr("master", CLIENT, "jane", "system:masters");
+    let (_, master) = new_csr("master", CLIENT_SIGNER, "jane", "system:masters");
     let why = admin.post(PATH, &master).await.rejected(403, "Forbidden");
     assert!(why.contains("signer with system:masters group is not allowed"), "{why}");
     // Permission to write requests does not allow approving or signing them.
@@ -94,7 +94,7 @@ async fn certificates_require_authorized_approval_and_signing() {
         "subjects": [{"kind": "User", "name": "jane", "apiGroup": group}]});
     admin.post(&format!("/apis/{group}/v1/clusterrolebindings"), &object).await.expect(201);
     let jane = h.user("jane", None);
-    let (_, object) = new_csr("own", CLIENT, "boss", "team");
+    let (_, object) = new_csr("own", CLIENT_SIGNER, "boss", "team");
     let created = jane.post(PATH, &object).await.expect(201);
     assert_eq!(
         (&created["spec"]["username"], &created["spec"]["groups"]),
@@ -112,7 +112,7 @@ async fn certificates_require_authorized_approval_and_signing() {
     // An approval that is written to the main resource is ignored.
     let same = jane.put(&format!("{PATH}/own"), &approved(created)).await.expect(200);
     assert!(same["status"]["conditions"].is_null(), "{same}");
-    let (_, mut rubbish) = new_csr("rubbish", CLIENT, "x", "y");
+    let (_, mut rubbish) = new_csr("rubbish", CLIENT_SIGNER, "x", "y");
     rubbish["spec"]["request"] = STANDARD.encode("rubbish").into();
     jane.post(PATH, &rubbish).await.rejected(422, "Invalid");
     h.stop().await;
@@ -122,17 +122,17 @@ async fn certificates_require_authorized_approval_and_signing() {
 async fn node_certificate_renewals_are_auto_approved() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
     let (admin, node) = (h.admin(), h.node("n1"));
-    let (key, object) = new_csr("own", KUBELET, "system:node:n1", "system:nodes");
+    let (key, object) = new_csr("own", KUBELET_SIGNER, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     let csr = until(&admin, "own", |csr| csr["status"]["certificate"].is_string()).await;
     assert_eq!(csr["status"]["conditions"][0]["reason"], "AutoApproved");
     let renewed = h.client(Some(pair(&csr, &key)));
     renewed.get("/api/v1/nodes/n1").await.rejected(404, "NotFound");
     // A request for another node's name is not approved.
-    let (_, object) = new_csr("other", KUBELET, "system:node:n2", "system:nodes");
+    let (_, object) = new_csr("other", KUBELET_SIGNER, "system:node:n2", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     // Requests are processed in name order in one pass, so once this one is signed, the other has been skipped.
-    let (_, object) = new_csr("zlast", KUBELET, "system:node:n1", "system:nodes");
+    let (_, object) = new_csr("zlast", KUBELET_SIGNER, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     until(&admin, "zlast", |csr| csr["status"]["certificate"].is_string()).await;
     let other = admin.get(&format!("{PATH}/other")).await.expect(200);
@@ -173,7 +173,7 @@ async fn request_metrics_have_a_scope_and_only_known_subresources() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_checks_are_metrics() {
+async fn health_checks_are_exported_as_metrics() {
     let h = Harness::start().await;
     let text = h.admin().get("/metrics/slis").await.text();
     assert!(text.contains("kubernetes_healthcheck{name=\"store\",type=\"livez\"} 1\n"), "{text}");

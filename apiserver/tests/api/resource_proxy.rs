@@ -247,7 +247,7 @@ async fn loopback_and_link_local_addresses_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upgrades_go_through() {
+async fn connection_upgrades_are_proxied() {
     let h = cluster().await;
     let port = backend(false).await;
     let admin = h.admin();

@@ -29,7 +29,8 @@ fn exact(path: &str, revision: u64) -> String {
     format!("{path}?resourceVersion={revision}&resourceVersionMatch=Exact")
 }
 
-/// What an exact list, a forged continue token and a watch show: the name of an object, or a status code.
+/// Reads at `revision` with an exact list, a forged continue token and a watch. Each result is an object name or a
+/// status code.
 async fn read_at(admin: &Client, revision: u64) -> [Value; 3] {
     let shown = |object: &Value| match object["kind"] == "Status" {
         true => object["code"].clone(),

@@ -19,7 +19,7 @@
 //! | Compressed bodies | never decompressed | compressed_bodies_are_not_unpacked |
 //! | Endless or slow bodies | src/http/body.rs, `request_timeout` | scenario bad_input bodies, a_slow_body_times_out |
 //! | Endless headers | src/server/connection.rs `MAX_HEADER_BYTES`, hyper | oversized_headers_get_431 |
-//! | HTTP/2 rapid reset and CONTINUATION floods (2023-44487, 2024-24786) | h2 | floods_of_frames_end_the_connection |
+//! | HTTP/2 rapid reset and CONTINUATION floods (2023-44487, 2024-24786) | h2 | http2_frame_floods_close_the_connection |
 //! | Silent or too many connections | src/server/connection.rs `HANDSHAKE_TIMEOUT`, permits | silent_connections_are_closed, connections_have_a_limit |
 //! | One user's flood | src/fairness | its unit tests, limits.rs |
 //! | Old TLS | rustls | old_tls_is_rejected |
@@ -33,7 +33,7 @@
 //! | system:masters through a CSR, self-approval | src/admission/certificates.rs | requests.rs certificates_require_authorized_approval_and_signing |
 //! | A node accessing objects of other nodes (2025-4563, 2025-5187), mirror pods | src/authz/mod.rs, src/admission/nodes.rs | authz: node_can_access_only_its_own_objects, access.rs a_node_is_restricted_to_its_own_objects, a_node_cannot_create_pods |
 //! | Reading arbitrary Secrets as a node that serves Ingresses | src/storage/graph.rs `is_certificate` | access.rs a_node_reads_the_certificates_of_ingresses_that_it_serves |
-//! | Secrets of other namespaces through a Gateway | src/storage/graph.rs `is_of_gateway` | gateways.rs a_node_reads_the_certificates_that_our_gateways_may_use |
+//! | Secrets of other namespaces through a Gateway | src/storage/graph.rs `is_of_gateway` | gateways.rs node_reads_only_certificates_that_built_in_gateways_may_use |
 //! | Request smuggling and forged headers at an Ingress | kubelet/ingress/src/headers.rs, hyper | rkube-ingress: requests_cannot_be_smuggled, hop_by_hop_and_client_forwarding_headers_are_dropped |
 //! | Ingresses that reach the node's own processes (similar to 2021-25742) | kubelet/ingress/src/upstream.rs | rkube-ingress: node_local_addresses_are_never_endpoints |
 //! | Tokens: other audiences, other keys, `alg: none`, deleted bound objects | src/service_account | tokens.rs |
@@ -42,7 +42,7 @@
 //! | Webhooks that block their own removal | src/admission/webhook/mod.rs | webhook_configurations_bypass_webhooks |
 //! | Ephemeral containers that bypass Pod Security (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
-//! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs no_policy_gets_credentials_into_the_log |
+//! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs credentials_are_never_logged_under_any_policy |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |
 //! | Profiling, debug pages (2019-11248) | there are none | access.rs anonymous_clients_see_only_health_and_version |
 //!
@@ -63,7 +63,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Longer than anything here takes on a busy machine.
+/// Longer than any operation in these tests takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens a raw TLS connection as the administrator.
@@ -135,7 +135,7 @@ fn goaway_codes(mut received: &[u8]) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn floods_of_frames_end_the_connection() {
+async fn http2_frame_floods_close_the_connection() {
     const ENHANCE_YOUR_CALM: u32 = 11;
     let h = Harness::start().await;
     // GET https://a/version

@@ -77,7 +77,7 @@ async fn run_pods(admin: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_come_in_order_with_their_claims_and_never_twice() {
+async fn pods_are_created_in_order_with_claims_and_at_most_one_per_ordinal() {
     let h = Harness::with_controllers(&["statefulset"]).await;
     let admin = h.admin();
     let created = admin.post(SETS, &set(2)).await;
@@ -119,7 +119,7 @@ async fn pods_come_in_order_with_their_claims_and_never_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_template_rolls_out_and_its_revision_brings_it_back() {
+async fn template_is_rolled_out_and_rolled_back_from_its_revision() {
     let h = Harness::with_controllers(&["statefulset"]).await;
     let admin = h.admin();
     admin.post(SETS, &set(2)).await.expect(201);
@@ -138,7 +138,7 @@ async fn a_template_rolls_out_and_its_revision_brings_it_back() {
     };
     assert_eq!(images(admin.until(PODS, |_| true).await), ["a:2", "a:2"]);
 
-    // As `kubectl rollout undo` does it.
+    // Roll back in the same way as `kubectl rollout undo`.
     let number = |revision: &Value| revision["revision"].as_i64().unwrap();
     let mut revisions = admin.until(REVISIONS, |_| true).await;
     revisions.sort_by_key(number);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-const WHO: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+const SELF_SUBJECT_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 async fn request(client: &Client, account: &str, spec: Value) -> ApiResponse {
@@ -27,7 +27,7 @@ async fn whoami(h: &Harness, token: &str) -> ApiResponse {
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str()), ("content-type", "application/json")];
-    h.anonymous().send(Method::POST, WHO, &headers, who.to_string()).await
+    h.anonymous().send(Method::POST, SELF_SUBJECT_REVIEWS, &headers, who.to_string()).await
 }
 
 async fn account(admin: &Client, name: &str) -> Value {
@@ -216,7 +216,7 @@ async fn a_node_gets_tokens_for_its_own_pods_only() {
 }
 
 #[tokio::test]
-async fn pods_get_their_token() {
+async fn service_account_token_is_mounted_into_pods() {
     let h = Harness::start().await;
     let admin = h.admin();
     let p = admin.post(PODS, &pod("p")).await.expect(201);

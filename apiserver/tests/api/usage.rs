@@ -127,7 +127,7 @@ async fn versions(admin: &Client) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_is_installed_takes_precedence() {
+async fn installed_metrics_server_takes_precedence_over_the_built_in_api() {
     let h = Harness::start().await;
     let admin = h.admin();
     let own = versions(&admin).await;

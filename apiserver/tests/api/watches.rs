@@ -101,7 +101,7 @@ async fn an_expired_revision_is_reported_over_a_websocket() {
 }
 
 #[tokio::test]
-async fn a_revision_of_the_future_never_leaves_a_client_waiting() {
+async fn watch_from_a_future_revision_fails_instead_of_hanging() {
     let h = Harness::start().await;
     let admin = h.admin();
     let future = "resourceVersion=999999999";

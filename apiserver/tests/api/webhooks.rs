@@ -23,7 +23,7 @@ async fn replace(admin: &Client, name: &str, config: &Value) -> ApiResponse {
     admin.put(&path, &config).await
 }
 
-/// A configuration of one webhook.
+/// Builds a webhook configuration with a single webhook.
 fn configuration(kind: &str, name: &str, server: &HookServer, change: Value) -> Value {
     let mut hook = json!({
         "name": format!("{name}.rkube.test"), "admissionReviewVersions": ["v1"],
@@ -226,7 +226,7 @@ async fn selectors_scopes_and_dry_run_decide_which_webhooks_are_called() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_is_dialled_by_the_server_itself() {
+async fn webhook_service_reference_is_resolved_by_the_api_server() {
     let harness = Harness::start().await;
     let admin = harness.admin();
     let server = HookServer::start(|review| denied(&review, json!({"message": "no"}))).await;

@@ -16,22 +16,20 @@ use std::{sync::Arc, time::Instant};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
-type Built = Result<Request<Vec<u8>>, request::Error>;
+type BuiltRequest = Result<Request<Vec<u8>>, request::Error>;
 
-/// The header that carries the term of the leader that writes.
+/// The header that carries the writer's leader term.
 pub const LEADER_TERM: HeaderName = HeaderName::from_static("rkube-leader-term");
 
-/// A request that failed.
+/// A failed API request.
 #[derive(Debug, Error)]
 #[error("{verb} {kind} {key}: {}", message(source))]
 pub struct ClientError {
-    /// What was tried: `create`, `patch`, …
+    /// The attempted operation, such as `create` or `patch`.
     pub verb: &'static str,
-    /// The kind: `Pod`, …
+    /// The object's kind, such as `Pod`.
     pub kind: String,
-    /// The object.
     pub key: ObjectKey,
-    /// Why it failed.
     #[source]
     pub source: Box<kube::Error>,
 }
@@ -60,7 +58,7 @@ impl ClientError {
         self.reason() == "AlreadyExists"
     }
 
-    /// A precondition (resource version, uid) does not hold.
+    /// Whether a precondition (resource version, uid) failed.
     pub fn is_conflict(&self) -> bool {
         self.reason() == "Conflict"
     }
@@ -74,7 +72,7 @@ impl ClientError {
         causes.unwrap_or_default().iter().any(|c| c.reason == "NamespaceTerminating")
     }
 
-    /// The machine-readable reason that the API server gave, or empty.
+    /// The machine-readable reason from the API server, or an empty string.
     pub fn reason(&self) -> &str {
         match self.source.as_ref() {
             kube::Error::Api(status) => &status.reason,
@@ -95,7 +93,7 @@ fn message(error: &kube::Error) -> String {
     }
 }
 
-/// Writes objects; clones share all.
+/// The API client through which components write objects. Clones share their state.
 #[derive(Clone)]
 pub struct Client {
     kube: kube::Client,
@@ -104,7 +102,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Writes as field manager `manager` and into `caches`.
+    /// A client that writes as field manager `manager` and stores the results in `caches`.
     pub fn new(kube: kube::Client, caches: Caches, manager: &str) -> Self {
         Client { kube, caches, manager: manager.into() }
     }
@@ -124,7 +122,6 @@ impl Client {
         &self.kube
     }
 
-    /// Creates an object.
     pub async fn create<K: Cached>(&self, object: &K) -> Result<K, ClientError> {
         let key = ObjectKey::of(object.object_meta());
         let failed = || ClientError::of::<K>("create", &key);
@@ -134,7 +131,6 @@ impl Client {
             .map_err(failed())
     }
 
-    /// Patches an object.
     pub async fn patch<K: Cached>(
         &self,
         key: &ObjectKey,
@@ -163,9 +159,9 @@ impl Client {
         params: &DeleteParams,
     ) -> Result<(), ClientError> {
         let request = self.requests::<K>(key).delete(&key.name, params);
-        let answer = self.send(request).await.map_err(ClientError::of::<K>("delete", key))?;
+        let response = self.send(request).await.map_err(ClientError::of::<K>("delete", key))?;
         // The response may be a `Status` instead of the object.
-        if let Ok(object) = K::read_trimmed(&answer)
+        if let Ok(object) = K::read_trimmed(&response)
             && object.object_meta().deletion_timestamp.is_some()
         {
             self.remember(Trimmed(object));
@@ -259,13 +255,13 @@ impl Client {
         request::Request::new(K::api(self.kube.clone(), &key.namespace).resource_url())
     }
 
-    async fn send(&self, request: Built) -> kube::Result<String> {
+    async fn send(&self, request: BuiltRequest) -> kube::Result<String> {
         self.kube.request_text(request.map_err(kube::Error::BuildRequest)?).await
     }
 
-    async fn write<K: Cached>(&self, request: Built) -> kube::Result<K> {
-        let answer = self.send(request).await?;
-        let object = K::read_trimmed(&answer).map_err(kube::Error::SerdeError)?;
+    async fn write<K: Cached>(&self, request: BuiltRequest) -> kube::Result<K> {
+        let response = self.send(request).await?;
+        let object = K::read_trimmed(&response).map_err(kube::Error::SerdeError)?;
         self.remember(Trimmed(object.clone()));
         Ok(Arc::unwrap_or_clone(object))
     }
@@ -286,8 +282,8 @@ fn failed_dynamic(
     move |source| ClientError { verb, kind, key, source: Box::new(source) }
 }
 
-/// A client that counts its requests and, with a term, stamps each with it. Once `cancelled` it
-/// sends nothing more.
+/// Wraps a client to record request metrics and add the leader term, if any, to each request. Requests fail once
+/// `cancelled` is cancelled.
 pub fn instrument(
     client: kube::Client,
     metrics: Metrics,
@@ -305,11 +301,11 @@ pub fn instrument(
                 request.headers_mut().insert(LEADER_TERM, HeaderValue::from(term));
             }
             let (method, start) = (request.method().clone(), Instant::now());
-            let answer = client.send(request).await;
+            let response = client.send(request).await;
             let code =
-                answer.as_ref().map_or("<error>".into(), |a| a.status().as_u16().to_string());
+                response.as_ref().map_or("<error>".into(), |a| a.status().as_u16().to_string());
             metrics.request(method.as_str(), &code, start.elapsed().as_secs_f64());
-            answer
+            response
         }
     };
     kube::Client::new(tower::service_fn(send), namespace)

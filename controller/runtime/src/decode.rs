@@ -25,16 +25,13 @@ pub async fn get<K: Resource + DeserializeOwned>(api: Api<K>, name: &str) -> kub
 pub struct Undecodable {
     /// Empty for a cluster-scoped object.
     pub namespace: String,
-    /// `metadata.name`
     pub name: String,
-    /// `metadata.uid`
     pub uid: String,
-    /// `metadata.resourceVersion`
     pub resource_version: String,
 }
 
 impl Undecodable {
-    /// The object with nothing but these fields, to report its deletion.
+    /// A stub object with only these fields, used to report the deletion.
     pub(crate) fn stub<K: DeserializeOwned>(&self) -> Option<K> {
         let namespace = Some(&self.namespace).filter(|namespace| !namespace.is_empty());
         let metadata = json!({"namespace": namespace, "name": self.name, "uid": self.uid,
@@ -48,12 +45,12 @@ impl Undecodable {
 pub struct Skipped(pub Vec<Undecodable>);
 
 impl Skipped {
-    /// Whether this object is among them. The namespace of a cluster-scoped object is empty.
+    /// Whether this object was skipped. `namespace` is empty for a cluster-scoped object.
     pub fn contains(&self, namespace: &str, name: &str) -> bool {
         self.0.iter().any(|object| object.namespace == namespace && object.name == name)
     }
 
-    /// Whether the object with this uid is among them.
+    /// Whether the object with this uid was skipped.
     pub fn contains_uid(&self, uid: &str) -> bool {
         self.0.iter().any(|object| object.uid == uid)
     }

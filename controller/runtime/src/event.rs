@@ -21,27 +21,25 @@ use tokio::sync::mpsc;
 /// events are best effort and must not slow their source.
 const QUEUE_CAPACITY: usize = 1024;
 /// Similar events within this time are combined.
-const WINDOW: SignedDuration = SignedDuration::from_mins(10);
+const AGGREGATION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// How many distinct messages of one kind are recorded within the window before they are combined.
 const MAX_SIMILAR: usize = 10;
-/// An object may have this many events at once …
-const BURST: f64 = 25.0;
-/// … and gains one more every five minutes.
-const REFILL_SECONDS: f64 = 300.0;
-/// How many event sources are remembered.
+/// The capacity of each object's token bucket for events.
+const RATE_LIMIT_BURST: f64 = 25.0;
+/// The interval at which a bucket gains one token.
+const REFILL_INTERVAL_SECONDS: f64 = 300.0;
+/// The maximum number of event sources that are tracked.
 const MAX_SOURCES: usize = 4096;
 
 /// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
-    /// For information.
     Normal,
-    /// Something is wrong.
     Warning,
 }
 
 impl EventType {
-    /// As in an Event's `type`.
+    /// The value of an Event's `type` field.
     pub fn as_str(self) -> &'static str {
         match self {
             EventType::Normal => "Normal",
@@ -50,7 +48,7 @@ impl EventType {
     }
 }
 
-/// Something that happened to an object.
+/// One occurrence of an event, before correlation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Occurrence {
     /// The object the event is about.
@@ -65,7 +63,7 @@ pub struct Occurrence {
     pub component: Option<Arc<str>>,
 }
 
-/// Records events; clones share the writer.
+/// Records events. Clones share the writer.
 #[derive(Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<Occurrence>,
@@ -89,7 +87,7 @@ impl Recorder {
         Self::new(client, component, host, Metrics::default())
     }
 
-    /// A recorder whose occurrences the caller reads.
+    /// A recorder that sends its occurrences to the returned channel.
     pub fn channel(metrics: Metrics) -> (Self, mpsc::Receiver<Occurrence>) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         (Recorder { sender, metrics, component: None }, receiver)
@@ -100,12 +98,12 @@ impl Recorder {
         Recorder { component: Some(component.clone()), ..self.clone() }
     }
 
-    /// Records that something happened to `object` now.
+    /// Records an event about `object`.
     pub fn event<K: Cached>(&self, object: &K, kind: EventType, reason: &str, message: &str) {
         self.event_about(reference(object), kind, reason, message);
     }
 
-    /// Records that something happened to what `involved` names.
+    /// Records an event about the object that `involved` refers to.
     pub fn event_about(
         &self,
         involved: ObjectReference,
@@ -127,7 +125,7 @@ impl Recorder {
     }
 }
 
-/// A reference to an object, as events carry it.
+/// A reference to an object, for an event's `involvedObject`.
 pub fn reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     let meta = object.meta();
     ObjectReference {
@@ -190,16 +188,16 @@ async fn count(client: &Client, key: &ObjectKey, event: &Event) -> Result<(), cr
     }
 }
 
-/// What to do about an occurrence.
+/// The correlator's decision for an occurrence.
 #[derive(Debug, PartialEq)]
 pub enum Record {
     /// The object has exceeded its rate limit.
     Drop,
-    /// Write this event.
+    /// Create this event.
     Create(Box<Event>),
     /// The event `key` has occurred again.
     Count {
-        /// The recorded event.
+        /// The key of the existing event.
         key: ObjectKey,
         /// The updated event.
         event: Box<Event>,
@@ -210,26 +208,26 @@ pub enum Record {
 pub struct Correlator {
     component: String,
     host: String,
-    similar: HashMap<Kind, Similar>,
-    known: HashMap<(Kind, String), Known>,
+    similar: HashMap<AggregateKey, SimilarEvents>,
+    known: HashMap<(AggregateKey, String), RecordedEvent>,
     buckets: HashMap<String, TokenBucket>,
 }
 
-/// What similar events have in common.
+/// The fields by which similar events are grouped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Kind {
+struct AggregateKey {
     object: String,
     field: String,
     kind: EventType,
     reason: String,
 }
 
-struct Similar {
+struct SimilarEvents {
     messages: HashSet<String>,
     last: Timestamp,
 }
 
-struct Known {
+struct RecordedEvent {
     name: String,
     count: i32,
     first: Timestamp,
@@ -242,7 +240,7 @@ struct TokenBucket {
 }
 
 impl Correlator {
-    /// Events of `component` on `host`.
+    /// A correlator for the events of `component` on `host`.
     pub fn new(component: &str, host: &str) -> Self {
         Correlator {
             component: component.into(),
@@ -253,18 +251,18 @@ impl Correlator {
         }
     }
 
-    /// What to do about an occurrence.
+    /// Decides whether an occurrence creates an event, updates one or is dropped.
     pub fn record(&mut self, occurrence: Occurrence) -> Record {
         self.forget_old(occurrence.at);
         let kind = kind_of(&occurrence);
-        if !self.spend(&kind.object, occurrence.at) {
+        if !self.take_token(&kind.object, occurrence.at) {
             return Record::Drop;
         }
         let (message, discriminator) = self.combine(&kind, &occurrence);
         let at = occurrence.at;
         let known = self.known.entry((kind, discriminator));
         let again = matches!(known, std::collections::hash_map::Entry::Occupied(_));
-        let known = known.or_insert_with(|| Known {
+        let known = known.or_insert_with(|| RecordedEvent {
             name: name_of(&occurrence),
             count: 0,
             first: at,
@@ -279,12 +277,12 @@ impl Correlator {
         }
     }
 
-    /// Takes a token from the object's bucket.
-    fn spend(&mut self, object: &str, at: Timestamp) -> bool {
-        let full = TokenBucket { tokens: BURST, last: at };
+    /// Takes a token from the object's bucket. Returns false if the bucket is empty.
+    fn take_token(&mut self, object: &str, at: Timestamp) -> bool {
+        let full = TokenBucket { tokens: RATE_LIMIT_BURST, last: at };
         let share = self.buckets.entry(object.to_owned()).or_insert(full);
-        let gained = at.duration_since(share.last).as_secs_f64().max(0.0) / REFILL_SECONDS;
-        share.tokens = (share.tokens + gained).min(BURST);
+        let gained = at.duration_since(share.last).as_secs_f64().max(0.0) / REFILL_INTERVAL_SECONDS;
+        share.tokens = (share.tokens + gained).min(RATE_LIMIT_BURST);
         share.last = at;
         let enough = share.tokens >= 1.0;
         share.tokens -= f64::from(enough);
@@ -292,11 +290,11 @@ impl Correlator {
     }
 
     /// Returns the message to write and the key that distinguishes this event from similar ones.
-    fn combine(&mut self, kind: &Kind, occurrence: &Occurrence) -> (String, String) {
+    fn combine(&mut self, kind: &AggregateKey, occurrence: &Occurrence) -> (String, String) {
         let at = occurrence.at;
-        let new = || Similar { messages: HashSet::new(), last: at };
+        let new = || SimilarEvents { messages: HashSet::new(), last: at };
         let similar = self.similar.entry(kind.clone()).or_insert_with(new);
-        if at.duration_since(similar.last) > WINDOW {
+        if at.duration_since(similar.last) > AGGREGATION_WINDOW {
             similar.messages.clear();
         }
         similar.last = at;
@@ -318,7 +316,7 @@ impl Correlator {
         if self.remembered() < 2 * MAX_SOURCES {
             return;
         }
-        let fresh = |last: Timestamp| now.duration_since(last) <= WINDOW;
+        let fresh = |last: Timestamp| now.duration_since(last) <= AGGREGATION_WINDOW;
         self.known.retain(|_, k| fresh(k.last));
         self.similar.retain(|_, s| fresh(s.last));
         self.buckets.retain(|_, s| fresh(s.last));
@@ -330,10 +328,10 @@ impl Correlator {
     }
 }
 
-fn kind_of(occurrence: &Occurrence) -> Kind {
+fn kind_of(occurrence: &Occurrence) -> AggregateKey {
     let o = &occurrence.involved;
     let part = |field: &Option<String>| field.clone().unwrap_or_default();
-    Kind {
+    AggregateKey {
         object: [part(&o.kind), part(&o.namespace), part(&o.name), part(&o.uid)].join("/"),
         field: part(&o.field_path),
         kind: occurrence.kind,
@@ -341,14 +339,19 @@ fn kind_of(occurrence: &Occurrence) -> Kind {
     }
 }
 
-/// `<object>.<time in hexadecimal nanoseconds>`; the field and message keep apart what happens at
-/// the same nanosecond.
+/// The event's name: `<object>.<time in hexadecimal nanoseconds>`.
 fn name_of(occurrence: &Occurrence) -> String {
     let name = occurrence.involved.name.as_deref().unwrap_or_default();
     format!("{name}.{:x}", occurrence.at.as_nanosecond())
 }
 
-fn event(component: &str, host: &str, o: &Occurrence, known: &Known, message: String) -> Event {
+fn event(
+    component: &str,
+    host: &str,
+    o: &Occurrence,
+    known: &RecordedEvent,
+    message: String,
+) -> Event {
     let component = o.component.as_deref().unwrap_or(component);
     let involved = o.involved.clone();
     let namespace = involved.namespace.clone().filter(|n| !n.is_empty());
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_event_is_counted() {
+    fn repeated_event_increments_count() {
         let mut correlator = Correlator::new("kubelet", "n1");
         let Record::Create(first) = correlator.record(occurrence("x", 1)) else { panic!() };
         let Record::Count { key, event } = correlator.record(occurrence("x", 9)) else { panic!() };

@@ -31,7 +31,7 @@ pub struct GatewayWatch {
 struct KindWatch {
     kind: Kind,
     definition: ListWatch<DynamicObject>,
-    /// The version that is read; None while the kind is not defined.
+    /// The watched version and its watch; `None` while the CRD is not installed.
     served: Option<(String, ListWatch<DynamicObject>)>,
     /// The objects have been listed, or the kind is known not to be defined.
     is_complete: bool,
@@ -80,11 +80,11 @@ impl GatewayWatch {
     async fn step(&mut self) {
         let was_installed = self.is_installed();
         let watched = if was_installed { &mut self.kinds[..] } else { &mut self.kinds[..1] };
-        let news = select_all(watched.iter_mut().map(|kind| kind.next().boxed()));
+        let next_event = select_all(watched.iter_mut().map(|kind| kind.next().boxed()));
         tokio::select! {
-            (news, at) = news.map(|(news, at, _)| (news, at)) => {
+            (kind_event, at) = next_event.map(|(event, at, _)| (event, at)) => {
                 let watch = &mut self.kinds[at];
-                if let Err(error) = watch.handle_event(news, &self.client, &mut self.objects) {
+                if let Err(error) = watch.handle_event(kind_event, &self.client, &mut self.objects) {
                     tracing::warn!(%error, "failed to watch {}, will retry", watch.kind.definition());
                 }
             }
@@ -126,7 +126,7 @@ impl KindWatch {
         let definition = self.definition.next().map(KindEvent::Definition);
         let Some((_, objects)) = &mut self.served else { return definition.await };
         tokio::select! {
-            news = definition => news,
+            crd_event = definition => crd_event,
             event = objects.next() => KindEvent::Objects(event),
         }
     }
@@ -181,7 +181,7 @@ impl KindWatch {
     }
 }
 
-/// The version to read: releases differ in which they serve, and hardly in what the fields mean.
+/// The version to watch. Gateway API releases serve different versions, whose fields have nearly the same meaning.
 fn served_version(definition: &DynamicObject) -> Option<&str> {
     let is_established = |c: &Value| c["type"] == "Established" && c["status"] == "True";
     let is_served = list(&definition.data["status"]["conditions"]).iter().any(is_established)

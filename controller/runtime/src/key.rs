@@ -6,14 +6,13 @@ use std::fmt;
 /// Namespace and name of an object; the namespace is empty for cluster-scoped objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ObjectKey {
-    /// Empty for kinds without a namespace.
+    /// Empty for cluster-scoped objects.
     pub namespace: String,
-    /// `metadata.name`
     pub name: String,
 }
 
 impl ObjectKey {
-    /// An object in a namespace.
+    /// The key of a namespaced object.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         ObjectKey { namespace: namespace.into(), name: name.into() }
     }

@@ -84,7 +84,7 @@ pub async fn lead<F, Fut>(
 /// Always the leader, for a single process.
 #[derive(Clone, Copy, Debug)]
 pub struct AlwaysLeader {
-    /// The only term.
+    /// The term, which never changes.
     pub term: u64,
 }
 
@@ -154,9 +154,9 @@ impl LeaderScope for TermScope {
 /// Lease timings; the defaults are those of Kubernetes' components.
 #[derive(Clone, Debug)]
 pub struct LeaseTimes {
-    /// Others may take a lease that has not been renewed for this long.
+    /// Another candidate may acquire a lease that has not been renewed for this long.
     pub duration: Duration,
-    /// A leader that could not renew for this long gives up.
+    /// A leader that fails to renew its lease for this long steps down.
     pub renew_deadline: Duration,
     /// Interval between attempts.
     pub retry_period: Duration,
@@ -330,7 +330,7 @@ enum Claim {
     Write { transitions: i32, acquire: bool },
 }
 
-/// What `identity` may do with the lease.
+/// Decides what `identity` may do with the lease.
 fn claim(lease: Option<&Lease>, identity: &str, expired: bool) -> Claim {
     let Some(lease) = lease else { return Claim::Create };
     let spec = lease.spec.as_ref();
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shared_term_ends_for_all_and_does_not_come_back() {
+    async fn shared_term_ends_permanently_for_all_holders() {
         let held = HeldTerm { number: 7, lost: CancellationToken::new() };
         let (one, other) = (held.acquire().await, held.acquire().await);
         assert_eq!((one.number, other.number), (7, 7));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn losing_the_term_drops_the_work() {
+    async fn losing_leadership_cancels_the_work() {
         let (terms, receiver) = watch::channel(None);
         let shutdown = CancellationToken::new();
         let (started, mut runs) = tokio::sync::mpsc::channel(8);

@@ -24,22 +24,22 @@ use tokio::time::Instant;
 /// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
 
-/// What happened to the objects of a kind.
+/// An event from listing and watching a kind.
 #[derive(Debug)]
 pub enum Event<K> {
     /// A complete list.
     Listed {
         items: Vec<K>,
-        /// Objects that exist too, but cannot be decoded. The caller keeps what it knows of them.
+        /// The objects that exist but cannot be decoded. The caller keeps their last known state.
         skipped: Skipped,
-        /// The revision of the list; empty if the server gave none.
+        /// The resource version of the list; empty if the server returned none.
         revision: String,
     },
-    /// An object is new or has changed.
+    /// An object was added or modified.
     Applied(K),
-    /// An object is gone: its last version, or only its name and uid if that cannot be decoded.
+    /// An object was deleted. Holds its last version, or only its name and uid if that cannot be decoded.
     Deleted(K),
-    /// An object is new or has changed, and cannot be decoded. The failure is already logged.
+    /// An object was added or modified, but cannot be decoded. The failure is already logged.
     Undecodable(Undecodable),
     /// A request failed or was rejected; it will be retried.
     Failed(kube::Error),
@@ -220,7 +220,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
                 }
                 State::Watching(lines) => match lines.next().await {
                     Some(Ok(line)) => self.watched(&line),
-                    // Connections end; the next one continues from the last revision.
+                    // The connection closed. The next watch resumes from the last revision.
                     Some(Err(_)) | None => {
                         self.back_off();
                         None
@@ -321,7 +321,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
         Event::Failed(error)
     }
 
-    /// Waits before the next request, longer after each failure in a row.
+    /// Delays the next request, longer after each consecutive failure.
     fn back_off(&mut self) {
         let delay = self.backoff.next_delay(rand::random());
         self.state = State::BackingOff(Instant::now() + delay);
@@ -343,13 +343,13 @@ mod tests {
     fn api(
         respond: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
     ) -> (ListWatch<ConfigMap>, Arc<Mutex<Vec<String>>>) {
-        let (answer, queries) = (Arc::new(respond), Arc::<Mutex<Vec<String>>>::default());
-        let asked = queries.clone();
+        let (handler, queries) = (Arc::new(respond), Arc::<Mutex<Vec<String>>>::default());
+        let received = queries.clone();
         let send = move |request: http::Request<Body>| {
             let query = request.uri().query().unwrap_or_default().to_owned();
-            let answer = answer(&query);
-            asked.lock().push(query);
-            async move { Ok::<_, std::convert::Infallible>(answer.map(Body::from)) }
+            let response = handler(&query);
+            received.lock().push(query);
+            async move { Ok::<_, std::convert::Infallible>(response.map(Body::from)) }
         };
         let client = kube::Client::new(tower::service_fn(send), "default");
         (ListWatch::new(Api::all(client)), queries)
@@ -371,12 +371,12 @@ mod tests {
     async fn relists_after_410_response_or_error_event() {
         let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {},
             "status": "Failure", "message": "too old", "reason": "Expired", "code": 410});
-        let refused = http::Response::builder().status(410);
-        let refused = refused.body(status.to_string().into_bytes()).unwrap();
-        for refusal in [refused, http::Response::new(event("ERROR", &status))] {
+        let builder = http::Response::builder().status(410);
+        let gone = builder.body(status.to_string().into_bytes()).unwrap();
+        for expired in [gone, http::Response::new(event("ERROR", &status))] {
             let lists = Mutex::new(0);
             let (mut watch, _) = api(move |query| match query.contains("watch=true") {
-                true => refusal.clone(),
+                true => expired.clone(),
                 false => {
                     *lists.lock() += 1;
                     list(&lists.lock().to_string(), &[], "")
@@ -456,8 +456,8 @@ mod tests {
         let status =
             json!({"status": "Failure", "message": "no", "reason": "Forbidden", "code": 403});
         let (mut watch, _) = api(move |_| {
-            let refused = http::Response::builder().status(403);
-            refused.body(status.to_string().into_bytes()).unwrap()
+            let forbidden = http::Response::builder().status(403);
+            forbidden.body(status.to_string().into_bytes()).unwrap()
         });
         for _ in 0..3 {
             let Event::Failed(kube::Error::Api(status)) = watch.next().await else { panic!("no") };

@@ -69,9 +69,9 @@ struct Outcome {
 }
 
 impl Default for Metrics {
-    /// Counts without a registry; tests use it.
+    /// Unregistered metrics, for tests.
     fn default() -> Self {
-        // From 10 µs to about 10 s, as client-go's buckets.
+        // From 10 µs to about 10 s, like client-go's buckets.
         let histogram: fn() -> Histogram = || Histogram::new(exponential_buckets(1e-5, 10.0, 7));
         Metrics {
             depth: Family::default(),
@@ -90,7 +90,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Metrics that `registry` exposes. Call it once per registry.
+    /// Creates the metrics and registers them. Call it once per registry.
     pub fn register(registry: &mut Registry) -> Self {
         let m = Metrics::default();
         registry.register("workqueue_depth", "Current depth of the work queue", m.depth.clone());
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_kubernetes() {
+    fn metric_names_match_upstream() {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
         metrics.queue("deployment").adds.inc();

@@ -14,7 +14,7 @@ use std::{
     sync::{Arc, LazyLock, Weak},
 };
 
-/// A pod. One from a cache lacks what `cache/pods.rs` trims.
+/// A pod. A cached pod lacks the fields that `cache/pods.rs` trims.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(from = "v1::Pod", into = "v1::Pod")]
 pub struct Pod {
@@ -24,7 +24,7 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// The node to which it is bound.
+    /// The node to which the pod is bound.
     pub fn node(&self) -> Option<&str> {
         self.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
     }
@@ -49,11 +49,12 @@ pub struct Spec {
 struct Rest(Box<PodSpec>);
 
 /// Specs that hash to the same slot evict each other, which only costs time and memory.
-const SLOTS: usize = 1 << 16;
+const SPEC_CACHE_SLOTS: usize = 1 << 16;
 /// A spec with a digest of its text.
-type Seen = (u64, Weak<Rest>);
-/// The specs that were last decoded.
-static SEEN: Mutex<[Option<Seen>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
+type CachedSpec = (u64, Weak<Rest>);
+/// The most recently decoded specs.
+static SPEC_CACHE: Mutex<[Option<CachedSpec>; SPEC_CACHE_SLOTS]> =
+    Mutex::new([const { None }; SPEC_CACHE_SLOTS]);
 /// Keyed, so that a client cannot craft two specs with the same digest.
 static DIGESTS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
@@ -65,17 +66,18 @@ impl Spec {
         decode: impl FnOnce(&[u8]) -> Result<PodSpec, E>,
     ) -> Result<Self, E> {
         let [slot, digest] = [0, 1].map(|salt: u8| DIGESTS.hash_one((salt, text)));
-        let slot = slot as usize % SLOTS;
-        let seen = SEEN.lock()[slot].as_ref().and_then(|(seen, rest)| match *seen == digest {
-            true => rest.upgrade(),
-            false => None,
-        });
+        let slot = slot as usize % SPEC_CACHE_SLOTS;
+        let seen =
+            SPEC_CACHE.lock()[slot].as_ref().and_then(|(seen, rest)| match *seen == digest {
+                true => rest.upgrade(),
+                false => None,
+            });
         if let Some(rest) = seen {
             return Ok(Spec { node_name, rest });
         }
         // Cloning drops spare capacity: a decoded list of one container has capacity for four.
         let rest = Arc::new(Rest(Box::new(decode(text)?.clone())));
-        SEEN.lock()[slot] = Some((digest, Arc::downgrade(&rest)));
+        SPEC_CACHE.lock()[slot] = Some((digest, Arc::downgrade(&rest)));
         Ok(Spec { node_name, rest })
     }
 }

@@ -56,7 +56,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         true
     }
 
-    /// Makes a key ready at `at`; an earlier delayed add of the same key stays.
+    /// Schedules a key for `at`, unless it is already scheduled for an earlier time.
     pub fn add_at(&mut self, key: K, at: Duration) {
         if let Some(old) = self.delayed_at.get(&key).copied() {
             if old.0 <= at {
@@ -72,8 +72,8 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.delayed_at.insert(key, entry);
     }
 
-    /// Moves what has become due to ready and takes the first ready key: it is in flight until
-    /// [`done`](Self::done). The duration is how long it was ready.
+    /// Marks due keys as ready and takes the first ready key, which is in flight until [`done`](Self::done). Also
+    /// returns how long the key was ready.
     pub fn take(&mut self, now: Duration) -> Option<(K, Duration)> {
         self.move_due(now);
         let (key, since) = self.ready.pop_front()?;
@@ -82,7 +82,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         Some((key, now.saturating_sub(since)))
     }
 
-    /// The key is no longer in flight; if it is dirty it is ready.
+    /// Marks a key as processed. A dirty key becomes ready again.
     pub fn done(&mut self, key: &K, now: Duration) {
         self.in_flight.remove(key);
         if self.waiting.contains(key) {
@@ -90,7 +90,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         }
     }
 
-    /// Counts a failure and adds the key after its back-off, which is returned.
+    /// Counts a failure and requeues the key after its backoff. Returns the backoff.
     pub fn retry(&mut self, key: K, now: Duration) -> Duration {
         let failures = self.failures.entry(key.clone()).or_insert(0);
         *failures = failures.saturating_add(1);
@@ -99,12 +99,12 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         delay
     }
 
-    /// Forgets a key's failures.
+    /// Resets a key's failure count.
     pub fn forget(&mut self, key: &K) {
         self.failures.remove(key);
     }
 
-    /// How often a key failed in a row.
+    /// The number of consecutive failures of a key.
     pub fn failures(&self, key: &K) -> u32 {
         self.failures.get(key).copied().unwrap_or(0)
     }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_handed_out_once_and_again_if_added_in_flight() {
+    fn key_is_deduplicated_and_requeued_if_added_in_flight() {
         let mut q = Queue::new(PER_KEY);
         assert!(q.add("a", ms(0)));
         assert!(!q.add("a", ms(0)));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_delayed_add_counts() {
+    fn earliest_delayed_add_wins() {
         let mut q = Queue::new(PER_KEY);
         q.add_at("a", ms(50));
         q.add_at("a", ms(20));
@@ -211,10 +211,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever happens, a key is never in flight twice, and after the last add of a key it is
-        /// handed out at least once more.
+        /// A key is never in flight twice, and is taken at least once after it was last added.
         #[test]
-        fn no_key_is_lost_or_doubled(steps in prop::collection::vec(step(), 0..200)) {
+        fn no_key_is_lost_or_in_flight_twice(steps in prop::collection::vec(step(), 0..200)) {
             let mut q = Queue::new(PER_KEY);
             let (mut now, mut flying, mut owed) = (0u64, Vec::<u8>::new(), HashSet::<u8>::new());
             for step in steps {

@@ -6,12 +6,12 @@ use std::time::Duration;
 /// Decides what to do about a view. It is pure and cannot fail: bad input becomes a condition or an event among the
 /// actions.
 pub trait Reconcile {
-    /// What is desired and what is observed, at one instant, from the caches.
+    /// A snapshot of the desired and observed state, from the caches.
     type View;
     /// An action that the controller can execute.
     type Action;
 
-    /// The actions that bring what is observed nearer to what is desired, in order.
+    /// The ordered actions that move the observed state toward the desired state.
     fn reconcile(&self, view: &Self::View, now: Timestamp) -> Plan<Self::Action>;
 }
 
@@ -31,7 +31,7 @@ impl<A> Default for Plan<A> {
 }
 
 impl<A> Plan<A> {
-    /// Nothing to do.
+    /// An empty plan.
     pub fn none() -> Self {
         Self::default()
     }
@@ -41,7 +41,6 @@ impl<A> Plan<A> {
         Plan { actions, recheck_after: None }
     }
 
-    /// Appends an action.
     pub fn push(&mut self, action: A) {
         self.actions.push(action);
     }

@@ -1,4 +1,4 @@
-//! How pods and ResourceClaims refer to each other, for the components that have to agree on it.
+//! Helpers for the references between pods and ResourceClaims, shared by the components that must agree on them.
 
 use k8s_openapi::api::{
     core::v1::{PodResourceClaim, PodResourceClaimStatus, PodSpec, PodStatus},
@@ -35,18 +35,18 @@ fn status_of<'a>(
     pod?.resource_claim_statuses.as_ref()?.iter().find(|s| s.name == entry.name)
 }
 
-/// Whether the pod controls the claim, as it does those from its templates.
+/// Whether the pod is the claim's controller, as it is for claims generated from its templates.
 pub fn is_controlled_by_pod(claim: &ResourceClaim, pod: &ObjectMeta) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.any(|o| o.controller == Some(true) && pod.uid.as_ref() == Some(&o.uid))
 }
 
-/// The devices that the claim has.
+/// The claim's allocation result.
 pub fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
 }
 
-/// Each device of an allocation.
+/// The allocated devices.
 pub fn results(of: &AllocationResult) -> impl Iterator<Item = &DeviceRequestAllocationResult> {
     of.devices.iter().flat_map(|devices| &devices.results).flatten()
 }

@@ -10,7 +10,7 @@ use std::{
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
-/// Why an action failed.
+/// The error of a failed action.
 pub type ActError = Box<dyn Error + Send + Sync>;
 
 /// A reconciler together with the I/O that builds its views and executes its actions.
@@ -21,7 +21,7 @@ pub trait Controller: Send + Sync + 'static {
     /// The pure decision logic.
     type Reconciler: Reconcile<View: Send + Sync, Action: Debug + Send> + Send + Sync;
 
-    /// Labels logs and metrics.
+    /// The controller's name in logs and metrics.
     fn name(&self) -> &'static str;
 
     fn reconciler(&self) -> &Self::Reconciler;
@@ -103,16 +103,16 @@ async fn reconcile<C: Controller>(
     let Some(view) = controller.view(key) else { return Ok(None) };
     let Plan { actions, recheck_after } = controller.reconciler().reconcile(&view, clock.now());
     for action in actions {
-        tracing::debug!(action = %Brief(&action), "acting");
+        tracing::debug!(action = %Truncated(&action), "acting");
         controller.act(key, &view, action).await?;
     }
     Ok(recheck_after)
 }
 
 /// Displays only the beginning of an action; whole objects would flood the log.
-struct Brief<'a>(&'a dyn Debug);
+struct Truncated<'a>(&'a dyn Debug);
 
-impl std::fmt::Display for Brief<'_> {
+impl std::fmt::Display for Truncated<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text = format!("{:?}", self.0);
         f.write_str(text.get(..160).unwrap_or(&text))
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn actions_go_in_order_and_a_failure_starts_over() {
+    async fn actions_run_in_order_and_a_failure_retries_the_sync() {
         let fake = Arc::new(Fake::default());
         *fake.fail_once.lock() = Some("b1".into());
         let metrics = Metrics::default();

@@ -14,9 +14,9 @@ use std::{
 };
 use tokio::{sync::Notify, time::Instant};
 
-/// A queue of keys that several workers share; clones are the same queue.
+/// A queue of keys shared by several workers. Clones share the same queue.
 ///
-/// It is bounded by the number of keys: a key waits in it once.
+/// Keys are deduplicated, so its length is bounded by the number of distinct keys.
 pub struct WorkQueue<K> {
     shared: Arc<Shared<K>>,
 }
@@ -40,7 +40,7 @@ pub struct WeakQueue<K> {
 }
 
 impl<K> WeakQueue<K> {
-    /// The queue, if it is still there.
+    /// The queue, unless it has been dropped.
     pub fn upgrade(&self) -> Option<WorkQueue<K>> {
         self.shared.upgrade().map(|shared| WorkQueue { shared })
     }
@@ -112,7 +112,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.shared.wake.notify_one();
     }
 
-    /// Adds the key after its back-off, which is returned.
+    /// Requeues the key after its backoff. Returns the backoff.
     pub fn retry(&self, key: K) -> Duration {
         self.shared.metrics.retries.inc();
         let delay = self.shared.queue.lock().retry(key, self.now());
@@ -120,13 +120,13 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         delay
     }
 
-    /// Forgets the key's failures.
+    /// Resets the key's failure count.
     pub fn forget(&self, key: &K) {
         self.shared.queue.lock().forget(key);
     }
 
-    /// Adds the keys that `keys_of` finds in every object of `store` and from then on in every
-    /// change, until the queue is dropped.
+    /// Enqueues the keys that `keys_of` returns for each object in `store` and for each later change, until the queue
+    /// is dropped.
     pub fn feed<S: Stored>(
         &self,
         store: &Store<S>,
@@ -142,7 +142,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         });
     }
 
-    /// A handle that does not keep the queue alive; handlers of stores hold one.
+    /// A weak handle to the queue, for the event handlers of stores.
     pub fn downgrade(&self) -> WeakQueue<K> {
         WeakQueue { shared: Arc::downgrade(&self.shared) }
     }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn workers_share_the_keys() {
+    async fn keys_are_distributed_among_workers() {
         let queue = WorkQueue::new("test", &Metrics::default());
         let workers: Vec<_> = (0..4)
             .map(|_| {

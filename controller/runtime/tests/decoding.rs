@@ -116,7 +116,7 @@ fn type_of(kind: &GroupVersionKind) -> TypeId {
     schema::builtin().id_of_kind(&kind.group, &kind.version, &kind.kind).expect("a built-in kind")
 }
 
-/// Values of a type. Each has one field, item or entry at each level. `outer` ends the recursion of types.
+/// Sample values of a type, each with one field, item or entry per level. `outer` stops recursion in recursive types.
 fn values(ty: &FieldType, outer: &mut Vec<TypeId>) -> Vec<Value> {
     let mut all = match ty {
         FieldType::Struct(id) if outer.contains(id) => vec![json!({})],

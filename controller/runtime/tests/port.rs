@@ -20,15 +20,15 @@ fn client(
     log: Requests,
     respond: impl Fn(&Method, &str, &Requests) -> Option<(u16, String)> + Send + Sync + 'static,
 ) -> kube::Client {
-    let answer = Arc::new(respond);
+    let handler = Arc::new(respond);
     let serve = move |request: Request<Body>| {
-        let (log, answer) = (log.clone(), answer.clone());
+        let (log, handler) = (log.clone(), handler.clone());
         async move {
             let uri = request.uri().to_string();
             let term = request.headers().get(LEADER_TERM);
             let term = term.and_then(|t| t.to_str().ok()).map(str::to_owned);
             log.lock().push((request.method().clone(), uri.clone(), term));
-            let Some((code, body)) = answer(request.method(), &uri, &log) else {
+            let Some((code, body)) = handler(request.method(), &uri, &log) else {
                 return std::future::pending().await;
             };
             let response = Response::builder().status(code).body(Body::from(body.into_bytes()));
@@ -46,7 +46,7 @@ fn node(name: &str, version: u64, label: &str) -> Value {
     })
 }
 
-/// Two nodes; the first watch changes one, deletes the other and ends, the second waits.
+/// A mock API with two nodes. The first watch modifies one, deletes the other and closes; the second stays open.
 fn nodes(method: &Method, uri: &str, log: &Requests) -> Option<(u16, String)> {
     if *method == Method::PATCH {
         return Some((200, node("a", 20, "patched").to_string()));
@@ -77,7 +77,7 @@ async fn until(mut test: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn a_kind_is_listed_once_and_watched_from_there() {
+async fn kind_is_listed_once_and_watched_from_the_list_revision() {
     let log = Requests::default();
     let caches = Caches::new(client(log.clone(), nodes));
     let (first, second) = (caches.store::<Node>(), caches.store::<Node>());
@@ -91,7 +91,7 @@ async fn a_kind_is_listed_once_and_watched_from_there() {
 }
 
 #[tokio::test]
-async fn a_write_carries_the_term_and_is_seen_at_once() {
+async fn write_carries_the_term_and_updates_the_cache_immediately() {
     let (log, lost) = (Requests::default(), CancellationToken::new());
     let kube = client(log.clone(), nodes);
     let caches = Caches::new(kube.clone());
@@ -105,19 +105,19 @@ async fn a_write_carries_the_term_and_is_seen_at_once() {
     assert!(sent.1.contains("fieldManager=me"), "{}", sent.1);
     assert_eq!(sent.2.as_deref(), Some("7"));
     lost.cancel();
-    let refused = writer.patch::<Node>(&ObjectKey::cluster("a"), patch()).await.unwrap_err();
-    assert!(refused.to_string().starts_with("patch Node a: "), "{refused}");
+    let rejected = writer.patch::<Node>(&ObjectKey::cluster("a"), patch()).await.unwrap_err();
+    assert!(rejected.to_string().starts_with("patch Node a: "), "{rejected}");
     assert_eq!(log.lock().iter().filter(|(method, ..)| *method == Method::PATCH).count(), 1);
 }
 
 #[tokio::test]
-async fn a_lease_is_created_kept_and_released() {
+async fn lease_is_created_renewed_and_released() {
     let lease = |holder: &str, version: usize| {
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": "l", "namespace": "kube-system", "resourceVersion": version.to_string()},
             "spec": {"holderIdentity": holder, "leaseDurationSeconds": 1, "leaseTransitions": 3}})
     };
-    let answer = move |method: &Method, _uri: &str, log: &Requests| match *method {
+    let respond = move |method: &Method, _uri: &str, log: &Requests| match *method {
         // Held by another candidate that never renews it, until the first write.
         Method::GET => {
             let writes = log.lock().iter().filter(|(m, ..)| *m != Method::GET).count();
@@ -127,7 +127,7 @@ async fn a_lease_is_created_kept_and_released() {
         _ => Some((200, lease("me", 200).to_string())),
     };
     let log = Requests::default();
-    let kube = client(log.clone(), answer);
+    let kube = client(log.clone(), respond);
     let writer = Client::new(kube.clone(), Caches::offline(), "me");
     let times = LeaseTimes {
         duration: Duration::from_secs(1),

@@ -54,7 +54,7 @@ pub(super) struct Attacher {
     pub drivers: Store<CSIDriver>,
     /// Since when a volume has been attached to a node without a pod that uses it, by volume and node name.
     pub unused: Arc<Mutex<HashMap<(String, String), Timestamp>>>,
-    /// Held while a node's list of volumes is written, since it is written whole.
+    /// Serializes writes to a node's `volumesAttached`, because the list is replaced as a whole.
     pub reports: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -152,7 +152,7 @@ impl Attacher {
         self.named(attachment.spec.source.persistent_volume_name.as_deref()?)
     }
 
-    /// The volumes that are attached to a node or wanted there.
+    /// The volumes that are attached to a node or should be.
     fn of_node(&self, node: &str) -> Vec<String> {
         let attachments = self.attachments.by_index(Index::Node, node);
         let attached = attachments.iter().filter_map(|a| self.of_attachment(a));
@@ -231,7 +231,7 @@ impl Attacher {
 
     async fn attach(&self, view: &View, node: &str, is_exclusive: bool) -> Result<(), ActError> {
         let Some(csi) = csi(&view.volume) else { return Ok(()) };
-        // A label holds 63 characters.
+        // Label values are limited to 63 characters.
         let mark = hash(&[&view.name])[..32].to_owned();
         if is_exclusive {
             // The cache may not yet have an attachment whose create response was lost.

@@ -35,12 +35,12 @@ struct Instance {
 /// The actual state of the storage.
 #[derive(Default)]
 struct Storage {
-    /// By volume and node.
+    /// The attached (volume, node) pairs.
     attached: BTreeSet<(String, String)>,
     mounted: BTreeSet<(String, String)>,
     /// Volumes that a node has found in `volumesAttached` and is about to mount.
     about_to: BTreeSet<(String, String)>,
-    /// The nodes that are off.
+    /// The nodes that are powered off.
     off: BTreeSet<&'static str>,
 }
 
@@ -123,8 +123,8 @@ impl Sim {
         self.model.0.lock().objects[&("nodes".to_owned(), name.to_owned())].clone()
     }
 
-    /// Pods come and are deleted.
-    fn want(&mut self) {
+    /// Randomly creates and deletes pods.
+    fn churn_pods(&mut self) {
         let pods = self.model.all("pods");
         if pods.len() < 4 && self.dice.once_in(2) {
             self.pods += 1;
@@ -193,7 +193,7 @@ impl Sim {
         }
     }
 
-    /// One step of the driver's attacher for one attachment.
+    /// Runs one step of the CSI driver's attacher for one attachment.
     fn attach(&mut self) {
         let all = self.model.all(ATTACHMENTS);
         if all.is_empty() {
@@ -260,7 +260,7 @@ impl Sim {
                 let to = self.life.seen.map(|seen| seen + self.dice.roll(length - seen + 1));
                 self.life.see(&self.model, to);
             }
-            6 => self.want(),
+            6 => self.churn_pods(),
             7..=10 => self.mount(node, volume),
             11..=13 => self.attach(),
             14 => self.clock.advance(SignedDuration::from_secs(60)),
@@ -315,7 +315,7 @@ impl Sim {
     }
 }
 
-/// `SIM_SEEDS=1000` tries more of them.
+/// The seeds to simulate. Set `SIM_SEEDS=1000` to run more.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SIM_SEEDS").map_or(40, |n| n.parse().unwrap())
 }

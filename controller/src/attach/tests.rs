@@ -10,7 +10,7 @@ use rkube_runtime::{EventType, Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
-const NAME: &str = "kubernetes.io/csi/d^h";
+const VOLUME_NAME: &str = "kubernetes.io/csi/d^h";
 
 fn pod(name: &str, namespace: &str, age: i64) -> Arc<Pod> {
     let metadata = json!({"name": name, "namespace": namespace, "uid": name,
@@ -39,7 +39,7 @@ fn view(mode: &str) -> View {
         "metadata": {"name": "pv"}, "spec": {"accessModes": [mode]}}))
     .unwrap();
     View {
-        name: NAME.into(),
+        name: VOLUME_NAME.into(),
         volume: volume.into(),
         users: Default::default(),
         attachments: Vec::new(),
@@ -72,7 +72,7 @@ fn single_node_volume_attaches_only_to_node_of_oldest_pod() {
         namespaces";
     assert_eq!(actions(&view), [warning(&new, message)]);
 
-    // The former user is gone, its attachment not yet.
+    // The previous pod is gone, but its attachment remains.
     view.users.remove("n2");
     let message = "Multi-Attach error for volume \"pv\" Volume is already exclusively attached to one node \
         and can't be attached to another";
@@ -99,7 +99,7 @@ fn volumes_attached_is_updated_once() {
     let event =
         Action::RecordEvent(user.clone(), EventType::Normal, "SuccessfulAttachVolume", message);
     assert_eq!(actions(&view), [Action::Report("n1".into(), true), event]);
-    view.nodes.insert("n1".into(), node("True", &[], &[NAME]));
+    view.nodes.insert("n1".into(), node("True", &[], &[VOLUME_NAME]));
     assert_eq!(actions(&view), []);
 
     let failed = json!({"attached": false, "attachError": {"message": "no such disk"}});
@@ -118,10 +118,10 @@ fn mounted_volume_is_force_detached_only_from_lost_node() {
         actions: Vec::new(),
         recheck_after: recheck.map(Duration::from_secs),
     };
-    view.nodes.insert("n1".into(), node("True", &[NAME], &[NAME]));
+    view.nodes.insert("n1".into(), node("True", &[VOLUME_NAME], &[VOLUME_NAME]));
     assert_eq!(plan(&view, 9999), none(None), "a ready node reports when it has unmounted");
 
-    view.nodes.insert("n1".into(), node("Unknown", &[NAME], &[NAME]));
+    view.nodes.insert("n1".into(), node("Unknown", &[VOLUME_NAME], &[VOLUME_NAME]));
     assert_eq!(plan(&view, 1200), none(Some(60)));
     let seize = Action::ForceDetach(view.attachments[0].clone());
     assert_eq!(plan(&view, 1260).actions, std::slice::from_ref(&seize));

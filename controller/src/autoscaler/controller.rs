@@ -32,7 +32,7 @@ const WORKERS: usize = 5;
 /// The state kept for an autoscaler between syncs.
 struct SyncState {
     uid: String,
-    /// Its target's pods.
+    /// The selector of the target's pods.
     selector: LabelSelector,
     history: History,
 }

@@ -3,8 +3,8 @@
 use crate::common::{after, spec_seconds};
 use jiff::Timestamp;
 
-/// The longest time that an autoscaler's behavior may look back.
-const KEPT_SECONDS: i64 = 3600;
+/// The longest window or period that an autoscaler's `behavior` may specify.
+const RETENTION_SECONDS: i64 = 3600;
 
 /// Recent recommendations and changes of the target's replicas.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,25 +18,25 @@ impl History {
     /// leader may have scaled it and crashed before updating the status; that counts as a change made now.
     pub fn new(current: i32, reported: Option<i32>, now: Timestamp) -> Self {
         let mut history = History { recommended: vec![(now, current)], changes: Vec::new() };
-        if let Some(reported) = reported.filter(|told| *told != current) {
+        if let Some(reported) = reported.filter(|replicas| *replicas != current) {
             history.scaled(reported, current, now);
         }
         history
     }
 
-    /// Remembers a recommendation, as it was before any limit.
+    /// Records a recommendation, before any limit is applied.
     pub fn recommend(&mut self, replicas: i32, now: Timestamp) {
-        self.recommended.retain(|(at, _)| is_within(*at, KEPT_SECONDS, now));
+        self.recommended.retain(|(at, _)| is_within(*at, RETENTION_SECONDS, now));
         self.recommended.push((now, replicas));
     }
 
-    /// Remembers that the target was scaled.
+    /// Records a scale event.
     pub fn scaled(&mut self, from: i32, to: i32, now: Timestamp) {
-        self.changes.retain(|(at, _)| is_within(*at, KEPT_SECONDS, now));
+        self.changes.retain(|(at, _)| is_within(*at, RETENTION_SECONDS, now));
         self.changes.push((now, to.saturating_sub(from)));
     }
 
-    /// The recommendations of the last seconds.
+    /// The recommendations of the last `seconds` seconds.
     pub(super) fn recommended(&self, seconds: i32, now: Timestamp) -> impl Iterator<Item = i32> {
         let recent = move |at| is_within(at, seconds.into(), now);
         self.recommended.iter().filter(move |(at, _)| recent(*at)).map(|(_, replicas)| *replicas)

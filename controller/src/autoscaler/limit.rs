@@ -1,4 +1,4 @@
-//! How far and how fast a target may be scaled: bounds, stabilization windows and policies.
+//! Limits scaling by replica bounds, stabilization windows and scaling policies.
 
 use super::history::History;
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ const SCALE_UP_LIMIT_FACTOR: i32 = 2;
 /// … but may always grow to this many pods.
 const SCALE_UP_LIMIT_MINIMUM: i32 = 4;
 
-/// A reason with its message, as conditions carry them.
+/// The reason and message of a condition.
 pub(super) type ReasonMessage = (&'static str, &'static str);
 
 const WITHIN: ReasonMessage =
@@ -51,13 +51,13 @@ pub(super) struct Bounds {
 #[derive(Debug, PartialEq)]
 pub(super) struct Limited {
     pub replicas: i32,
-    /// Whether recent recommendations held it back.
+    /// Reports whether the stabilization window changed the recommendation.
     pub stabilized: ReasonMessage,
-    /// Whether a bound or a policy changed it, and which.
+    /// Whether a replica bound or a policy changed the recommendation, and which one.
     pub limited: (bool, ReasonMessage),
 }
 
-/// Limits the latest recommendation.
+/// Applies stabilization, policies and bounds to the latest recommendation.
 pub(super) fn limit(
     behavior: Option<&HorizontalPodAutoscalerBehavior>,
     bounds: Bounds,
@@ -154,7 +154,7 @@ fn reach(
         let start = current.saturating_sub(history.growth(policy.period_seconds, now));
         allowed(policy, up, start)
     });
-    // The policy that changes the most is the highest one on the way up and the lowest on the way down.
+    // The policy that allows the largest change has the highest limit when scaling up and the lowest when scaling down.
     let found = match rules.select_policy.as_deref() {
         Some("Disabled") => return current,
         Some("Min") if up => each.min(),

@@ -65,13 +65,13 @@ pub(super) struct MetricError {
     pub prefix: String,
 }
 
-type Read<'a> = Result<&'a Reading, &'a String>;
-type Found = Result<(i32, MetricValueStatus, String), String>;
+type ReadingResult<'a> = Result<&'a Reading, &'a String>;
+type ProposalResult = Result<(i32, MetricValueStatus, String), String>;
 
 /// Computes a metric's proposal.
 pub(super) fn propose(
     metric: &MetricSpec,
-    reading: Read<'_>,
+    reading: ReadingResult<'_>,
     around: TargetState<'_>,
 ) -> Result<Proposal, MetricError> {
     let found = if let Some(r) = &metric.resource {
@@ -155,14 +155,14 @@ fn failure_reason(metric: &MetricSpec) -> (&'static str, String) {
     }
 }
 
-fn samples<'a>(reading: Read<'a>) -> Result<&'a BTreeMap<String, Sample>, String> {
+fn samples<'a>(reading: ReadingResult<'a>) -> Result<&'a BTreeMap<String, Sample>, String> {
     match reading.map_err(String::clone)? {
         Reading::Pods(samples) => Ok(samples),
         Reading::Total(_) => Err("expected a per-pod metric, got a single value".into()),
     }
 }
 
-fn total(reading: Read<'_>) -> Result<i64, String> {
+fn total(reading: ReadingResult<'_>) -> Result<i64, String> {
     match reading.map_err(String::clone)? {
         Reading::Total(total) => Ok(*total),
         Reading::Pods(_) => Err("expected a single value, got a per-pod metric".into()),
@@ -173,9 +173,9 @@ fn resource(
     name: &str,
     container: Option<&str>,
     target: &MetricTarget,
-    reading: Read<'_>,
+    reading: ReadingResult<'_>,
     around: TargetState<'_>,
-) -> Found {
+) -> ProposalResult {
     let what = if target.average_value.is_some() { "usage" } else { "utilization" };
     let failed = |why| format!("failed to get {name} {what}: {why}");
     let unread = |why| failed(format!("unable to get metrics for resource {name}: {why}"));
@@ -208,7 +208,11 @@ fn resource(
     Ok((replicas, current, metric))
 }
 
-fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
+fn of_pods(
+    source: &PodsMetricSource,
+    reading: ReadingResult<'_>,
+    around: TargetState<'_>,
+) -> ProposalResult {
     let name = &source.metric.name;
     let samples = samples(reading).map_err(|why| format!("unable to get metric {name}: {why}"))?;
     let counted = Counted::new(around.pods, samples, false, around.now)?;
@@ -217,7 +221,11 @@ fn of_pods(source: &PodsMetricSource, reading: Read<'_>, around: TargetState<'_>
     Ok((replicas, average(usage.average), format!("pods metric {name}")))
 }
 
-fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
+fn of_object(
+    source: &ObjectMetricSource,
+    reading: ReadingResult<'_>,
+    around: TargetState<'_>,
+) -> ProposalResult {
     let (name, object) = (&source.metric.name, &source.described_object);
     // The odd argument order is upstream's, so that searches for the message match.
     let unread = |why| {
@@ -242,7 +250,11 @@ fn of_object(source: &ObjectMetricSource, reading: Read<'_>, around: TargetState
     }
 }
 
-fn external(source: &ExternalMetricSource, reading: Read<'_>, around: TargetState<'_>) -> Found {
+fn external(
+    source: &ExternalMetricSource,
+    reading: ReadingResult<'_>,
+    around: TargetState<'_>,
+) -> ProposalResult {
     let (name, selector) = (&source.metric.name, format_selector(source.metric.selector.as_ref()));
     let unread = |why| {
         format!("unable to get external metric {}/{name}/{selector}: {why}", around.namespace)

@@ -3,7 +3,7 @@
 use super::history::History;
 use super::limit::{Bounds, limit};
 use super::metric::{MetricError, Reading, TargetState, propose};
-use super::status::{ABLE, ACTIVE, Draft, LIMITED, SCALED_TO_ZERO};
+use super::status::{ABLE_TO_SCALE, Draft, SCALED_TO_ZERO, SCALING_ACTIVE, SCALING_LIMITED};
 use super::target::Target;
 use super::usage::Tolerance;
 use crate::common::{after, namespace};
@@ -26,15 +26,18 @@ pub struct View {
     pub is_known: bool,
 }
 
-/// Read scale and metrics, and [`decide`].
+/// Read the scale and the metrics, then call [`decide`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Evaluate;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Record an event.
-    RecordEvent { warning: bool, reason: &'static str, message: String },
-    /// Merge this into the status.
+    RecordEvent {
+        warning: bool,
+        reason: &'static str,
+        message: String,
+    },
+    /// Apply this merge patch to the status.
     PatchStatus(Value),
 }
 
@@ -74,7 +77,7 @@ pub struct Observation {
     pub target: Target,
     /// The target's pods.
     pub pods: Vec<Arc<Pod>>,
-    /// The autoscalers of these pods, if there are several.
+    /// The autoscalers that select these pods, if there is more than one.
     pub competitors: Vec<ObjectKey>,
     /// The reading of each metric in the spec.
     pub readings: Vec<Result<Reading, String>>,
@@ -101,7 +104,7 @@ pub struct Rescale {
     status: Draft,
 }
 
-/// What to do if the target's scale can't be read.
+/// The actions for a target whose scale cannot be read.
 pub fn without_scale(
     autoscaler: &HorizontalPodAutoscaler,
     why: &str,
@@ -109,7 +112,7 @@ pub fn without_scale(
 ) -> Vec<Action> {
     let mut status = Draft::new(autoscaler, now);
     let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-    status.set(ABLE, false, ("FailedGetScale", &message));
+    status.set(ABLE_TO_SCALE, false, ("FailedGetScale", &message));
     let event = warn("FailedGetScale", why.into());
     [event].into_iter().chain(status.patch().map(Action::PatchStatus)).collect()
 }
@@ -138,13 +141,13 @@ pub(super) fn decided_by(autoscaler: &HorizontalPodAutoscaler, current: i32) -> 
     if current > spec.max_replicas {
         By::Bound(spec.max_replicas, "Current number of replicas above Spec.MaxReplicas")
     } else if current < least {
-        By::Bound(least, BELOW)
+        By::Bound(least, BELOW_MIN_MESSAGE)
     } else {
         By::Metrics
     }
 }
 
-const BELOW: &str = "Current number of replicas below Spec.MinReplicas";
+const BELOW_MIN_MESSAGE: &str = "Current number of replicas below Spec.MinReplicas";
 
 fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
@@ -159,7 +162,7 @@ fn can_scale_from_zero(spec: &HorizontalPodAutoscalerSpec) -> bool {
 pub fn decide(seen: &Observation, history: &mut History, now: Timestamp) -> Decision {
     let (current, mut status) = (seen.target.wanted, Draft::new(&seen.autoscaler, now));
     let able = "the HPA controller was able to get the target's current scale";
-    status.set(ABLE, true, ("SucceededGetScale", able));
+    status.set(ABLE_TO_SCALE, true, ("SucceededGetScale", able));
     if current > 0 && status.is(SCALED_TO_ZERO) {
         status.set_scaled_to_zero(false);
     }
@@ -167,7 +170,7 @@ pub fn decide(seen: &Observation, history: &mut History, now: Timestamp) -> Deci
     let (to, why) = match decided_by(&seen.autoscaler, current) {
         By::Disabled => {
             let why = "scaling is disabled since the replica count of the target is zero";
-            status.set(ACTIVE, false, ("ScalingDisabled", why));
+            status.set(SCALING_ACTIVE, false, ("ScalingDisabled", why));
             (current, String::new())
         }
         By::Bound(bound, why) => (bound, why.to_owned()),
@@ -236,7 +239,7 @@ fn measure(
     let safe = most.filter(|most| errors.is_empty() || most.0 >= seen.target.wanted);
     safe.ok_or_else(|| invalid(&errors, specs.len(), status)).inspect(|(_, metric)| {
         let what = "the HPA was able to successfully calculate a replica count from";
-        status.set(ACTIVE, true, ("ValidMetricFound", &format!("{what} {metric}")));
+        status.set(SCALING_ACTIVE, true, ("ValidMetricFound", &format!("{what} {metric}")));
     })
 }
 
@@ -244,7 +247,7 @@ fn measure(
 fn invalid(errors: &[MetricError], all: usize, status: &mut Draft) -> String {
     let Some(first) = errors.first() else { return "no metrics are specified".into() };
     let message = format!("the HPA was unable to compute the replica count: {}", first.message);
-    status.set(ACTIVE, false, (first.reason, &message));
+    status.set(SCALING_ACTIVE, false, (first.reason, &message));
     let count = format!("{} invalid out of {all}", errors.len());
     let first = format!("{}{}", first.prefix, first.message);
     format!("invalid metrics ({count}), first error is: {first}")
@@ -259,7 +262,7 @@ fn check_selector(
     let selector = &seen.target.selector;
     if selector.is_empty() {
         let message = "the HPA target's scale is missing a selector";
-        status.set(ACTIVE, false, ("InvalidSelector", message));
+        status.set(SCALING_ACTIVE, false, ("InvalidSelector", message));
         actions.push(warn("SelectorRequired", "selector is required".into()));
         return Err("selector is required".into());
     }
@@ -272,7 +275,7 @@ fn check_selector(
     } else {
         return Ok(());
     };
-    status.set(ACTIVE, false, (reason, &message));
+    status.set(SCALING_ACTIVE, false, (reason, &message));
     actions.push(warn(reason, message.clone()));
     Err(message)
 }
@@ -289,8 +292,8 @@ fn limited(
     let bounds = Bounds { current, min: min_replicas(spec), max: spec.max_replicas };
     let left = limit(spec.behavior.as_ref(), bounds, wanted, history, now);
     history.recommend(wanted, now);
-    status.set(ABLE, true, left.stabilized);
-    status.set(LIMITED, left.limited.0, left.limited.1);
+    status.set(ABLE_TO_SCALE, true, left.stabilized);
+    status.set(SCALING_LIMITED, left.limited.0, left.limited.1);
     let why = match wanted.cmp(&current) {
         std::cmp::Ordering::Greater => format!("{metric} above target"),
         std::cmp::Ordering::Less => "All metrics below target".into(),
@@ -298,7 +301,7 @@ fn limited(
     };
     // A target at zero is scaled up once `minReplicas` no longer allows zero.
     if current == 0 && left.replicas < bounds.min {
-        return (bounds.min, if why.is_empty() { BELOW.into() } else { why });
+        return (bounds.min, if why.is_empty() { BELOW_MIN_MESSAGE.into() } else { why });
     }
     (left.replicas, why)
 }
@@ -317,7 +320,7 @@ impl Rescale {
             Ok(()) => {
                 let message =
                     format!("the HPA controller was able to update the target scale to {to}");
-                status.set(ABLE, true, ("SucceededRescale", &message));
+                status.set(ABLE_TO_SCALE, true, ("SucceededRescale", &message));
                 status.set_scaled_to_zero(empties);
                 status.desire(to);
                 status.scaled();
@@ -327,7 +330,7 @@ impl Rescale {
             Err(error) => {
                 let message =
                     format!("the HPA controller was unable to update the target scale: {error}");
-                status.set(ABLE, false, ("FailedUpdateScale", &message));
+                status.set(ABLE_TO_SCALE, false, ("FailedUpdateScale", &message));
                 warn("FailedRescale", format!("New size: {to}; reason: {why}; error: {error}"))
             }
         };

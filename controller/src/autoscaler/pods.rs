@@ -9,14 +9,14 @@ use rkube_runtime::{Pod, is_terminal};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// For this long after a pod starts, its CPU usage may reflect only its startup.
-const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
+const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// A pod whose readiness last changed within this time of its start has never been ready.
-const INITIAL_READINESS: SignedDuration = SignedDuration::from_secs(30);
+const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 
 /// A target's pods, grouped by readiness and metric availability.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Counted {
-    /// How many pods' usage counts.
+    /// The number of pods whose usage is counted.
     pub ready: usize,
     /// Pods that are not ready yet.
     pub unready: Vec<String>,
@@ -79,9 +79,9 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let (Some(ready), Some(started)) = (pod_condition(pod, "Ready"), started) else { return true };
     let since = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |at| at.0);
     let is_unready = ready.status == "False";
-    match after(started.0, CPU_INITIALIZATION) > now {
+    match after(started.0, CPU_INITIALIZATION_PERIOD) > now {
         true => is_unready || sample.at < after(since, sample.window),
-        false => is_unready && after(started.0, INITIAL_READINESS) > since,
+        false => is_unready && after(started.0, INITIAL_READINESS_DELAY) > since,
     }
 }
 

@@ -137,7 +137,7 @@ impl Reader<'_> {
         known.map(|v| v.version).ok_or_else(|| "no known available metric versions found".into())
     }
 
-    /// The items of a list.
+    /// Fetches a list and returns its items.
     async fn items(
         self,
         path: &str,
@@ -205,7 +205,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn usage_is_known_only_if_it_is_of_every_container() {
+    fn pod_usage_requires_a_metric_for_every_container() {
         let pod = json!({"containers": [{"name": "a", "usage": {"cpu": "250m", "memory": "1Ki"}},
             {"name": "b", "usage": {"cpu": "1"}}]});
         assert_eq!(usage(&pod, "cpu", None), Some(1250));

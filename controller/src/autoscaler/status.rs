@@ -9,11 +9,11 @@ use k8s_openapi::api::autoscaling::v2::{
 use serde_json::{Value, json};
 
 /// Whether the target's scale can be read and written.
-pub(super) const ABLE: &str = "AbleToScale";
+pub(super) const ABLE_TO_SCALE: &str = "AbleToScale";
 /// Whether a replica count can be computed.
-pub(super) const ACTIVE: &str = "ScalingActive";
-/// Whether a bound or a policy changed that number.
-pub(super) const LIMITED: &str = "ScalingLimited";
+pub(super) const SCALING_ACTIVE: &str = "ScalingActive";
+/// Whether a replica bound or a policy changed the desired replica count.
+pub(super) const SCALING_LIMITED: &str = "ScalingLimited";
 /// Whether the autoscaler scaled the target to zero; a target that another client scaled to zero stays there.
 pub(super) const SCALED_TO_ZERO: &str = "ScaledToZero";
 
@@ -78,7 +78,7 @@ impl Draft {
         self.new.last_scale_time = Some(seconds(self.now));
     }
 
-    /// The merge patch that writes the conditions, whatever they were.
+    /// The merge patch that writes the conditions, even if they are unchanged.
     pub(super) fn conditions(&self) -> Value {
         json!({"conditions": self.new.conditions})
     }

@@ -10,7 +10,7 @@ use kube::{
 use rkube_api::{meta::split_api_version, uri::escape};
 
 /// How often a scale write is attempted on conflicts, which mostly come from the target's own controller.
-const ATTEMPTS: usize = 5;
+const MAX_WRITE_ATTEMPTS: usize = 5;
 
 /// A target's scale subresource.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ pub(super) async fn resource(
 }
 
 impl Target {
-    /// Reads the scale.
+    /// Reads the target's `scale` subresource.
     pub(super) async fn read(
         client: &Client,
         namespace: &str,
@@ -86,7 +86,7 @@ impl Target {
         replicas: i32,
     ) -> Result<(), String> {
         let (mut scale, mut conflict) = (self.scale.clone(), String::new());
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
             scale.spec.get_or_insert_default().replicas = Some(replicas);
             let body = serde_json::to_vec(&scale).map_err(|error| error.to_string())?;
             let path = format!("{}?fieldManager={manager}", self.path);
@@ -141,7 +141,7 @@ mod tests {
                 let body = request.into_body().collect_bytes().await.unwrap_or_default();
                 let sent: Value = serde_json::from_slice(&body).unwrap_or_default();
                 let version = sent["metadata"]["resourceVersion"].as_str().unwrap_or("").to_owned();
-                let (code, answer) = match version.as_str() {
+                let (code, payload) = match version.as_str() {
                     _ if is_read => (200, scale(between, "2")),
                     "2" => (200, sent),
                     _ => (
@@ -153,10 +153,10 @@ mod tests {
                 if !is_read {
                     log.lock().push(version);
                 }
-                let answer = Response::builder()
+                let response = Response::builder()
                     .status(code)
-                    .body(Body::from(answer.to_string().into_bytes()));
-                Ok::<_, Infallible>(answer.unwrap())
+                    .body(Body::from(payload.to_string().into_bytes()));
+                Ok::<_, Infallible>(response.unwrap())
             }
         });
         let client = Client::new(service, "default");

@@ -10,7 +10,7 @@ use rkube_runtime::{ObjectKey, Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
-/// Long after all pods have started.
+/// The current time, long after all pods have started.
 const NOW: i64 = 10_000;
 
 fn cpu(percent: i32) -> Value {
@@ -29,7 +29,7 @@ fn pod(name: &str, status: Value) -> Arc<Pod> {
     Arc::new(serde_json::from_value(pod).unwrap())
 }
 
-/// A pod that has been ready since a time.
+/// A pod that has been ready since `since`.
 fn working(name: &str, since: i64) -> Arc<Pod> {
     let since = at(since).to_string();
     let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": since});
@@ -82,7 +82,7 @@ impl Observation {
         decide(self, &mut History::default(), at(NOW))
     }
 
-    /// The number that the target is scaled to, if it is.
+    /// The new replica count, if the target is rescaled.
     fn scaled_to(&self) -> Option<i32> {
         self.decide().rescale.map(|rescale| rescale.to)
     }
@@ -212,7 +212,7 @@ fn highest_proposal_wins() {
 }
 
 #[test]
-fn usage_near_its_target_changes_nothing() {
+fn usage_within_tolerance_does_not_scale() {
     let at_usage = |milli| seen(&[cpu(50)], vec![samples(&[("a", milli), ("b", milli)])]);
     assert_eq!(at_usage(55).scaled_to(), None);
     assert_eq!(at_usage(56).scaled_to(), Some(3));
@@ -251,7 +251,7 @@ fn stabilization_window_delays_scaling() {
     let Action::PatchStatus(status) = &held.actions[0] else { panic!("{held:?}") };
     assert_eq!(status["conditions"][0]["reason"], "ScaleDownStabilized");
     assert_eq!(decide(&idle, &mut history, at(NOW + 300)).rescale.unwrap().to, 1);
-    // Another window for each direction.
+    // Each direction has a separate window.
     let windows = json!({"spec": {"behavior": {"scaleUp": {"stabilizationWindowSeconds": 60},
         "scaleDown": {"stabilizationWindowSeconds": 0}}}});
     let mut history = History::new(2, None, at(NOW));
@@ -266,7 +266,7 @@ fn stabilization_window_delays_scaling() {
 }
 
 #[test]
-fn policies_count_what_was_scaled_in_their_period() {
+fn policies_count_scale_events_within_their_period() {
     let policy = |kind, value| json!({"type": kind, "value": value, "periodSeconds": 60});
     let rules = |select| {
         let policies = [policy("Pods", 1), policy("Percent", 100)];
@@ -291,7 +291,7 @@ fn policies_count_what_was_scaled_in_their_period() {
 }
 
 #[test]
-fn bounds_come_before_metrics() {
+fn replica_bounds_take_precedence_over_metrics() {
     let away = |replicas| seen(&[cpu(50)], vec![]).wanting(replicas).decide();
     let rescale = away(12).rescale.unwrap();
     assert_eq!(rescale.to, 10);

@@ -6,10 +6,10 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerBehavior;
 use rkube_api::quantity::Quantity;
 use std::collections::BTreeMap;
 
-/// How far usage may be off its target, as a share of it, unless the behavior says otherwise.
-const TOLERANCE: f64 = 0.1;
+/// The tolerance, as a fraction of the target, if `behavior` specifies none.
+const DEFAULT_TOLERANCE: f64 = 0.1;
 
-/// How far usage may be off its target before anything is scaled.
+/// How far usage may deviate from its target without triggering scaling.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
     down: f64,
@@ -23,8 +23,9 @@ impl Tolerance {
             Some(quantity.approximate())
         };
         Tolerance {
-            down: specified(behavior.and_then(|b| b.scale_down.as_ref())).unwrap_or(TOLERANCE),
-            up: specified(behavior.and_then(|b| b.scale_up.as_ref())).unwrap_or(TOLERANCE),
+            down: specified(behavior.and_then(|b| b.scale_down.as_ref()))
+                .unwrap_or(DEFAULT_TOLERANCE),
+            up: specified(behavior.and_then(|b| b.scale_up.as_ref())).unwrap_or(DEFAULT_TOLERANCE),
         }
     }
 
@@ -39,19 +40,19 @@ pub(super) fn whole(pods: f64) -> i32 {
     pods.ceil() as i32
 }
 
-/// What pods should use on average, in thousandths or as a share of what they request.
+/// The target average usage per pod, in milli-units or as utilization of the requests.
 #[derive(Debug)]
 pub(super) enum Goal {
     Average(i64),
     Utilization { percent: i32, requests: BTreeMap<String, i64> },
 }
 
-/// What pods use on average.
+/// The current average usage per pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Usage {
     /// Usage divided by the target.
     pub ratio: f64,
-    /// In thousandths.
+    /// The average value, in milli-units.
     pub average: i64,
     /// Usage as a percentage of the requests.
     pub percent: Option<i32>,

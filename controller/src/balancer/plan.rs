@@ -38,7 +38,7 @@ pub struct View {
 }
 
 /// The addresses of a Service, or why it has none.
-pub(super) struct Verdict {
+pub(super) struct Assignment {
     pub addresses: BTreeSet<String>,
     /// The `ipMode` of the addresses.
     pub mode: &'static str,
@@ -46,20 +46,20 @@ pub(super) struct Verdict {
     pub message: String,
 }
 
-impl Verdict {
+impl Assignment {
     pub fn none(reason: &'static str, message: String) -> Self {
-        Verdict { addresses: BTreeSet::new(), mode: "", reason, message }
+        Assignment { addresses: BTreeSet::new(), mode: "", reason, message }
     }
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Write these addresses and this condition.
+    /// Write these addresses and this condition to the status.
     Serve {
         addresses: Vec<String>,
-        /// Their `ipMode`.
+        /// The `ipMode` of the addresses.
         mode: &'static str,
-        /// Whether it is served, and why not.
+        /// Reports whether the Service is served, or why it is not.
         condition: Condition,
     },
     /// Record an event with the condition's reason and message.
@@ -95,10 +95,10 @@ impl Reconcile for Reconciler {
 
 fn serve(view: &View, now: Timestamp) -> Plan<Action> {
     let pool = view.pool.as_ref().filter(|_| !prefers_nodes(&view.service));
-    let Verdict { addresses, mode, reason, message } = match pool {
+    let Assignment { addresses, mode, reason, message } = match pool {
         Some(pool) => pool::choose(view, pool),
         None => in_use(view)
-            .map_or_else(|| at_nodes(view), |message| Verdict::none(PORT_IN_USE, message)),
+            .map_or_else(|| at_nodes(view), |message| Assignment::none(PORT_IN_USE, message)),
     };
     let old = condition(&view.service);
     let status = if addresses.is_empty() { "False" } else { "True" };
@@ -156,10 +156,10 @@ fn holder(view: &View) -> Option<((String, i32), ObjectKey)> {
     taken.into_iter().find(|(port, _)| wanted.contains(port))
 }
 
-/// A port of the Service that the node's Ingress proxy holds, and the Ingress that precedes the Service.
+/// A port of the Service that the node's Ingress proxy uses, and the older Ingress that takes precedence.
 fn ingress_conflict<'a>(view: &'a View, node: &Node) -> Option<(i32, &'a ObjectKey)> {
     let (created, key) = view.oldest_ingress.as_ref()?;
-    // The nodes decide a tie in the same way.
+    // Nodes break ties the same way.
     if view.service.metadata.creation_timestamp.as_ref().is_some_and(|own| own.0 < *created) {
         return None;
     }
@@ -171,13 +171,13 @@ fn ingress_conflict<'a>(view: &'a View, node: &Node) -> Option<(i32, &'a ObjectK
 }
 
 /// The node addresses on which the Service is exposed.
-fn at_nodes(view: &View) -> Verdict {
+fn at_nodes(view: &View) -> Assignment {
     let nodes = view.nodes.iter().map(Arc::as_ref);
     let all = external_addresses(nodes.clone());
     if all.is_empty() {
         let message = "no node accepts external traffic: none is ready, or all have the label \
              node.kubernetes.io/exclude-from-external-load-balancers";
-        return Verdict::none("NoNodes", message.into());
+        return Assignment::none("NoNodes", message.into());
     }
     let conflict = nodes.clone().find_map(|node| ingress_conflict(view, node));
     let nodes = nodes.filter(|node| ingress_conflict(view, node).is_none());
@@ -187,7 +187,7 @@ fn at_nodes(view: &View) -> Verdict {
             "port {port}/TCP on the nodes is in use by Ingresses, including the older {ingress}; use \
              another port or an address pool"
         );
-        return Verdict::none(PORT_IN_USE, message);
+        return Assignment::none(PORT_IN_USE, message);
     }
     // A node keeps serving the other ports of a Service if only some are in use, such as 22 beside 80.
     let wanted = ports(&view.service);
@@ -196,13 +196,13 @@ fn at_nodes(view: &View) -> Verdict {
     if all.is_empty() {
         let message = "its ports are in use by a process or a Gateway on every node: \
                        free them, or use other ports or an address pool";
-        return Verdict::none(PORT_IN_USE, message.into());
+        return Assignment::none(PORT_IN_USE, message.into());
     }
     let families = families(&view.service);
     let served = |mut addresses: BTreeSet<String>| {
         addresses.retain(|ip| ip.parse().is_ok_and(|ip| families.contains(&Family::of(ip))));
         let message = "the Service's ports are exposed on the node addresses".into();
-        Verdict { addresses, mode: "Proxy", reason: "Served", message }
+        Assignment { addresses, mode: "Proxy", reason: "Served", message }
     };
     if !keeps_local(&view.service) {
         return served(all);
@@ -214,7 +214,7 @@ fn at_nodes(view: &View) -> Verdict {
     match local.is_empty() {
         true => {
             let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
-            Verdict::none("NoEndpoints", message.into())
+            Assignment::none("NoEndpoints", message.into())
         }
         false => served(local),
     }
@@ -271,7 +271,7 @@ pub(super) mod testing {
         }
     }
 
-    /// The status that follows from what was decided.
+    /// The status that results from the reconciler's decision.
     pub fn written(view: &View) -> Value {
         let Some(Action::Serve { addresses, mode, condition }) = decide(view).into_iter().next()
         else {
@@ -290,7 +290,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_service_gets_the_nodes_addresses_once() {
+    fn node_addresses_are_written_to_the_service_once() {
         let new = view(service("web", 1, json!({}), json!({})), &[]);
         let both = ["10.0.0.1".to_owned(), "10.0.0.2".to_owned()];
         assert_eq!(decided(&new), (both.to_vec(), "Served".into(), true));
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_policy_names_only_nodes_with_endpoints() {
+    fn local_traffic_policy_lists_only_nodes_with_endpoints() {
         let spec = json!({"externalTrafficPolicy": "Local"});
         let mut view = view(service("web", 1, spec, json!({})), &[]);
         assert_eq!(decided(&view).0, ["10.0.0.2"]);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_new_services_the_older_one_gets_the_port() {
+    fn older_of_two_new_services_gets_the_port() {
         let (old, new) =
             (service("a", 1, json!({}), json!({})), service("b", 2, json!({}), json!({})));
         assert_eq!(decided(&view(old.clone(), &[&old, &new])).1, "Served");
@@ -326,7 +326,7 @@ mod tests {
         assert!(
             condition.message.starts_with("port 80/TCP on the nodes is in use by Service shop/a;")
         );
-        // It waits as long as the other one is there, and no longer.
+        // The new Service stays pending until the old one is deleted.
         let new = service("b", 2, json!({}), written(&waits));
         assert_eq!(decide(&view(new.clone(), &[&old])), []);
         assert_eq!(decided(&view(new, &[])).1, "Served");
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_an_older_ingress_holds_shows_no_address() {
+    fn port_used_by_an_older_ingress_gets_no_address() {
         let after_ingress = |created: i64| View {
             oldest_ingress: Some((crate::testing::at(created), ObjectKey::new("shop", "site"))),
             ..view(service("web", 5, json!({}), json!({})), &[])

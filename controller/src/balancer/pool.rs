@@ -1,6 +1,6 @@
 //! Chooses a Service's virtual IPs from the address pool, without I/O.
 
-use super::plan::{Verdict, View};
+use super::plan::{Assignment, View};
 use super::service::{families, is_ours, keeps_local, ports, rank};
 use k8s_openapi::api::core::v1::{Node, Service};
 use rkube_api::balancer::{
@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The condition's reasons for a Service that has none.
-const NO_POOL: &str = "BadPool";
-const NONE_FREE: &str = "NoAddress";
-const IN_USE: &str = "AddressInUse";
-const NOT_THERE: &str = "NotInPool";
+/// Condition reasons for a Service without an address.
+const BAD_POOL: &str = "BadPool";
+const NO_ADDRESS: &str = "NoAddress";
+const ADDRESS_IN_USE: &str = "AddressInUse";
+const NOT_IN_POOL: &str = "NotInPool";
 
 /// Chooses the addresses of a Service in a cluster with a pool.
-pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
+pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Assignment {
     let (namespace, name) = SETTINGS;
     let settings = format!("ConfigMap {namespace}/{name}");
     let has = own_addresses(&view.service);
@@ -28,14 +28,16 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
         Ok(pool) => pool,
         // A typo in the pool does not revoke assigned addresses.
         Err(error) => {
-            return has
-                .map_or_else(|| Verdict::none(NO_POOL, format!("{settings}: {error}")), assigned);
+            return has.map_or_else(
+                || Assignment::none(BAD_POOL, format!("{settings}: {error}")),
+                assigned,
+            );
         }
     };
     let (taken, families) = (taken(view), families(&view.service));
     let requested = match requested(view, pool, &taken, &settings) {
         Ok(requested) => requested,
-        Err(verdict) => return verdict,
+        Err(assignment) => return assignment,
     };
     let is_free = |ip: &IpAddr| pool.contains(*ip) && !taken.contains_key(ip);
     let choose = |family: &Family| {
@@ -60,7 +62,7 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Verdict {
             "all addresses of {settings} are in use; add addresses or remove a load balancer"
         ),
     };
-    Verdict::none(NONE_FREE, message)
+    Assignment::none(NO_ADDRESS, message)
 }
 
 /// The addresses that `loadBalancerIP` or MetalLB's annotation requests, or why the Service cannot have them.
@@ -69,31 +71,32 @@ fn requested(
     pool: &Pool,
     taken: &BTreeMap<IpAddr, String>,
     settings: &str,
-) -> Result<Vec<IpAddr>, Verdict> {
+) -> Result<Vec<IpAddr>, Assignment> {
     let field = view.service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
     let field = field.filter(|ip| !ip.is_empty()).map(|ip| ("loadBalancerIP", ip));
     let annotated = metallb_annotation(&view.service, REQUESTED_IPS).into_iter();
     let annotated = annotated.flat_map(|all| all.split(',')).map(|ip| (REQUESTED_IPS, ip.trim()));
     let mut all: Vec<IpAddr> = Vec::new();
     for (source, requested) in field.into_iter().chain(annotated) {
-        let reject =
-            |reason, why: &str| Err(Verdict::none(reason, format!("{source} {requested} {why}")));
+        let reject = |reason, why: &str| {
+            Err(Assignment::none(reason, format!("{source} {requested} {why}")))
+        };
         let Some(ip) = requested.parse().ok().filter(|ip| pool.contains(*ip)) else {
-            return reject(NOT_THERE, &format!("is not in the address pool of {settings}"));
+            return reject(NOT_IN_POOL, &format!("is not in the address pool of {settings}"));
         };
         if !families(&view.service).contains(&Family::of(ip)) {
-            return reject(NOT_THERE, "does not match any of the Service's ipFamilies");
+            return reject(NOT_IN_POOL, "does not match any of the Service's ipFamilies");
         }
         if let Some(other) =
             all.iter().find(|other| other.is_ipv4() == ip.is_ipv4() && **other != ip)
         {
             return reject(
-                NOT_THERE,
+                NOT_IN_POOL,
                 &format!("conflicts with {other}: request one address per IP family"),
             );
         }
         if let Some(whose) = taken.get(&ip) {
-            return reject(IN_USE, &format!("is in use by {whose}"));
+            return reject(ADDRESS_IN_USE, &format!("is in use by {whose}"));
         }
         all.push(ip);
     }
@@ -106,7 +109,7 @@ fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str
     if metallb_annotation(other, SHARING_KEY) != Some(key) || !is_ours(other) {
         return None;
     }
-    // One node holds the address, so it must be able to serve both.
+    // A single node holds the address, so it must be able to serve both Services.
     let nodes = |service: &Service| {
         let selector = service.spec.as_ref().and_then(|spec| spec.selector.clone());
         keeps_local(service).then(|| (service.metadata.namespace.clone(), selector))
@@ -122,7 +125,7 @@ fn sharing(service: &Service, other: &Service) -> Option<Result<(), &'static str
     })
 }
 
-fn assigned(ips: Dual<IpAddr>) -> Verdict {
+fn assigned(ips: Dual<IpAddr>) -> Assignment {
     let addresses: BTreeSet<String> = ips.iter().map(|ip| ip.to_string()).collect();
     let what = if addresses.len() == 1 {
         "is the Service's virtual IP"
@@ -130,7 +133,7 @@ fn assigned(ips: Dual<IpAddr>) -> Verdict {
         "are the Service's virtual IPs"
     };
     let message = format!("{ips} {what}, held by one node at a time");
-    Verdict { addresses, mode: "VIP", reason: OWN_ADDRESS, message }
+    Assignment { addresses, mode: "VIP", reason: OWN_ADDRESS, message }
 }
 
 /// Addresses that this Service cannot have, with their holders.
@@ -204,14 +207,14 @@ mod tests {
             (vec!["10.0.0.4".into()], OWN_ADDRESS.into(), true)
         );
         let waits = with(three(), new(), &[&first, &second]);
-        assert_eq!(decided(&waits), (vec![], NONE_FREE.into(), true));
+        assert_eq!(decided(&waits), (vec![], NO_ADDRESS.into(), true));
         // It keeps its address as long as the pool contains it.
         assert_eq!(decide(&with(three(), first.clone(), &[&second])), []);
         assert_eq!(decided(&with(pool("10.0.0.9"), first, &[])).0, ["10.0.0.9"]);
     }
 
     #[test]
-    fn of_two_with_one_address_the_older_one_keeps_it() {
+    fn older_service_keeps_a_duplicate_address() {
         let (old, new) = (at_own("a", 1, "10.0.0.3"), at_own("b", 2, "10.0.0.3"));
         assert_eq!(decide(&with(pool("10.0.0.3/29"), old.clone(), &[&new])), []);
         assert_eq!(decided(&with(pool("10.0.0.3/29"), new, &[&old])).0, ["10.0.0.4"]);
@@ -282,7 +285,7 @@ mod tests {
     fn invalid_pool_keeps_assigned_addresses() {
         let bad = || pool("10.0.0.3-oops");
         assert_eq!(decide(&with(bad(), at_own("a", 1, "10.0.0.3"), &[])), []);
-        assert_eq!(decided(&with(bad(), service("b", 1, json!({}), json!({})), &[])).1, NO_POOL);
+        assert_eq!(decided(&with(bad(), service("b", 1, json!({}), json!({})), &[])).1, BAD_POOL);
     }
 
     #[test]
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_gets_an_address_of_each_of_its_families_that_the_pool_has() {
+    fn service_gets_an_address_for_each_ip_family_in_the_pool() {
         let given = |addresses: &str, families: &[&str]| {
             let new = service("web", 5, json!({"ipFamilies": families}), json!({}));
             decided(&with(pool(addresses), new, &[])).0.join(" ")

@@ -8,8 +8,8 @@ use rkube_api::family::Family;
 use std::collections::BTreeSet;
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
-const CLASS: &str = "rkube.dev/nodes";
-/// The condition's reason for a Service that waits for a port.
+const LOAD_BALANCER_CLASS: &str = "rkube.dev/nodes";
+/// The condition reason for a Service whose port is in use.
 pub(super) const PORT_IN_USE: &str = "PortInUse";
 
 fn spec(service: &Service) -> Option<&ServiceSpec> {
@@ -36,7 +36,7 @@ fn class(service: &Service) -> Option<&str> {
 
 /// Whether the Service requests the node addresses even if there is a pool.
 pub(super) fn prefers_nodes(service: &Service) -> bool {
-    class(service) == Some(CLASS)
+    class(service) == Some(LOAD_BALANCER_CLASS)
 }
 
 /// Whether the Service's addresses, if any, are all node addresses.
@@ -48,7 +48,7 @@ fn is_at_nodes(service: &Service) -> bool {
 /// address.
 pub(super) fn is_ours(service: &Service) -> bool {
     is_balanced(service)
-        && class(service).is_none_or(|class| class == CLASS)
+        && class(service).is_none_or(|class| class == LOAD_BALANCER_CLASS)
         && (is_at_nodes(service) || own_addresses(service).is_some())
 }
 
@@ -58,7 +58,7 @@ pub(super) fn ports(service: &Service) -> BTreeSet<(String, i32)> {
     ports.map(|p| (p.protocol.clone().unwrap_or_else(|| "TCP".into()), p.port)).collect()
 }
 
-/// The TCP ports at which a node serves Ingresses.
+/// The TCP ports on which a node serves Ingresses.
 pub(super) fn ingress_ports(node: &Node) -> Vec<i32> {
     let ports = annotation(&node.metadata, INGRESS_PORTS).unwrap_or("80,443");
     ports.split(',').filter_map(|port| port.parse().ok()).collect()

@@ -29,7 +29,7 @@ pub(super) struct CronJobs {
     pub crons: Store<CronJob>,
     pub jobs: Store<Job>,
     pub events: Recorder,
-    /// When schedules changed.
+    /// When each CronJob's schedule last changed.
     pub changed: Arc<Mutex<HashMap<ObjectKey, Timestamp>>>,
     pub relist: Mutex<RelistState>,
 }

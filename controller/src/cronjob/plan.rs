@@ -19,17 +19,17 @@ use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
 /// Added to each requeue, because a timer may fire slightly early by the wall clock.
-const MARGIN: SignedDuration = SignedDuration::from_millis(100);
+const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
 /// The wall clock can be stepped and timers stop while a machine sleeps, so requeue at least this often.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(600);
-/// More missed starts than this are worth a warning.
+/// More missed starts than this cause a warning event.
 const MAX_MISSED_STARTS: usize = 100;
 
-/// A CronJob and its jobs.
+/// A CronJob and its Jobs.
 #[derive(Clone, Debug)]
 pub struct View {
     pub cron: Arc<CronJob>,
-    /// The jobs that it controls.
+    /// The Jobs that the CronJob controls.
     pub jobs: Vec<Arc<Job>>,
     /// When the schedule was seen to change; the new schedule's earlier times are not due.
     pub changed: Option<Timestamp>,
@@ -46,11 +46,13 @@ pub enum Action {
     },
     /// Verify with a live read that the CronJob is unchanged.
     Confirm,
-    /// Record an event.
-    RecordEvent { warning: bool, reason: &'static str, message: String },
-    /// Delete a job, with its pods.
+    RecordEvent {
+        warning: bool,
+        reason: &'static str,
+        message: String,
+    },
+    /// Delete a Job and its pods.
     Delete(Arc<Job>),
-    /// Create a job.
     Create(Box<Job>),
 }
 
@@ -121,7 +123,7 @@ fn start(
     let last = schedule.last(since, now);
     plan.recheck(MAX_RECHECK_DELAY);
     if let Some(next) = schedule.next(last.unwrap_or(since)) {
-        plan.recheck_at(after(next, MARGIN), now);
+        plan.recheck_at(after(next, REQUEUE_MARGIN), now);
     }
     let earliest = spec.starting_deadline_seconds.map(|seconds| after(now, -spec_seconds(seconds)));
     let due = last.filter(|at| earliest.is_none_or(|earliest| *at > earliest))?;
@@ -167,7 +169,7 @@ fn schedule(plan: &mut Plan<Action>, spec: &CronJobSpec) -> Option<(Schedule, Ti
     }
 }
 
-/// The job for a time.
+/// Builds the Job for the scheduled time `at`.
 fn job(cron: &CronJob, at: Timestamp, zone: &TimeZone) -> Job {
     let template = &cron.spec.job_template;
     let of_template = template.metadata.clone().unwrap_or_default();

@@ -15,7 +15,7 @@ use k8s_openapi::{
 };
 use std::sync::Arc;
 
-/// The time for which a job was started, with its zone's offset.
+/// The annotation with a Job's scheduled time, including the time zone offset.
 pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// The updated status, with the events that go with it.
@@ -26,7 +26,7 @@ pub(super) struct StatusUpdate {
     pub events: Vec<Action>,
 }
 
-/// The name of the job for a time.
+/// The name of the Job for the scheduled time `at`.
 pub(super) fn job_name(cron: &CronJob, at: Timestamp) -> String {
     format!("{}-{}", name(&cron.metadata), at.as_second().div_euclid(60))
 }
@@ -37,7 +37,7 @@ fn scheduled(cron: &CronJob, job: &Job) -> Option<Timestamp> {
     (job_name(cron, at) == name(&job.metadata)).then_some(at)
 }
 
-/// Brings the status up to date with the CronJob's jobs.
+/// Computes the status from the CronJob's Jobs.
 pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>]) -> StatusUpdate {
     let status = cron.status.clone().unwrap_or_default();
     let mut account = StatusUpdate { status, missing: Vec::new(), events: Vec::new() };

@@ -48,7 +48,7 @@ fn plan(view: &View) -> Plan<Action> {
     Reconciler.reconcile(view, NOW.parse().unwrap())
 }
 
-/// The actions, with jobs by their names and events by their reasons.
+/// Summarizes the actions, showing Jobs by name and events by reason.
 fn summarize(plan: Plan<Action>) -> Vec<Value> {
     let describe = |action: Action| match action {
         Action::Record { status, missing } if missing.is_empty() => json!({"record": status}),
@@ -66,7 +66,7 @@ fn created() -> Value {
 }
 
 #[test]
-fn a_job_starts_at_its_time() {
+fn job_is_created_at_its_scheduled_time() {
     let view = view(json!({"timeZone": "Europe/Berlin"}), json!({}), vec![]);
     let plan = plan(&view);
     let Some(Action::Create(job)) = plan.actions.last() else { panic!("{plan:?}") };
@@ -97,7 +97,7 @@ fn started_job_is_recorded_at_next_sync() {
 }
 
 #[test]
-fn a_job_that_is_gone_is_no_longer_active() {
+fn deleted_job_is_removed_from_the_active_list() {
     let at = "2026-06-01T10:05:00Z";
     let status = json!({"active": [active(at)], "lastScheduleTime": at});
     let actions = summarize(plan(&view(json!({}), status, vec![])));
@@ -136,7 +136,7 @@ fn late_start_respects_deadline_and_warns_about_missed_times() {
         actions(json!({"startingDeadlineSeconds": 600}), day),
         [json!("confirm"), created()]
     );
-    // The clock went back.
+    // The clock was set back.
     assert_eq!(actions(json!({}), "2026-06-01T11:00:00Z"), [] as [Value; 0]);
 }
 
@@ -153,7 +153,7 @@ fn nothing_starts_if_suspended_or_schedule_is_invalid() {
 }
 
 #[test]
-fn the_history_keeps_the_youngest() {
+fn history_limits_keep_the_newest_jobs() {
     let at = |minute: u32| format!("2026-06-01T09:{minute}:00Z");
     let spec = json!({"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
     let status = json!({"lastScheduleTime": "2026-06-01T10:05:00Z", "lastSuccessfulTime": at(59)});

@@ -9,12 +9,12 @@ use std::{collections::HashMap, time::Duration};
 const BACKOFF: Exponential =
     Exponential { base: Duration::from_secs(1), max: Duration::from_secs(15 * 60) };
 /// A node's backoff is reset after this long without a failure.
-const FORGOTTEN_AFTER: SignedDuration = SignedDuration::from_secs(2 * 15 * 60);
+const BACKOFF_RESET_DELAY: SignedDuration = SignedDuration::from_secs(2 * 15 * 60);
 
 /// A DaemonSet's uid and generation; a change resets its backoff.
 pub(super) type SetGeneration = (String, i64);
 
-/// The failures of every DaemonSet's pods.
+/// Pod failures per DaemonSet and node.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     known: HashMap<SetGeneration, HashMap<String, Failure>>,
@@ -27,11 +27,11 @@ struct Failure {
 }
 
 impl Failures {
-    /// Until when the failed pods of each node are left alone.
+    /// The time at which each node's failed-pod backoff expires.
     pub fn waits(&self, set: &SetGeneration) -> HashMap<String, Timestamp> {
         let until = |failure: &Failure| {
             let delay = SignedDuration::try_from(BACKOFF.delay(failure.count));
-            after(failure.last, delay.unwrap_or(FORGOTTEN_AFTER))
+            after(failure.last, delay.unwrap_or(BACKOFF_RESET_DELAY))
         };
         let nodes = self.known.get(set).into_iter().flatten();
         nodes.map(|(node, failure)| (node.clone(), until(failure))).collect()
@@ -40,7 +40,7 @@ impl Failures {
     /// Counts a failure, and drops expired entries.
     pub fn count(&mut self, set: SetGeneration, node: &str, now: Timestamp) {
         self.known.retain(|_, nodes| {
-            nodes.retain(|_, failure| after(failure.last, FORGOTTEN_AFTER) > now);
+            nodes.retain(|_, failure| after(failure.last, BACKOFF_RESET_DELAY) > now);
             !nodes.is_empty()
         });
         let nodes = self.known.entry(set).or_default();

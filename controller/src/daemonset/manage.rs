@@ -73,7 +73,7 @@ fn keep_pair(work: &mut Work, running: Vec<Arc<Pod>>) {
     }
 }
 
-/// A pod from the template for a node.
+/// Builds a pod for `node` from the template.
 pub(super) fn new_pod(work: &Work, node: &str) -> Pod {
     let set = &work.view.set.metadata;
     let of_template = work.view.set.spec.template.metadata.clone().unwrap_or_default();
@@ -97,7 +97,7 @@ fn new_name(work: &Work, node: &str) -> Option<String> {
     let set = &work.view.set.metadata;
     let departed = work.view.departed.to_le_bytes();
     let seed = fnv32([uid(set).as_bytes(), node.as_bytes(), &departed, work.hash.as_bytes()]);
-    // There are more names than pods.
+    // The search terminates, because there are more candidate names than pods.
     (0u32..)
         .map(|n| suffix_of(fnv32([&seed.to_le_bytes()[..], &n.to_le_bytes()[..]])))
         .map(|suffix| generated_name(name(set), &suffix))

@@ -1,4 +1,4 @@
-//! On which nodes a DaemonSet's pods belong, and how a pod is tied to its node.
+//! Decides which nodes should run a DaemonSet's pods, and pins each pod to its node.
 
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
@@ -13,7 +13,7 @@ use rkube_api::{
 use rkube_runtime::Pod;
 
 /// Taints that a daemon pod tolerates indefinitely, so that it runs as long as its node exists.
-const TOLERATED: [(&str, &str); 6] = [
+const TOLERATED_TAINTS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -22,7 +22,8 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// Tolerated by `hostNetwork` pods, which may be what provides the pod network.
-const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const NETWORK_UNAVAILABLE_TAINT: (&str, &str) =
+    ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// A node's eligibility for a DaemonSet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub(super) struct Fit {
     pub stay: bool,
 }
 
-/// Where pods of a template belong.
+/// Decides which nodes are eligible for a pod template.
 #[derive(Debug)]
 pub(super) struct Placement {
     spec: PodSpec,
@@ -66,7 +67,7 @@ impl Placement {
         self.spec.tolerations.iter().flatten().any(|t| tolerates(t, taint))
     }
 
-    /// The spec of a pod for a node; the scheduler binds it there and nowhere else.
+    /// The pod spec for `node`, which the scheduler can bind only to that node.
     pub fn spec_on(&self, node: &str) -> PodSpec {
         let mut spec = self.spec.clone();
         let by_name = NodeSelectorRequirement {
@@ -83,11 +84,11 @@ impl Placement {
     }
 }
 
-/// Adds what every daemon tolerates.
+/// Adds the default tolerations of daemon pods.
 fn tolerate(spec: &mut PodSpec) {
-    let network = (spec.host_network == Some(true)).then_some(NETWORK);
+    let network = (spec.host_network == Some(true)).then_some(NETWORK_UNAVAILABLE_TAINT);
     let all = spec.tolerations.get_or_insert_default();
-    for (key, effect) in TOLERATED.into_iter().chain(network) {
+    for (key, effect) in TOLERATED_TAINTS.into_iter().chain(network) {
         let toleration = Toleration {
             key: Some(key.into()),
             operator: Some("Exists".into()),
@@ -105,7 +106,7 @@ fn tolerate(spec: &mut PodSpec) {
     }
 }
 
-/// The node that a pod is on or is tied to.
+/// The node that a pod is bound or pinned to.
 pub(super) fn node_of(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(node) = spec.node_name.as_deref().filter(|n| !n.is_empty()) {
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_fit_by_selector_and_taints() {
+    fn node_eligibility_depends_on_selector_and_taints() {
         let taint = |key: &str, effect: &str| json!([{"key": key, "effect": effect}]);
         let (none, unready) = (json!([]), "node.kubernetes.io/not-ready");
         for (spec, taints, run, stay) in [
@@ -154,8 +155,18 @@ mod tests {
             (json!({}), taint(unready, "NoExecute"), true, true),
             (json!({}), taint(unready, "NoSchedule"), false, true),
             (json!({}), taint("node.kubernetes.io/unschedulable", "NoSchedule"), true, true),
-            (json!({}), taint(NETWORK.0, NETWORK.1), false, true),
-            (json!({"hostNetwork": true}), taint(NETWORK.0, NETWORK.1), true, true),
+            (
+                json!({}),
+                taint(NETWORK_UNAVAILABLE_TAINT.0, NETWORK_UNAVAILABLE_TAINT.1),
+                false,
+                true,
+            ),
+            (
+                json!({"hostNetwork": true}),
+                taint(NETWORK_UNAVAILABLE_TAINT.0, NETWORK_UNAVAILABLE_TAINT.1),
+                true,
+                true,
+            ),
         ] {
             let fit = Placement::of(&set(spec.clone())).fit(&node(taints.clone()));
             assert_eq!(fit, Fit { run, stay }, "{spec} {taints}");
@@ -163,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_tied_to_its_node_by_name() {
+    fn pod_is_pinned_to_its_node_by_name() {
         let preferred = json!([{"weight": 1, "preference": {"matchExpressions": []}}]);
         let required = json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]});
         let seconds = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists",

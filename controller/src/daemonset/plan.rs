@@ -8,7 +8,7 @@ use super::{
 use crate::{
     claim::claim,
     common::{available_at, name},
-    history::{Change, Present},
+    history::{Change, UpdateRevision},
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -27,13 +27,12 @@ use std::{
 };
 
 /// The maximum number of pods created or deleted in one sync.
-const BURST: usize = 250;
+const BURST_REPLICAS: usize = 250;
 
 /// A DaemonSet and everything that its plan depends on.
 #[derive(Debug)]
 pub struct View {
     pub set: Arc<DaemonSet>,
-    /// Every node.
     pub nodes: Vec<Arc<Node>>,
     /// The pods of its namespace that it owns or that have no controller.
     pub pods: Vec<Arc<Pod>>,
@@ -43,7 +42,7 @@ pub struct View {
     pub taken: HashSet<String>,
     /// A counter of deleted daemon pods, so that a node's next pod gets a different name.
     pub departed: u64,
-    /// Until when a node's failed pod is left alone.
+    /// The time at which each node's failed-pod backoff expires.
     pub waits: HashMap<String, Timestamp>,
 }
 
@@ -53,9 +52,9 @@ pub enum Action {
     Adopt(Arc<Pod>),
     /// Release a pod.
     Release(Arc<Pod>),
-    /// Change its history.
+    /// Change the DaemonSet's ControllerRevisions.
     Revise(Change),
-    /// Merge this into the status.
+    /// Apply this merge patch to the status.
     PatchStatus(Value),
     /// Verify with a live read that these pods' nodes are not eligible, then delete the pods.
     Withdraw(Vec<Arc<Pod>>),
@@ -65,7 +64,7 @@ pub enum Action {
     Delete(Vec<Arc<Pod>>),
     /// Create these pods concurrently.
     Create(Vec<Pod>),
-    /// Record a warning.
+    /// Record a warning event.
     Warn { reason: &'static str, message: String },
 }
 
@@ -118,14 +117,14 @@ pub(super) struct Work<'a> {
     /// The revision hash of the current template.
     pub hash: String,
     pub now: Timestamp,
-    /// The nodes by their names.
+    /// The pods of each node, keyed by node name.
     pub by_node: BTreeMap<String, NodePods>,
     /// Pods whose node does not exist, and adopted pods that target no node.
     pub strays: Vec<Arc<Pod>>,
     pub plan: Plan<Action>,
     pub withdraw: Vec<Arc<Pod>>,
     pub delete: Vec<Arc<Pod>>,
-    /// Nodes that are to get a pod.
+    /// The nodes on which to create a pod.
     pub create: Vec<String>,
 }
 
@@ -137,7 +136,12 @@ pub(super) struct NodePods {
 }
 
 impl<'a> Work<'a> {
-    fn new(view: &'a View, mut pods: Vec<Arc<Pod>>, present: &Present, now: Timestamp) -> Self {
+    fn new(
+        view: &'a View,
+        mut pods: Vec<Arc<Pod>>,
+        present: &UpdateRevision,
+        now: Timestamp,
+    ) -> Self {
         let hash = revision::hash_of_revision(&present.revision).to_owned();
         let placement = Placement::of(&view.set);
         let place = |node: &Arc<Node>| {
@@ -184,9 +188,9 @@ impl<'a> Work<'a> {
 
     /// Deletions come before creations, so that a rejected creation blocks nothing.
     fn finish(mut self) -> Plan<Action> {
-        self.withdraw.truncate(BURST);
-        self.delete.truncate(BURST);
-        self.create.truncate(BURST);
+        self.withdraw.truncate(BURST_REPLICAS);
+        self.delete.truncate(BURST_REPLICAS);
+        self.create.truncate(BURST_REPLICAS);
         let new: Vec<_> = self.create.iter().map(|node| manage::new_pod(&self, node)).collect();
         let mut plan = self.plan;
         if !self.withdraw.is_empty() {

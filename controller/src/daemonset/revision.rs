@@ -4,7 +4,7 @@ use super::plan::{Action, Work};
 use crate::{
     claim::claim,
     common::annotation,
-    history::{self, Change, DAEMON_SET, History, Owner, POD_LABEL, Present},
+    history::{self, Change, DAEMON_SET, History, Owner, POD_LABEL, UpdateRevision},
 };
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use rkube_api::selector::LabelSelector;
@@ -12,14 +12,14 @@ use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
 
 /// The legacy template generation label; the API server keeps the value in the DaemonSet's annotations.
-const GENERATION: &str = "pod-template-generation";
-const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
+const GENERATION_LABEL: &str = "pod-template-generation";
+const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 
 /// The legacy generation label for new pods.
 pub(super) fn generation_label(set: &DaemonSet) -> Option<(String, String)> {
-    let generation = annotation(&set.metadata, SET_GENERATION)?;
+    let generation = annotation(&set.metadata, GENERATION_ANNOTATION)?;
     generation.parse::<i64>().ok()?;
-    Some((GENERATION.into(), generation.into()))
+    Some((GENERATION_LABEL.into(), generation.into()))
 }
 
 /// The hash of the pod's template.
@@ -41,7 +41,7 @@ pub(super) fn sync_history(
     set: &DaemonSet,
     selector: &LabelSelector,
     nearby: &[Arc<ControllerRevision>],
-) -> (History, Present, Vec<Change>) {
+) -> (History, UpdateRevision, Vec<Change>) {
     let claimed = claim(&set.metadata, selector, nearby);
     let mut changes: Vec<_> = claimed.adopt.iter().cloned().map(Change::Adopt).collect();
     changes.extend(claimed.release.into_iter().map(Change::Release));

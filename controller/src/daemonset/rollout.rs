@@ -5,7 +5,7 @@ use crate::common::count_of;
 use rkube_runtime::Pod;
 use std::sync::Arc;
 
-/// What a rolling update may do.
+/// The surge and unavailability limits of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     /// On how many nodes a new pod may run beside the old one.
@@ -15,7 +15,7 @@ pub(super) struct Bounds {
 }
 
 impl Work<'_> {
-    /// Percentages are of the nodes that get a pod, rounded up; not both are zero.
+    /// Resolves the limits. Percentages refer to the eligible nodes and round up. The limits are never both zero.
     pub fn bounds(&self) -> Bounds {
         let wanted = self.by_node.values().filter(|place| place.fit.run).count();
         let wanted = i32::try_from(wanted).unwrap_or(i32::MAX);
@@ -79,7 +79,7 @@ fn replace(work: &mut Work, max_unavailable: usize) {
     work.delete.extend(candidates.into_iter().take(max_unavailable.saturating_sub(unavailable)));
 }
 
-/// Creates new pods beside old ones, and deletes an old one once the new one is available.
+/// Creates new pods alongside the old ones, and deletes each old pod once its replacement is available.
 fn surge(work: &mut Work, max_surge: usize) {
     let (mut surging, mut candidates) = (0, Vec::new());
     for (node, place) in &work.by_node {

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// A cluster in which actions take effect at once.
+/// A fake cluster in which actions take effect immediately.
 struct Cluster {
     view: View,
     now: i64,
@@ -218,7 +218,7 @@ fn a_new_set_gets_a_revision_and_a_pod_for_each_node() {
 }
 
 #[test]
-fn pods_follow_the_nodes() {
+fn pods_are_created_and_deleted_as_nodes_change() {
     let mut cluster = Cluster::running(&["n1", "n2"], json!({"type": "OnDelete"}));
     let expected = json!({"currentNumberScheduled": 2, "desiredNumberScheduled": 2,
         "numberMisscheduled": 0, "numberReady": 2, "numberAvailable": 2,
@@ -253,7 +253,7 @@ fn replacement_pod_gets_a_new_name() {
 }
 
 #[test]
-fn ended_pods_are_replaced_after_their_back_off() {
+fn terminal_pods_are_replaced_after_backoff() {
     let mut cluster = Cluster::running(&["n1", "n2"], rolling(json!(0), json!(1)));
     let ended = |phase: &'static str| {
         move |mut pod: Pod| {
@@ -276,7 +276,7 @@ fn ended_pods_are_replaced_after_their_back_off() {
 }
 
 #[test]
-fn of_several_pods_on_a_node_the_oldest_stays() {
+fn only_the_oldest_pod_on_a_node_is_kept() {
     let mut cluster = Cluster::running(&["n1"], json!({"type": "OnDelete"}));
     let mut second = cluster.view.pods[0].as_ref().clone();
     second.metadata.name = Some("a".into());
@@ -297,7 +297,7 @@ fn adopted_pod_without_node_is_deleted() {
 }
 
 #[test]
-fn an_update_leaves_enough_pods() {
+fn rolling_update_respects_max_unavailable() {
     let mut cluster = Cluster::running(&["n1", "n2", "n3"], rolling(json!(0), json!("34%")));
     cluster.update("nginx:2");
     // Two may be unavailable; the third follows when the new pods are ready.
@@ -314,7 +314,7 @@ fn an_update_leaves_enough_pods() {
         "numberMisscheduled": 0, "numberReady": 3, "numberAvailable": 3,
         "updatedNumberScheduled": 3, "observedGeneration": 2});
     assert_eq!(cluster.status(), expected);
-    // The history holds one former template.
+    // The history keeps one old revision.
     cluster.update("nginx:3");
     assert_eq!(cluster.step(), ["revision 3", "delete n1", "delete n2"]);
     cluster.step();
@@ -344,7 +344,7 @@ fn unavailable_old_pods_are_deleted_immediately() {
 }
 
 #[test]
-fn a_surge_starts_new_pods_beside_the_old() {
+fn max_surge_starts_new_pods_alongside_old_ones() {
     let mut cluster = Cluster::running(&["n1", "n2"], rolling(json!(1), json!(0)));
     cluster.set("/spec/minReadySeconds", json!(10));
     cluster.now = 150;

@@ -64,7 +64,7 @@ impl Deployments {
                 self.record_scaled(deployment, &set, 0, size_of(&set));
                 Ok(())
             }
-            // Created by an earlier attempt, or a collision: the cache is about to show which.
+            // Either an earlier attempt created the ReplicaSet or the hash collides; the next cache update shows which.
             Err(error) if error.is_already_exists() => Err(error.into()),
             Err(error) => {
                 let message = format!(

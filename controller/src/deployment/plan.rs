@@ -21,9 +21,9 @@ pub struct View {
     pub deployment: Arc<Deployment>,
     /// The ReplicaSets of its namespace that it owns or that have no controller.
     pub sets: Vec<Arc<ReplicaSet>>,
-    /// The pods of the sets that it owns.
+    /// The pods of the Deployment's ReplicaSets.
     pub pods: Vec<Arc<Pod>>,
-    /// The names of other sets that a new one could collide with.
+    /// The names of other ReplicaSets that a new one could collide with.
     pub taken: HashSet<String>,
 }
 
@@ -35,24 +35,20 @@ pub enum Action {
     Release(Arc<ReplicaSet>),
     /// Create the ReplicaSet for the current template.
     CreateSet(Box<ReplicaSet>),
-    /// Change a set's number of replicas.
+    /// Change a ReplicaSet's replica count.
     Scale {
         set: Arc<ReplicaSet>,
         replicas: i32,
-        /// Annotations that change with it.
+        /// The annotations to update in the same write.
         annotations: Value,
     },
-    /// Merge this into a set.
-    PatchSet {
-        set: Arc<ReplicaSet>,
-        /// A merge patch.
-        patch: Value,
-    },
-    /// Delete a set that history no longer needs.
+    /// Apply a merge patch to a ReplicaSet.
+    PatchSet { set: Arc<ReplicaSet>, patch: Value },
+    /// Delete a ReplicaSet beyond the revision history limit.
     DeleteSet(Arc<ReplicaSet>),
-    /// Merge this into the Deployment's annotations.
+    /// Apply this merge patch to the Deployment's annotations.
     Annotate(Value),
-    /// Merge this into the Deployment's status.
+    /// Apply this merge patch to the Deployment's status.
     PatchStatus(Value),
     /// Record a warning event.
     Warn { reason: &'static str, message: String },
@@ -106,9 +102,9 @@ pub(super) struct Work<'a> {
     pub spec: &'a DeploymentSpec,
     /// The ReplicaSet of the current template.
     pub new: Option<Arc<ReplicaSet>>,
-    /// The other sets, oldest first.
+    /// The old ReplicaSets, oldest first.
     pub old: Vec<Arc<ReplicaSet>>,
-    /// The status with the conditions that were decided so far.
+    /// The status, with the conditions set so far.
     pub status: DeploymentStatus,
     pub plan: Plan<Action>,
     pub now: Timestamp,
@@ -147,7 +143,7 @@ impl<'a> Work<'a> {
         status::sync(self, true);
     }
 
-    /// Every set, old and new.
+    /// All ReplicaSets, old and new.
     pub fn sets(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(self.new.iter())
     }
@@ -184,14 +180,15 @@ impl<'a> Work<'a> {
     }
 }
 
-/// What a rolling update may do.
+/// The surge and unavailability limits of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub max_surge: i32,
     pub max_unavailable: i32,
 }
 
-/// Percentages of the wanted replicas, surge rounded up and unavailable down; not both zero.
+/// Resolves the limits against the desired replicas: `maxSurge` rounds up, `maxUnavailable` rounds down. They are never
+/// both zero.
 fn bounds(spec: &DeploymentSpec) -> Bounds {
     let strategy = spec.strategy.as_ref();
     if strategy.and_then(|s| s.type_.as_deref()) == Some("Recreate") {
@@ -214,17 +211,17 @@ fn resolve(value: Option<&IntOrString>, total: i32, up: bool) -> i32 {
     value.map_or_else(|| percent::share(25, total, up), |value| count_of(value, total, up))
 }
 
-/// How many replicas a set is to have.
+/// A ReplicaSet's desired replica count.
 pub(super) fn size_of(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// How many of a set's pods are available.
+/// A ReplicaSet's available replica count.
 pub(super) fn available_of(set: &ReplicaSet) -> i32 {
     set.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
 }
 
-/// Orders sets by age, then name.
+/// The sort key of a ReplicaSet: creation time, then name.
 pub(super) fn age_of(set: &ReplicaSet) -> (Timestamp, &str) {
     let created = set.metadata.creation_timestamp.as_ref();
     (created.map_or(Timestamp::MAX, |t| t.0), name(&set.metadata))

@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
-const REVISION: &str = "deployment.kubernetes.io/revision";
-const HISTORY: &str = "deployment.kubernetes.io/revision-history";
-pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
+const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+const HISTORY_ANNOTATION: &str = "deployment.kubernetes.io/revision-history";
+pub(super) const DESIRED_REPLICAS_ANNOTATION: &str = "deployment.kubernetes.io/desired-replicas";
+pub(super) const MAX_REPLICAS_ANNOTATION: &str = "deployment.kubernetes.io/max-replicas";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The maximum length of the revision history annotation.
-const HISTORY_BYTES: usize = 2000;
+const MAX_HISTORY_BYTES: usize = 2000;
 
 /// Whether the ReplicaSet was created from this template.
 pub(super) fn is_of_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
@@ -30,7 +30,8 @@ pub(super) fn is_of_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bo
     own.is_some_and(|own| comparable(own) == comparable(template))
 }
 
-/// Without the hash, and with resources in the form in which the API server keeps them.
+/// Normalizes a template for comparison: removes the hash label and puts resources in the form that the API server
+/// stores.
 fn comparable(template: &PodTemplateSpec) -> PodTemplateSpec {
     let mut template = template.clone();
     let metadata = template.metadata.get_or_insert_default();
@@ -51,7 +52,7 @@ fn comparable(template: &PodTemplateSpec) -> PodTemplateSpec {
     template
 }
 
-/// The hash that names the set of a template; collisions change it.
+/// The template hash in a ReplicaSet's name, salted with the collision count.
 fn hash_of(template: &PodTemplateSpec, collisions: i32) -> String {
     // A template has string keys and finite numbers, so it always serializes.
     let bytes = serde_json::to_vec(template).unwrap_or_default();
@@ -61,7 +62,7 @@ fn hash_of(template: &PodTemplateSpec, collisions: i32) -> String {
 }
 
 fn revision_of(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
+    annotation(meta, REVISION_ANNOTATION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
 /// Updates the annotations of the current template's ReplicaSet, and the Deployment's revision. A ReplicaSet that is
@@ -89,12 +90,12 @@ pub(super) fn sync(work: &mut Work) {
 
 fn annotate(work: &mut Work, revision: i64) {
     let revision = revision.to_string();
-    if annotation(&work.deployment.metadata, REVISION) != Some(revision.as_str()) {
-        work.plan.push(Action::Annotate(json!({ REVISION: revision })));
+    if annotation(&work.deployment.metadata, REVISION_ANNOTATION) != Some(revision.as_str()) {
+        work.plan.push(Action::Annotate(json!({ REVISION_ANNOTATION: revision })));
     }
 }
 
-/// A set's annotations: the Deployment's own and the revision.
+/// A ReplicaSet's annotations: those copied from the Deployment, and the revision.
 fn annotations_of(
     work: &Work,
     old: &BTreeMap<String, String>,
@@ -104,12 +105,12 @@ fn annotations_of(
     let inherited = work.deployment.metadata.annotations.iter().flatten();
     let inherited = inherited.filter(|(k, _)| is_inherited(k));
     annotations.extend(inherited.map(|(k, v)| (k.clone(), v.clone())));
-    let had = old.get(REVISION).and_then(|r| r.parse::<i64>().ok());
+    let had = old.get(REVISION_ANNOTATION).and_then(|r| r.parse::<i64>().ok());
     if had.unwrap_or(0) < newest {
-        annotations.insert(REVISION.into(), newest.to_string());
+        annotations.insert(REVISION_ANNOTATION.into(), newest.to_string());
         if let Some(had) = had {
-            let history = old.get(HISTORY).map_or("", String::as_str);
-            annotations.insert(HISTORY.into(), remember(history, had));
+            let history = old.get(HISTORY_ANNOTATION).map_or("", String::as_str);
+            annotations.insert(HISTORY_ANNOTATION.into(), remember(history, had));
         }
     }
     annotations
@@ -124,7 +125,7 @@ fn remember(history: &str, revision: i64) -> String {
     let mut revisions: Vec<&str> = history.split(',').filter(|r| !r.is_empty()).collect();
     let newest = revision.to_string();
     revisions.push(&newest);
-    while revisions.len() > 1 && revisions.join(",").len() > HISTORY_BYTES {
+    while revisions.len() > 1 && revisions.join(",").len() > MAX_HISTORY_BYTES {
         revisions.remove(0);
     }
     revisions.join(",")
@@ -141,7 +142,10 @@ pub(super) fn size_annotations(work: &Work, set: &ReplicaSet) -> Option<Value> {
 fn sizes(work: &Work) -> [(String, String); 2] {
     let desired = work.replicas();
     let max = desired.saturating_add(work.bounds().max_surge);
-    [(DESIRED.into(), desired.to_string()), (MAX.into(), max.to_string())]
+    [
+        (DESIRED_REPLICAS_ANNOTATION.into(), desired.to_string()),
+        (MAX_REPLICAS_ANNOTATION.into(), max.to_string()),
+    ]
 }
 
 fn diff(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Value {

@@ -32,8 +32,7 @@ fn old_pods_run(work: &Work) -> bool {
     pods.any(|pod| controller_of(&pod.metadata).is_some_and(|owner| of_old(&owner.uid)))
 }
 
-/// Grows the new set as far as the surge allows, else shrinks the old ones as far as availability
-/// allows.
+/// Scales up the new ReplicaSet within `maxSurge`, or else scales down the old ones within `maxUnavailable`.
 pub(super) fn rolling(work: &mut Work) {
     if work.new.is_none() {
         let replicas = grown(work, 0);
@@ -87,7 +86,7 @@ fn shrink_old(work: &mut Work, new: &ReplicaSet) -> bool {
         *size -= unhealthy;
         budget -= unhealthy;
     }
-    // Whatever is left of the budget now is what is available beyond the minimum.
+    // The remaining budget is the number of available pods above the minimum.
     for size in &mut sizes {
         let taken = budget.clamp(0, *size);
         *size -= taken;

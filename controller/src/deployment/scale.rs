@@ -3,27 +3,29 @@
 
 use super::{
     plan::{Work, age_of, available_of, size_of},
-    revision::{DESIRED, MAX},
+    revision::{DESIRED_REPLICAS_ANNOTATION, MAX_REPLICAS_ANNOTATION},
 };
 use crate::common::annotation;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use std::{cmp::Reverse, sync::Arc};
 
-/// Whether the Deployment's size has changed since its sets were last sized.
+/// Whether the Deployment's replica count has changed since its ReplicaSets were last scaled.
 pub(super) fn is_scaling(work: &Work) -> bool {
     let active = || work.sets().filter(|set| size_of(set) > 0);
     // Recreate has no proportional scaling, so this would never end. The rollout sets the size.
     if work.strategy() == "Recreate" && active().count() > 1 {
         return false;
     }
-    active().any(|set| number(set, DESIRED).is_some_and(|desired| desired != work.replicas()))
+    active().any(|set| {
+        number(set, DESIRED_REPLICAS_ANNOTATION).is_some_and(|desired| desired != work.replicas())
+    })
 }
 
 fn number(set: &ReplicaSet, key: &str) -> Option<i32> {
     annotation(&set.metadata, key)?.parse().ok()
 }
 
-/// Brings the sets to the Deployment's size.
+/// Scales the ReplicaSets to the Deployment's replica count.
 pub(super) fn scale(work: &mut Work) {
     let replicas = work.replicas();
     let mut active: Vec<_> = work.sets().filter(|set| size_of(set) > 0).cloned().collect();
@@ -45,20 +47,20 @@ pub(super) fn scale(work: &mut Work) {
     }
 }
 
-/// Whether the new set alone is what is wanted.
+/// Whether the new ReplicaSet alone has all desired replicas available.
 fn is_saturated(work: &Work, set: &ReplicaSet) -> bool {
     let replicas = work.replicas();
     size_of(set) == replicas
-        && number(set, DESIRED) == Some(replicas)
+        && number(set, DESIRED_REPLICAS_ANNOTATION) == Some(replicas)
         && available_of(set) == replicas
 }
 
-/// Each set's size after the change: in proportion, larger sets first, the rest to the largest.
+/// Proportional scaling: the new size of each ReplicaSet, largest first. The largest also gets the remainder.
 fn shares(work: &Work, mut sets: Vec<Arc<ReplicaSet>>) -> Vec<(Arc<ReplicaSet>, i32)> {
     let replicas = work.replicas();
     let allowed = if replicas > 0 { replicas + work.bounds().max_surge } else { 0 };
     let add = allowed - sets.iter().map(|set| size_of(set)).sum::<i32>();
-    // Of two sets of one size the newer grows first and the older shrinks first.
+    // Among ReplicaSets of equal size, the newer scales up first and the older scales down first.
     match add > 0 {
         true => sets.sort_by_key(|s| (Reverse(size_of(s)), Reverse(owned_age(s)))),
         false => sets.sort_by_key(|s| (Reverse(size_of(s)), owned_age(s))),
@@ -85,14 +87,17 @@ fn owned_age(set: &ReplicaSet) -> (jiff::Timestamp, String) {
     (created, name.to_owned())
 }
 
-/// How much a set would change if it kept its share of the whole.
+/// The change in replicas that preserves a ReplicaSet's proportion of the total.
 fn fraction(work: &Work, set: &ReplicaSet) -> i32 {
     let size = size_of(set);
     if work.replicas() == 0 {
         return -size;
     }
     let most = i64::from(work.replicas() + work.bounds().max_surge);
-    let before = number(set, MAX).filter(|n| *n > 0).or(work.status.replicas).unwrap_or(0);
+    let before = number(set, MAX_REPLICAS_ANNOTATION)
+        .filter(|n| *n > 0)
+        .or(work.status.replicas)
+        .unwrap_or(0);
     if before == 0 {
         return 0;
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
-const FAILURE: &str = "ReplicaFailure";
+const REPLICA_FAILURE: &str = "ReplicaFailure";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const NEW_AVAILABLE: &str = "NewReplicaSetAvailable";
 const PAUSED: &str = "DeploymentPaused";
@@ -68,7 +68,7 @@ pub(super) fn sync(work: &mut Work, progress: bool) {
     work.plan.actions.extend(patch.map(Action::PatchStatus));
 }
 
-/// The numbers, from the sets' own statuses.
+/// Computes the replica counts from the statuses of the ReplicaSets.
 fn counted(work: &Work) -> DeploymentStatus {
     let sum = |field: fn(&ReplicaSetStatus) -> i32| -> i32 {
         work.sets().filter_map(|set| set.status.as_ref()).map(field).sum()
@@ -127,12 +127,12 @@ fn estimate(work: &Work, status: &mut DeploymentStatus) {
     }
 }
 
-/// Whether this plan creates the new set.
+/// Whether this plan creates the new ReplicaSet.
 fn created(work: &Work) -> bool {
     work.plan.actions.iter().any(|action| matches!(action, Action::CreateSet(_)))
 }
 
-/// Progress renews the condition's time even if nothing else of it changes.
+/// Records progress, which refreshes the condition's `lastUpdateTime` even if it is otherwise unchanged.
 fn progressed(
     status: &mut DeploymentStatus,
     current: Option<DeploymentCondition>,
@@ -168,7 +168,7 @@ fn timed_out(work: &Work) -> bool {
     }
 }
 
-/// When a rollout without further progress has failed.
+/// The time at which the progress deadline expires.
 fn expiry(work: &Work, status: &DeploymentStatus) -> Option<Timestamp> {
     let updated = condition(status, PROGRESSING)?.last_update_time.as_ref()?.0;
     Some(after(updated, spec_seconds(deadline(work)?.into())))
@@ -180,7 +180,7 @@ fn watch_deadline(work: &mut Work, status: &DeploymentStatus) {
     let over = is_complete(work, status) || matches!(reason, Some(TIMED_OUT | PAUSED) | None);
     if let Some(at) = expiry(work, status).filter(|_| !over) {
         work.plan.recheck_at(at, work.now);
-        // A second more, since the API's times are whole seconds.
+        // Add one second, because API timestamps are truncated to seconds.
         work.plan.recheck_after = work.plan.recheck_after.map(|d| d + Duration::from_secs(1));
     }
 }
@@ -194,21 +194,21 @@ fn deadline(work: &Work) -> Option<i32> {
 fn report_failures(work: &Work, status: &mut DeploymentStatus) {
     let failure = |set: &ReplicaSet| {
         let conditions = set.status.as_ref()?.conditions.as_ref()?;
-        conditions.iter().find(|c| c.type_.as_deref() == Some(FAILURE)).cloned()
+        conditions.iter().find(|c| c.type_.as_deref() == Some(REPLICA_FAILURE)).cloned()
     };
     let sets = work.new.iter().chain(&work.old);
     match sets.filter_map(|set| failure(set)).next() {
-        None => remove(status, FAILURE),
+        None => remove(status, REPLICA_FAILURE),
         Some(c) => {
             let (reason, message) = (c.reason.unwrap_or_default(), c.message.unwrap_or_default());
             let value = c.status.unwrap_or_default();
             let at = c.last_transition_time.map_or(work.now, |t| t.0);
-            set(status, FAILURE, &value, &reason, message, at);
+            set(status, REPLICA_FAILURE, &value, &reason, message, at);
         }
     }
 }
 
-/// The patch that reports that a set could not be created.
+/// The patch that reports a failure to create a ReplicaSet.
 pub(super) fn creation_failed(
     deployment: &Deployment,
     message: &str,

@@ -75,7 +75,7 @@ pub(crate) async fn start(ctx: Context) {
     ctx.run(controller, queue, 2).await;
 }
 
-/// A budget without a selector covers no pod, one with an empty selector all.
+/// A nil selector matches no pods; an empty selector matches all.
 fn selector(budget: &PodDisruptionBudget) -> LabelSelector {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let parsed = selector.and_then(|selector| LabelSelector::from_typed(selector).ok());
@@ -168,7 +168,7 @@ impl Budgets {
 }
 
 impl Budgets {
-    /// The resource of an owner's kind, which must have a scale.
+    /// Discovers the resource of an owner's kind. Fails unless it has a `scale` subresource.
     async fn resource(&self, owner: &OwnerReference) -> Result<ApiResource, String> {
         let (group, version) =
             owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));

@@ -14,15 +14,15 @@ use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// An eviction that has not marked its pod for deletion by then never will (as upstream).
+/// An eviction whose pod is not terminating after this long is assumed to have failed, as upstream does.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-const CONDITION: &str = "DisruptionAllowed";
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
-/// A budget with its pods.
+/// A PodDisruptionBudget and its pods.
 #[derive(Clone, Debug)]
 pub struct View {
     pub budget: Arc<PodDisruptionBudget>,
-    /// The pods of its namespace that its selector matches.
+    /// The pods that the budget selects.
     pub pods: Vec<Arc<Pod>>,
     /// The known scales of their controllers.
     pub scales: Scales,
@@ -189,7 +189,7 @@ fn set_condition(
     now: Timestamp,
 ) {
     let conditions = status.conditions.get_or_insert_default();
-    let old = conditions.iter().position(|c| c.type_ == CONDITION);
+    let old = conditions.iter().position(|c| c.type_ == DISRUPTION_ALLOWED);
     let since = old.map(|at| &conditions[at]).filter(|c| c.status == value);
     let new = Condition {
         last_transition_time: since.map_or(seconds(now), |c| c.last_transition_time.clone()),
@@ -197,7 +197,7 @@ fn set_condition(
         observed_generation: status.observed_generation,
         reason: reason.into(),
         status: value.into(),
-        type_: CONDITION.into(),
+        type_: DISRUPTION_ALLOWED.into(),
     };
     match old {
         Some(at) => conditions[at] = new,

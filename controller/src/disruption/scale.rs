@@ -15,7 +15,7 @@ pub struct Scales {
     pub known: BTreeMap<String, (String, i32)>,
 }
 
-/// How many pods there should be.
+/// The expected pod count of a budget.
 #[derive(Debug, PartialEq)]
 pub(super) struct Expected {
     /// The sum over all controllers.
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_rounded_up() {
+    fn percentages_round_up() {
         let share = |text: &str, total| scaled(&IntOrString::String(text.into()), total);
         assert_eq!(share("90%", 10), Ok(9));
         assert_eq!(share("91%", 10), Ok(10));

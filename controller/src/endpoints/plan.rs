@@ -29,17 +29,16 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// A Service with its pods and Endpoints.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The Service; none once it is gone.
+    /// `None` if the Service has been deleted.
     pub service: Option<Arc<Service>>,
-    /// The pods that it selects.
+    /// The pods that the Service selects.
     pub pods: Vec<Arc<Pod>>,
-    /// The Endpoints of its name.
+    /// The Endpoints object with the Service's name.
     pub endpoints: Option<Arc<Endpoints>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Create the object.
     Create(Box<Endpoints>),
     /// Merge this into the object, with a resource version precondition.
     Patch(Arc<Endpoints>, Value),
@@ -77,7 +76,7 @@ pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
     labels.and_then(|l| l.get(MANAGED_BY)).is_some_and(|manager| manager == MANAGER)
 }
 
-/// The Service's labels and our own.
+/// The Service's labels, plus the headless and `managed-by` labels.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     let address = service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref());
@@ -89,7 +88,7 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// The object's annotations, of which two are ours.
+/// The existing annotations, with the trigger time and over-capacity annotations updated.
 fn annotations(
     old: &ObjectMeta,
     trigger: Option<Timestamp>,
@@ -159,7 +158,7 @@ fn trigger(
     changed.filter_map(since).min()
 }
 
-/// Whether each pod is ready, by its uid.
+/// The readiness of each pod, keyed by uid.
 fn states(subsets: &[EndpointSubset]) -> HashMap<&str, bool> {
     let ready = subsets.iter().flat_map(|s| s.addresses.iter().flatten());
     let others = subsets.iter().flat_map(|s| s.not_ready_addresses.iter().flatten());
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_follow_the_pods() {
+    fn endpoints_are_updated_when_pods_change() {
         let pods = vec![pod("a", "10.0.0.1", 7)];
         let mut view = View { service: service(json!({})), pods, endpoints: None };
         let first = actions(&view);

@@ -52,7 +52,7 @@ fn is_listed(service: &Service, pod: &Pod) -> bool {
     is_candidate(pod) && (pod.metadata.deletion_timestamp.is_none() || publish == Some(true))
 }
 
-/// The Service's ports as the pod has them; a headless Service without ports lists the pod alone.
+/// The Service's ports, resolved for this pod. A headless Service without ports lists the pod without a port.
 fn ports_of(service: &Service, pod: &Pod) -> Vec<Option<EndpointPort>> {
     let spec = service.spec.as_ref();
     if spec.is_none_or(|s| s.ports.iter().flatten().next().is_none()) {
@@ -149,7 +149,7 @@ mod tests {
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
-    /// Subsets in short: ready addresses, others, ports.
+    /// Summarizes each subset as ready addresses, not-ready addresses and ports.
     fn short(subsets: &[EndpointSubset]) -> Vec<String> {
         let ips = |list: &Option<Vec<EndpointAddress>>| {
             let ends = list.iter().flatten().map(|a| a.ip.rsplit('.').next().unwrap().to_owned());
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_that_the_same_pods_have_share_a_subset() {
+    fn ports_with_the_same_pods_share_a_subset() {
         let ports = json!([{"name": "a", "port": 80, "targetPort": 1}, {"name": "b", "port": 81, "targetPort": 2},
             {"name": "c", "port": 82, "targetPort": "http"}]);
         let service = service(json!({"ports": ports}));

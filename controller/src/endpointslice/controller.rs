@@ -31,7 +31,7 @@ struct Slices {
     pods: Store<Pod>,
     nodes: Store<Node>,
     slices: Store<EndpointSlice>,
-    /// The latest change that was seen of each Service and its pods.
+    /// The time of the last observed change to each Service or its pods.
     seen: Mutex<HashMap<ObjectKey, Timestamp>>,
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn endpoint(
     })
 }
 
-/// The Service's ports as this pod has them; a named port that it lacks is left out.
+/// The Service's ports, resolved for this pod. Named ports that the pod lacks are omitted.
 pub(crate) fn ports(pod: &Pod, service: &Service) -> Vec<EndpointPort> {
     let ports = service.spec.iter().flat_map(|s| s.ports.iter().flatten());
     ports

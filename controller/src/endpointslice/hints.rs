@@ -10,12 +10,12 @@ use rkube_api::quantity::Quantity;
 use std::collections::BTreeMap;
 
 /// The annotation that enables Topology Aware Routing, and its older name.
-const MODES: [&str; 2] =
+const TOPOLOGY_MODE_ANNOTATIONS: [&str; 2] =
     ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
-/// A zone's label on its nodes.
+/// The node label that names the zone.
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 /// How far an endpoint's share of the traffic may exceed its fair share.
-const OVERLOAD: f64 = 0.2;
+const OVERLOAD_THRESHOLD: f64 = 0.2;
 
 /// Allocatable millicores by zone.
 pub type Capacity = BTreeMap<String, i64>;
@@ -23,7 +23,7 @@ pub type Capacity = BTreeMap<String, i64>;
 /// A Service's traffic distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Preference {
-    /// Any endpoint will do.
+    /// No topology preference.
     None,
     /// An endpoint in the client's zone.
     Zone,
@@ -34,7 +34,7 @@ pub(super) enum Preference {
 }
 
 pub(super) fn preference(service: &Service) -> Preference {
-    let mode = MODES.iter().find_map(|key| annotation(&service.metadata, key));
+    let mode = TOPOLOGY_MODE_ANNOTATIONS.iter().find_map(|key| annotation(&service.metadata, key));
     if mode.is_some_and(|mode| mode == "Auto" || mode == "auto") {
         return Preference::Proportional;
     }
@@ -114,7 +114,7 @@ fn shares(endpoints: usize, capacity: &Capacity) -> Option<BTreeMap<&str, usize>
         return None;
     }
     let fair = |cpu: i64| cpu as f64 / all as f64 * endpoints as f64;
-    let least = |cpu: i64| (fair(cpu) / (1.0 + OVERLOAD)).ceil() as usize;
+    let least = |cpu: i64| (fair(cpu) / (1.0 + OVERLOAD_THRESHOLD)).ceil() as usize;
     let mut shares: BTreeMap<&str, usize> =
         capacity.iter().map(|(zone, cpu)| (zone.as_str(), least(*cpu))).collect();
     let left = endpoints.checked_sub(shares.values().sum())?;
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preference_becomes_hints_of_ready_endpoints() {
+    fn topology_preference_sets_hints_on_ready_endpoints() {
         let endpoint = |ready: bool| -> Endpoint {
             let endpoint = json!({"addresses": ["10.42.0.5"], "nodeName": "n1", "zone": "a",
                 "conditions": {"ready": ready}});

@@ -18,7 +18,7 @@ use std::{
 };
 
 /// The maximum number of endpoints in a slice.
-const PER_SLICE: usize = 100;
+const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 /// This controller's value for the `managed-by` label.
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
 /// The label that marks a headless Service's endpoints.
@@ -28,7 +28,7 @@ pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 #[derive(Clone, Debug)]
 pub struct View {
     pub service: Arc<Service>,
-    /// The pods that it selects.
+    /// The pods that the Service selects.
     pub pods: Vec<Arc<Pod>>,
     /// The nodes of those pods.
     pub nodes: HashMap<String, Arc<Node>>,
@@ -57,7 +57,7 @@ impl Reconcile for Reconciler {
             labels: labels(&view.service),
             annotations: None,
             changed: view.changed,
-            per_slice: PER_SLICE,
+            per_slice: MAX_ENDPOINTS_PER_SLICE,
             groups: groups(view),
         };
         Plan::of(slices::plan(wanted, &view.slices))
@@ -106,7 +106,7 @@ fn groups(view: &View) -> Groups {
     groups
 }
 
-/// The Service's labels and our own.
+/// The Service's labels, plus the labels that this controller manages.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     let headless = service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_changes_when_nothing_has() {
+    fn up_to_date_slices_are_not_rewritten() {
         let (service, pods) =
             (service(json!({})), (0..250).map(|n| pod(n, true)).collect::<Vec<_>>());
         let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn one_pod_that_changes_writes_one_slice() {
+    fn change_to_one_pod_updates_one_slice() {
         let (service, mut pods) =
             (service(json!({})), (0..250).map(|n| pod(n, true)).collect::<Vec<_>>());
         let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
@@ -294,7 +294,7 @@ mod tests {
         let slices = created(&reconcile(&view));
         let trigger_time = slices[0].metadata.annotations.as_ref().map(|all| all[key].as_str());
         assert_eq!(trigger_time, Some("1970-01-01T00:00:07Z"));
-        // A time alone is no reason to write.
+        // A new trigger time alone does not cause a write.
         view.slices = slices.into_iter().map(Arc::new).collect();
         view.changed = Some(at(8));
         assert_eq!(reconcile(&view), Plan::none());

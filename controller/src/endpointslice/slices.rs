@@ -18,37 +18,34 @@ pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// The annotation with the time of the triggering change, from which proxies measure their latency.
-const CHANGED: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Create a slice.
     Create(Box<EndpointSlice>),
     /// Merge this into a slice, with a resource version precondition.
     Patch {
         slice: Arc<EndpointSlice>,
-        /// A merge patch.
         patch: Value,
     },
-    /// Delete a slice.
     Delete(Arc<EndpointSlice>),
 }
 
 /// The desired slices of one object.
 pub(crate) struct Wanted<'a> {
-    /// The object that they are named after and belong to.
+    /// The object that owns the slices and provides their name prefix.
     pub owner: &'a ObjectMeta,
-    /// Its kind, which is of the core group.
+    /// The owner's kind, in the core API group.
     pub kind: &'static str,
-    /// All their labels.
+    /// The complete label set of the slices.
     pub labels: BTreeMap<String, String>,
-    /// All their annotations; none leaves them as they are.
+    /// The complete annotation set of the slices; `None` leaves annotations unchanged.
     pub annotations: Option<BTreeMap<String, String>>,
     /// The trigger time for writes that change endpoints.
     pub changed: Option<Timestamp>,
     /// The maximum number of endpoints in a slice.
     pub per_slice: usize,
-    /// Their endpoints.
+    /// The desired endpoints.
     pub groups: Groups,
 }
 
@@ -63,7 +60,7 @@ struct Group {
 }
 
 impl Groups {
-    /// Adds endpoints, of which there may be none: then there is an empty slice.
+    /// Adds endpoints to a group. A group without endpoints gets an empty slice.
     pub fn add(
         &mut self,
         family: &str,
@@ -137,10 +134,13 @@ fn change(wanted: &Wanted, slice: Arc<EndpointSlice>, draft: Draft) -> Option<Ac
     }
     if draft.changed {
         patch["endpoints"] = json!(draft.endpoints);
-        let has_trigger_time =
-            slice.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CHANGED));
+        let has_trigger_time = slice
+            .metadata
+            .annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(TRIGGER_TIME_ANNOTATION));
         if wanted.changed.is_some() || (has_trigger_time && wanted.annotations.is_none()) {
-            patch["metadata"]["annotations"][CHANGED] =
+            patch["metadata"]["annotations"][TRIGGER_TIME_ANNOTATION] =
                 json!(wanted.changed.map(|t| t.to_string()));
         }
     }
@@ -159,10 +159,10 @@ fn create(
     let candidates = (0u32..)
         .map(|n| suffix_of(fnv32([&seed.to_le_bytes()[..], &n.to_le_bytes()[..]])))
         .map(|suffix| generated_name(name(owner), &suffix));
-    let changed = wanted.changed.map(|time| (CHANGED.to_owned(), time.to_string()));
+    let changed = wanted.changed.map(|time| (TRIGGER_TIME_ANNOTATION.to_owned(), time.to_string()));
     let annotations: BTreeMap<String, String> =
         wanted.annotations.clone().unwrap_or_default().into_iter().chain(changed).collect();
-    // There are more names than slices.
+    // The search terminates, because there are more candidate names than slices.
     let slice_name = { candidates }.find(|name| taken.insert(name.clone()));
     Action::Create(Box::new(EndpointSlice {
         metadata: ObjectMeta {
@@ -180,7 +180,7 @@ fn create(
     }))
 }
 
-/// A slice and the endpoints that it is to have.
+/// A slice and its desired endpoints.
 struct Draft {
     slice: Option<Arc<EndpointSlice>>,
     endpoints: Vec<Endpoint>,
@@ -215,7 +215,7 @@ fn drafts(
     drafts
 }
 
-/// An existing slice with those of its endpoints that are still wanted, as they are now.
+/// Drafts an existing slice, keeping and updating the endpoints that are still desired.
 fn keep(slice: Arc<EndpointSlice>, wanted: &mut BTreeMap<String, Endpoint>) -> Draft {
     let old = slice.endpoints.as_deref().unwrap_or_default();
     let endpoints: Vec<_> = old.iter().filter_map(|e| wanted.remove(&identity(e))).collect();

@@ -24,10 +24,10 @@ use std::time::Duration;
 /// How long to wait for a kind's first list; the kind may be removed meanwhile.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A kind's index in the graph and an object of it.
+/// The index of a kind in the graph, and the key of an object of that kind.
 type Key = (usize, ObjectKey);
 
-struct Garbage {
+struct GarbageCollector {
     ctx: Context,
     graph: Graph,
     queue: WorkQueue<Key>,
@@ -45,7 +45,8 @@ pub(crate) async fn start(ctx: Context) {
         return;
     }
     let events = ctx.recorder("garbage-collector-controller");
-    let garbage = Garbage { ctx: ctx.clone(), graph: graph.clone(), queue: queue.clone(), events };
+    let garbage =
+        GarbageCollector { ctx: ctx.clone(), graph: graph.clone(), queue: queue.clone(), events };
     tokio::select! {
         () = ctx.run(garbage, queue.clone(), 8) => {}
         () = refresh_on_change(&changed, "garbage collector", || sync_kinds(&ctx, &graph, &queue)) => {}
@@ -127,7 +128,7 @@ fn queue_owners<'a>(
     }
 }
 
-impl Garbage {
+impl GarbageCollector {
     /// Reads the owners that the caches lack from the API server, and decides again.
     async fn verify(
         &self,
@@ -276,7 +277,7 @@ fn unblocked(meta: &ObjectMeta) -> Patch<serde_json::Value> {
 }
 
 #[async_trait]
-impl Controller for Garbage {
+impl Controller for GarbageCollector {
     type Key = Key;
     type Reconciler = Reconciler;
 

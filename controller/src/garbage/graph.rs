@@ -56,7 +56,7 @@ impl Graph {
         self.unresolved.lock().remove(&name).unwrap_or_default()
     }
 
-    /// The kind of an index.
+    /// The kind at this index.
     pub fn kind(&self, index: usize) -> Option<Kind> {
         self.kinds.read().get(index).cloned().flatten()
     }
@@ -72,7 +72,7 @@ impl Graph {
         found.cloned()
     }
 
-    /// An owner's kind and metadata, if the caches have it.
+    /// The kind index and metadata of an owner, if it is cached.
     pub fn locate(&self, owner: &OwnerReference) -> Option<(usize, ObjectMeta)> {
         let (group, _version) = split_api_version(&owner.api_version);
         let kinds = self.kinds.read();

@@ -12,41 +12,40 @@ pub(super) const ORPHAN: &str = "orphan";
 #[derive(Clone, Debug)]
 pub struct View {
     pub meta: ObjectMeta,
-    /// One for each of its owner references.
+    /// One entry per owner reference.
     pub owners: Vec<Owner>,
-    /// The objects that name it as an owner, if [`dependents_matter`].
+    /// The object's dependents; filled only if [`dependents_matter`].
     pub dependents: Vec<Dependent>,
 }
 
-/// An owner reference and what is known about it.
+/// An owner reference and the state of the owner.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Owner {
     pub reference: OwnerReference,
-    /// What the caches, or the API server, know.
+    /// The state according to the caches or a live read.
     pub state: OwnerState,
 }
 
-/// What is known about an owner.
+/// The state of an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
-    /// It exists.
+    /// The owner exists.
     Solid,
-    /// It is being deleted and waits until its dependents are gone.
+    /// The owner is being deleted and waits for its dependents to be deleted.
     Waiting,
-    /// The caches don't have it.
+    /// The owner is not in the caches.
     Missing,
-    /// The API server doesn't have it.
+    /// The API server has confirmed that the owner does not exist.
     Absent,
-    /// It lives in another namespace, so it can't own this object.
+    /// The owner is in another namespace, so the reference is invalid.
     Foreign,
 }
 
 /// An object that names another as its owner.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Dependent {
-    /// The index of its kind.
+    /// The index of the dependent's kind in the graph.
     pub kind: usize,
-    /// Its metadata.
     pub meta: ObjectMeta,
     /// Whether its reference has `blockOwnerDeletion`.
     pub blocks: bool,
@@ -77,7 +76,7 @@ pub enum Action {
     Orphan(Box<Dependent>),
     /// Enqueue a dependent.
     Examine(Box<Dependent>),
-    /// Remove a finalizer of the object.
+    /// Remove a finalizer from the object.
     RemoveFinalizer(&'static str),
     /// Record a warning about an owner in another namespace.
     WarnForeign(OwnerReference),
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_are_left_out_only_where_they_change_nothing() {
+    fn dependents_are_omitted_only_if_they_do_not_affect_the_plan() {
         use OwnerState::{Absent, Solid, Waiting};
         let metas =
             ["other", ORPHAN, FOREGROUND].map(|f| [true, false].map(|d| meta("o", &[f], d)));

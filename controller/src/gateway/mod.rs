@@ -52,7 +52,7 @@ impl Reconcile for Reconciler {
     }
 }
 
-/// All fields of these statuses are lists.
+/// Whether `status` differs from the object's status. All fields of these statuses are lists.
 fn differs(object: &Object, status: &Value) -> bool {
     let mut fields = status.as_object().into_iter().flatten();
     fields.any(|(name, wanted)| list(&object.status[name]) != list(wanted))

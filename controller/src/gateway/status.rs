@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The supported features, named as in upstream's conformance suite and sorted as it requires.
-const FEATURES: &[&str] = &[
+const SUPPORTED_FEATURES: &[&str] = &[
     "GRPCRoute",
     "Gateway",
     "GatewayAddressEmpty",
@@ -50,12 +50,11 @@ const FEATURES: &[&str] = &[
 /// The limit of the CRD's schema.
 const MAX_ADDRESSES: usize = 16;
 
-/// All objects of the Gateway API, and what they refer to.
+/// All Gateway API objects and the objects that they reference.
 #[derive(Clone, Default)]
 pub struct View {
     /// The objects of all classes.
     pub objects: Objects,
-    /// All Services.
     pub services: Store<Service>,
     /// The TLS Secrets.
     pub secrets: Store<Secret>,
@@ -66,7 +65,8 @@ pub struct View {
 pub(super) fn class(class: &Object, rejection: Option<ConditionError>, now: Timestamp) -> Value {
     let conditions =
         Conditions::of(class, &class.status, now).unless("Accepted", rejection.as_ref());
-    let features: Vec<Value> = FEATURES.iter().map(|name| json!({"name": name})).collect();
+    let features: Vec<Value> =
+        SUPPORTED_FEATURES.iter().map(|name| json!({"name": name})).collect();
     json!({"conditions": conditions.done(), "supportedFeatures": features})
 }
 
@@ -119,7 +119,7 @@ fn address(value: &str) -> Value {
     json!({"type": kind, "value": value})
 }
 
-/// A Gateway is accepted as long as one of its listeners is.
+/// A Gateway is accepted if at least one of its listeners is.
 fn accepted(gateway: &Gateway, now: Timestamp) -> Conditions {
     let conditions = Conditions::of(&gateway.object, &gateway.object.status, now);
     let rejected = gateway.listeners.iter().filter(|listener| listener.rejection().is_some());
@@ -165,7 +165,7 @@ fn check_certificates(view: &View, listener: &Listener) -> Result<(), ConditionE
     Ok(())
 }
 
-/// A browser may reuse a connection to one of two overlapping listeners for the other, and is then asked to reconnect.
+/// Detects overlapping listeners. A browser may reuse a connection to one for the other, and then has to reconnect.
 fn overlap(gateway: &Gateway, listener: &Listener) -> Option<ConditionError> {
     let terminates_tls = |listener| gateway.serves(listener) == Some(Protocol::Https);
     let other = gateway.listeners.iter().filter(|other| terminates_tls(other)).find(|other| {
@@ -207,7 +207,7 @@ fn of_parent(view: &View, route: &Route, parent: &Parent, old: &Value, now: Time
     json!({"parentRef": parent.reference, "controllerName": CONTROLLER, "conditions": conditions.done()})
 }
 
-/// Upstream prescribes how the message begins.
+/// Reports the route's dropped rules. The Gateway API prescribes the message prefix.
 fn dropped(route: &Route) -> Option<ConditionError> {
     let describe = |(at, rule): (usize, &Rule)| {
         Some(format!("Dropped Rule spec.rules[{at}]: {}", rule.rejection()?.message))

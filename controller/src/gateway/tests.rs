@@ -8,7 +8,7 @@ use serde_json::json;
 
 const PLAIN: &str = "{name: http, port: 80, protocol: HTTP}";
 
-/// A cluster with our class, a node, and a Service `web` in `shop` and in `far`.
+/// A cluster with rkube's GatewayClass, a node, and a Service `web` in the namespaces `shop` and `far`.
 struct Cluster(View);
 
 impl Cluster {
@@ -180,7 +180,7 @@ fn overlapping_https_listeners_are_reported() {
 }
 
 #[test]
-fn a_route_attaches_where_name_kind_namespace_and_hostname_fit() {
+fn route_attaches_if_name_kind_namespace_and_hostname_match() {
     let mut cluster = Cluster::new();
     let listeners = "{name: same, port: 1, protocol: HTTP, hostname: '*.a'},
         {name: all, port: 2, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
@@ -224,7 +224,7 @@ fn invalid_route_rules_are_reported() {
 }
 
 #[test]
-fn a_grant_has_to_fit_in_every_field() {
+fn reference_grant_must_match_every_field() {
     let mut cluster = Cluster::new();
     cluster.gateway("shop/g", PLAIN);
     let (ours, denied) = ("kind: HTTPRoute, namespace: shop", "!ResolvedRefs:RefNotPermitted");

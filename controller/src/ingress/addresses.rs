@@ -42,7 +42,7 @@ impl Addresses {
         Addresses { nodes, settings, own: Mutex::default() }
     }
 
-    /// The nodes' addresses at which the port of a scheme, `http` or `https`, is closed.
+    /// The node addresses on which the port for `scheme` (`http` or `https`) is closed.
     pub fn closed(&self, scheme: &str) -> BTreeSet<String> {
         let is_closed = |node: &&Node| closed_ports(node).split(',').any(|closed| closed == scheme);
         external_addresses(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))

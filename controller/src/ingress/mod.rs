@@ -10,7 +10,7 @@ pub(crate) use controller::start;
 use crate::common::{namespace, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use rkube_api::ingress::{Annotations, Classes, Lost, lost, name_of};
+use rkube_api::ingress::{Annotations, Classes, PathConflict, lost, name_of};
 use rkube_runtime::{Plan, Reconcile};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -20,13 +20,12 @@ use std::sync::Arc;
 pub struct View {
     /// The Ingresses of all classes.
     pub ingresses: Vec<Arc<Ingress>>,
-    /// All classes.
     pub classes: Vec<Arc<IngressClass>>,
     /// The addresses of all Ingresses.
     pub addresses: BTreeSet<String>,
     /// The addresses whose HTTP port belongs to a load balancer or another process.
     pub without_http: BTreeSet<String>,
-    /// The same for the HTTPS port.
+    /// The addresses whose HTTPS port belongs to a load balancer or another process.
     pub without_https: BTreeSet<String>,
     /// The warnings already recorded, as Ingress uid and message.
     pub reported: HashSet<(String, String)>,
@@ -88,7 +87,7 @@ fn published(ingress: &Ingress) -> BTreeSet<String> {
 
 /// Describes the first conflicting path and counts the others. An Ingress of another namespace is not named, since it
 /// may belong to another tenant.
-fn text(lost: &[Lost], own: &str) -> String {
+fn text(lost: &[PathConflict], own: &str) -> String {
     let Some(first) = lost.first() else { return String::new() };
     let host = if first.host.is_empty() { "every host" } else { &first.host };
     let owner = match first.to.0 == own {
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_published_and_the_younger_one_is_warned() {
+    fn addresses_are_published_and_newer_conflicting_ingress_gets_a_warning() {
         let class = |name: &str, controller: &str| {
             read(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
         };

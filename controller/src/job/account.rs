@@ -1,9 +1,9 @@
 //! Accounts for a Job's finished pods in its status: `uncountedTerminatedPods` and the counters.
 
 use super::{
+    outcome::Outcome,
     pods::is_tracked,
     progress::{End, Progress},
-    verdict::Verdict,
 };
 use crate::common::{is_ready, uid};
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
@@ -23,13 +23,13 @@ pub(super) struct Account {
 }
 
 /// Updates the status from the Job's pods.
-pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Account {
+pub(super) fn account(progress: &Progress<'_>, outcome: Option<&Outcome>) -> Account {
     let mut account =
         Account { status: progress.status.clone(), listed: Vec::new(), settled: Vec::new() };
     let (mut succeeded, mut failed) = account.settle_counts(progress);
-    let failing = verdict.is_some_and(|v| !v.success);
+    let failing = outcome.is_some_and(|v| !v.success);
     let tracked = progress.pods.iter().filter(|pod| is_tracked(pod));
-    for pod in tracked.filter(|pod| can_untrack(progress, verdict, pod)).take(MAX_UNCOUNTED_PODS) {
+    for pod in tracked.filter(|pod| can_untrack(progress, outcome, pod)).take(MAX_UNCOUNTED_PODS) {
         account.settled.push(pod.clone());
         if progress.is_listed(pod) || !progress.is_valid(pod) {
             continue;
@@ -52,9 +52,9 @@ pub(super) fn account(progress: &Progress<'_>, verdict: Option<&Verdict>) -> Acc
 }
 
 /// Whether a pod's finalizer can be removed.
-fn can_untrack(progress: &Progress<'_>, verdict: Option<&Verdict>, pod: &Pod) -> bool {
+fn can_untrack(progress: &Progress<'_>, outcome: Option<&Outcome>, pod: &Pod) -> bool {
     let held = || progress.held.values().any(|held| held.metadata.uid == pod.metadata.uid);
-    let over = verdict.is_some() || progress.job.metadata.deletion_timestamp.is_some();
+    let over = outcome.is_some() || progress.job.metadata.deletion_timestamp.is_some();
     over || match progress.end_of(pod) {
         Some(End::Succeeded) => true,
         Some(End::Failed) => !held(),
@@ -71,7 +71,7 @@ impl Account {
             let list = list.unwrap_or_default().into_iter();
             let (left, done): (Vec<_>, Vec<_>) = list.partition(|uid| held.contains(uid.as_str()));
             let more = i32::try_from(done.len()).unwrap_or(i32::MAX);
-            *count = some(count.unwrap_or(0).saturating_add(more));
+            *count = non_zero(count.unwrap_or(0).saturating_add(more));
             left
         };
         let lists = self.status.uncounted_terminated_pods.take().unwrap_or_default();
@@ -84,11 +84,11 @@ impl Account {
         let number = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
         let ready = progress.active.iter().filter(|pod| is_ready(pod)).count();
         let status = &mut self.status;
-        status.active = some(number(progress.active.len()));
+        status.active = non_zero(number(progress.active.len()));
         status.ready = Some(number(ready));
         status.terminating = Some(number(progress.terminating()));
         if progress.is_indexed() {
-            status.succeeded = some(progress.succeeded);
+            status.succeeded = non_zero(progress.succeeded);
             status.completed_indexes =
                 Some(progress.done.to_string()).filter(|text| !text.is_empty());
             let per_index = progress.spec.backoff_limit_per_index.is_some();
@@ -97,7 +97,7 @@ impl Account {
     }
 }
 
-/// Numbers that a status leaves out when they are zero.
-fn some(count: i32) -> Option<i32> {
+/// `None` for zero, because the status omits zero counts.
+fn non_zero(count: i32) -> Option<i32> {
     (count != 0).then_some(count)
 }

@@ -17,7 +17,7 @@ fn delay(failures: i32) -> SignedDuration {
     INITIAL_DELAY.saturating_mul(1 << doublings).min(MAX_DELAY)
 }
 
-/// When the job may create pods again: its failures since the last success count.
+/// When the Job may create pods again, based on its failures since the last success.
 pub(super) fn of_job(progress: &Progress<'_>) -> Timestamp {
     let ended = |wanted: &'static str| {
         let stays = move |pod: &&Arc<Pod>| {
@@ -31,7 +31,7 @@ pub(super) fn of_job(progress: &Progress<'_>) -> Timestamp {
     since.into_iter().max().map_or(Timestamp::MIN, |last| after(last, delay(failures)))
 }
 
-/// When an index may be tried again after this pod of it failed.
+/// When an index may be retried after its pod `failed`.
 pub(super) fn of_index(failed: &Pod) -> Timestamp {
     let (counted, ignored) = failures_before(failed);
     after(ended_at(failed), delay(counted.saturating_add(ignored).saturating_add(1)))
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double() {
+    fn backoff_doubles_with_each_failure() {
         let seconds = [1, 2, 3, 6, 7, i32::MAX].map(|n| delay(n).as_secs());
         assert_eq!(seconds, [10, 20, 40, 320, 600, 600]);
     }

@@ -9,7 +9,7 @@ pub(super) fn holding<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCo
     status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True")
 }
 
-/// The condition that ended the job, if one did.
+/// The Job's terminal condition, if it has finished.
 pub(crate) fn finished(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
     holding(status, "Complete").or_else(|| holding(status, "Failed"))

@@ -4,7 +4,7 @@ use super::{
     conditions::finished,
     orphans,
     plan::{Action, Reconciler, View, selector},
-    pods::{TRACKING, is_tracked, untracked},
+    pods::{TRACKING_FINALIZER, is_tracked, untracked},
 };
 use crate::{
     claim::{
@@ -42,7 +42,7 @@ pub(super) struct Jobs {
 
 /// Records that a Job's cached pods were compared with a live list.
 pub(super) struct CaughtUp {
-    /// The job's uid.
+    /// The Job's uid.
     job: String,
     /// The revision of the list; 0 if the Job had no pods before this leader's.
     at: u64,
@@ -203,7 +203,7 @@ impl Jobs {
         let patch = json!({ "metadata": {
             "uid": uid(&pod.metadata),
             "ownerReferences": [controlled_by(&job.metadata, "batch/v1", "Job")],
-            "finalizers": [TRACKING],
+            "finalizers": [TRACKING_FINALIZER],
         } });
         let key = ObjectKey::of(&pod.metadata);
         ignore_not_found(self.control.client.patch::<Pod>(&key, Patch::Strategic(patch)).await)
@@ -213,7 +213,7 @@ impl Jobs {
         let patch = json!({ "metadata": {
             "uid": uid(&pod.metadata),
             "ownerReferences": [{ "$patch": "delete", "uid": uid(&job.metadata) }],
-            "$deleteFromPrimitiveList/finalizers": [TRACKING],
+            "$deleteFromPrimitiveList/finalizers": [TRACKING_FINALIZER],
         } });
         let key = ObjectKey::of(&pod.metadata);
         ignore_not_found(self.control.client.patch::<Pod>(&key, Patch::Strategic(patch)).await)

@@ -22,12 +22,11 @@ impl Indexes {
         indexes
     }
 
-    /// Adds an index.
     pub fn insert(&mut self, index: u32) {
         self.add(index, index);
     }
 
-    /// Ranges that touch the new one become part of it.
+    /// Adds a range, merging it with overlapping and adjacent ranges.
     fn add(&mut self, first: u32, last: u32) {
         let from = self.0.partition_point(|range| range.1.saturating_add(1) < first);
         let to = self.0.partition_point(|range| range.0 <= last.saturating_add(1));
@@ -37,13 +36,12 @@ impl Indexes {
         self.0.splice(from..to, [(first, last)]);
     }
 
-    /// Whether the index is there.
     pub fn contains(&self, index: u32) -> bool {
         let at = self.0.partition_point(|range| range.1 < index);
         self.0.get(at).is_some_and(|range| range.0 <= index)
     }
 
-    /// How many there are.
+    /// The number of indexes.
     pub fn len(&self) -> usize {
         self.0.iter().map(|(first, last)| (last - first) as usize + 1).sum()
     }
@@ -78,7 +76,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn lists_are_read_and_written() {
+    fn index_lists_are_parsed_and_formatted() {
         let read = |text: &str| Indexes::parse(text, 10).to_string();
         assert_eq!(read("0,1,3-5,7"), "0,1,3-5,7");
         assert_eq!(read("3,1,2,x,5-4,8-40,12"), "1-3,8,9");

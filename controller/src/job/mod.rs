@@ -20,6 +20,7 @@ mod conditions;
 mod controller;
 mod indexes;
 mod orphans;
+mod outcome;
 mod plan;
 mod pods;
 mod policy;
@@ -30,7 +31,6 @@ mod template;
 #[cfg(test)]
 mod tests;
 pub mod ttl;
-mod verdict;
 
 pub(crate) use conditions::finished;
 pub(crate) use controller::start;

@@ -4,7 +4,7 @@
 use super::{
     conditions::finished,
     plan::is_ours,
-    pods::{TRACKING, is_tracked},
+    pods::{TRACKING_FINALIZER, is_tracked},
 };
 use crate::{
     claim::{self, ignore_not_found, stale_cache_error},
@@ -76,7 +76,7 @@ pub(super) async fn start(ctx: &Context) {
     ctx.run(controller, queue, 2).await;
 }
 
-/// The pods of a job that is gone or has ended.
+/// The pods of a Job that was deleted or has finished.
 pub(super) fn pods_left(pods: &Store<Pod>, change: &Change<Job>) -> Vec<ObjectKey> {
     let over = change.new.as_ref().is_none_or(|job| releases_pods(job));
     let job = change.latest().filter(|_| over);
@@ -117,7 +117,7 @@ impl Controller for Orphans {
                 return Err(stale_cache_error::<Job>(&job).into());
             }
         }
-        let patch = claim::without_finalizer(&view.pod.metadata, TRACKING);
+        let patch = claim::without_finalizer(&view.pod.metadata, TRACKING_FINALIZER);
         ignore_not_found(self.client.patch::<Pod>(key, patch).await)?;
         Ok(())
     }
@@ -143,13 +143,13 @@ mod tests {
         };
         let untracks =
             |pod, job| !Reconciler.reconcile(&View { pod, job }, Timestamp::MIN).actions.is_empty();
-        let of_job = || pod(owner("Job", "batch/v1"), TRACKING);
-        assert!(untracks(pod(json!([]), TRACKING), None));
+        let of_job = || pod(owner("Job", "batch/v1"), TRACKING_FINALIZER);
+        assert!(untracks(pod(json!([]), TRACKING_FINALIZER), None));
         assert!(!untracks(pod(json!([]), "x/y"), None));
         assert!(untracks(of_job(), None));
         assert!(untracks(of_job(), job("Failed", None)));
         assert!(!untracks(of_job(), job("Suspended", None)));
         assert!(!untracks(of_job(), job("Complete", Some("acme.io/x"))));
-        assert!(!untracks(pod(owner("Workflow", "acme.io/v1"), TRACKING), None));
+        assert!(!untracks(pod(owner("Workflow", "acme.io/v1"), TRACKING_FINALIZER), None));
     }
 }

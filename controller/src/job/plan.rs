@@ -3,10 +3,10 @@
 use super::{
     account::{Account, account},
     backoff, conditions,
+    outcome::{Outcome, deadline, outcome},
     pods::{index_of, is_tracked},
     progress::Progress,
     template,
-    verdict::{Verdict, deadline, verdict},
 };
 use crate::{
     claim::claim,
@@ -24,7 +24,7 @@ use std::{
 };
 
 /// The maximum number of pods created or deleted in one sync.
-const BURST: usize = 500;
+const BURST_REPLICAS: usize = 500;
 
 /// A Job and the pods that it might own.
 #[derive(Clone, Debug)]
@@ -53,13 +53,15 @@ pub enum Action {
     },
     /// Verify with a live read that the Job is unchanged.
     Confirm,
-    /// Record an event.
-    RecordEvent { warning: bool, reason: String, message: String },
+    RecordEvent {
+        warning: bool,
+        reason: String,
+        message: String,
+    },
     /// Remove the finalizer from pods that the status accounts for.
     Untrack(Vec<Arc<Pod>>),
     /// Delete running pods without counting their outcome.
     Delete(Vec<Arc<Pod>>),
-    /// Create pods.
     Create(Vec<Pod>),
 }
 
@@ -88,13 +90,13 @@ impl Reconcile for Reconciler {
             // No replacement pod will be created to inherit their failure counts.
             progress.held.retain(|_, pod| pod.metadata.deletion_timestamp.is_none());
         }
-        let verdict = verdict(&progress, now);
-        let mut account = account(&progress, verdict.as_ref());
+        let outcome = outcome(&progress, now);
+        let mut account = account(&progress, outcome.as_ref());
         if account.status.start_time.is_none() && !progress.is_suspended() {
             account.status.start_time = Some(seconds(now));
         }
-        match verdict {
-            Some(verdict) => end(&mut plan, &progress, account, &verdict, now),
+        match outcome {
+            Some(outcome) => end(&mut plan, &progress, account, &outcome, now),
             None => manage_pods(&mut plan, view, &progress, account, now),
         }
         plan
@@ -122,19 +124,19 @@ fn end(
     plan: &mut Plan<Action>,
     progress: &Progress<'_>,
     mut account: Account,
-    verdict: &Verdict,
+    outcome: &Outcome,
     now: Timestamp,
 ) {
-    let why = (verdict.reason.as_str(), verdict.message.as_str());
+    let why = (outcome.reason.as_str(), outcome.message.as_str());
     let announced =
-        !conditions::set(&mut account.status, (verdict.interim_condition(), true), why, now);
+        !conditions::set(&mut account.status, (outcome.interim_condition(), true), why, now);
     let left = |pod: &Arc<Pod>| is_active(pod) || is_terminating(pod) || is_tracked(pod);
     let last = announced && !progress.pods.iter().any(left);
     let mut events = Vec::new();
     if last {
-        conditions::set(&mut account.status, (verdict.terminal_condition(), true), why, now);
-        events = final_events(progress, verdict);
-        if verdict.success {
+        conditions::set(&mut account.status, (outcome.terminal_condition(), true), why, now);
+        events = final_events(progress, outcome);
+        if outcome.success {
             account.status.completion_time = Some(seconds(now));
         }
     }
@@ -147,9 +149,9 @@ fn end(
     push_pods(plan, Action::Delete, active);
 }
 
-fn final_events(progress: &Progress<'_>, verdict: &Verdict) -> Vec<Action> {
-    if !verdict.success {
-        return vec![event(true, &verdict.reason, &verdict.message)];
+fn final_events(progress: &Progress<'_>, outcome: &Outcome) -> Vec<Action> {
+    if !outcome.success {
+        return vec![event(true, &outcome.reason, &outcome.message)];
     }
     let too_many = progress.spec.completions.is_some_and(|n| progress.succeeded > n);
     let message = "Too many succeeded pods running after completion count reached";
@@ -227,11 +229,11 @@ fn scale(
     let wanted = wanted(progress);
     let mut surplus = surplus(progress, wanted);
     if !surplus.is_empty() {
-        surplus.truncate(BURST);
+        surplus.truncate(BURST_REPLICAS);
         return Some(Action::Delete(surplus));
     }
     let terminating = if progress.waits_for_ends() { progress.terminating() } else { 0 };
-    let count = wanted.saturating_sub(progress.active.len() + terminating).min(BURST);
+    let count = wanted.saturating_sub(progress.active.len() + terminating).min(BURST_REPLICAS);
     if count == 0 {
         return None;
     }
@@ -248,7 +250,7 @@ fn scale(
     (!pods.is_empty()).then_some(Action::Create(pods))
 }
 
-/// How many pods should run.
+/// The desired number of active pods.
 fn wanted(progress: &Progress<'_>) -> usize {
     let number = |n: i32| usize::try_from(n).unwrap_or(0);
     let side_by_side = number(progress.spec.parallelism.unwrap_or(1));

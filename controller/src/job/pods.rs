@@ -11,28 +11,29 @@ use rkube_runtime::Pod;
 use serde_json::{Value, json};
 
 /// The finalizer that keeps a pod until its outcome is accounted for.
-pub(super) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
-/// Names a pod's index, as an annotation and as a label.
+pub(super) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+/// The annotation and label with a pod's completion index.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// How often the index failed before this pod.
-pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-/// How often it failed and that was ignored.
-pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+/// The annotation with the number of earlier failures of the pod's index.
+pub(super) const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
+/// The annotation with the number of earlier ignored failures of the pod's index.
+pub(super) const IGNORED_FAILURE_COUNT: &str =
+    "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// Whether the pod is not accounted for yet.
+/// Whether the pod still has the tracking finalizer.
 pub(super) fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING)
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
 }
 
 /// The patch that removes the tracking finalizer. For a running pod it has a resource version precondition, because a
 /// pod that has finished meanwhile must be counted.
 pub(super) fn untracked(pod: &Pod) -> Patch<Value> {
     if !is_terminal(pod) {
-        return claim::without_finalizer(&pod.metadata, TRACKING);
+        return claim::without_finalizer(&pod.metadata, TRACKING_FINALIZER);
     }
     Patch::Strategic(json!({ "metadata": {
         "uid": uid(&pod.metadata),
-        "$deleteFromPrimitiveList/finalizers": [TRACKING],
+        "$deleteFromPrimitiveList/finalizers": [TRACKING_FINALIZER],
     } }))
 }
 
@@ -41,10 +42,10 @@ pub(super) fn index_of(pod: &Pod) -> Option<u32> {
     annotation(&pod.metadata, INDEX)?.parse().ok()
 }
 
-/// How often the pod's index failed before it: counted and ignored.
+/// The counted and ignored failures of the pod's index before this pod.
 pub(super) fn failures_before(pod: &Pod) -> (i32, i32) {
     let count = |key| annotation(&pod.metadata, key).and_then(|n| n.parse().ok()).unwrap_or(0);
-    let (counted, ignored): (i32, i32) = (count(FAILURES), count(IGNORED_FAILURES));
+    let (counted, ignored): (i32, i32) = (count(FAILURE_COUNT), count(IGNORED_FAILURE_COUNT));
     (counted.max(0), ignored.max(0))
 }
 

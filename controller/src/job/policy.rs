@@ -7,7 +7,7 @@ use k8s_openapi::api::batch::v1::{
 };
 use rkube_runtime::Pod;
 
-/// What a pod's failure means.
+/// The result of applying the pod failure policy to a failed pod.
 #[derive(Debug, PartialEq)]
 pub(super) enum Failure {
     /// It counts towards the backoff limit.

@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-/// How a pod ended.
+/// The outcome of a finished pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum End {
     Succeeded,
@@ -64,12 +64,12 @@ impl<'a> Progress<'a> {
         progress
     }
 
-    /// Whether each completion has an index.
+    /// Whether the Job's `completionMode` is `Indexed`.
     pub fn is_indexed(&self) -> bool {
         self.spec.completion_mode.as_deref() == Some("Indexed")
     }
 
-    /// How many indexes there are.
+    /// The number of completion indexes.
     pub fn completions(&self) -> u32 {
         self.spec.completions.and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
     }
@@ -90,7 +90,7 @@ impl<'a> Progress<'a> {
         self.pods.iter().filter(|pod| is_terminating(pod)).count()
     }
 
-    /// Whether the status lists the pod as uncounted.
+    /// Whether the pod is listed in `uncountedTerminatedPods`.
     pub fn is_listed(&self, pod: &Pod) -> bool {
         self.listed.contains(uid(&pod.metadata))
     }
@@ -100,7 +100,7 @@ impl<'a> Progress<'a> {
         !self.is_indexed() || index_of(pod).is_some_and(|index| index < self.completions())
     }
 
-    /// How the pod ended, if it did.
+    /// The pod's outcome, if it has finished.
     pub fn end_of(&self, pod: &Pod) -> Option<End> {
         let is_abandoned = pod.metadata.deletion_timestamp.is_some() && !self.waits_for_ends();
         match phase(pod) {
@@ -110,7 +110,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Whether the pod's failure counts.
+    /// Whether the pod's failure is counted, that is, not ignored by the pod failure policy.
     pub fn counts(&self, pod: &Pod) -> bool {
         evaluate(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
     }

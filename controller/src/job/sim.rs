@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 const STEPS: usize = 150;
 
-/// `SIM_SEEDS=1000` tries more of them.
+/// The seeds to simulate. Set `SIM_SEEDS=1000` to run more.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SIM_SEEDS").map_or(15, |n| n.parse().unwrap())
 }
@@ -29,7 +29,7 @@ fn seeds() -> std::ops::Range<u64> {
 struct Instance {
     jobs: Jobs,
     orphans: Orphans,
-    /// How far into the history the caches of jobs and of pods are.
+    /// The positions of the Job and pod caches in the write history.
     seen: [usize; 2],
 }
 
@@ -108,7 +108,7 @@ impl Sim {
             let name = key(pod.metadata.name.as_deref().unwrap());
             let Some(view) = self.life.orphans.view(&name) else { continue };
             for action in orphans::Reconciler.reconcile(&view, now).actions {
-                // What fails is tried again at the next step.
+                // A failed action is retried in the next step.
                 let _ = self.life.orphans.act(&name, &view, action).await;
             }
         }
@@ -297,7 +297,7 @@ async fn every_index_succeeds_once() {
             "seed {seed}: {}",
             sim.dump_history()
         );
-        // A pod that was deleted may succeed all the same, beside the one that takes its place.
+        // A deleted pod may still succeed, in addition to its replacement.
         let (counted, ends) = (7 + status.failed.unwrap_or(0) as usize, sim.ends());
         let right = if waits { counted == ends } else { counted <= ends };
         assert!(right, "seed {seed}: {counted} of {ends}: {}", sim.dump_history());

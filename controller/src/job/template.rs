@@ -4,7 +4,7 @@
 //! controller with a stale cache requests the same name and is rejected, instead of creating a duplicate.
 
 use super::{
-    pods::{FAILURES, IGNORED_FAILURES, INDEX, TRACKING, failures_before},
+    pods::{FAILURE_COUNT, IGNORED_FAILURE_COUNT, INDEX, TRACKING_FINALIZER, failures_before},
     progress::Progress,
 };
 use crate::common::{controlled_by, fnv32, generated_name, name, suffix_of, uid};
@@ -65,8 +65,8 @@ fn pod(progress: &Progress<'_>, pod_name: String, base: &str) -> Pod {
     let (job, template) = (&progress.job.metadata, progress.spec.template.clone());
     let of_template = template.metadata.unwrap_or_default();
     let mut finalizers = of_template.finalizers.unwrap_or_default();
-    if !finalizers.iter().any(|finalizer| finalizer == TRACKING) {
-        finalizers.push(TRACKING.into());
+    if !finalizers.iter().any(|finalizer| finalizer == TRACKING_FINALIZER) {
+        finalizers.push(TRACKING_FINALIZER.into());
     }
     let metadata = ObjectMeta {
         name: Some(pod_name),
@@ -89,9 +89,9 @@ fn with_index(progress: &Progress<'_>, mut pod: Pod, index: u32) -> Pod {
     annotations.insert(INDEX.into(), index.to_string());
     if progress.spec.backoff_limit_per_index.is_some() {
         let (counted, ignored) = failures(progress, index);
-        annotations.insert(FAILURES.into(), counted.to_string());
+        annotations.insert(FAILURE_COUNT.into(), counted.to_string());
         if ignored > 0 {
-            annotations.insert(IGNORED_FAILURES.into(), ignored.to_string());
+            annotations.insert(IGNORED_FAILURE_COUNT.into(), ignored.to_string());
         }
     }
     if let Some(spec) = &mut pod.spec {
@@ -101,7 +101,7 @@ fn with_index(progress: &Progress<'_>, mut pod: Pod, index: u32) -> Pod {
     pod
 }
 
-/// How often the index has failed: counted and ignored.
+/// The counted and ignored failures of an index.
 fn failures(progress: &Progress<'_>, index: u32) -> (i32, i32) {
     let Some(last) = progress.held.get(&index) else { return (0, 0) };
     let (counted, ignored) = failures_before(last);

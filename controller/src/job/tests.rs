@@ -2,7 +2,7 @@
 
 use super::{
     plan::{Action, Reconciler, View},
-    pods::{FAILURES, IGNORED_FAILURES, INDEX, TRACKING},
+    pods::{FAILURE_COUNT, IGNORED_FAILURE_COUNT, INDEX, TRACKING_FINALIZER},
 };
 use crate::{common::seconds, testing::at};
 use rkube_runtime::{Plan, Pod, Reconcile};
@@ -15,7 +15,7 @@ fn time(second: i64) -> Value {
     json!(seconds(at(second)))
 }
 
-/// A view of a job with these fields of its spec, this status, and these pods.
+/// A view of a Job with these spec fields, status and pods.
 fn view(spec: Value, status: Value, pods: Vec<Value>) -> View {
     let mut job = json!({
         "metadata": {"name": "j", "namespace": "default", "uid": "uid-j", "resourceVersion": "1"},
@@ -34,7 +34,7 @@ fn view(spec: Value, status: Value, pods: Vec<Value>) -> View {
 fn pod(name: &str, phase: &str) -> Value {
     json!({
         "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"job": "j"},
-            "finalizers": [TRACKING], "creationTimestamp": time(0),
+            "finalizers": [TRACKING_FINALIZER], "creationTimestamp": time(0),
             "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "j",
                 "uid": "uid-j", "controller": true}]},
         "status": {"phase": phase},
@@ -66,7 +66,7 @@ fn plan(view: &View) -> Plan<Action> {
     Reconciler.reconcile(view, at(NOW))
 }
 
-/// The actions, with pods by their names.
+/// Summarizes the actions, showing pods by name.
 fn summarize(plan: Plan<Action>) -> Vec<Value> {
     let names = |pods: &[Arc<Pod>]| -> Vec<_> {
         pods.iter().map(|pod| pod.metadata.name.clone().unwrap()).collect()
@@ -77,7 +77,7 @@ fn summarize(plan: Plan<Action>) -> Vec<Value> {
         Action::Record { status, .. } => json!({"record": status}),
         Action::Confirm => json!("confirm"),
         Action::RecordEvent { warning, reason, message } => {
-            json!({"tell": [warning, reason, message]})
+            json!({"event": [warning, reason, message]})
         }
         Action::Untrack(pods) => json!({"untrack": names(&pods)}),
         Action::Delete(pods) => json!({"delete": names(&pods)}),
@@ -87,14 +87,14 @@ fn summarize(plan: Plan<Action>) -> Vec<Value> {
 }
 
 #[test]
-fn a_new_job_starts_with_its_pods() {
+fn new_job_creates_pods_from_its_template() {
     let view = view(json!({"completions": 3, "parallelism": 2}), Value::Null, vec![]);
     let plan = plan(&view);
     let Some(Action::Create(pods)) = plan.actions.last() else { panic!("{plan:?}") };
     let expected = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": pods[0].metadata.name, "generateName": "j-", "namespace": "default",
-            "labels": {"job": "j"}, "finalizers": [TRACKING],
+            "labels": {"job": "j"}, "finalizers": [TRACKING_FINALIZER],
             "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "j",
                 "uid": "uid-j", "controller": true, "blockOwnerDeletion": true}]},
         "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a:1"}]},
@@ -151,7 +151,7 @@ fn success_criteria_met_precedes_complete() {
     let complete = condition("Complete", why.0, why.1, NOW);
     let status = json!({"conditions": [met, complete], "completionTime": time(NOW), "succeeded": 1,
         "uncountedTerminatedPods": {"succeeded": null}});
-    let completed = json!({"tell": [false, "Completed", "Job completed"]});
+    let completed = json!({"event": [false, "Completed", "Job completed"]});
     assert_eq!(summarize(last), [json!({"record": status}), completed]);
 }
 
@@ -177,7 +177,7 @@ fn failing_job_deletes_its_active_pods() {
     let last = summarize(plan(&view(spec, status, vec![])));
     let failed = condition("Failed", why.0, why.1, NOW);
     assert_eq!(last[0], json!({"record": {"conditions": [target, failed], "terminating": 0}}));
-    assert_eq!(last[1], json!({"tell": [true, why.0, why.1]}));
+    assert_eq!(last[1], json!({"event": [true, why.0, why.1]}));
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn suspend_deletes_pods_and_resume_resets_start_time() {
     let rests = condition("Suspended", "JobSuspended", "Job suspended", NOW);
     let expected = [
         json!({"record": {"active": 1, "conditions": [rests], "startTime": null}}),
-        json!({"tell": [false, "Suspended", "Job suspended"]}),
+        json!({"event": [false, "Suspended", "Job suspended"]}),
         json!({"delete": ["a"]}),
     ];
     assert_eq!(summarize(first), expected);
@@ -217,7 +217,7 @@ fn suspend_deletes_pods_and_resume_resets_start_time() {
     resumed["status"] = "False".into();
     let expected = [
         json!({"record": {"conditions": [resumed], "startTime": time(NOW)}}),
-        json!({"tell": [false, "Resumed", "Job resumed"]}),
+        json!({"event": [false, "Resumed", "Job resumed"]}),
         json!({"create": 1}),
     ];
     assert_eq!(again, expected);
@@ -269,7 +269,7 @@ fn terminating_namespace_releases_pods_held_for_replacements() {
 }
 
 #[test]
-fn each_index_gets_a_pod_that_knows_it() {
+fn indexed_pods_carry_their_completion_index() {
     let spec = json!({"completions": 5, "parallelism": 3, "completionMode": "Indexed"});
     let pods = vec![of_index(0, "a", "Succeeded"), of_index(2, "b", "Running")];
     let plan = plan(&view(spec, started(), pods));
@@ -304,8 +304,11 @@ fn replacement_pod_inherits_index_failure_count() {
         panic!("{first:?}")
     };
     let notes = |pod: &Pod| pod.metadata.annotations.clone().unwrap();
-    assert_eq!(notes(&pods[0])[FAILURES], "1");
-    assert_eq!((&*notes(&pods[1])[FAILURES], &*notes(&pods[1])[IGNORED_FAILURES]), ("0", "1"));
+    assert_eq!(notes(&pods[0])[FAILURE_COUNT], "1");
+    assert_eq!(
+        (&*notes(&pods[1])[FAILURE_COUNT], &*notes(&pods[1])[IGNORED_FAILURE_COUNT]),
+        ("0", "1")
+    );
     // The second failure exceeds the limit; the first pod is untracked once it is replaced.
     let again = with(of_index(0, "c", "Failed"), "/metadata/annotations", json!(notes(&pods[0])));
     let pods = vec![failed, again, of_index(1, "d", "Running")];
@@ -316,7 +319,7 @@ fn replacement_pod_inherits_index_failure_count() {
 }
 
 #[test]
-fn failed_indexes_end_the_job() {
+fn failed_indexes_fail_the_job() {
     let reason = |most: Option<i32>, failed: &str, done: &str| {
         let spec = json!({"completions": 4, "completionMode": "Indexed", "parallelism": 4,
             "backoffLimitPerIndex": 0, "maxFailedIndexes": most});
@@ -370,7 +373,7 @@ fn terminating_pod_is_replaced_per_replacement_policy() {
 }
 
 #[test]
-fn orphans_are_adopted_and_others_jobs_left_alone() {
+fn orphans_are_adopted_unless_job_is_finished_or_externally_managed() {
     let orphan = || with(pod("a", "Running"), "/metadata/ownerReferences", json!([]));
     let stray = || with(pod("b", "Running"), "/metadata/labels", json!({}));
     let spec = json!({"completions": 1});

@@ -15,7 +15,7 @@ use rkube_runtime::{
 };
 use std::sync::Arc;
 
-/// Delete the job.
+/// Delete the Job.
 #[derive(Debug, PartialEq)]
 pub struct Delete;
 
@@ -37,7 +37,7 @@ impl Reconcile for Reconciler {
     }
 }
 
-/// When a job that has ended is to be deleted, if ever.
+/// When a finished Job's TTL expires, if it has one.
 fn expires_at(job: &Job) -> Option<Timestamp> {
     let lifetime = spec_seconds(job.spec.as_ref()?.ttl_seconds_after_finished?.into());
     let end = finished(job)?.last_transition_time.as_ref()?.0;

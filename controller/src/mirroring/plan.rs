@@ -20,11 +20,11 @@ const PER_SUBSET: usize = 1000;
 /// This controller's value for the `managed-by` label.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// The label that opts Endpoints out of mirroring.
-const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation of Endpoints that are used as a legacy leader election lock.
-const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
+const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to the slices.
-const OWN: [&str; 2] = [
+const UNMIRRORED_ANNOTATIONS: [&str; 2] = [
     "endpoints.kubernetes.io/last-change-trigger-time",
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
@@ -33,7 +33,7 @@ const OWN: [&str; 2] = [
 #[derive(Clone, Debug)]
 pub struct View {
     pub service: Option<Arc<Service>>,
-    /// The Endpoints of its name.
+    /// The Endpoints object with the Service's name.
     pub endpoints: Option<Arc<Endpoints>>,
     /// The slices that this controller created.
     pub slices: Vec<Arc<EndpointSlice>>,
@@ -85,10 +85,10 @@ impl Reconcile for Reconciler {
 /// Whether the Endpoints are mirrored: their Service has no selector, and they have not opted out.
 pub(super) fn is_mirrored(service: Option<&Service>, endpoints: &Endpoints) -> bool {
     let selector = |service: &Service| service.spec.as_ref().and_then(|s| s.selector.clone());
-    let skips = endpoints.metadata.labels.as_ref().and_then(|l| l.get(SKIP));
+    let skips = endpoints.metadata.labels.as_ref().and_then(|l| l.get(SKIP_MIRROR_LABEL));
     service.is_some_and(|service| selector(service).is_none_or(|s| s.is_empty()))
         && skips.is_none_or(|value| value != "true")
-        && annotation(&endpoints.metadata, LEADER).is_none()
+        && annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
 }
 
 /// Addresses that are not mirrored.
@@ -163,7 +163,7 @@ fn labels(endpoints: &Endpoints) -> BTreeMap<String, String> {
 
 fn annotations(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !OWN.contains(&key.as_str()));
+    annotations.retain(|key, _| !UNMIRRORED_ANNOTATIONS.contains(&key.as_str()));
     annotations
 }
 
@@ -203,9 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_become_slices_by_their_ports() {
-        let metadata =
-            json!({"labels": {"team": "x"}, "annotations": {"a": "b", OWN[0]: "t", OWN[1]: "{}"}});
+    fn endpoints_are_mirrored_into_slices_grouped_by_ports() {
+        let metadata = json!({"labels": {"team": "x"}, "annotations": {"a": "b", UNMIRRORED_ANNOTATIONS[0]: "t", UNMIRRORED_ANNOTATIONS[1]: "{}"}});
         let subsets = json!([
             {"addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}],
              "notReadyAddresses": [{"ip": "10.0.0.2"}], "ports": port(1)},
@@ -265,8 +264,14 @@ mod tests {
             (None, plain()),
             (service(json!({"selector": {"app": "db"}})), plain()),
             (service(json!({})), None),
-            (service(json!({})), endpoints(json!({"labels": {SKIP: "true"}}), subsets.clone())),
-            (service(json!({})), endpoints(json!({"annotations": {LEADER: "x"}}), subsets.clone())),
+            (
+                service(json!({})),
+                endpoints(json!({"labels": {SKIP_MIRROR_LABEL: "true"}}), subsets.clone()),
+            ),
+            (
+                service(json!({})),
+                endpoints(json!({"annotations": {LEADER_ANNOTATION: "x"}}), subsets.clone()),
+            ),
         ] {
             view = View { service, endpoints, slices: vec![] };
             assert_eq!(actions(&view), [], "{view:?}");
@@ -276,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_addresses_of_a_subset_are_mirrored() {
+    fn at_most_1000_addresses_per_subset_are_mirrored() {
         let address = |n: usize| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250 + 1)});
         let addresses: Vec<Value> = (0..1002).map(address).collect();
         let subsets = json!([{"addresses": addresses}]);

@@ -5,7 +5,7 @@ use crate::{
     claim::{if_same_uid, ignore_not_found, this_object},
     common::namespace,
     context::Context,
-    resources::{Found, Resource, changes, discover, refresh_on_change},
+    resources::{Discovered, Resource, changes, discover, refresh_on_change},
 };
 use async_trait::async_trait;
 use futures::future::try_join_all;
@@ -107,7 +107,7 @@ impl Namespaces {
     }
 
     /// Drops the kinds that are no longer served.
-    fn forget(&self, found: &Found) {
+    fn forget(&self, found: &Discovered) {
         for place in self.kinds.write().iter_mut() {
             let Some(kind) = place.take_if(|kind| found.lacks(&kind.resource)) else { continue };
             if let Some(source) = &kind.source {

@@ -12,28 +12,27 @@ pub(super) const FINALIZER: &str = "kubernetes";
 /// How often the remaining content is recounted.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A namespace and what is in it.
+/// A namespace and its content.
 #[derive(Clone, Debug)]
 pub struct View {
     pub namespace: Arc<Namespace>,
-    /// One for each kind of which something is left.
+    /// One entry per kind with remaining objects.
     pub content: Vec<Content>,
     /// Group versions whose discovery failed; the namespace may still have objects of them.
     pub undiscovered: Vec<String>,
 }
 
-/// What is left of one kind.
+/// The remaining objects of one kind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Content {
     /// The index of the kind.
     pub kind: usize,
-    /// `pods.`, `deployments.apps`
+    /// The qualified resource name, such as `pods.` or `deployments.apps`.
     pub resource: String,
-    /// How many objects.
     pub count: usize,
-    /// How many of them are not being deleted yet.
+    /// The number of objects that are not terminating yet.
     pub staying: usize,
-    /// The finalizers that hold them, with how many objects each.
+    /// The number of objects with each finalizer.
     pub finalizers: BTreeMap<String, usize>,
 }
 
@@ -43,8 +42,8 @@ pub enum Action {
     DeleteAll(usize),
     /// Write the conditions.
     PatchConditions(Value),
-    /// Delete what the caches don't cover, make sure at the API server that nothing is left, and
-    /// remove the finalizer.
+    /// Delete the content that the caches do not cover, verify with a live list that nothing remains, and remove the
+    /// finalizer.
     Finalize,
 }
 

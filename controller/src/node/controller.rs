@@ -25,7 +25,7 @@ use serde_json::json;
 use std::{collections::HashMap, sync::Arc};
 
 /// The namespace of node leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 struct Nodes {
     ctx: Context,
@@ -74,7 +74,8 @@ pub(crate) async fn start(ctx: Context) {
         Arc::new(Heartbeats { leases, clock: ctx.clock.clone(), observed: Mutex::default() });
     let (all, noted) = (nodes.clone(), heartbeats.clone());
     queue.feed(&heartbeats.leases, move |change: &Change<Lease>| {
-        let node = all.named("", &change.key.name).filter(|_| change.key.namespace == LEASES);
+        let node =
+            all.named("", &change.key.name).filter(|_| change.key.namespace == LEASE_NAMESPACE);
         let Some(node) = node else { return Vec::new() };
         noted.last_observed(&node);
         // A healthy node is requeued anyway when its grace period would end.
@@ -127,7 +128,7 @@ impl Heartbeats {
     }
 
     fn heartbeat(&self, node: &Node) -> Heartbeat {
-        let lease = self.leases.named(LEASES, name(&node.metadata));
+        let lease = self.leases.named(LEASE_NAMESPACE, name(&node.metadata));
         let renewed = lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
         let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let heartbeats = conditions.filter_map(|c| c.last_heartbeat_time.as_ref().map(|t| t.0));

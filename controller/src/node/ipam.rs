@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_range_is_given_and_none_twice() {
+    fn lowest_free_cidr_is_allocated_and_never_twice() {
         let rule = Reconciler::new("10.42.0.0/22", 24).unwrap();
         let nodes = vec![
             node("d", None),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_a_range_of_each_family_or_none() {
+    fn node_gets_a_cidr_for_every_ip_family_or_none() {
         let rule = Reconciler::new("fd00::/63,10.42.0.0/16", 24).unwrap();
         let nodes = vec![node("a", Some("fd00:0::/64")), node("b", None), node("c", None)];
         let cidrs = ["fd00:0:0:1::/64", "10.42.0.0/24"].map(|range| range.parse().unwrap()).into();

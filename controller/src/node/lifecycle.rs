@@ -13,7 +13,6 @@ pub struct View {
     pub node: Arc<Node>,
     /// When its lease or status was last seen to change, by this process's clock.
     pub last_heartbeat: Timestamp,
-    /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
     /// The `NoExecute` taints, each with the time from which it counts.
     pub no_execute: Vec<Taint>,
@@ -24,7 +23,7 @@ pub struct View {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Write these conditions; others stay.
+    /// Write these conditions, leaving the others unchanged.
     PatchConditions(Vec<NodeCondition>),
     /// Replace the node's taints, with a resource version precondition.
     PatchTaints(Vec<Taint>),
@@ -78,8 +77,9 @@ impl Reconcile for Reconciler {
     }
 }
 
-const NEVER: (&str, &str) = ("NodeStatusNeverUpdated", "Kubelet never posted node status.");
-const STOPPED: (&str, &str) = ("NodeStatusUnknown", "Kubelet stopped posting node status.");
+const STATUS_NEVER_UPDATED: (&str, &str) =
+    ("NodeStatusNeverUpdated", "Kubelet never posted node status.");
+const STATUS_UNKNOWN: (&str, &str) = ("NodeStatusUnknown", "Kubelet stopped posting node status.");
 
 /// The kubelet's conditions, set to `Unknown`.
 fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
@@ -91,7 +91,8 @@ fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
         .filter(changed)
         .map(|kind| {
             let old = conditions.iter().find(|c| c.type_ == kind);
-            let (reason, message) = if old.is_some() { STOPPED } else { NEVER };
+            let (reason, message) =
+                if old.is_some() { STATUS_UNKNOWN } else { STATUS_NEVER_UPDATED };
             let heartbeat = old.and_then(|c| c.last_heartbeat_time.clone());
             NodeCondition {
                 type_: kind.into(),

@@ -12,8 +12,8 @@ pub(super) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
-/// Conditions that mean a NoSchedule taint while they are true.
-const PRESSURES: [(&str, &str); 4] = [
+/// Node conditions, each with the `NoSchedule` taint that applies while it is true.
+const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
@@ -58,7 +58,7 @@ fn keeps(taint: &Taint, node: &Node, ready: &str, evict: bool) -> bool {
 
 fn is_ours(taint: &Taint) -> bool {
     let of_health = [NOT_READY, UNREACHABLE].contains(&taint.key.as_str());
-    let of_pressure = PRESSURES.iter().any(|(_, key)| taint.key == *key);
+    let of_pressure = CONDITION_TAINTS.iter().any(|(_, key)| taint.key == *key);
     match taint.effect.as_str() {
         "NoSchedule" => of_health || of_pressure || taint.key == UNSCHEDULABLE,
         "NoExecute" => of_health,
@@ -80,7 +80,7 @@ fn keys(node: &Node, ready: &str, evict: bool) -> Vec<(&'static str, &'static st
             keys.push((key, "NoExecute"));
         }
     }
-    let pressures = PRESSURES.iter().filter(|(kind, _)| condition(node, kind) == "True");
+    let pressures = CONDITION_TAINTS.iter().filter(|(kind, _)| condition(node, kind) == "True");
     keys.extend(pressures.map(|(_, key)| (*key, "NoSchedule")));
     if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) {
         keys.push((UNSCHEDULABLE, "NoSchedule"));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_follow_the_conditions_and_leave_others_alone() {
+    fn taints_match_conditions_and_unrelated_taints_are_kept() {
         let node = |ready: &str, taints: serde_json::Value| -> Node {
             serde_json::from_value(json!({
                 "metadata": {"name": "n1"},

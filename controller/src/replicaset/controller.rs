@@ -32,12 +32,12 @@ struct Replicas<K> {
     control: PodControl,
 }
 
-/// Runs the controller of ReplicaSets until the future is dropped.
+/// Runs the ReplicaSet controller until the future is dropped.
 pub(crate) async fn start_replica_sets(ctx: Context) {
     start::<ReplicaSet>(ctx).await;
 }
 
-/// Runs the controller of ReplicationControllers until the future is dropped.
+/// Runs the ReplicationController controller until the future is dropped.
 pub(crate) async fn start_replication_controllers(ctx: Context) {
     start::<ReplicationController>(ctx).await;
 }
@@ -69,7 +69,7 @@ fn involved(view: &View) -> ObjectReference {
 }
 
 impl<K: Replicated> Replicas<K> {
-    /// Active pods per node of the set and of the sets with the same owner.
+    /// Counts the active pods per node, for this ReplicaSet and those with the same owner.
     fn pods_on_nodes(&self, set: &ReplicaSet) -> HashMap<String, usize> {
         let siblings: Vec<String> = match controller_of(&set.metadata) {
             Some(owner) => {
@@ -90,7 +90,7 @@ impl<K: Replicated> Replicas<K> {
         on_node
     }
 
-    /// Reports the failure in the set's status too.
+    /// Passes `done` through, reporting an error in the ReplicaSet's status.
     async fn reported(
         &self,
         view: &View,

@@ -22,11 +22,10 @@ pub struct Owner {
     pub counts_terminating: bool,
     /// The controller's name in metrics and logs.
     pub(super) controller: &'static str,
-    /// The component whose events it records.
+    /// The source component of the controller's events.
     pub(super) component: &'static str,
 }
 
-/// ReplicaSets.
 pub const REPLICA_SET: &Owner = &Owner {
     api_version: "apps/v1",
     kind: "ReplicaSet",
@@ -35,7 +34,6 @@ pub const REPLICA_SET: &Owner = &Owner {
     component: "replicaset-controller",
 };
 
-/// ReplicationControllers.
 pub const REPLICATION_CONTROLLER: &Owner = &Owner {
     api_version: "v1",
     kind: "ReplicationController",
@@ -111,7 +109,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_replication_controller_is_a_replica_set_of_its_labels() {
+    fn replication_controller_converts_to_a_replica_set_with_match_labels() {
         let controller: ReplicationController = serde_json::from_value(json!({
             "metadata": {"name": "web", "namespace": "default", "uid": "u", "generation": 2},
             "spec": {

@@ -25,7 +25,7 @@ use std::{
 };
 
 /// The maximum number of pods created or deleted in one sync.
-const BURST: usize = 500;
+const BURST_REPLICAS: usize = 500;
 
 /// A ReplicaSet and the pods that it might own.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct View {
     pub set: Arc<ReplicaSet>,
     /// The pods of its namespace that it owns or that have no controller.
     pub pods: Vec<Arc<Pod>>,
-    /// Active pods per node, of this set and of the sets with the same owner.
+    /// The number of active pods per node, for this ReplicaSet and those with the same owner.
     pub on_node: HashMap<String, usize>,
     /// Pod names that a new pod could collide with, whatever their owner.
     pub taken: HashSet<String>,
@@ -52,12 +52,12 @@ pub enum Action {
     Create(Vec<Pod>),
     /// Delete these pods concurrently.
     Delete(Vec<Arc<Pod>>),
-    /// Merge this into the status.
+    /// Apply this merge patch to the status.
     PatchStatus(Value),
 }
 
 /// The condition that reports pods that could not be created or deleted.
-const FAILURE: &str = "ReplicaFailure";
+const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 #[derive(Debug)]
 pub struct Reconciler;
@@ -96,14 +96,14 @@ impl Reconcile for Reconciler {
 
 fn scale(view: &View, owned: &[Arc<Pod>], active: &[Arc<Pod>], wanted: usize) -> Option<Action> {
     if active.len() < wanted {
-        let count = (wanted - active.len()).min(BURST);
+        let count = (wanted - active.len()).min(BURST_REPLICAS);
         return Some(Action::Create(new_pods(view, owned, count)));
     }
-    let surplus = (active.len() - wanted).min(BURST);
+    let surplus = (active.len() - wanted).min(BURST_REPLICAS);
     (surplus > 0).then(|| Action::Delete(victims(active, &view.on_node, surplus)))
 }
 
-/// Pods from the template. Their names follow from the set and the pods it has.
+/// Builds pods from the template. Their names are derived deterministically from the ReplicaSet and its pods.
 fn new_pods(view: &View, owned: &[Arc<Pod>], count: usize) -> Vec<Pod> {
     let mut uids: Vec<&str> = owned.iter().map(|pod| uid(&pod.metadata)).collect();
     uids.sort_unstable();
@@ -192,7 +192,7 @@ fn counts(
 fn without_failure(status: Option<&ReplicaSetStatus>) -> Option<Vec<ReplicaSetCondition>> {
     let conditions = status?.conditions.iter().flatten();
     let kept: Vec<_> =
-        conditions.filter(|c| c.type_.as_deref() != Some(FAILURE)).cloned().collect();
+        conditions.filter(|c| c.type_.as_deref() != Some(REPLICA_FAILURE)).cloned().collect();
     (!kept.is_empty()).then_some(kept)
 }
 
@@ -211,13 +211,13 @@ pub(super) fn failure(view: &View, reason: &str, message: &str, now: Timestamp) 
     let active: Vec<_> = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
     let mut new = counts(view, &owned, &active, now);
     let reported = old.conditions.iter().flatten();
-    let stands = |c: &&ReplicaSetCondition| {
-        c.type_.as_deref() == Some(FAILURE) && c.reason.as_deref() == Some(reason)
+    let has_same_reason = |c: &&ReplicaSetCondition| {
+        c.type_.as_deref() == Some(REPLICA_FAILURE) && c.reason.as_deref() == Some(reason)
     };
-    let condition = reported.into_iter().find(stands).cloned();
+    let condition = reported.into_iter().find(has_same_reason).cloned();
     let mut conditions = without_failure(Some(&old)).unwrap_or_default();
     conditions.push(condition.unwrap_or_else(|| ReplicaSetCondition {
-        type_: Some(FAILURE.into()),
+        type_: Some(REPLICA_FAILURE.into()),
         status: Some("True".into()),
         reason: Some(reason.into()),
         message: Some(message.into()),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_pods_are_created_from_the_template_under_names_that_repeat() {
+    fn missing_pods_are_created_with_deterministic_names() {
         let set = set("web", 3);
         let pods = vec![pod_of(&set, "a")];
         let [Action::Create(first)] = &reconcile(&set, pods.clone()).actions[..] else { panic!() };
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn surplus_pods_are_deleted_and_ended_ones_replaced() {
+    fn surplus_pods_are_deleted_and_terminal_pods_replaced() {
         let set = set("web", 1);
         let (kept, mut ended) = (ready(pod_of(&set, "kept"), 1), pod_of(&set, "ended"));
         ended.status.get_or_insert_default().phase = Some("Failed".into());
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_counts_and_min_ready_seconds_are_waited_for() {
+    fn status_counts_pods_as_available_after_min_ready_seconds() {
         let mut set = set("web", 2);
         set.spec.min_ready_seconds = Some(10);
         let pods = vec![ready(pod_of(&set, "a"), 50), ready(pod_of(&set, "b"), 95)];
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_that_fits_is_adopted_and_counts() {
+    fn matching_orphan_is_adopted_and_counted() {
         let set = set("web", 1);
         let mut orphan = pod_of(&set, "a");
         orphan.metadata.owner_references = None;
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_reported_once_and_withdrawn() {
+    fn replica_failure_is_reported_once_and_cleared() {
         let mut set = set("web", 1);
         let patch = failure(&view(&set, vec![]), "FailedCreate", "quota", at(1)).unwrap();
         assert_eq!(patch["conditions"][0]["message"], "quota");

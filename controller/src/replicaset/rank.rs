@@ -66,7 +66,7 @@ mod tests {
     use crate::common::{name, seconds};
     use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodSpec, PodStatus};
 
-    struct Of {
+    struct PodParams {
         node: &'static str,
         phase: &'static str,
         ready_since: Option<i64>,
@@ -75,7 +75,7 @@ mod tests {
         cost: &'static str,
     }
 
-    const OF: Of = Of {
+    const DEFAULTS: PodParams = PodParams {
         node: "n1",
         phase: "Running",
         ready_since: Some(50),
@@ -84,7 +84,7 @@ mod tests {
         cost: "",
     };
 
-    fn pod(name: &str, of: Of) -> Arc<Pod> {
+    fn pod(name: &str, of: PodParams) -> Arc<Pod> {
         let at = |s| seconds(Timestamp::from_second(s).unwrap());
         let mut pod = Pod::default();
         pod.metadata.name = Some(name.into());
@@ -115,16 +115,19 @@ mod tests {
     fn victims_are_ranked_by_cost_of_deletion() {
         let on_node = HashMap::from([("n1".to_owned(), 1), ("n2".to_owned(), 3)]);
         let pods = [
-            pod("plain", OF),
-            pod("dear", Of { cost: "5", ..OF }),
-            pod("younger", Of { created: 20, ..OF }),
-            pod("restarted", Of { restarts: 3, ..OF }),
-            pod("ready-later", Of { ready_since: Some(60), ..OF }),
-            pod("doubled-up", Of { node: "n2", ..OF }),
-            pod("cheap", Of { cost: "-1", ..OF }),
-            pod("not-ready", Of { ready_since: None, ..OF }),
-            pod("pending", Of { phase: "Pending", ready_since: None, ..OF }),
-            pod("unassigned", Of { node: "", phase: "Pending", ready_since: None, ..OF }),
+            pod("plain", DEFAULTS),
+            pod("dear", PodParams { cost: "5", ..DEFAULTS }),
+            pod("younger", PodParams { created: 20, ..DEFAULTS }),
+            pod("restarted", PodParams { restarts: 3, ..DEFAULTS }),
+            pod("ready-later", PodParams { ready_since: Some(60), ..DEFAULTS }),
+            pod("doubled-up", PodParams { node: "n2", ..DEFAULTS }),
+            pod("cheap", PodParams { cost: "-1", ..DEFAULTS }),
+            pod("not-ready", PodParams { ready_since: None, ..DEFAULTS }),
+            pod("pending", PodParams { phase: "Pending", ready_since: None, ..DEFAULTS }),
+            pod(
+                "unassigned",
+                PodParams { node: "", phase: "Pending", ready_since: None, ..DEFAULTS },
+            ),
         ];
         let order = victims(&pods, &on_node, 10);
         let order: Vec<_> = order.iter().map(|p| name(&p.metadata)).collect();

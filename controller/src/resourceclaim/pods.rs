@@ -29,7 +29,7 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// The annotation on a generated claim that names its entry in the pod's `resourceClaims`.
-const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
+const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// How many names are tried for one claim.
 const MAX_NAME_ATTEMPTS: u8 = 4;
 
@@ -84,7 +84,8 @@ impl View {
         };
         let is_own = |claim: &&Arc<ResourceClaim>| {
             is_controlled_by_pod(claim, &pod.metadata)
-                && (is_recorded(claim) || annotation(&claim.metadata, ENTRY) == Some(&entry.name))
+                && (is_recorded(claim)
+                    || annotation(&claim.metadata, POD_CLAIM_NAME_ANNOTATION) == Some(&entry.name))
         };
         match names(pod, entry).filter_map(|name| self.claim(&name)).find(is_own) {
             Some(claim) if is_recorded(claim) => self.reserve(claim),
@@ -104,7 +105,9 @@ impl View {
         let found = found.ok_or_else(|| format!("ResourceClaimTemplate {template:?} not found"))?;
         let template = found.spec.clone().unwrap_or_default();
         let ObjectMeta { labels, mut annotations, .. } = template.metadata.unwrap_or_default();
-        annotations.get_or_insert_default().insert(ENTRY.into(), entry.name.clone());
+        annotations
+            .get_or_insert_default()
+            .insert(POD_CLAIM_NAME_ANNOTATION.into(), entry.name.clone());
         let free = names(&self.pod, entry).find(|name| self.claim(name).is_none());
         let metadata = ObjectMeta {
             name: Some(free.ok_or("all candidate names for the ResourceClaim are in use")?),
@@ -157,19 +160,19 @@ pub async fn start(ctx: &Context) {
         match change.latest().and_then(|claim| owner(claim)) {
             Some(pod) => vec![pod],
             None if change.old.as_deref().and_then(allocation).is_some() => Vec::new(),
-            None => naming(&all, &change.key, |entry| &entry.resource_claim_name),
+            None => pods_referencing(&all, &change.key, |entry| &entry.resource_claim_name),
         }
     });
     let all = pods.clone();
     queue.feed(&templates, move |change: &Change<ResourceClaimTemplate>| {
-        naming(&all, &change.key, |entry| &entry.resource_claim_template_name)
+        pods_referencing(&all, &change.key, |entry| &entry.resource_claim_template_name)
     });
     let events = ctx.recorder("resource_claim");
     ctx.run(PodClaims { ctx: ctx.clone(), pods, claims, templates, events }, queue, 4).await;
 }
 
-/// The pods that name an object in this field of an entry.
-fn naming(
+/// The pods that reference `object` in `field` of a `resourceClaims` entry.
+fn pods_referencing(
     pods: &Store<Pod>,
     object: &ObjectKey,
     field: fn(&PodResourceClaim) -> &Option<String>,

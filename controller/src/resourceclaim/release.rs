@@ -22,7 +22,7 @@ use rkube_runtime::{
 use serde_json::json;
 use std::sync::Arc;
 
-/// A claim, and the pods under the names of its consumers and its owner.
+/// A claim, and the existing pods that have the names of its consumers or its owner.
 pub struct View {
     pub claim: Arc<ResourceClaim>,
     pub pods: Vec<Arc<Pod>>,
@@ -32,7 +32,7 @@ pub struct View {
 pub enum Action {
     /// Stop unless a live read confirms that this pod is done; it may just be too new for the cache.
     Confirm(Consumer),
-    /// Only these stay in `reservedFor`.
+    /// Keep only these consumers in `reservedFor`.
     Keep(Vec<Consumer>),
     /// Remove consumers and allocation, then the finalizer.
     Deallocate,

@@ -64,7 +64,7 @@ fn claim_name_is_stable_unless_an_unrelated_claim_has_it() {
 }
 
 #[test]
-fn no_claim_is_made_without_need_or_template() {
+fn no_claim_is_created_if_unneeded_or_template_is_missing() {
     assert_eq!(for_pod(json!({"status": {"phase": "Failed"}}), &[]), []);
     assert_eq!(for_pod(json!({"status": {"resourceClaimStatuses": [{"name": "gpu"}]}}), &[]), []);
     let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "x"}]});
@@ -73,7 +73,7 @@ fn no_claim_is_made_without_need_or_template() {
 }
 
 #[test]
-fn a_pod_that_passed_no_scheduler_is_added_to_an_allocated_claim() {
+fn pod_that_bypassed_the_scheduler_reserves_an_allocated_claim() {
     let entries = json!([{"name": "gpu", "resourceClaimName": "c"}]);
     let on = |node: &str| json!({"spec": {"nodeName": node, "resourceClaims": entries}});
     let open = || claim(json!({"status": {"reservedFor": null}}));
@@ -103,7 +103,7 @@ fn claim_is_deallocated_once_last_pod_is_confirmed_done() {
 }
 
 #[test]
-fn an_unused_claim_stays_as_it_is_until_it_is_deleted_or_its_pod_has_ended() {
+fn unused_claim_is_unchanged_until_deleted_or_its_pod_terminates() {
     let unused = || json!({"status": null});
     assert_eq!(for_claim(unused(), &[pod(json!({}))]), []);
     assert_eq!(for_claim(unused(), &[]), []);

@@ -26,7 +26,7 @@ use std::{collections::HashMap, sync::Arc};
 
 /// How many pods are created concurrently. A failure stops the later batches, so that a StatefulSet whose pods are
 /// rejected does not flood the API server.
-const BATCH: usize = 32;
+const CREATE_BATCH_SIZE: usize = 32;
 
 struct StatefulSets {
     ctx: Context,
@@ -72,7 +72,7 @@ fn sets_of(pod: &Pod) -> Vec<ObjectKey> {
     names.map(|name| ObjectKey::new(namespace, name)).collect()
 }
 
-/// The sets whose templates give a claim this name.
+/// The StatefulSets whose claim templates generate this claim's name.
 fn sets_of_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey> {
     let Some((_, ordinal)) = identity::split(&claim.name) else { return Vec::new() };
     let gives = |set: &&Arc<StatefulSet>| {
@@ -102,7 +102,7 @@ impl StatefulSets {
         self.events.event(set, kind, &reason, &message);
     }
 
-    /// Creates a pod once its claims are there.
+    /// Creates a pod once its claims exist.
     async fn create(&self, set: &StatefulSet, new: &NewPod) -> Result<(), ClientError> {
         let pod = name(&new.pod.metadata);
         if let Err(error) = self.create_claims(set, pod, &new.claims).await {
@@ -114,7 +114,7 @@ impl StatefulSets {
             return Err(error);
         }
         let done = self.ctx.client.create(&new.pod).await.map(drop);
-        // The former pod is still there, or an earlier attempt's: the cache is about to show which.
+        // The existing pod is either the previous one or from an earlier attempt; the next cache update shows which.
         if !done.as_ref().is_err_and(|e| e.is_already_exists() || e.is_namespace_terminating()) {
             self.record_event(
                 set,
@@ -260,7 +260,7 @@ impl Controller for StatefulSets {
                 }
             }
             Action::Create(new) => {
-                for batch in new.chunks(BATCH) {
+                for batch in new.chunks(CREATE_BATCH_SIZE) {
                     first_failure(join_all(batch.iter().map(|new| self.create(set, new))).await)?;
                 }
             }

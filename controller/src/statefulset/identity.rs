@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, ops::Range};
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// The ordinals that a set is to have.
+/// The desired ordinals of a StatefulSet.
 pub(super) fn wanted(set: &StatefulSet) -> Range<i32> {
     let start = set.spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0);
     start..start.saturating_add(set.spec.replicas.unwrap_or(1).max(0))

@@ -23,7 +23,7 @@ use std::{
 };
 
 /// The maximum number of pods created in one sync.
-const BURST: usize = 500;
+const BURST_REPLICAS: usize = 500;
 
 /// A StatefulSet and everything that its plan depends on.
 #[derive(Debug)]
@@ -31,9 +31,9 @@ pub struct View {
     pub set: Arc<StatefulSet>,
     /// The pods that it owns or that have one of its names, whatever their owner.
     pub pods: Vec<Arc<Pod>>,
-    /// The revisions of its namespace.
+    /// The ControllerRevisions in the StatefulSet's namespace.
     pub revisions: Vec<Arc<ControllerRevision>>,
-    /// The claims of its namespace, by name.
+    /// The claims in the StatefulSet's namespace, keyed by name.
     pub claims: HashMap<String, Arc<PersistentVolumeClaim>>,
 }
 
@@ -53,17 +53,17 @@ pub enum Action {
     Release(Arc<Pod>),
     /// Change its revision history.
     History(history::Change),
-    /// Merge this into the status.
+    /// Apply this merge patch to the status.
     PatchStatus(Value),
-    /// Merge this into a pod's labels.
+    /// Apply this merge patch to a pod's labels.
     Label(Arc<Pod>, Value),
-    /// Give a claim these owners.
+    /// Set a claim's owner references.
     OwnClaim {
         claim: Arc<PersistentVolumeClaim>,
-        /// All its owners.
+        /// The complete list of owner references.
         owners: Vec<OwnerReference>,
     },
-    /// Create claims that a pod waits for.
+    /// Create the missing claims of a pod.
     CreateClaims(Arc<Pod>, Vec<PersistentVolumeClaim>),
     /// Delete these pods concurrently.
     Delete(Vec<Arc<Pod>>),
@@ -101,7 +101,7 @@ impl Reconcile for Reconciler {
     }
 }
 
-/// A pod is a set's if the selector matches and its name is one of the set's.
+/// A pod belongs to a StatefulSet if it matches the selector and the StatefulSet's pod naming pattern.
 fn claim_pods(set: &StatefulSet, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Claim<Pod> {
     let is_named = |pod: &Arc<Pod>| identity::ordinal_of(set, pod).is_some();
     let mut claimed = claim(&set.metadata, selector, pods);
@@ -165,7 +165,7 @@ impl<'a> Work<'a> {
             return status::sync(self);
         }
         status::sync(self);
-        // Scaling comes before a new template.
+        // Scaling takes precedence over a rolling update.
         if self.fill() && self.shrink() {
             rollout::update(self);
         }
@@ -204,7 +204,7 @@ impl<'a> Work<'a> {
                     false
                 }
             };
-            if self.is_ordered() && !settled || self.to_create.len() == BURST {
+            if self.is_ordered() && !settled || self.to_create.len() == BURST_REPLICAS {
                 return false;
             }
         }
@@ -318,7 +318,7 @@ impl<'a> Work<'a> {
         self.plan.actions.extend(surplus.into_iter().map(Action::History));
     }
 
-    /// Whether a pod waits for the one before it.
+    /// Whether `podManagementPolicy` is `OrderedReady`.
     pub fn is_ordered(&self) -> bool {
         self.set.spec.pod_management_policy.as_deref() != Some("Parallel")
     }

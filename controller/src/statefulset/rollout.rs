@@ -26,7 +26,7 @@ pub(super) fn is_due(set: &StatefulSet, ordinal: i32) -> bool {
     ordinal >= wanted(set).start.saturating_add(partition)
 }
 
-/// Whether a pod is to be replaced for its template.
+/// Whether a pod must be replaced because its template is outdated.
 fn is_outdated(work: &Work, ordinal: i32, pod: &Pod) -> bool {
     let due = rolling(work.set).is_some() && is_due(work.set, ordinal);
     let stays = pod.metadata.deletion_timestamp.is_none() && !is_terminal(pod);

@@ -127,7 +127,7 @@ impl Binder {
         });
     }
 
-    /// The newest of the classes that are marked as the default.
+    /// The newest StorageClass that is marked as the default.
     fn default_class(&self) -> Option<String> {
         let is_marked = |class: &Arc<StorageClass>| {
             DEFAULT_CLASS.iter().any(|mark| annotation(&class.metadata, mark) == "true")
@@ -140,7 +140,7 @@ impl Binder {
         marked.min_by_key(age)?.metadata.name.clone()
     }
 
-    /// The node of the oldest pod that uses a claim and has a node.
+    /// The node of the oldest scheduled pod that uses the claim.
     fn consumer_node(&self, claim: &ObjectKey) -> Option<Arc<Node>> {
         let pods = self.pods.by_index(Index::Claim, &claim.to_string());
         let placed = pods.iter().filter(|pod| pod.node().is_some() && !is_terminal(pod));
@@ -148,7 +148,7 @@ impl Binder {
         self.nodes.named("", oldest.node()?)
     }
 
-    /// The pods that wait for a node and use a claim.
+    /// The unscheduled pods that use the claim.
     fn waiting_pods(&self, claim: &ObjectKey) -> Vec<String> {
         let waits = |pod: &&Arc<Pod>| pod.node().is_none() && !is_terminal(pod);
         let pods = self.pods.by_index(Index::Claim, &claim.to_string());

@@ -19,15 +19,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct View {
     pub claim: Arc<PersistentVolumeClaim>,
-    /// The volume that it names.
+    /// The volume in the claim's `volumeName`.
     pub named: Option<Arc<PersistentVolume>>,
     /// If the claim names no volume: the unclaimed volumes, and those reserved for a claim of its name.
     pub volumes: Vec<Arc<PersistentVolume>>,
-    /// Its class.
     pub class: Option<Arc<StorageClass>>,
-    /// The class that claims without one get.
+    /// The name of the default StorageClass.
     pub default_class: Option<String>,
-    /// The pods that use it and have no node yet.
+    /// The unscheduled pods that use the claim.
     pub waiting_pods: Vec<String>,
     /// The node of a pod that uses the unbound claim: with `nodeName`, a pod bypasses the scheduler.
     pub consumer_node: Option<Arc<Node>>,
@@ -40,11 +39,10 @@ pub enum Action {
     Take(Arc<PersistentVolume>, bool),
     /// Merge this into the claim, with a resource version precondition.
     Patch(Value),
-    /// Merge this into its status.
+    /// Apply this merge patch to the claim's status.
     Status(Value),
     /// Verify with a live read that the claim has lost its volume, then merge this into its status.
     Lose(Value),
-    /// Record an event.
     RecordEvent(EventType, &'static str, String),
 }
 
@@ -92,7 +90,7 @@ fn bound(view: &View, volume_name: &str) -> Vec<Action> {
     }
 }
 
-/// A claim whose user has chosen the volume.
+/// Reconciles a claim that the user has pre-bound to a volume.
 fn chosen(view: &View) -> Vec<Action> {
     let pending = || status(&view.claim, "Pending", None).map(Action::Status).into_iter().collect();
     let Some(volume) = &view.named else { return pending() };
@@ -112,7 +110,7 @@ fn chosen(view: &View) -> Vec<Action> {
     }
 }
 
-/// Why a volume that was chosen for a claim can't be bound to it.
+/// Why a pre-bound volume cannot be bound to the claim.
 fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
     if volume.metadata.deletion_timestamp.is_some() {
         Some("the volume is being deleted")
@@ -127,7 +125,7 @@ fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<
     }
 }
 
-/// A claim that takes any volume.
+/// Reconciles a claim without a `volumeName`.
 fn unbound(view: &View) -> Vec<Action> {
     let claim = &view.claim;
     if let Some(volume) = reserved_for(view) {
@@ -186,7 +184,7 @@ fn select_node(view: &View, node: &Node) -> Action {
     } else if provisioner == LOCAL_PROVISIONER
         && requested(&view.claim).is_some_and(|size| size.value() > free)
     {
-        // The provisioner would remove the annotation again, without end.
+        // Otherwise the provisioner would remove the annotation again, in an endless loop.
         format!("only {} MiB are free for volumes", free >> 20)
     } else {
         return Action::Patch(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));

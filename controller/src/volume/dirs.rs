@@ -13,7 +13,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// A volume directory, as its node reports it.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
 pub struct VolumeDir {
-    /// Where it is on the node.
+    /// The directory's path on the node.
     pub path: String,
     /// Whether the node enforces its size.
     pub enforced: bool,
@@ -51,7 +51,7 @@ pub trait VolumeDirs: Send + Sync + 'static {
     async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError>;
 }
 
-/// The nodes' agents.
+/// A client for the agents on the nodes.
 pub(super) struct Agents(pub kube::Client);
 
 impl Agents {
@@ -89,7 +89,7 @@ impl Agents {
 /// Parses an error response: plain text from the agent, or a `Status` if the API server cannot reach the agent.
 fn node_error(node: &str, status: StatusCode, body: &[u8]) -> NodeError {
     let json = serde_json::from_slice::<Value>(body).ok();
-    let message = json.as_ref().and_then(|told| told["message"].as_str()).map(str::to_owned);
+    let message = json.as_ref().and_then(|parsed| parsed["message"].as_str()).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned());
     let message = if message.is_empty() { status.to_string() } else { message };
     NodeError {

@@ -62,7 +62,7 @@ impl Reconcile for Reconciler {
     }
 }
 
-/// The claim of an ephemeral volume; none for other volumes.
+/// The claim for an ephemeral volume; `None` for other volume types.
 fn claim_for(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let given = template.metadata.clone().unwrap_or_default();

@@ -18,7 +18,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct View {
     pub claim: Arc<PersistentVolumeClaim>,
-    /// The volume that it names.
+    /// The volume in the claim's `volumeName`.
     pub volume: Arc<PersistentVolume>,
 }
 

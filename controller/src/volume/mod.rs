@@ -27,9 +27,9 @@ pub(crate) use provisioner::start as start_provisioner;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::claim_name;
 use rkube_runtime::{Client, ClientError, ObjectKey, Pod};
-use volumes::{Hold, hold};
+use volumes::{ClaimState, hold};
 
-/// The claims of a pod.
+/// The names of the claims that a pod uses.
 pub(crate) fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
     volumes.into_iter().flatten().filter_map(|volume| claim_name(&pod.metadata, volume))
@@ -48,9 +48,9 @@ async fn is_unclaimed(client: &Client, volume: &PersistentVolume) -> Result<bool
     let Some((reference, key)) = claim_of(volume) else { return Ok(true) };
     let claim = client.get_live::<PersistentVolumeClaim>(&key).await?;
     Ok(match hold(volume, reference, claim.as_ref()) {
-        Hold::Gone | Hold::Elsewhere => true,
+        ClaimState::Gone | ClaimState::Elsewhere => true,
         // A terminating volume is never bound to a claim.
-        Hold::Reserved => volume.metadata.deletion_timestamp.is_some(),
-        Hold::Bound => false,
+        ClaimState::Reserved => volume.metadata.deletion_timestamp.is_some(),
+        ClaimState::Bound => false,
     })
 }

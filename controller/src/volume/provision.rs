@@ -25,7 +25,7 @@ pub(super) const NODE: &str = "local.rkube.io/node";
 pub(super) const CLAIM_FINALIZER: &str = "local.rkube.io/folder";
 /// The finalizer that keeps a volume until its directory is removed; the name is upstream's.
 pub(super) const VOLUME_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-const HOST: &str = "kubernetes.io/hostname";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// A claim with its class, volume and node.
 #[derive(Clone, Debug)]
@@ -34,15 +34,15 @@ pub struct View {
     pub class: Option<Arc<StorageClass>>,
     /// The volume that it is bound to, or that was provisioned for it.
     pub volume: Option<Arc<PersistentVolume>>,
-    /// The node that the scheduler chose for it.
+    /// The node that the scheduler selected for the claim.
     pub node: Option<Arc<Node>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Merge this into the claim, with a resource version precondition.
+    /// Apply this merge patch to the claim, with a resource version precondition.
     Patch(Value),
-    /// Merge this into its status under the same condition.
+    /// Apply this merge patch to the claim's status, with the same precondition.
     Status(Value),
     /// Create the directory on the selected node, then its PersistentVolume.
     Provision(Arc<Node>),
@@ -52,7 +52,6 @@ pub enum Action {
     ChooseAgain(String),
     /// Expand the directory to this size, then update the volume's capacity.
     Expand(Arc<PersistentVolume>, String, i64),
-    /// Record an event.
     RecordEvent(EventType, &'static str, String),
 }
 
@@ -177,7 +176,7 @@ pub(super) fn volume_of(
     path: &str,
 ) -> Result<PersistentVolume, serde_json::Error> {
     let node_name = name(&node.metadata);
-    let host = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOST));
+    let host = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME_LABEL));
     let host = host.map_or(node_name, String::as_str);
     let spec = claim.spec.as_ref();
     serde_json::from_value(json!({
@@ -192,7 +191,7 @@ pub(super) fn volume_of(
             "claimRef": super::volumes::reference_to(claim),
             "local": {"path": path},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
-                {"key": HOST, "operator": "In", "values": [host]}]}]}},
+                {"key": HOSTNAME_LABEL, "operator": "In", "values": [host]}]}]}},
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
             "storageClassName": class_of_claim(claim),
             "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
@@ -267,14 +266,14 @@ pub(super) fn resize_failed(
     why: &str,
     now: Timestamp,
 ) -> Option<Value> {
-    const ERROR: &str = "ControllerResizeError";
+    const RESIZE_ERROR: &str = "ControllerResizeError";
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.clone());
     let mut conditions = conditions.unwrap_or_default();
-    if conditions.iter().any(|condition| condition.type_ == ERROR) {
+    if conditions.iter().any(|condition| condition.type_ == RESIZE_ERROR) {
         return None;
     }
     conditions.push(PersistentVolumeClaimCondition {
-        type_: ERROR.into(),
+        type_: RESIZE_ERROR.into(),
         status: "True".into(),
         message: Some(why.to_owned()),
         last_transition_time: Some(seconds(now)),
@@ -330,7 +329,7 @@ mod tests {
         assert_eq!(actions(&first), [Action::Patch(held.clone())]);
         let noted = View { node: Some(node()), ..view(requested_from("n1", Some("n1"))) };
         assert_eq!(actions(&noted), [Action::Provision(node())]);
-        // The scheduler has chosen another node meanwhile, or none.
+        // The scheduler has since selected another node, or none.
         let free = Action::Patch(json!({"metadata": {"annotations": {NODE: null},
             "finalizers": ["other"]}}));
         let mut moved = View { node: Some(node()), ..view(requested_from("n0", Some("n1"))) };
@@ -339,7 +338,7 @@ mod tests {
         assert_eq!(actions(&moved), [Action::Patch(both)]);
         let deselected = view(requested_from("n0", None));
         assert_eq!(actions(&deselected), [Action::Remove("n0".into()), free.clone()]);
-        // The volume is there.
+        // The volume already exists.
         let mut made = view(requested_from("n1", Some("n1")));
         let volume = volume_of(&made.claim, made.class.as_ref().unwrap(), &node(), "/v").unwrap();
         made.volume = Some(Arc::new(volume));
@@ -378,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_grows_step_by_step() {
+    fn volume_is_expanded_in_steps() {
         let bound = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}});
         let mut view = view(bound);
         let sized = |size: &str| {

@@ -36,7 +36,7 @@ pub enum Action {
     WarnNodeGone(String, String),
     /// Verify that this node has been deleted, so that there is no directory to remove.
     ConfirmNodeGone(String),
-    /// Record an event that says where the retained data is.
+    /// Record an event with the location of the retained data.
     RecordRetained(String),
 }
 

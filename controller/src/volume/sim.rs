@@ -26,7 +26,7 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 const NODES: [&str; 2] = ["n1", "n2"];
 
-/// `SIM_SEEDS=1000` tries more of them.
+/// The seeds to simulate. Set `SIM_SEEDS=1000` to run more.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SIM_SEEDS").map_or(30, |n| n.parse().unwrap())
 }
@@ -117,7 +117,7 @@ struct Instance {
     volumes: Volumes,
     provisioning: ProvisionController,
     reclaiming: ReclaimController,
-    /// How far into the history the caches of claims and of volumes are.
+    /// The positions of the claim and volume caches in the write history.
     seen: [usize; 2],
 }
 

@@ -86,10 +86,10 @@ mod of_claims {
         let volumes = vec![volume("a", json!({})), kept.clone()];
         let mut view = View { volumes, ..view(claim(json!({}))) };
         assert_eq!(actions(&view), [Take(kept, false), names_it("z"), is_bound()]);
-        // The scheduler or a provisioner has taken it already.
+        // The scheduler or a provisioner has already pre-bound the volume to the claim.
         view.volumes = vec![volume("made", of_claim("u"))];
         assert_eq!(actions(&view), [names_it("made"), is_bound()]);
-        // Another claim of this name had it.
+        // The volume was bound to an earlier claim of the same name.
         view.volumes = vec![volume("old", of_claim("before"))];
         let failed = "no persistent volumes available for this claim and no storage class is set";
         assert_eq!(
@@ -99,7 +99,7 @@ mod of_claims {
     }
 
     #[test]
-    fn a_volume_that_the_user_names_has_to_fit() {
+    fn pre_bound_volume_must_satisfy_the_claim() {
         let wanted = |more: Value| {
             let named = Some(volume("v", more));
             actions(&View { named, ..view(claim(json!({"spec": {"volumeName": "v"}}))) })
@@ -124,7 +124,7 @@ mod of_claims {
     }
 
     #[test]
-    fn a_claim_waits_for_its_first_pod() {
+    fn claim_waits_for_first_consumer() {
         let waits = claim(json!({"spec": {"storageClassName": "fast"}}));
         let class = class("WaitForFirstConsumer", "local.rkube.io");
         let free = volume("v", json!({"spec": {"storageClassName": "fast"}}));
@@ -213,13 +213,13 @@ mod of_claims {
     }
 
     #[test]
-    fn a_default_class_that_comes_later_counts() {
+    fn default_class_is_assigned_retroactively() {
         let default_class = Some("fast".to_owned());
         let later = claim(json!({"spec": {"storageClassName": null}}));
         let mut view = View { default_class, ..view(later) };
         let given = Patch(json!({"spec": {"storageClassName": "fast"}}));
         assert_eq!(actions(&view), [given]);
-        // Without a class a volume without one is as good.
+        // A claim without a class also matches a volume without a class.
         view.volumes = vec![volume("v", json!({}))];
         assert!(matches!(actions(&view)[0], Take(..)));
     }
@@ -275,7 +275,7 @@ mod of_volumes {
     }
 
     #[test]
-    fn phases_follow_the_claim() {
+    fn volume_phase_reflects_its_claim() {
         let new = json!({"status": {"phase": "Pending"}});
         assert_eq!(actions(volume("v", new), None), [Status(phase("Available"))]);
         assert_eq!(actions(volume("v", json!({})), None), []);
@@ -294,7 +294,7 @@ mod of_volumes {
     }
 
     #[test]
-    fn a_volume_whose_claim_has_another_one_is_free_again() {
+    fn volume_is_unbound_or_released_if_its_claim_is_bound_elsewhere() {
         let elsewhere = || Some(json!({"spec": {"volumeName": "w"}}));
         let by_us = json!({"metadata": {"annotations": {
             "pv.kubernetes.io/bound-by-controller": "yes"}}});

@@ -14,13 +14,12 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct View {
     pub volume: Arc<PersistentVolume>,
-    /// The claim, if there is one.
     pub claim: Option<Arc<PersistentVolumeClaim>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Merge this into the status.
+    /// Apply this merge patch to the status.
     Status(Value),
     /// Verify that its claim no longer holds it, then merge this into the status.
     Release(Value),
@@ -37,28 +36,30 @@ pub struct Reconciler;
 
 /// How a volume's claim relates to it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Hold {
-    /// The claim names the volume.
+pub(super) enum ClaimState {
+    /// The claim's `volumeName` is this volume.
     Bound,
-    /// The claim names no volume yet.
+    /// The claim has no `volumeName` yet.
     Reserved,
-    /// The claim has another volume.
+    /// The claim is bound to another volume.
     Elsewhere,
-    /// There is no such claim any more.
+    /// The claim no longer exists.
     Gone,
 }
 
-/// Whether a claim holds the volume that refers to it.
+/// The state of the claim that a volume's `claimRef` refers to.
 pub(super) fn hold(
     volume: &PersistentVolume,
     reference: &ObjectReference,
     claim: Option<&PersistentVolumeClaim>,
-) -> Hold {
-    let Some(claim) = claim.filter(|claim| refers_to(reference, claim)) else { return Hold::Gone };
+) -> ClaimState {
+    let Some(claim) = claim.filter(|claim| refers_to(reference, claim)) else {
+        return ClaimState::Gone;
+    };
     match volume_name(claim) {
-        "" => Hold::Reserved,
-        named if named == name(&volume.metadata) => Hold::Bound,
-        _ => Hold::Elsewhere,
+        "" => ClaimState::Reserved,
+        named if named == name(&volume.metadata) => ClaimState::Bound,
+        _ => ClaimState::Elsewhere,
     }
 }
 
@@ -79,15 +80,15 @@ impl Reconcile for Reconciler {
         let deletes = reclaim_policy(volume) == "Delete";
         let is_made = !annotation(&volume.metadata, PROVISIONED_BY).is_empty();
         Plan::of(match hold(volume, reference, view.claim.as_deref()) {
-            Hold::Bound => phase(volume, "Bound", now).into_iter().collect(),
-            Hold::Reserved => same_mode(volume, view.claim.as_deref()),
-            Hold::Elsewhere if !(deletes && is_made) => vec![free(volume)],
-            Hold::Elsewhere | Hold::Gone => release(volume, now),
+            ClaimState::Bound => phase(volume, "Bound", now).into_iter().collect(),
+            ClaimState::Reserved => same_mode(volume, view.claim.as_deref()),
+            ClaimState::Elsewhere if !(deletes && is_made) => vec![free(volume)],
+            ClaimState::Elsewhere | ClaimState::Gone => release(volume, now),
         })
     }
 }
 
-/// What becomes of the volume once it is released.
+/// The volume's `persistentVolumeReclaimPolicy`.
 pub(super) fn reclaim_policy(volume: &PersistentVolume) -> &str {
     let spec = volume.spec.as_ref();
     spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
@@ -137,8 +138,8 @@ fn free(volume: &PersistentVolume) -> Action {
     })
 }
 
-/// The volume's claim is gone. With the policy `Delete`, its provisioner deletes it. A CSI driver's
-/// provisioner also deletes the volumes that an administrator has created.
+/// Releases a volume whose claim is gone. With the policy `Delete`, its provisioner deletes it. A CSI driver's
+/// provisioner also deletes statically provisioned volumes.
 fn release(volume: &PersistentVolume, now: Timestamp) -> Vec<Action> {
     let has_provisioner = !annotation(&volume.metadata, PROVISIONED_BY).is_empty()
         || volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());

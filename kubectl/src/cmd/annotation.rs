@@ -7,12 +7,12 @@ use crate::resource::Info;
 use crate::threeway;
 use serde_json::Value;
 
-/// Where the last applied manifest is kept on the object.
+/// The annotation that stores the last applied manifest.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// How many times a write is retried after a conflict.
 pub const CONFLICT_RETRIES: u32 = 5;
 
-/// The manifest with itself as an annotation.
+/// Returns the manifest with a copy of itself in the last-applied annotation.
 pub fn modified(object: &Value) -> Value {
     let mut object = unannotated(object);
     let text = format!("{}\n", json::compact(&object));

@@ -91,7 +91,7 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
     if infos.is_empty() && errors.is_empty() {
         return Err(Error::msg("no objects passed to apply"));
     }
-    // As in kubectl, a format that shows objects gets several of them as one List.
+    // As in kubectl, formats that print whole objects print multiple objects as one List.
     let as_list = infos.len() > 1 && !matches!(format, Format::Human { .. } | Format::Name);
     let (mut applied, mut items) = (Vec::new(), Vec::new());
     for info in &infos {
@@ -112,7 +112,7 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
         let list = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items});
         errors.extend(args.change.report(ctx, &infos[0], &list, "").err());
     }
-    // After an error, objects that are in the manifests could look as if they were not.
+    // Do not prune after an error: objects of the manifests could be mistaken for removed ones.
     if args.prune.prune && errors.is_empty() {
         let dry_run = args.change.dry_run;
         prune(ctx, &args.prune, &applied, args.selector.as_deref(), dry_run).await?;
@@ -120,7 +120,7 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// The object after the apply, and what happened to it.
+/// The applied object, and the outcome to print for it.
 type Applied = (Value, &'static str);
 
 async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
@@ -270,7 +270,7 @@ async fn server_side(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<App
             // Not fatal: the manifest is applied, and the next apply retries the migration.
             Err(e) => ctx.io.note(format!(
                 "Warning: server rejected managed fields migration to Server-Side Apply. This is non-fatal and will be retried next time you apply. Error: {}",
-                e.bare()
+                e.unprefixed()
             )),
         }
     }
@@ -284,6 +284,6 @@ fn explain_conflict(e: Error, info: &Info) -> Error {
     Error::msg(format!(
         "{}\nThese fields have other managers. Take ownership with --force-conflicts, remove them from the \
          manifest, or set them to their current values to share ownership.",
-        e.bare()
+        e.unprefixed()
     ))
 }

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
-use crate::resource::{self, Info, Wanted};
+use crate::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Autoscale a deployment, replica set, stateful set, or replication controller.
@@ -54,7 +54,8 @@ pub async fn run(ctx: &Context, args: &AutoscaleArgs) -> Result<()> {
             args.max, args.min
         )));
     }
-    let wanted = Wanted { args: &args.resources, files: Some(&args.files), ..Default::default() };
+    let wanted =
+        ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
     let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         errors.extend(autoscale_object(ctx, args, info).await.err());

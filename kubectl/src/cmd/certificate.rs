@@ -5,7 +5,7 @@ use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::printers::{Format, OutputFlags};
-use crate::resource::{self, Info, Wanted};
+use crate::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Modify certificate resources.
@@ -37,7 +37,7 @@ struct DecisionArgs {
 }
 
 /// How many times an update is retried after a conflict.
-const RETRIES: u32 = 10;
+const MAX_RETRIES: u32 = 10;
 
 pub async fn run(ctx: &Context, args: &CertificateArgs) -> Result<()> {
     let (args, kind, opposite, done) = match &args.sub {
@@ -51,7 +51,7 @@ pub async fn run(ctx: &Context, args: &CertificateArgs) -> Result<()> {
     let mut typed = vec!["certificatesigningrequests".to_owned()];
     typed.extend(args.names.iter().cloned());
     let typed = if args.names.is_empty() { Vec::new() } else { typed };
-    let wanted = Wanted { args: &typed, files: Some(&args.files), ..Default::default() };
+    let wanted = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
     let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         match decide(ctx, args, info, kind, opposite).await {
@@ -76,7 +76,7 @@ async fn decide(
 ) -> Result<Value> {
     let http = ctx.http().await?;
     let mut object = info.object.clone();
-    let mut left = RETRIES;
+    let mut left = MAX_RETRIES;
     loop {
         let conditions = list(&object["status"]["conditions"]);
         let has = |wanted: &str| conditions.iter().any(|c| text(&c["type"]) == wanted);

@@ -8,7 +8,7 @@ use crate::resource::Info;
 use serde_json::Value;
 use std::sync::atomic::Ordering;
 
-/// Whether a change is made, and where it is only tried.
+/// The dry-run strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum DryRun {
     /// Make the change.
@@ -20,7 +20,7 @@ pub enum DryRun {
     Server,
 }
 
-/// The flags of verbs that change something.
+/// The flags of mutating commands.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ChangeFlags {
     /// Dry run mode: client sends no changes; server runs all checks without persisting
@@ -63,7 +63,7 @@ impl ChangeFlags {
         Ok(())
     }
 
-    /// ` (dry run)`, ` (server dry run)` or nothing.
+    /// The suffix of result messages: ` (dry run)`, ` (server dry run)` or nothing.
     pub fn suffix(&self) -> &'static str {
         match self.dry_run {
             DryRun::None => "",
@@ -73,7 +73,7 @@ impl ChangeFlags {
     }
 }
 
-/// How strictly unknown fields are taken.
+/// The `--validate` flag, which controls how unknown fields are handled.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ValidateFlag {
     /// Handling of unknown and duplicate fields: strict (or true), warn, ignore (or false)

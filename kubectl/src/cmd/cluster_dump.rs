@@ -40,7 +40,7 @@ pub struct DumpArgs {
 }
 
 /// The resources that are dumped for each namespace.
-const KINDS: [(&str, &str); 7] = [
+const DUMPED_RESOURCES: [(&str, &str); 7] = [
     ("/api/v1", "events"),
     ("/api/v1", "replicationcontrollers"),
     ("/api/v1", "services"),
@@ -59,7 +59,7 @@ pub async fn dump(ctx: &Context, args: &DumpArgs) -> Result<()> {
     let nodes = http.get("/api/v1/nodes").await?;
     show(ctx, args, &format, "nodes", &nodes)?;
     for namespace in namespaces(ctx, args).await? {
-        for (base, plural) in KINDS {
+        for (base, plural) in DUMPED_RESOURCES {
             let path = format!("{base}/namespaces/{}/{plural}", escape(&namespace));
             match http.get(&path).await {
                 Ok(found) => show(ctx, args, &format, &format!("{namespace}/{plural}"), &found)?,
@@ -129,7 +129,7 @@ async fn logs(ctx: &Context, args: &DumpArgs, namespace: &str) -> Result<()> {
             );
             let log = match http.bytes(http::Method::GET, &path, "*/*", JSON, Vec::new()).await {
                 Ok(log) => log.to_vec(),
-                Err(e) => format!("Create log error: {}\n", e.bare()).into_bytes(),
+                Err(e) => format!("Create log error: {}\n", e.unprefixed()).into_bytes(),
             };
             let tail =
                 format!("==== END logs for container {container} of pod {namespace}/{name} ====\n");

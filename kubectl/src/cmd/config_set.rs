@@ -1,4 +1,4 @@
-//! `config set`, `config unset` and `config set-credentials`: single values of a kubeconfig.
+//! `config set`, `config unset` and `config set-credentials`: edit individual kubeconfig values.
 
 use crate::cmd::values::entry;
 use crate::context::Context;
@@ -7,13 +7,12 @@ use crate::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
 use base64::Engine;
 use serde_json::{Map, Value, json};
 
-/// The boolean fields.
-const FLAGS: [&str; 3] = ["insecure-skip-tls-verify", "disable-compression", "colors"];
-/// Fields whose values are bytes, in base64.
-const BYTES: [&str; 3] =
+const BOOLEAN_FIELDS: [&str; 3] = ["insecure-skip-tls-verify", "disable-compression", "colors"];
+/// Fields that hold base64-encoded bytes.
+const BASE64_FIELDS: [&str; 3] =
     ["certificate-authority-data", "client-certificate-data", "client-key-data"];
 
-/// What of a user is not said by the flags that every verb has.
+/// The flags of `set-credentials` that are not global flags.
 #[derive(clap::Args, Debug)]
 pub struct CredentialFlags {
     /// Command of the credential plugin
@@ -152,7 +151,7 @@ fn parse_property<'a>(
 }
 
 fn value_of(field: &str, text: &str, raw_bytes: bool) -> Result<Value> {
-    if FLAGS.contains(&field) {
+    if BOOLEAN_FIELDS.contains(&field) {
         let parsed = match text {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -160,7 +159,7 @@ fn value_of(field: &str, text: &str, raw_bytes: bool) -> Result<Value> {
         };
         return parsed.map(Value::from);
     }
-    if BYTES.contains(&field) {
+    if BASE64_FIELDS.contains(&field) {
         let base64 = base64::engine::general_purpose::STANDARD;
         if raw_bytes {
             return Ok(base64.encode(text).into());
@@ -184,7 +183,7 @@ fn go_base64_error(error: &base64::DecodeError) -> String {
     format!("illegal base64 data at input byte {at}")
 }
 
-/// Sets one value.
+/// Sets one kubeconfig property.
 pub fn set(ctx: &Context, property: &str, text: &str, raw_bytes: bool) -> Result<()> {
     let config = load(ctx)?;
     let (section, name, fields) = parse_property(&config.value, property)?;
@@ -267,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_may_have_dots() {
+    fn property_paths_allow_dots_in_entry_names() {
         let whole = json!({"clusters": [{"name": "a.b"}, {"name": "a"}]});
         let of = |text| parse_property(&whole, text).unwrap();
         assert_eq!(of("clusters.a.b.server"), ("clusters", "a.b", vec!["server"]));
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn values_have_types() {
+    fn values_are_parsed_by_field_type() {
         assert_eq!(value_of("insecure-skip-tls-verify", "true", false).unwrap(), true);
         assert!(value_of("insecure-skip-tls-verify", "maybe", false).is_err());
         assert_eq!(value_of("client-key-data", "pem", true).unwrap(), "cGVt");

@@ -1,5 +1,5 @@
-//! `cp`: runs tar in the container through exec. Files are only unpacked below the destination, and
-//! links are skipped, since they could lead out of it.
+//! `cp`: runs tar in the container through exec. Files are only unpacked below the destination, and links are skipped,
+//! since they could escape it.
 
 use crate::archive;
 use crate::context::Context;
@@ -30,7 +30,7 @@ pub struct CpArgs {
     retries: i64,
 }
 
-/// One side of a copy.
+/// The source or destination of a copy.
 #[derive(Debug, PartialEq)]
 enum Side {
     Local(PathBuf),
@@ -73,7 +73,7 @@ pub async fn run(ctx: &Context, args: &CpArgs) -> Result<()> {
                 match download(ctx, args, &pod, &path, &to).await {
                     Err(e) if args.retries < 0 || tried < args.retries => {
                         tried += 1;
-                        ctx.io.note(format!("{}\nRetry {tried}/{}", e.bare(), args.retries));
+                        ctx.io.note(format!("{}\nRetry {tried}/{}", e.unprefixed(), args.retries));
                     }
                     end => return end,
                 }
@@ -201,7 +201,7 @@ async fn wait_for_exit(mut process: Process, stderr: &str) -> Result<()> {
     }))
 }
 
-/// Unpacks on a thread that may block, and prints the warnings.
+/// Unpacks on a blocking thread, and prints the warnings.
 async fn unpack(ctx: &Context, from: DuplexStream, name: &str, to: &Path) -> Result<usize> {
     let (from, name, to) = (SyncIoBridge::new(from), name.to_owned(), to.to_owned());
     let (sender, mut warnings) = mpsc::channel(1);

@@ -1,4 +1,4 @@
-//! `debug`: an ephemeral container in a pod, a copy of a pod, or a pod on a node.
+//! `debug`: adds an ephemeral container to a pod, copies a pod, or runs a pod on a node.
 
 use crate::client::PatchType;
 use crate::cmd::values::key_value;
@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::manifest::{FileFlags, Manifest};
-use crate::resource::{self, Info, Wanted};
+use crate::resource::{self, Info, ObjectQuery};
 use crate::stream::Streams;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
@@ -104,7 +104,7 @@ pub async fn run(ctx: &Context, args: &DebugArgs) -> Result<()> {
     // A bare name refers to a pod.
     let pod = |n: &String| if n.contains('/') { n.clone() } else { format!("pods/{n}") };
     let typed: Vec<String> = args.resources.iter().map(pod).collect();
-    let wanted = Wanted { args: &typed, files: Some(&args.files), ..Default::default() };
+    let wanted = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
     let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         let (pod, container) = match info.resource.kind.as_str() {
@@ -203,7 +203,7 @@ fn container(args: &DebugArgs, name: &str) -> Result<Value> {
     Ok(c)
 }
 
-/// What a profile adds to a debug container.
+/// Applies a debugging profile to a container.
 fn apply_profile(profile: &str, c: &mut Value, on_node: bool) {
     let security = match profile {
         "restricted" => json!({"runAsNonRoot": true, "allowPrivilegeEscalation": false,
@@ -284,10 +284,10 @@ async fn ephemeral(ctx: &Context, args: &DebugArgs, info: &Info) -> Result<(Info
     let path = format!("{}/ephemeralcontainers", info.path());
     let object =
         ctx.http().await?.patch(&path, PatchType::Strategic, &patch).await.map_err(|e| {
-            if e.is_no_route() {
+            if e.is_unknown_path() {
                 return Error::msg(format!(
                     "ephemeral containers are disabled for this cluster (error from server: {:?}).",
-                    e.bare()
+                    e.unprefixed()
                 ));
             }
             e
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_on_nodes() {
+    fn node_pod_has_host_access_unless_restricted() {
         let pod = node_pod(&args("debug node/n1 --image=b -it -- sh"), "n1").unwrap();
         assert!(text(&pod["metadata"]["name"]).starts_with("node-debugger-n1-"));
         assert_eq!(pod["spec"]["hostPID"], true);

@@ -5,7 +5,7 @@ use crate::cmd::change::DryRun;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::progress::until_gone;
-use crate::resource::{self, Info, TargetFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, TargetFlags};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl DeleteArgs {
         self.ignore_not_found.unwrap_or(is_found)
     }
 
-    /// Whether it waits until the objects are gone.
+    /// Whether to wait until the objects are gone.
     #[cfg(test)]
     pub fn wait(&self) -> bool {
         self.wait
@@ -78,7 +78,7 @@ impl DeleteArgs {
             };
         }
         if self.grace_period == 0 && !self.force {
-            // Without --force a pod must not vanish while its containers still run.
+            // Without `--force`, a pod must not be removed while its containers are still running.
             return Ok(Some(1));
         }
         if self.force && self.grace_period < 0 {
@@ -105,7 +105,7 @@ pub fn propagation(cascade: &str) -> Result<&'static str> {
     }
 }
 
-/// `DeleteOptions`
+/// Builds the `DeleteOptions` of a request.
 pub fn options(grace: Option<i64>, propagation: &str, dry_run: bool) -> Value {
     let mut options = json!({"propagationPolicy": propagation});
     if let Some(seconds) = grace {
@@ -133,7 +133,7 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     }
     let grace = args.grace()?;
     let options = options(grace, propagation(&args.cascade)?, args.dry_run == DryRun::Server);
-    let wanted = Wanted { all_namespaces: args.all_namespaces, ..args.target.wanted() };
+    let wanted = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
     let (infos, unread) = selected(ctx, args, &wanted).await?;
     if args.interactive && !infos.is_empty() && !confirmed(ctx, &infos)? {
         ctx.io.line("deletion is cancelled");
@@ -179,7 +179,7 @@ fn confirmed(ctx: &Context, infos: &[Info]) -> Result<bool> {
 async fn selected(
     ctx: &Context,
     args: &DeleteArgs,
-    wanted: &Wanted<'_>,
+    wanted: &ObjectQuery<'_>,
 ) -> Result<(Vec<Info>, Vec<Error>)> {
     let mut infos = Vec::new();
     let (targets, unread) = resource::targets(ctx, wanted).await?;
@@ -272,7 +272,7 @@ async fn gone(ctx: &Context, info: &Info, uid: &str) -> Result<bool> {
         match event {
             Ok(event) if event["type"] == "DELETED" || other(&event["object"]) => return Ok(true),
             Ok(event) => ctx.io.waiting(&until_gone(&info.shown(), &event["object"])),
-            // The watch has expired or broken: fetch the object again.
+            // The watch expired or failed: fetch the object again.
             Err(Error::Status(_) | Error::Unreachable(_)) => break,
             Err(e) => return Err(e),
         }

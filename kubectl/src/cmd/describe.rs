@@ -58,7 +58,7 @@ async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Err
     let mut infos = Vec::new();
     let mut errors = Vec::new();
     if !args.files.is_empty() {
-        let wanted = resource::Wanted { files: Some(&args.files), ..Default::default() };
+        let wanted = resource::ObjectQuery { files: Some(&args.files), ..Default::default() };
         let (infos, errors) = resource::fetch(ctx, &wanted).await?;
         return Ok((infos, errors, false));
     }
@@ -133,7 +133,7 @@ async fn describe(ctx: &Context, info: &Info, show_events: bool) -> Result<Strin
                 escape(&info.name)
             );
             let lease = ctx.http().await?.get(&lease).await;
-            let lease = lease.as_ref().map_err(Error::bare);
+            let lease = lease.as_ref().map_err(Error::unprefixed);
             node::node(&mut page, object, lease, &pods, events);
         }
         ("", "Service") => {
@@ -185,7 +185,7 @@ async fn other_kinds(
         }
         ("batch", "Job") => workload::job(&mut page, object, events),
         ("batch", "CronJob") => workload::cron_job(&mut page, object, events),
-        ("policy", "PodDisruptionBudget") => workload::budget(&mut page, object, events),
+        ("policy", "PodDisruptionBudget") => workload::disruption_budget(&mut page, object, events),
         ("autoscaling", "HorizontalPodAutoscaler") if info.resource.version == "v2" => {
             autoscaler::describe(&mut page, object, events);
         }
@@ -193,9 +193,9 @@ async fn other_kinds(
             storage::claim(&mut page, object, &pods_in(ctx, info).await, events);
         }
         ("", "PersistentVolume") => storage::volume(&mut page, object, events),
-        ("storage.k8s.io", "StorageClass") => storage::class(&mut page, object, events),
+        ("storage.k8s.io", "StorageClass") => storage::storage_class(&mut page, object, events),
         ("", "ResourceQuota") => storage::quota(&mut page, object),
-        ("", "LimitRange") => storage::limits(&mut page, object),
+        ("", "LimitRange") => storage::limit_range(&mut page, object),
         ("rbac.authorization.k8s.io", "Role" | "ClusterRole") => storage::role(&mut page, object),
         ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => {
             storage::binding(&mut page, object);
@@ -214,7 +214,7 @@ async fn other_kinds(
     Ok(page.finish())
 }
 
-/// The endpoint slices of a service in an object's namespace; none if they may not be listed.
+/// Lists the EndpointSlices of a Service in the object's namespace; empty if they cannot be listed.
 async fn slices_of(ctx: &Context, info: &Info, service: &str) -> Vec<Value> {
     let path = format!(
         "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3D{}",
@@ -224,7 +224,7 @@ async fn slices_of(ctx: &Context, info: &Info, service: &str) -> Vec<Value> {
     items(ctx, &path).await.unwrap_or_default()
 }
 
-/// The services that an ingress names, with their endpoint slices.
+/// Fetches an Ingress's backend Services and their EndpointSlices.
 async fn services(ctx: &Context, info: &Info) -> storage::Services {
     let mut found = storage::Services::new();
     for name in storage::services_of(&info.object) {
@@ -236,14 +236,14 @@ async fn services(ctx: &Context, info: &Info) -> storage::Services {
         };
         let known = match service {
             Ok(service) => Ok((service, slices_of(ctx, info, &name).await)),
-            Err(e) => Err(e.bare()),
+            Err(e) => Err(e.unprefixed()),
         };
         found.insert(name, known);
     }
     found
 }
 
-/// The pods of an object's namespace; none if they may not be listed.
+/// Lists the pods in the object's namespace; empty if they cannot be listed.
 async fn pods_in(ctx: &Context, info: &Info) -> Vec<Value> {
     let namespace = escape(info.namespace.as_deref().unwrap_or(""));
     items(ctx, &format!("/api/v1/namespaces/{namespace}/pods")).await.unwrap_or_default()

@@ -56,7 +56,7 @@ pub async fn run(ctx: &Context, args: &DiffArgs) -> Result<()> {
         Ok(code) => Err(Error::Exit(code)),
         Err(e) => {
             ctx.io.note(e.to_string());
-            Err(Error::Exit(e.code().max(2)))
+            Err(Error::Exit(e.exit_code().max(2)))
         }
     }
 }
@@ -102,7 +102,7 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
     result
 }
 
-/// The live object, if there is one, and what it would become.
+/// Returns the live object, if it exists, and the result of applying the manifest.
 async fn live_and_merged(
     ctx: &Context,
     args: &DiffArgs,
@@ -118,7 +118,7 @@ async fn live_and_merged(
         };
         match merged(ctx, args, info, live.as_ref()).await {
             Ok(then) => break (live, then),
-            // The object has changed since it was read: its diff would show that change too.
+            // The object changed after it was read. Retry, or the diff would include that change.
             Err(e) if e.is_conflict() && !args.server_side && left > 0 => left -= 1,
             Err(e) => return Err(with_places(e, info)),
         }

@@ -5,7 +5,7 @@ use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -74,7 +74,7 @@ async fn nodes(
     }
     let mut args = vec!["nodes".to_owned()];
     args.extend(names.iter().map(|n| n.rsplit('/').next().unwrap_or(n).to_owned()));
-    let wanted = Wanted { args: &args, select: Some(select), ..Default::default() };
+    let wanted = ObjectQuery { args: &args, select: Some(select), ..Default::default() };
     let (infos, errors) = resource::fetch(ctx, &wanted).await?;
     Error::collect(errors)?;
     Ok(infos)
@@ -148,7 +148,7 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
             return;
         }
         let names = names.join(", ");
-        // kubectl repeats the words for these.
+        // kubectl duplicates the prefix for `--force`.
         let prefix = match flag {
             "force" => "cannot delete cannot delete",
             _ => "cannot delete",
@@ -249,12 +249,12 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
         match result {
             Ok(_) => break,
             Err(e) if e.is_not_found() => break,
-            // A disruption budget does not allow it yet.
+            // A PodDisruptionBudget currently blocks the eviction.
             Err(e) if e.status().is_some_and(|s| s.code == 429) => {
                 ctx.io.note(format!(
                     "error when evicting pods/{:?} -n {namespace:?} (will retry after 5s): {}",
                     pod.name,
-                    e.bare()
+                    e.unprefixed()
                 ));
                 tokio::time::sleep(Duration::from_secs(5)).await;
             }
@@ -262,7 +262,7 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
                 return Err(Error::msg(format!(
                     "error when evicting pods/{:?} -n {namespace:?}: {}",
                     pod.name,
-                    e.bare()
+                    e.unprefixed()
                 )));
             }
         }

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::platform;
 use crate::printers::{json, yaml};
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use crate::threeway;
 use rkube_process::file::{PRIVATE, create_new};
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub struct EditArgs {
 }
 
 pub async fn run(ctx: &Context, args: &EditArgs) -> Result<()> {
-    let wanted = Wanted {
+    let wanted = ObjectQuery {
         args: &args.resources,
         files: Some(&args.files),
         select: Some(&args.select),
@@ -70,14 +70,13 @@ async fn edit_object(ctx: &Context, args: &EditArgs, info: &Info) -> Result<()> 
         let as_json = args.change.output.output == "json";
         ctx.io.note(match stored(info, &written, as_json) {
             Ok(path) => format!("A copy of your changes has been stored to {path:?}"),
-            Err(e) => format!("Your changes could not be stored: {}", e.bare()),
+            Err(e) => format!("Your changes could not be stored: {}", e.unprefixed()),
         });
     }
     result
 }
 
-/// Opens the editor until the server accepts the result or the user gives up. `written` gets the
-/// user's last text.
+/// Reopens the editor until the server accepts the result or the user cancels. `written` receives the user's last text.
 async fn edit_until_accepted(
     ctx: &Context,
     args: &EditArgs,
@@ -174,7 +173,7 @@ fn stored(info: &Info, text: &str, as_json: bool) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// A new file that only this user can read: the object may be a secret.
+/// Creates a file that only this user can read, since the object may be a Secret.
 fn new_file(info: &Info, as_json: bool) -> Result<(PathBuf, File)> {
     let suffix = if as_json { "json" } else { "yaml" };
     let stem = format!(
@@ -182,7 +181,7 @@ fn new_file(info: &Info, as_json: bool) -> Result<(PathBuf, File)> {
         std::process::id(),
         info.name.replace(['/', '\\', ':'], "_")
     );
-    // There may be saved texts of earlier edits.
+    // Do not overwrite files saved by earlier edits.
     let mut number = 1;
     loop {
         let path = std::env::temp_dir().join(format!("{stem}-{number}.{suffix}"));

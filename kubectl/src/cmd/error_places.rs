@@ -9,7 +9,7 @@ pub fn with_places(e: Error, info: &Info) -> Error {
     let mut lines: Vec<String> = Vec::new();
     for (field, text) in &status.causes {
         let place = manifest.place(field).filter(|_| !field.is_empty());
-        // The error itself has the whole text.
+        // The first line is enough, since the error itself has the full message.
         let text = text.lines().next().unwrap_or_default();
         lines.extend(place.map(|p| format!("{p}: {field}: {text}{}", manifest.caret(field))));
     }
@@ -31,7 +31,7 @@ pub fn with_places(e: Error, info: &Info) -> Error {
     Error::Plain(format!("{e}\n{}", lines.join("\n")))
 }
 
-/// The fields of `unknown field "spec.x"` and `duplicate field "spec.y"`.
+/// Extracts the fields from `unknown field "spec.x"` and `duplicate field "spec.y"`.
 fn rejected_fields(message: &str) -> Vec<(&str, &str)> {
     let mut found = Vec::new();
     for what in ["unknown", "duplicate"] {
@@ -46,7 +46,7 @@ fn rejected_fields(message: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// The kind of value and the path in `cannot unmarshal string into Go struct field
+/// Extracts the value type and field path from `cannot unmarshal string into Go struct field
 /// DeploymentSpec.spec.replicas of type int32`.
 fn mistyped_field(message: &str) -> Option<(&str, &str)> {
     let (_, rest) = message.split_once("cannot unmarshal ")?;
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistyped_fields_are_found() {
+    fn mistyped_field_is_located_in_the_manifest() {
         let text = "json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32";
         assert_eq!(mistyped_field(text), Some(("string", "spec.replicas")));
         let text = "apiVersion: apps/v1\nkind: Deployment\nspec:\n  a:\n  - x: 1\n  - x: two\n";
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn blamed_fields_are_found() {
+    fn unknown_and_duplicate_fields_are_extracted() {
         let message = "strict decoding error: unknown field \"spec.a\", unknown field \"spec.b[0].c\", duplicate field \"x\"";
         let fields: Vec<_> = rejected_fields(message);
         assert_eq!(fields, [("unknown", "spec.a"), ("unknown", "spec.b[0].c"), ("duplicate", "x")]);

@@ -123,7 +123,7 @@ fn show(
         let about = &e["involvedObject"];
         table.push_str(&format!(
             "{}\t{}\t{}\t{}/{}\t{}\n",
-            page.seen(e),
+            page.event_age(e),
             text(&e["type"]),
             text(&e["reason"]),
             text(&about["kind"]),

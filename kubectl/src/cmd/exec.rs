@@ -104,7 +104,7 @@ pub async fn attach(ctx: &Context, args: &AttachArgs) -> Result<()> {
     attach_to(ctx, &pod, &streams).await
 }
 
-/// Attaches to a running pod's container until it ends.
+/// Attaches to a container of a running pod until the container exits.
 pub async fn attach_to(ctx: &Context, pod: &Info, streams: &Streams) -> Result<()> {
     if !streams.quiet {
         ctx.io.note("If you don't see a command prompt, try pressing enter.");

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use serde_json::Value;
 
 /// The line width of descriptions.
-const WIDTH: usize = 76;
+const DESCRIPTION_WIDTH: usize = 76;
 
 /// Get documentation for a resource.
 #[derive(clap::Args, Debug)]
@@ -135,7 +135,7 @@ fn list_fields<'a>(
             continue;
         }
         let target = inner(schemas, field);
-        // A type that contains itself is shown once.
+        // A recursive type is expanded only once.
         let cycle = above.iter().any(|a| std::ptr::eq(*a, target));
         if target["properties"].is_object() && !cycle {
             above.push(target);
@@ -169,7 +169,7 @@ fn reference(schema: &Value) -> Option<&str> {
     direct.or(only)?.rsplit('/').next()
 }
 
-/// `string`, `[]Container`, `map[string]string`
+/// The Go name of a schema's type: `string`, `[]Container`, `map[string]string`.
 fn type_name(schemas: &Value, schema: &Value) -> String {
     if let Some(name) = reference(schema) {
         let target = &schemas[name];
@@ -198,7 +198,9 @@ fn wrapped(out: &mut String, description: &str, indent: usize) {
     for paragraph in description.split('\n') {
         let mut line = String::new();
         for word in paragraph.split(' ') {
-            if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > WIDTH {
+            if !line.is_empty()
+                && line.chars().count() + 1 + word.chars().count() > DESCRIPTION_WIDTH
+            {
                 out.push_str(&format!("{pad}{}\n", line.trim_end()));
                 line.clear();
                 line.push_str(word);
@@ -219,7 +221,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fields_of_fields() {
+    fn nested_fields_are_explained() {
         let schemas = json!({
             "a.Pod": {"description": "A pod.", "properties": {"spec": {"description": "The spec.", "allOf": [{"$ref": "#/components/schemas/a.PodSpec"}]}}},
             "a.PodSpec": {"description": "Spec it is.", "type": "object", "required": ["containers"], "properties": {

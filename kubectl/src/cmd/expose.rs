@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::describe::{list, plain};
 use crate::error::{Error, Result};
 use crate::manifest::{FileFlags, Manifest};
-use crate::resource::{self, Info, Wanted};
+use crate::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Expose a resource as a new service.
@@ -64,7 +64,8 @@ pub struct ExposeArgs {
 }
 
 pub async fn run(ctx: &Context, args: &ExposeArgs) -> Result<()> {
-    let wanted = Wanted { args: &args.resources, files: Some(&args.files), ..Default::default() };
+    let wanted =
+        ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
     let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         let made = match service(args, info) {

@@ -199,7 +199,7 @@ fn table_options(args: &GetArgs, target: &Target, several: bool, wide: bool) -> 
 }
 
 /// A table of one type, ready to print.
-struct Found<'a> {
+struct FetchedTable<'a> {
     target: &'a Target,
     table: Value,
 }
@@ -229,12 +229,12 @@ async fn tables(
             rows = sorted(rows, path, |row| &row["object"])?;
         }
         table["rows"] = rows.into();
-        found.push(Found { target: &group[0], table });
+        found.push(FetchedTable { target: &group[0], table });
     }
-    // With names given, the kind is only shown if more than one type was found.
+    // When names are given, the kind is shown only if more than one type was found.
     let named = targets.iter().any(|t| !t.name.is_empty());
     let with_kind = args.show_kind || (several && !(named && found.len() == 1));
-    for (i, Found { target, table }) in found.iter().enumerate() {
+    for (i, FetchedTable { target, table }) in found.iter().enumerate() {
         if i > 0 {
             ctx.io.print("\n");
         }
@@ -256,7 +256,7 @@ fn by_type(targets: &[Target]) -> impl Iterator<Item = &[Target]> {
     targets.chunk_by(|a, b| a.resource == b.resource)
 }
 
-/// Fetches all pages; the rows go to `rows`.
+/// Fetches all pages and appends their rows to `rows`.
 async fn fetch_table(
     ctx: &Context,
     args: &GetArgs,
@@ -375,7 +375,7 @@ async fn watch(ctx: &Context, args: &GetArgs, targets: &[Target], format: &Forma
     let http = ctx.http().await?;
     let human = matches!(format, Format::Human { .. });
     let wide = matches!(format, Format::Human { wide: true });
-    let mut shown = Shown {
+    let mut shown = WatchOutput {
         printer: TablePrinter::new(table_options(args, target, args.show_kind, wide)),
         printed: 0,
     };
@@ -420,12 +420,12 @@ fn watch_path(args: &GetArgs, target: &Target) -> String {
 }
 
 /// What a watch has printed so far.
-struct Shown {
+struct WatchOutput {
     printer: TablePrinter,
     printed: usize,
 }
 
-impl Shown {
+impl WatchOutput {
     fn first(
         &mut self,
         ctx: &Context,

@@ -32,7 +32,7 @@ pub struct KustomizeArgs {
     unused: UnusedFlags,
 }
 
-/// Flags about functions and charts, which this builder does not run.
+/// Flags for KRM functions and Helm charts, which this builder does not run.
 #[derive(clap::Args, Debug)]
 struct UnusedFlags {
     /// Ignored; accepted for compatibility with kubectl

@@ -6,7 +6,7 @@ use crate::cmd::values::key_value;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Map, Value, json};
 
 /// Update the labels on a resource.
@@ -85,7 +85,7 @@ pub async fn annotate(ctx: &Context, args: &AnnotateArgs) -> Result<()> {
     run(ctx, &args.common, &ANNOTATIONS).await
 }
 
-/// Keys with new values; None removes.
+/// Keys and their new values; `None` removes the key.
 type Changes = Vec<(String, Option<String>)>;
 
 async fn run(ctx: &Context, args: &Common, what: &MetadataMap) -> Result<()> {
@@ -103,7 +103,7 @@ async fn run(ctx: &Context, args: &Common, what: &MetadataMap) -> Result<()> {
     if args.local {
         return local(ctx, args, &changes, what).await;
     }
-    let wanted = Wanted {
+    let wanted = ObjectQuery {
         args: resources,
         files: Some(&args.files),
         select: Some(&args.select),

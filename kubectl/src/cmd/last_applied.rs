@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::printers::{json, yaml};
-use crate::resource::{self, Info, TargetFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, TargetFlags};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]
@@ -104,7 +104,8 @@ async fn write(ctx: &Context, change: &ChangeFlags, info: &Info, text: &str) -> 
 }
 
 pub async fn edit(ctx: &Context, args: &EditArgs) -> Result<()> {
-    let wanted = Wanted { args: &args.resources, files: Some(&args.files), ..Default::default() };
+    let wanted =
+        ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
     let (infos, errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         let last = known(info)?;

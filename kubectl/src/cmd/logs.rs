@@ -114,7 +114,7 @@ async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<Vec<Info>> {
     let mut found = found.map_err(|e| match e.is_not_found() {
         true => Error::msg(format!(
             "error from server (NotFound): {} in namespace {namespace:?}",
-            e.bare()
+            e.unprefixed()
         )),
         false => e,
     })?;
@@ -166,7 +166,7 @@ async fn show(ctx: &Context, args: &LogsArgs, source: &Source) -> Result<()> {
     };
     match result {
         Err(e @ Error::Status(_)) if args.ignore_errors => {
-            ctx.io.note(format!("error: {}", e.bare()));
+            ctx.io.note(format!("error: {}", e.unprefixed()));
             Ok(())
         }
         other => other,

@@ -13,7 +13,7 @@ use rkube_api::patch::fieldset::FieldSet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The manager of server-side apply, unless the user names one.
+/// The default field manager of server-side apply.
 pub const MANAGER: &str = "kubectl";
 /// The manager that owns the annotation while all other fields are transferred to `MANAGER`.
 const ANNOTATION_MANAGER: &str = "kubectl-last-applied";
@@ -37,8 +37,8 @@ pub async fn take_over(
     let path = format!("{}{}", info.path(), change.query_text(MANAGER));
     let mut left = CONFLICT_RETRIES;
     while let Some(entries) = transferred(list(&object["metadata"]["managedFields"]), manager)? {
-        // With "replace" an outdated version is a conflict, which is retried; with "test" it would
-        // be a bad request.
+        // With "replace", a stale resource version causes a conflict, which is retried; with "test" it would cause a
+        // bad request.
         let patch = json!([
             {"op": "replace", "path": "/metadata/managedFields", "value": entries},
             {"op": "replace", "path": "/metadata/resourceVersion",
@@ -86,8 +86,8 @@ fn owns_annotation(entry: &Value) -> bool {
     !annotations[format!("f:{LAST_APPLIED}")].is_null()
 }
 
-/// The `managedFields` with the entries of client-side apply merged into that of `manager`; None if
-/// there are none.
+/// Returns `managedFields` with the client-side apply entries merged into the entry of `manager`, or `None` if there
+/// are no such entries.
 fn transferred(entries: &[Value], manager: &str) -> Result<Option<Vec<Value>>> {
     let updates = |e: &Value| e["operation"] == "Update" && e["subresource"].is_null();
     let old: Vec<&Value> = entries
@@ -95,9 +95,9 @@ fn transferred(entries: &[Value], manager: &str) -> Result<Option<Vec<Value>>> {
         .filter(|e| e["operation"] == "Update" && owns_annotation(e))
         .map(|e| &e["manager"])
         .collect();
-    let (given, mut kept): (Vec<Value>, Vec<Value>) =
+    let (client_side, mut kept): (Vec<Value>, Vec<Value>) =
         entries.iter().cloned().partition(|e| updates(e) && old.contains(&&e["manager"]));
-    let Some(first) = given.first() else { return Ok(None) };
+    let Some(first) = client_side.first() else { return Ok(None) };
     let applies = |e: &Value| {
         e["manager"] == manager && e["operation"] == "Apply" && e["subresource"].is_null()
     };
@@ -108,13 +108,13 @@ fn transferred(entries: &[Value], manager: &str) -> Result<Option<Vec<Value>>> {
         entry["operation"] = "Apply".into();
         kept.push(entry);
     }
-    for taker in kept.iter_mut().filter(|e| applies(e)) {
-        let mut fields = fields_of(taker)?;
-        // Paths of another API version may mean other fields.
-        for giver in given.iter().filter(|e| e["apiVersion"] == taker["apiVersion"]) {
-            fields.union(fields_of(giver)?);
+    for target in kept.iter_mut().filter(|e| applies(e)) {
+        let mut fields = fields_of(target)?;
+        // Field paths of another API version may refer to different fields.
+        for source in client_side.iter().filter(|e| e["apiVersion"] == target["apiVersion"]) {
+            fields.union(fields_of(source)?);
         }
-        taker["fieldsV1"] = json!(fields);
+        target["fieldsV1"] = json!(fields);
     }
     Ok(Some(kept))
 }

@@ -6,7 +6,7 @@ use crate::cmd::set_common::objects;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
-use crate::resource::{Info, Wanted};
+use crate::resource::{Info, ObjectQuery};
 use serde_json::Value;
 
 /// Update fields of a resource.
@@ -61,7 +61,8 @@ pub async fn run(ctx: &Context, args: &PatchArgs) -> Result<()> {
     };
     let patch = rkube_api::yaml::parse_value(&text)
         .map_err(|e| Error::msg(format!("unable to parse {text:?}: yaml: {e}")))?;
-    let wanted = Wanted { args: &args.resources, files: Some(&args.files), ..Default::default() };
+    let wanted =
+        ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
     let (infos, mut errors) = objects(ctx, &wanted, args.local).await?;
     for info in &infos {
         if let Err(e) = patch_object(ctx, args, info, kind, &patch).await {

@@ -112,7 +112,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn the_longest_name_wins() {
+    fn longest_matching_plugin_name_is_chosen() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["kubectl-a", "kubectl-a-b_c"] {
             let path = dir.path().join(name);

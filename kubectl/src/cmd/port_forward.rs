@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// How long to wait for the reason after a connection has ended.
-const ERROR_GRACE: Duration = Duration::from_millis(200);
+/// How long to wait for an error message after the data stream has closed.
+const ERROR_STREAM_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Forward one or more local ports to a pod.
 #[derive(clap::Args, Debug)]
@@ -33,7 +33,7 @@ pub struct PortForwardArgs {
     pod_running_timeout: Duration,
 }
 
-/// A local port and the pod's port behind it.
+/// A local port and the pod port that it forwards to.
 #[derive(Clone, Debug, PartialEq)]
 struct Forward {
     local: u16,
@@ -61,7 +61,7 @@ pub async fn run(ctx: &Context, args: &PortForwardArgs) -> Result<()> {
         for listener in listen(&args.address, forward.local).await? {
             let local = listener.local_addr()?;
             ctx.io.line(format!("Forwarding from {local} -> {}", forward.remote));
-            let link = Arc::new(Link {
+            let link = Arc::new(ForwardTarget {
                 api: api.clone(),
                 pod: pod.name.clone(),
                 remote: forward.remote,
@@ -123,7 +123,7 @@ fn container_port(pod: &Info, name: &str) -> Option<u16> {
     port["containerPort"].as_u64().and_then(|p| u16::try_from(p).ok())
 }
 
-/// The pod's port behind a service's port (by number or name).
+/// Resolves a Service port, given by number or name, to the pod's target port.
 fn target_port(service: &Value, pod: &Info, wanted: &str) -> Result<u16> {
     let missing = || {
         Error::msg(format!(
@@ -145,7 +145,7 @@ fn target_port(service: &Value, pod: &Info, wanted: &str) -> Result<u16> {
     .ok_or_else(missing)
 }
 
-/// Listens on all addresses; one that works is enough for `localhost`.
+/// Listens on each address. For `localhost`, one successful bind is enough.
 async fn listen(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut errors = Vec::new();
@@ -174,15 +174,15 @@ async fn listen(addresses: &[String], port: u16) -> Result<Vec<TcpListener>> {
     Ok(listeners)
 }
 
-struct Link {
+struct ForwardTarget {
     api: Api<Pod>,
     pod: String,
     remote: u16,
     io: crate::io::Io,
 }
 
-async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<Link>) {
-    // Dropping the set with this task ends the connections too.
+async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<ForwardTarget>) {
+    // When this task is dropped, so is the set, which closes the connections.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
@@ -198,14 +198,14 @@ async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<Link>) {
     }
 }
 
-async fn forward_connection(mut socket: TcpStream, local: u16, link: Arc<Link>) {
+async fn forward_connection(mut socket: TcpStream, local: u16, link: Arc<ForwardTarget>) {
     let failed = |why: String| {
         link.io
             .note(format!("error: an error occurred forwarding {local} -> {}: {why}", link.remote));
     };
     let mut forwarder = match link.api.portforward(&link.pod, &[link.remote]).await {
         Ok(forwarder) => forwarder,
-        // The message of API server or kubelet, without the text that kube puts around it.
+        // Report the API server's or kubelet's message without kube's wrapper text.
         Err(kube::Error::Api(status)) => {
             return failed(format!("error upgrading connection: {}", status.message));
         }
@@ -222,7 +222,7 @@ async fn forward_connection(mut socket: TcpStream, local: u16, link: Arc<Link>) 
         _ = tokio::io::copy_bidirectional(&mut socket, &mut remote) => {
             drop(remote);
             // The data stream may end before the reason arrives on the error stream.
-            tokio::time::timeout(ERROR_GRACE, remote_error).await.ok().flatten().flatten()
+            tokio::time::timeout(ERROR_STREAM_TIMEOUT, remote_error).await.ok().flatten().flatten()
         }
     };
     if let Some(why) = why {

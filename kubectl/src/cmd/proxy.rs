@@ -176,7 +176,7 @@ fn text_response(code: StatusCode, text: impl Into<String>) -> Response<Body> {
 
 impl Proxy {
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
-        // Decoded for the filter, as the server will do: `%65xec` means `exec`.
+        // Filter on the decoded path, as the server sees it: `%65xec` means `exec`.
         let path = unescaped(request.uri().path());
         let host = request.headers().get("host").and_then(|h| h.to_str().ok()).unwrap_or("");
         if let Some(filter) = &self.filter
@@ -212,7 +212,7 @@ impl Proxy {
         let body = body.collect().await.map_err(|e| Error::msg(e.to_string()))?.to_bytes();
         let mut forwarded = Request::builder().method(head.method).uri(target);
         for (name, value) in &head.headers {
-            // These apply to the client's connection only, or carry its credentials.
+            // These headers are hop-by-hop, or carry the client's credentials.
             let own = [
                 "host",
                 "connection",
@@ -238,7 +238,7 @@ impl Proxy {
         }
         let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
-            // It fails if either side has closed its connection already.
+            // The upgrade fails if either side has already closed its connection.
             if let Ok((client, server)) = tokio::try_join!(client, server) {
                 rkube_streaming::join(TokioIo::new(client), TokioIo::new(server)).await;
             }
@@ -248,12 +248,12 @@ impl Proxy {
     }
 }
 
-/// Decodes a path's `%XX`; returns it unchanged if the result is not UTF-8.
+/// Percent-decodes a path; returns it unchanged if the result is not UTF-8.
 fn unescaped(path: &str) -> String {
     percent_decode_str(path).decode_utf8().unwrap_or(path.into()).into_owned()
 }
 
-/// Removes the headers that apply to the server's connection only.
+/// Removes the hop-by-hop headers of a response.
 fn without_connection_headers(mut response: Response<Body>) -> Response<Body> {
     for name in [header::CONNECTION, header::TRANSFER_ENCODING] {
         response.headers_mut().remove(name);
@@ -261,7 +261,7 @@ fn without_connection_headers(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-/// `[::1]:80` and `localhost:80` without the port.
+/// Strips the port from a host such as `[::1]:80` or `localhost:80`.
 fn without_port(host: &str) -> &str {
     match host.rfind(':') {
         Some(at) if !host.ends_with(']') => &host[..at],

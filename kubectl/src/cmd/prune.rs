@@ -9,7 +9,7 @@ use crate::resource::{self, Info, SelectFlags};
 use std::collections::BTreeSet;
 
 /// The group, version and kind of the objects that are pruned by default.
-const ALLOWED: [(&str, &str, &str); 16] = [
+const DEFAULT_ALLOWLIST: [(&str, &str, &str); 16] = [
     ("", "v1", "ConfigMap"),
     ("", "v1", "Endpoints"),
     ("", "v1", "Namespace"),
@@ -68,7 +68,7 @@ impl PruneFlags {
 /// The group, version and kind of the objects that may be deleted.
 fn kinds(allowlist: &[String]) -> Result<Vec<(String, String, String)>> {
     if allowlist.is_empty() {
-        let all = ALLOWED.iter();
+        let all = DEFAULT_ALLOWLIST.iter();
         return Ok(all.map(|(g, v, k)| ((*g).into(), (*v).into(), (*k).into())).collect());
     }
     let parse = |text: &String| match text.split('/').collect::<Vec<_>>().as_slice() {

@@ -131,7 +131,7 @@ fn has_subject(subjects: &[Value], wanted: &Value) -> bool {
     subjects.iter().any(|s| id(s) == id(wanted))
 }
 
-/// Whether one of the rules grants all that another one grants.
+/// Whether one of `rules` grants everything that `wanted` grants.
 fn grants(rules: &[Value], wanted: &Value) -> bool {
     rules.iter().any(|rule| {
         ["verbs", "apiGroups", "resources", "nonResourceURLs"].iter().all(|field| {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_are_the_same_with_and_without_their_group() {
+    fn subjects_match_with_or_without_api_group() {
         let subjects =
             [json!({"kind": "User", "name": "u", "apiGroup": "rbac.authorization.k8s.io"})];
         assert!(has_subject(&subjects, &json!({"kind": "User", "name": "u"})));

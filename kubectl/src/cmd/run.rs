@@ -153,14 +153,16 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
 fn check_image(image: &str) -> Result<()> {
     const HOST: &str =
         r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?";
-    const PART: &str = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
-    const REST: &str =
+    const PATH_COMPONENT: &str = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
+    const TAG_AND_DIGEST: &str =
         r"(?::[A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?(?:@[A-Za-z][A-Za-z0-9_+.-]*:[0-9a-fA-F]{32,})?";
     if image.is_empty() {
         return Err(Error::msg("--image is required"));
     }
-    let reference = regex::Regex::new(&format!("^(?:{HOST}/)?{PART}(?:/{PART})*{REST}$"))
-        .map_err(|e| Error::msg(e.to_string()))?;
+    let reference = regex::Regex::new(&format!(
+        "^(?:{HOST}/)?{PATH_COMPONENT}(?:/{PATH_COMPONENT})*{TAG_AND_DIGEST}$"
+    ))
+    .map_err(|e| Error::msg(e.to_string()))?;
     match reference.is_match(image) {
         true => Ok(()),
         false => Err(Error::msg(format!("Invalid image name {image:?}: invalid reference format"))),
@@ -304,7 +306,7 @@ async fn attached(ctx: &Context, args: &RunArgs, mut info: Info) -> Result<()> {
                 ctx.io.note(format!(
                     "warning: couldn't attach to pod/{}, falling back to streaming logs: {}",
                     info.name,
-                    e.bare()
+                    e.unprefixed()
                 ));
             }
             follow_log(ctx, args, &info).await?;

@@ -18,14 +18,14 @@ pub struct SetArgs {
 #[derive(clap::Subcommand, Debug)]
 enum Sub {
     #[command(flatten)]
-    Containers(OfContainers),
+    Containers(ContainerSub),
     #[command(flatten)]
     Other(set_references::Other),
 }
 
-/// What is set on containers.
+/// The subcommands that modify containers.
 #[derive(clap::Subcommand, Debug)]
-enum OfContainers {
+enum ContainerSub {
     /// Update the image of a pod template
     Image(Common),
     /// Update environment variables on a pod template
@@ -70,18 +70,18 @@ pub async fn run(ctx: &Context, args: &SetArgs) -> Result<()> {
         Sub::Other(other) => return set_references::run(ctx, other).await,
     };
     let common = match sub {
-        OfContainers::Image(common)
-        | OfContainers::Env { common, .. }
-        | OfContainers::Resources { common, .. } => common,
+        ContainerSub::Image(common)
+        | ContainerSub::Env { common, .. }
+        | ContainerSub::Resources { common, .. } => common,
     };
     let split = common.args.iter().position(|a| is_setting(a)).unwrap_or(common.args.len());
     let (resources, settings) = common.args.split_at(split);
     if resources.is_empty() && common.files.is_empty() {
-        return Err(Error::msg(resource::NOTHING_NAMED));
+        return Err(Error::msg(resource::NO_RESOURCES_MESSAGE));
     }
     let mut settings = settings.to_vec();
     let mut imported = Vec::new();
-    if let OfContainers::Env { source, .. } = sub {
+    if let ContainerSub::Env { source, .. } = sub {
         settings.extend(source.env.iter().cloned());
         imported = set_env::imported(ctx, source).await?;
     }
@@ -100,17 +100,17 @@ fn is_setting(arg: &str) -> bool {
     arg.contains('=') || (arg.ends_with('-') && arg.len() > 1)
 }
 
-fn check(sub: &OfContainers, settings: &[String]) -> Result<()> {
+fn check(sub: &ContainerSub, settings: &[String]) -> Result<()> {
     match sub {
-        OfContainers::Image(_) if settings.is_empty() => {
+        ContainerSub::Image(_) if settings.is_empty() => {
             Err(Error::msg("at least one image update is required"))
         }
-        OfContainers::Env { list: false, source, .. }
+        ContainerSub::Env { list: false, source, .. }
             if settings.is_empty() && source.from.is_empty() =>
         {
             Err(Error::msg("at least one environment variable must be provided"))
         }
-        OfContainers::Resources { limits: None, requests: None, .. } => Err(Error::msg(
+        ContainerSub::Resources { limits: None, requests: None, .. } => Err(Error::msg(
             "you must specify an update to requests or limits (in the form of --requests/--limits)",
         )),
         _ => Ok(()),
@@ -119,7 +119,7 @@ fn check(sub: &OfContainers, settings: &[String]) -> Result<()> {
 
 async fn set_on(
     ctx: &Context,
-    sub: &OfContainers,
+    sub: &ContainerSub,
     common: &Common,
     (settings, imported): (&[String], &[Value]),
     info: &Info,
@@ -128,19 +128,19 @@ async fn set_on(
     let spec = pod_spec(&mut object)
         .ok_or_else(|| Error::msg(format!("{} has no pod template", info.shown())))?;
     let done = match sub {
-        OfContainers::Image(_) => {
+        ContainerSub::Image(_) => {
             images(spec, settings)?;
             "image updated"
         }
-        OfContainers::Env { list: true, source, containers, .. } => {
+        ContainerSub::Env { list: true, source, containers, .. } => {
             return set_env::list(ctx, chosen(spec, containers), info, source.resolve).await;
         }
-        OfContainers::Env { containers, source, .. } => {
+        ContainerSub::Env { containers, source, .. } => {
             let containers = chosen(spec, containers);
             set_env::change(containers, settings, imported, source.overwrite)?;
             "env updated"
         }
-        OfContainers::Resources { containers, limits, requests, .. } => {
+        ContainerSub::Resources { containers, limits, requests, .. } => {
             for (field, amounts) in [("limits", limits), ("requests", requests)] {
                 if let Some(amounts) = amounts {
                     self::resources(spec, containers, field, amounts)?;

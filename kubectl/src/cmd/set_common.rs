@@ -5,7 +5,7 @@ use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use crate::threeway;
 use serde_json::Value;
 
@@ -29,8 +29,8 @@ pub struct Common {
 
 impl Common {
     /// The selection from these arguments and the flags.
-    pub fn wanted<'a>(&'a self, resources: &'a [String]) -> Wanted<'a> {
-        Wanted {
+    pub fn wanted<'a>(&'a self, resources: &'a [String]) -> ObjectQuery<'a> {
+        ObjectQuery {
             args: resources,
             files: Some(&self.files),
             select: Some(&self.select),
@@ -43,7 +43,7 @@ impl Common {
 /// The objects from the server, or with `local` from the files.
 pub async fn objects(
     ctx: &Context,
-    wanted: &Wanted<'_>,
+    wanted: &ObjectQuery<'_>,
     local: bool,
 ) -> Result<(Vec<Info>, Vec<Error>)> {
     match wanted.files.filter(|_| local) {
@@ -85,7 +85,7 @@ pub async fn send(
     change.report(ctx, info, &object, done)
 }
 
-/// The pod's spec, or that of the template.
+/// The pod spec of a Pod, or of a workload's template.
 pub fn pod_spec(object: &mut Value) -> Option<&mut Value> {
     if object["kind"] == "Pod" {
         return object.get_mut("spec");

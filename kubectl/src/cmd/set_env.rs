@@ -8,7 +8,7 @@ use crate::resource::{self, Info};
 use base64::Engine;
 use serde_json::{Value, json};
 
-/// Where variables come from besides the command line.
+/// The sources of variables other than the command line.
 #[derive(clap::Args, Debug, Default)]
 pub struct EnvSource {
     /// Source of the variables: configmap/NAME or secret/NAME
@@ -31,7 +31,7 @@ pub struct EnvSource {
     pub resolve: bool,
 }
 
-/// The variables for the keys of the config map or secret that `--from` names.
+/// Builds a variable for each key of the ConfigMap or Secret given by `--from`.
 pub async fn imported(ctx: &Context, source: &EnvSource) -> Result<Vec<Value>> {
     if source.from.is_empty() {
         return Ok(Vec::new());
@@ -67,7 +67,7 @@ pub async fn imported(ctx: &Context, source: &EnvSource) -> Result<Vec<Value>> {
         .collect())
 }
 
-/// `a.b-c` becomes `A_B_C`.
+/// Converts a key to a variable name: `a.b-c` becomes `A_B_C`.
 fn variable_name(key: &str) -> String {
     key.chars()
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' })
@@ -76,11 +76,11 @@ fn variable_name(key: &str) -> String {
 
 /// Rejects variable names that kubectl does not accept, even if the server would.
 pub fn check_name(name: &str) -> Result<()> {
-    const SHAPE: &str = "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', and must not start with a digit (e.g. 'my.env-name',  or 'MY_ENV.NAME',  or 'MyEnvName1', regex used for validation is '[-._a-zA-Z][-._a-zA-Z0-9]*')";
+    const INVALID_NAME_MESSAGE: &str = "a valid environment variable name must consist of alphabetic characters, digits, '_', '-', or '.', and must not start with a digit (e.g. 'my.env-name',  or 'MY_ENV.NAME',  or 'MyEnvName1', regex used for validation is '[-._a-zA-Z][-._a-zA-Z0-9]*')";
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     let shaped = name.chars().all(allowed) && name.starts_with(|c: char| !c.is_ascii_digit());
     let why = match name {
-        _ if !shaped => SHAPE,
+        _ if !shaped => INVALID_NAME_MESSAGE,
         "." => "must not be '.'",
         ".." => "must not be '..'",
         _ if name.starts_with("..") => "must not start with '..'",
@@ -168,7 +168,7 @@ pub async fn list(
     Ok(())
 }
 
-/// The current value of a reference, if it is to be resolved and can be.
+/// The current value of a ConfigMap or Secret key reference. `None` for other references, or if `resolve` is false.
 async fn resolved(
     ctx: &Context,
     from: &Value,

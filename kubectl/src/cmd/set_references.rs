@@ -1,4 +1,4 @@
-//! `set selector`, `set serviceaccount`, `set subject`: the fields that refer to other objects.
+//! `set selector`, `set serviceaccount` and `set subject`: update fields that refer to other objects.
 
 use super::create::policy::selector_value;
 use super::create::rbac::{named_subjects, service_account_subject};
@@ -143,7 +143,7 @@ async fn for_each(
     change: impl Fn(&Info, &mut Value) -> Result<&'static str>,
 ) -> Result<()> {
     if resources.is_empty() && common.files.is_empty() {
-        return Err(Error::msg(resource::NOTHING_NAMED));
+        return Err(Error::msg(resource::NO_RESOURCES_MESSAGE));
     }
     let wanted = common.wanted(resources);
     let (infos, mut errors) = objects(ctx, &wanted, common.local).await?;

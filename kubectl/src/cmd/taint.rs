@@ -5,7 +5,7 @@ use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
 use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Value, json};
 
 /// Update the taints on one or more nodes.
@@ -27,7 +27,7 @@ pub struct TaintArgs {
     validate: ValidateFlag,
 }
 
-/// What to do with one taint; an empty effect stands for all.
+/// A taint to add or remove; an empty effect matches all effects.
 #[derive(Debug, PartialEq)]
 struct Change {
     key: String,
@@ -69,8 +69,12 @@ pub async fn run(ctx: &Context, args: &TaintArgs) -> Result<()> {
         return Err(Error::msg("at least one taint update is required"));
     }
     let changes = changes.iter().map(|c| parse(c)).collect::<Result<Vec<_>>>()?;
-    let wanted =
-        Wanted { args: resources, select: Some(&args.select), all: args.all, ..Default::default() };
+    let wanted = ObjectQuery {
+        args: resources,
+        select: Some(&args.select),
+        all: args.all,
+        ..Default::default()
+    };
     let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
     for info in &infos {
         if info.resource.plural != "nodes" {
@@ -153,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn taints() {
+    fn taints_are_parsed_added_and_removed() {
         let mut taints = Vec::new();
         apply(&mut taints, &parse("a=b:NoSchedule").unwrap(), false, "n").unwrap();
         apply(&mut taints, &parse("a:NoExecute").unwrap(), false, "n").unwrap();

@@ -11,7 +11,7 @@ use rkube_api::quantity::Quantity;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const BASE: &str = "/apis/metrics.k8s.io/v1beta1";
+const METRICS_API_PATH: &str = "/apis/metrics.k8s.io/v1beta1";
 /// Memory is shown in mebibytes.
 const MEBI: i64 = 1 << 20;
 
@@ -136,9 +136,11 @@ async fn metrics(
         if !selector.is_empty() {
             return Err(Error::msg("only one of NAME or --selector can be provided"));
         }
-        return Ok(vec![http.get(&format!("{BASE}/{collection}/{}", escape(name))).await?]);
+        return Ok(vec![
+            http.get(&format!("{METRICS_API_PATH}/{collection}/{}", escape(name))).await?,
+        ]);
     }
-    let path = format!("{BASE}/{collection}{}", selected(selector, fields));
+    let path = format!("{METRICS_API_PATH}/{collection}{}", selected(selector, fields));
     Ok(list(&http.get(&path).await?["items"]).to_vec())
 }
 
@@ -239,13 +241,13 @@ async fn pods(ctx: &Context, args: &PodArgs) -> Result<()> {
 
 /// The error when there are pods but no metrics. That is expected only while all pods are new.
 fn without_metrics(pods: &[Value], now: Timestamp) -> Error {
-    const FIRST_METRICS: SignedDuration = SignedDuration::from_mins(2);
+    const FIRST_METRICS_DELAY: SignedDuration = SignedDuration::from_mins(2);
     let age = |pod: &Value| -> Option<SignedDuration> {
         let created: Timestamp = text(&pod["metadata"]["creationTimestamp"]).parse().ok()?;
         Some(now.duration_since(created))
     };
     let old = pods.iter().filter_map(|pod| Some((pod, age(pod)?)));
-    match old.into_iter().find(|(_, age)| *age > FIRST_METRICS) {
+    match old.into_iter().find(|(_, age)| *age > FIRST_METRICS_DELAY) {
         Some((pod, age)) => {
             let (namespace, name) =
                 (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
@@ -293,7 +295,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_young_pods_have_no_metrics_yet() {
+    fn missing_metrics_error_depends_on_pod_age() {
         let pod = json!({"metadata": {
             "namespace": "x", "name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"}});
         let error_at = |now: &str| {
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_of_pods() {
+    fn pod_usage_sums_its_containers() {
         let m = json!({"containers": [
             {"usage": {"cpu": "1500000n", "memory": "2048Ki"}}, {"usage": {"cpu": "10m", "memory": "1Mi"}}]});
         assert_eq!(pod_usage(&m), Usage { cpu: 12, memory: 3 * MEBI });

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::printers::OutputFlags;
 use crate::progress::until_ready;
-use crate::resource::{self, Info, TargetFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, TargetFlags};
 use futures::StreamExt;
 use rkube_api::jsonpath::{Template, relaxed, text_of};
 use serde_json::Value;
@@ -100,7 +100,7 @@ fn condition_holds(object: &Value, name: &str, value: &str) -> bool {
     let conditions = object["status"]["conditions"].as_array().map(Vec::as_slice).unwrap_or(&[]);
     conditions.iter().any(|c| {
         let text = |key: &str| c[key].as_str().unwrap_or("");
-        // A condition of an older generation is out of date.
+        // Ignore a condition that was observed at an older generation.
         let current =
             match (c["observedGeneration"].as_i64(), object["metadata"]["generation"].as_i64()) {
                 (Some(seen), Some(now)) => seen >= now,
@@ -121,9 +121,9 @@ pub async fn run(ctx: &Context, args: &WaitArgs) -> Result<()> {
     args.output.format(true)?;
     let timeout = timeout(&args.timeout)?;
     if args.target.is_empty() {
-        return Err(Error::msg(resource::NOTHING_NAMED));
+        return Err(Error::msg(resource::NO_RESOURCES_MESSAGE));
     }
-    let wanted = Wanted { all_namespaces: args.all_namespaces, ..args.target.wanted() };
+    let wanted = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
     if matches!(condition, Condition::Create) {
         return wait_created(ctx, args, &wanted, timeout).await;
     }
@@ -184,7 +184,7 @@ async fn wait_for(
 async fn wait_created(
     ctx: &Context,
     args: &WaitArgs,
-    wanted: &Wanted<'_>,
+    wanted: &ObjectQuery<'_>,
     timeout: Duration,
 ) -> Result<()> {
     let work = async {
@@ -263,7 +263,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn conditions() {
+    fn wait_conditions_are_parsed_and_evaluated() {
         let pod = json!({"metadata": {"generation": 2}, "status": {"phase": "Running", "conditions": [
             {"type": "Ready", "status": "True"}, {"type": "Old", "status": "True", "observedGeneration": 1}]}});
         for (text, want) in [

@@ -20,7 +20,7 @@ pub struct WhyArgs {
 }
 
 /// The kinds of objects that may be owned by a workload.
-const KINDS: [(&str, &str, &str, &str); 7] = [
+const OWNED_KINDS: [(&str, &str, &str, &str); 7] = [
     ("/api/v1", "pods", "v1", "Pod"),
     ("/apis/apps/v1", "replicasets", "apps/v1", "ReplicaSet"),
     ("/apis/batch/v1", "jobs", "batch/v1", "Job"),
@@ -61,13 +61,13 @@ pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
     Error::collect(errors)
 }
 
-/// Fetches everything that may be relevant, except what the user may not read.
+/// Fetches all related objects that the user is allowed to read.
 async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
     let mut evidence = Evidence::default();
     let Some(namespace) = &info.namespace else { return Ok(evidence) };
     let within =
         |base: &str, plural: &str| format!("{base}/namespaces/{}/{plural}", escape(namespace));
-    for (base, plural, api_version, kind) in KINDS {
+    for (base, plural, api_version, kind) in OWNED_KINDS {
         let found = items(ctx, &within(base, plural)).await?.unwrap_or_default();
         for mut object in found {
             object["apiVersion"] = api_version.into();
@@ -130,7 +130,7 @@ async fn ingress_evidence(ctx: &Context, object: &Value) -> Result<IngressEviden
     })
 }
 
-/// The Gateways that a route names.
+/// Fetches the parent Gateways of a route.
 async fn parents(ctx: &Context, route: &Value) -> Result<BTreeMap<(String, String), Value>> {
     let (own, mut gateways) = (text(&route["metadata"]["namespace"]), BTreeMap::new());
     for key in list(&route["spec"]["parentRefs"]).iter().filter_map(|to| parent_gateway(to, own)) {
@@ -151,7 +151,7 @@ async fn named(ctx: &Context, path: &str) -> Result<Option<Value>> {
     }
 }
 
-/// The missing objects that pods refer to, if the pods aren't ready.
+/// Finds the missing objects that unready pods reference.
 async fn missing(
     ctx: &Context,
     namespace: &str,
@@ -167,7 +167,7 @@ async fn missing(
             let path =
                 format!("/api/v1/namespaces/{}/{}s/{}", escape(namespace), need.0, escape(&need.1));
             match ctx.http().await?.get(&path).await {
-                Err(e) if e.is_not_found() && !e.is_no_route() => missing.push(need.clone()),
+                Err(e) if e.is_not_found() && !e.is_unknown_path() => missing.push(need.clone()),
                 Err(e @ Error::Unreachable(_)) => return Err(e),
                 _ => {}
             }

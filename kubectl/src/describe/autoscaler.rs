@@ -12,24 +12,24 @@ pub fn describe(page: &mut Page, autoscaler: &Value, events: Option<&[Value]>) {
     let kind = text(&target["kind"]);
     page.field(0, "Reference", format!("{kind}/{}", text(&target["name"])));
     page.line(0, "Metrics:\t( current / target )");
-    for (place, wanted) in list(&spec["metrics"]).iter().enumerate() {
-        page.line(1, metric(wanted, &status["currentMetrics"][place]));
+    for (index, metric_spec) in list(&spec["metrics"]).iter().enumerate() {
+        page.line(1, metric(metric_spec, &status["currentMetrics"][index]));
     }
-    let least = match &spec["minReplicas"] {
+    let min_replicas = match &spec["minReplicas"] {
         Value::Null => "<unset>".into(),
-        least => plain(least),
+        value => plain(value),
     };
-    page.field(0, "Min replicas", least);
+    page.field(0, "Min replicas", min_replicas);
     page.field(0, "Max replicas", number(&spec["maxReplicas"]).to_string());
     behavior(page, &spec["behavior"]);
     let (current, desired) = (&status["currentReplicas"], &status["desiredReplicas"]);
     let replicas = format!("{} current / {} desired", number(current), number(desired));
     page.field(0, &format!("{kind} pods"), replicas);
-    reasons(page, list(&status["conditions"]));
+    conditions(page, list(&status["conditions"]));
     page.events(events);
 }
 
-fn reasons(page: &mut Page, conditions: &[Value]) {
+fn conditions(page: &mut Page, conditions: &[Value]) {
     if conditions.is_empty() {
         return;
     }
@@ -72,7 +72,7 @@ fn behavior(page: &mut Page, behavior: &Value) {
     }
 }
 
-/// One metric, with its current and target value.
+/// Formats one metric with its current and target values.
 fn metric(metric: &Value, current: &Value) -> String {
     let kind = text(&metric["type"]);
     let key = match kind {
@@ -85,36 +85,40 @@ fn metric(metric: &Value, current: &Value) -> String {
     };
     let (source, now) = (&metric[key], &current[key]["current"]);
     let target = &source["target"];
-    let (name, named) = (text(&source["name"]), text(&source["metric"]["name"]));
+    let (name, metric_name) = (text(&source["name"]), text(&source["metric"]["name"]));
     let average = !target["averageValue"].is_null();
     let value = if average { "averageValue" } else { "value" };
-    let aim = if average { "target average value" } else { "target value" };
-    let what = match key {
+    let target_label = if average { "target average value" } else { "target value" };
+    let label = match key {
         "resource" => format!("resource {name} on pods"),
         "containerResource" => {
             format!("resource {name} of container {:?} on pods", text(&source["container"]))
         }
-        "pods" => format!("{named:?} on pods"),
+        "pods" => format!("{metric_name:?} on pods"),
         "object" => {
             let object = &source["describedObject"];
-            format!("{named:?} on {}/{} ({aim})", text(&object["kind"]), text(&object["name"]))
+            format!(
+                "{metric_name:?} on {}/{} ({target_label})",
+                text(&object["kind"]),
+                text(&object["name"])
+            )
         }
-        _ => format!("{named:?} ({aim})"),
+        _ => format!("{metric_name:?} ({target_label})"),
     };
     if !average && matches!(key, "resource" | "containerResource") {
-        let percent = |share: i64| format!("{share}%");
-        let wanted = target["averageUtilization"].as_i64().map_or("<auto>".into(), percent);
+        let percent = |utilization: i64| format!("{utilization}%");
+        let target_percent = target["averageUtilization"].as_i64().map_or("<auto>".into(), percent);
         let now = match now["averageUtilization"].as_i64() {
-            Some(share) => format!("{share}% ({})", plain(&now["averageValue"])),
+            Some(utilization) => format!("{utilization}% ({})", plain(&now["averageValue"])),
             None => "<unknown>".into(),
         };
-        return format!("{what}  (as a percentage of request):\t{now} / {wanted}");
+        return format!("{label}  (as a percentage of request):\t{now} / {target_percent}");
     }
     let now = match &now[value] {
         Value::Null => "<unknown>".into(),
         now => plain(now),
     };
-    format!("{what}:\t{now} / {}", plain(&target[value]))
+    format!("{label}:\t{now} / {}", plain(&target[value]))
 }
 
 #[cfg(test)]
@@ -122,8 +126,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What kubectl 1.33 shows of the object below.
-    const SHOWN: &str = "\
+    /// The output of kubectl 1.33 for the object below.
+    const EXPECTED: &str = "\
 Name:                                                  web
 Namespace:                                             default
 Labels:                                                <none>
@@ -156,27 +160,31 @@ Conditions:
   AbleToScale  True    SucceededRescale  able
 ";
 
-    fn busy() -> Value {
-        let each = |kind: &str, key: &str, source: Value| json!({"type": kind, key: source});
-        let share = json!({"type": "Utilization", "averageUtilization": 50});
+    fn autoscaler_with_all_metrics() -> Value {
+        let metric_spec = |kind: &str, key: &str, source: Value| json!({"type": kind, key: source});
+        let utilization = json!({"type": "Utilization", "averageUtilization": 50});
         let average = |amount| json!({"type": "AverageValue", "averageValue": amount});
         let (queue, hits) = (json!({"name": "queue"}), json!({"name": "hits"}));
         let ingress = json!({"kind": "Ingress", "name": "i"});
         let metrics = [
-            each("Resource", "resource", json!({"name": "cpu", "target": share})),
-            each(
+            metric_spec("Resource", "resource", json!({"name": "cpu", "target": utilization})),
+            metric_spec(
                 "ContainerResource",
                 "containerResource",
                 json!({"name": "memory", "container": "c", "target": average("1Gi")}),
             ),
-            each("Pods", "pods", json!({"metric": {"name": "requests"}, "target": average("10")})),
-            each(
+            metric_spec(
+                "Pods",
+                "pods",
+                json!({"metric": {"name": "requests"}, "target": average("10")}),
+            ),
+            metric_spec(
                 "Object",
                 "object",
                 json!({"metric": hits, "describedObject": ingress,
                 "target": {"type": "Value", "value": "10"}}),
             ),
-            each("External", "external", json!({"metric": queue, "target": average("10")})),
+            metric_spec("External", "external", json!({"metric": queue, "target": average("10")})),
         ];
         let now = |key: &str, current: Value| json!({key: {"current": current}});
         let current = [
@@ -203,10 +211,11 @@ Conditions:
     }
 
     #[test]
-    fn every_metric_is_shown_as_kubectl_does() {
-        let (mut page, busy) = (Page::new(jiff::Timestamp::UNIX_EPOCH), busy());
-        describe(&mut page, &busy, None);
-        let here = date(&busy["metadata"]["creationTimestamp"]);
-        assert_eq!(page.finish(), SHOWN.replace("Thu, 01 Jan 2026 00:00:00 +0000", &here));
+    fn all_metric_types_are_described_like_kubectl() {
+        let (mut page, autoscaler) =
+            (Page::new(jiff::Timestamp::UNIX_EPOCH), autoscaler_with_all_metrics());
+        describe(&mut page, &autoscaler, None);
+        let local_date = date(&autoscaler["metadata"]["creationTimestamp"]);
+        assert_eq!(page.finish(), EXPECTED.replace("Thu, 01 Jan 2026 00:00:00 +0000", &local_date));
     }
 }

@@ -3,7 +3,7 @@
 use super::{Page, controller, date, list, number, plain, pod, selector_text, text};
 use serde_json::Value;
 
-/// A deployment with the replica sets that it owns.
+/// Describes a Deployment and the ReplicaSets that it owns.
 pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Option<&[Value]>) {
     let (metadata, spec, status) = (&d["metadata"], &d["spec"], &d["status"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -36,19 +36,19 @@ pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Op
     conditions(page, &status["conditions"]);
     let (new, old): (Vec<&Value>, Vec<&Value>) =
         replica_sets.iter().partition(|rs| is_newest(d, rs, replica_sets));
-    page.field(0, "OldReplicaSets", sets(&old));
-    page.field(0, "NewReplicaSet", sets(&new));
+    page.field(0, "OldReplicaSets", replica_sets_text(&old));
+    page.field(0, "NewReplicaSet", replica_sets_text(&new));
     page.events(events);
 }
 
-/// Whether a ReplicaSet has the Deployment's revision, or else the highest one.
+/// Whether a ReplicaSet has the Deployment's revision or, if none has it, the highest revision.
 pub fn is_newest(deployment: &Value, rs: &Value, all: &[Value]) -> bool {
-    let own = revision(deployment);
-    let wanted = match all.iter().any(|rs| revision(rs) == own) {
-        true => own,
+    let deployment_revision = revision(deployment);
+    let newest = match all.iter().any(|rs| revision(rs) == deployment_revision) {
+        true => deployment_revision,
         false => all.iter().map(revision).max().unwrap_or(0),
     };
-    revision(rs) == wanted
+    revision(rs) == newest
 }
 
 /// The revision annotation of a Deployment or a ReplicaSet.
@@ -58,7 +58,7 @@ pub fn revision(object: &Value) -> i64 {
         .unwrap_or(0)
 }
 
-fn sets(sets: &[&Value]) -> String {
+fn replica_sets_text(sets: &[&Value]) -> String {
     if sets.is_empty() {
         return "<none>".into();
     }
@@ -76,7 +76,7 @@ fn sets(sets: &[&Value]) -> String {
     shown.join(", ")
 }
 
-/// Type, status and reason of each condition.
+/// Adds a table with the type, status and reason of each condition.
 pub fn conditions(page: &mut Page, conditions: &Value) {
     let conditions = list(conditions);
     if conditions.is_empty() {
@@ -93,7 +93,7 @@ pub fn conditions(page: &mut Page, conditions: &Value) {
     }
 }
 
-/// A replica set with the pods that it owns.
+/// Describes a ReplicaSet and counts its pods by phase.
 pub fn replica_set(page: &mut Page, rs: &Value, pods: &[Value], events: Option<&[Value]>) {
     let (metadata, spec) = (&rs["metadata"], &rs["spec"]);
     page.field(0, "Name", text(&metadata["name"]));

@@ -53,9 +53,9 @@ fn words(key: &str) -> String {
     }
     let mut runs: Vec<Vec<char>> = Vec::new();
     for c in key.chars() {
-        let sort = |c: char| (c.is_uppercase(), c.is_lowercase());
+        let case_of = |c: char| (c.is_uppercase(), c.is_lowercase());
         match runs.last_mut() {
-            Some(run) if run.last().is_some_and(|last| sort(*last) == sort(c)) => run.push(c),
+            Some(run) if run.last().is_some_and(|last| case_of(*last) == case_of(c)) => run.push(c),
             _ => runs.push(vec![c]),
         }
     }

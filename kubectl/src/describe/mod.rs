@@ -18,8 +18,8 @@ use std::fmt::Write;
 
 /// Annotations longer than this are truncated.
 const ANNOTATION_WIDTH: usize = 140;
-/// The annotation that only repeats the object.
-const HIDDEN: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Hidden from descriptions, since it only repeats the object.
+const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// A description being built: lines with tabs between the columns.
 pub struct Page {
@@ -29,7 +29,6 @@ pub struct Page {
 }
 
 impl Page {
-    /// An empty page.
     pub fn new(now: Timestamp) -> Self {
         Page { text: String::new(), now }
     }
@@ -46,7 +45,7 @@ impl Page {
         self.line(level, format!("{name}:\t{}", value.as_ref()));
     }
 
-    /// The finished text.
+    /// Returns the text with its columns aligned.
     pub fn finish(self) -> String {
         align(&self.text, DESCRIBE)
     }
@@ -66,7 +65,7 @@ impl Page {
     pub fn annotations(&mut self, title: &str, annotations: &Value) {
         let mut lines = Vec::new();
         for (key, value) in sorted_pairs(annotations) {
-            if key == HIDDEN {
+            if key == LAST_APPLIED_ANNOTATION {
                 continue;
             }
             let value = value.strip_suffix('\n').unwrap_or(&value);
@@ -90,7 +89,7 @@ impl Page {
         }
     }
 
-    /// Name, namespace, labels and annotations, as most descriptions begin.
+    /// Adds the name, namespace, labels and annotations that begin most descriptions.
     pub fn header(&mut self, object: &Value, namespaced: bool) {
         let metadata = &object["metadata"];
         self.field(0, "Name", text(&metadata["name"]));
@@ -117,7 +116,7 @@ impl Page {
                 "{}\t{}\t{}\t{}\t{}",
                 text(&event["type"]),
                 text(&event["reason"]),
-                self.seen(event),
+                self.event_age(event),
                 event_source(event),
                 text(&event["message"]).trim()
             );
@@ -125,8 +124,8 @@ impl Page {
         }
     }
 
-    /// `5s (x3 over 2m)`
-    pub fn seen(&self, event: &Value) -> String {
+    /// Formats an event's age and repeat count: `5s (x3 over 2m)`.
+    pub fn event_age(&self, event: &Value) -> String {
         let first = match event["eventTime"].as_str() {
             Some(_) => &event["eventTime"],
             None => &event["firstTimestamp"],
@@ -186,7 +185,7 @@ pub fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or(&[])
 }
 
-/// A number, or 0.
+/// A JSON integer, or 0.
 pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
@@ -205,7 +204,7 @@ pub fn or_none(text: &str) -> &str {
     if text.is_empty() { "<none>" } else { text }
 }
 
-/// `Fri, 20 Nov 2026 16:53:44 +0000`, in this machine's time zone.
+/// Formats a timestamp in the local time zone: `Fri, 20 Nov 2026 16:53:44 +0000`.
 pub fn date(value: &Value) -> String {
     match timestamp(value) {
         Some(t) => t.to_zoned(TimeZone::system()).strftime("%a, %d %b %Y %H:%M:%S %z").to_string(),
@@ -213,12 +212,12 @@ pub fn date(value: &Value) -> String {
     }
 }
 
-/// `a=b,c=d` of a selector in its map form, or `<none>`.
+/// Formats a map as `a=b,c=d`, or `<none>` if it is empty.
 pub fn map_text(map: &Value) -> String {
     crate::printers::table::labels_text(map)
 }
 
-/// `a=b,c in (d,e)` of a label selector.
+/// Formats a label selector: `a=b,c in (d,e)`.
 pub fn selector_text(selector: &Value) -> String {
     let mut terms: Vec<(String, String)> = sorted_pairs(&selector["matchLabels"])
         .into_iter()
@@ -240,7 +239,7 @@ pub fn selector_text(selector: &Value) -> String {
     or_none(&terms.join(",")).to_owned()
 }
 
-/// The pairs of a map in the order of their keys.
+/// The key-value pairs of a map, sorted by key.
 pub fn sorted_pairs(map: &Value) -> Vec<(String, String)> {
     let mut pairs: Vec<(String, String)> =
         map.as_object().into_iter().flatten().map(|(k, v)| (k.clone(), plain(v))).collect();
@@ -256,8 +255,8 @@ pub fn controller(object: &Value) -> Option<String> {
 }
 
 fn shorten(line: &str) -> String {
-    let room = ANNOTATION_WIDTH - 2;
-    if line.len() <= room {
+    let max_len = ANNOTATION_WIDTH - 2;
+    if line.len() <= max_len {
         return line.to_owned();
     }
     let mut cut = String::new();
@@ -265,7 +264,7 @@ fn shorten(line: &str) -> String {
         let mut length = 0;
         move |c| {
             length += c.len_utf8();
-            length <= room
+            length <= max_len
         }
     }) {
         // Writing to a String can't fail.

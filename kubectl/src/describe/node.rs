@@ -4,7 +4,7 @@ use super::{Page, date, list, sorted_pairs, text};
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
-/// A node with its lease and the pods that are bound to it.
+/// Describes a Node, its Lease and the pods that are bound to it.
 pub fn node(
     page: &mut Page,
     node: &Value,
@@ -37,7 +37,7 @@ pub fn node(
             amounts.iter().for_each(|(name, amount)| page.field(1, name, amount));
         }
     }
-    system(page, &status["nodeInfo"]);
+    system_info(page, &status["nodeInfo"]);
     if !text(&spec["podCIDR"]).is_empty() {
         page.field(0, "PodCIDR", text(&spec["podCIDR"]));
         let all: Vec<&str> = list(&spec["podCIDRs"]).iter().map(text).collect();
@@ -50,7 +50,7 @@ pub fn node(
     page.events(events);
 }
 
-/// `key=value:Effect`
+/// Formats a taint as `key=value:Effect`.
 pub fn taint_text(taint: &Value) -> String {
     let (key, value, effect) = (text(&taint["key"]), text(&taint["value"]), text(&taint["effect"]));
     match (value, effect) {
@@ -105,7 +105,7 @@ fn conditions(page: &mut Page, conditions: &Value) {
     }
 }
 
-fn system(page: &mut Page, info: &Value) {
+fn system_info(page: &mut Page, info: &Value) {
     page.line(0, "System Info:");
     let fields = [
         ("Machine ID", "machineID"),
@@ -125,7 +125,7 @@ fn system(page: &mut Page, info: &Value) {
 }
 
 /// A pod's request or limit for one resource: the containers' sum, or one init container's if that is more.
-fn wanted(pod: &Value, field: &str, resource: &str) -> Quantity {
+fn effective_amount(pod: &Value, field: &str, resource: &str) -> Quantity {
     let of = |c: &Value| {
         Quantity::from_value(&c["resources"][field][resource]).unwrap_or(Quantity::from_i64(0))
     };
@@ -134,8 +134,8 @@ fn wanted(pod: &Value, field: &str, resource: &str) -> Quantity {
     list(&pod["spec"]["initContainers"]).iter().map(of).fold(sum, Ord::max)
 }
 
-fn percent(amount: Quantity, of: &Value) -> i64 {
-    let whole = Quantity::from_value(of).map(|q| q.as_milli()).unwrap_or(0);
+fn percent(amount: Quantity, total: &Value) -> i64 {
+    let whole = Quantity::from_value(total).map(|q| q.as_milli()).unwrap_or(0);
     if whole == 0 { 0 } else { (i128::from(amount.as_milli()) * 100 / i128::from(whole)) as i64 }
 }
 
@@ -161,10 +161,10 @@ fn pods(page: &mut Page, allocatable: &Value, pods: &[Value]) {
             "{}\t{}\t\t{}\t{}\t{}\t{}\t{}",
             text(&p["metadata"]["namespace"]),
             text(&p["metadata"]["name"]),
-            shown(wanted(p, "requests", "cpu"), "cpu"),
-            shown(wanted(p, "limits", "cpu"), "cpu"),
-            shown(wanted(p, "requests", "memory"), "memory"),
-            shown(wanted(p, "limits", "memory"), "memory"),
+            shown(effective_amount(p, "requests", "cpu"), "cpu"),
+            shown(effective_amount(p, "limits", "cpu"), "cpu"),
+            shown(effective_amount(p, "requests", "memory"), "memory"),
+            shown(effective_amount(p, "limits", "memory"), "memory"),
             page.age(&p["metadata"]["creationTimestamp"])
         );
         page.line(1, row);
@@ -176,7 +176,7 @@ fn pods(page: &mut Page, allocatable: &Value, pods: &[Value]) {
     for resource in ["cpu", "memory", "ephemeral-storage"] {
         let total = |field: &str| {
             live.iter()
-                .map(|p| wanted(p, field, resource))
+                .map(|p| effective_amount(p, field, resource))
                 .fold(Quantity::from_i64(0), |a, b| a + b)
         };
         let (requests, limits) =

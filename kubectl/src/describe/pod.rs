@@ -4,7 +4,7 @@ use super::{Page, controller, date, list, number, or_none, plain, sorted_pairs, 
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
-/// A pod.
+/// Describes a Pod.
 pub fn pod(page: &mut Page, pod: &Value, events: Option<&[Value]>) {
     header(page, pod);
     let (spec, status) = (&pod["spec"], &pod["status"]);
@@ -12,12 +12,12 @@ pub fn pod(page: &mut Page, pod: &Value, events: Option<&[Value]>) {
     if !init.is_empty() {
         containers(page, "Init Containers", init, Some(&status["initContainerStatuses"]), pod, "");
     }
-    let own = list(&spec["containers"]);
-    containers(page, "Containers", own, Some(&status["containerStatuses"]), pod, "");
-    let added = list(&spec["ephemeralContainers"]);
-    if !added.is_empty() {
+    let regular = list(&spec["containers"]);
+    containers(page, "Containers", regular, Some(&status["containerStatuses"]), pod, "");
+    let ephemeral = list(&spec["ephemeralContainers"]);
+    if !ephemeral.is_empty() {
         let statuses = Some(&status["ephemeralContainerStatuses"]);
-        containers(page, "Ephemeral Containers", added, statuses, pod, "");
+        containers(page, "Ephemeral Containers", ephemeral, statuses, pod, "");
     }
     let conditions = list(&status["conditions"]);
     if !conditions.is_empty() {
@@ -89,7 +89,7 @@ fn optional(page: &mut Page, level: usize, name: &str, value: &Value) {
     }
 }
 
-/// The template of a workload.
+/// Adds the `Pod Template` section of a workload.
 pub fn template(page: &mut Page, template: &Value) {
     page.line(0, "Pod Template:");
     let spec = &template["spec"];
@@ -124,7 +124,7 @@ fn containers(
         let status = statuses.iter().find(|s| s["name"] == c["name"]);
         let indent = if space.is_empty() { "" } else { " " };
         page.line(1, format!("{indent}{}:", text(&c["name"])));
-        basics(page, c, status);
+        image_and_ports(page, c, status);
         arguments(page, c);
         if let Some(status) = status {
             states(page, status);
@@ -144,7 +144,7 @@ fn containers(
     }
 }
 
-fn basics(page: &mut Page, c: &Value, status: Option<&Value>) {
+fn image_and_ports(page: &mut Page, c: &Value, status: Option<&Value>) {
     if let Some(status) = status {
         page.field(2, "Container ID", text(&status["containerID"]));
     }
@@ -224,7 +224,7 @@ fn resources(page: &mut Page, resources: &Value) {
     }
 }
 
-/// `http-get http://:80/ delay=0s timeout=1s period=10s #success=1 #failure=3`
+/// Formats a probe: `http-get http://:80/ delay=0s timeout=1s period=10s #success=1 #failure=3`.
 fn probe(p: &Value) -> String {
     let or = |field: &str, default: i64| p[field].as_i64().unwrap_or(default);
     let timing = format!(
@@ -308,10 +308,10 @@ fn variable(page: &mut Page, v: &Value, container: &Value, pod: &Value) {
         let r = &from["fieldRef"];
         let path = text(&r["fieldPath"]);
         let version = if text(&r["apiVersion"]).is_empty() { "v1" } else { text(&r["apiVersion"]) };
-        format!("{} ({version}:{path})", field_of(pod, path))
+        format!("{} ({version}:{path})", resolve_field_ref(pod, path))
     } else if from["resourceFieldRef"].is_object() {
         let r = &from["resourceFieldRef"];
-        format!("{} ({})", resource_of(container, r), text(&r["resource"]))
+        format!("{} ({})", resolve_resource_ref(container, r), text(&r["resource"]))
     } else {
         let (r, kind) = match from["secretKeyRef"].is_object() {
             true => (&from["secretKeyRef"], "in secret"),
@@ -323,8 +323,8 @@ fn variable(page: &mut Page, v: &Value, container: &Value, pod: &Value) {
     page.line(3, format!("{name}:\t{shown}"));
 }
 
-/// The amount that the downward API gives for a resource, in units of the divisor, rounded up.
-fn resource_of(container: &Value, r: &Value) -> String {
+/// Resolves a downward API `resourceFieldRef`, in units of its divisor, rounded up.
+fn resolve_resource_ref(container: &Value, r: &Value) -> String {
     let amount = text(&r["resource"])
         .split_once('.')
         .and_then(|(field, name)| Quantity::from_value(&container["resources"][field][name]).ok());
@@ -340,8 +340,8 @@ fn resource_of(container: &Value, r: &Value) -> String {
     }
 }
 
-/// The value that the downward API gives for a path.
-fn field_of(pod: &Value, path: &str) -> String {
+/// Resolves the path of a downward API `fieldRef`.
+fn resolve_field_ref(pod: &Value, path: &str) -> String {
     if let Some((base, rest)) = path.split_once('[') {
         let key = rest.trim_end_matches(']').trim_matches(['\'', '"']);
         return base.split('.').fold(pod, |v, k| &v[k])[key].as_str().unwrap_or("").to_owned();
@@ -380,9 +380,9 @@ fn volumes(page: &mut Page, volumes: &[Value], space: &str) {
     }
 }
 
-/// A volume's source.
+/// Adds the type and fields of a volume's source.
 pub fn volume(page: &mut Page, v: &Value) {
-    let yes = |v: &Value| (*v == true).to_string();
+    let bool_text = |v: &Value| (*v == true).to_string();
     if let Some(h) = v.get("hostPath") {
         page.field(2, "Type", "HostPath (bare host directory volume)");
         page.field(2, "Path", text(&h["path"]));
@@ -395,11 +395,11 @@ pub fn volume(page: &mut Page, v: &Value) {
     } else if let Some(s) = v.get("secret") {
         page.field(2, "Type", "Secret (a volume populated by a Secret)");
         page.field(2, "SecretName", text(&s["secretName"]));
-        page.field(2, "Optional", yes(&s["optional"]));
+        page.field(2, "Optional", bool_text(&s["optional"]));
     } else if let Some(c) = v.get("configMap") {
         page.field(2, "Type", "ConfigMap (a volume populated by a ConfigMap)");
         page.field(2, "Name", text(&c["name"]));
-        page.field(2, "Optional", yes(&c["optional"]));
+        page.field(2, "Optional", bool_text(&c["optional"]));
     } else if let Some(p) = v.get("persistentVolumeClaim") {
         page.field(
             2,
@@ -407,7 +407,7 @@ pub fn volume(page: &mut Page, v: &Value) {
             "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the same namespace)",
         );
         page.field(2, "ClaimName", text(&p["claimName"]));
-        page.field(2, "ReadOnly", yes(&p["readOnly"]));
+        page.field(2, "ReadOnly", bool_text(&p["readOnly"]));
     } else if let Some(d) = v.get("downwardAPI") {
         page.field(2, "Type", "DownwardAPI (a volume populated by information about the pod)");
         page.line(2, "Items:");
@@ -428,21 +428,21 @@ pub fn volume(page: &mut Page, v: &Value) {
 }
 
 fn projected(page: &mut Page, source: &Value) {
-    let yes = |v: &Value| (*v == true).to_string();
+    let bool_text = |v: &Value| (*v == true).to_string();
     if let Some(s) = source.get("secret") {
         page.field(2, "SecretName", text(&s["name"]));
-        page.field(2, "Optional", yes(&s["optional"]));
+        page.field(2, "Optional", bool_text(&s["optional"]));
     } else if source.get("downwardAPI").is_some() {
         page.field(2, "DownwardAPI", "true");
     } else if let Some(c) = source.get("configMap") {
         page.field(2, "ConfigMapName", text(&c["name"]));
-        page.field(2, "Optional", yes(&c["optional"]));
+        page.field(2, "Optional", bool_text(&c["optional"]));
     } else if let Some(t) = source.get("serviceAccountToken") {
         page.field(2, "TokenExpirationSeconds", plain(&t["expirationSeconds"]));
     }
 }
 
-/// `key=value:Effect op=Exists for 300s` lines.
+/// Adds one line for each toleration: `key=value:Effect op=Exists for 300s`.
 fn tolerations(page: &mut Page, title: &str, tolerations: &Value) {
     let mut sorted: Vec<&Value> = list(tolerations).iter().collect();
     sorted.sort_by_key(|t| text(&t["key"]));

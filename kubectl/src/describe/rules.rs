@@ -15,13 +15,13 @@ struct SimpleRule {
 }
 
 impl SimpleRule {
-    fn same_place(&self, other: &SimpleRule) -> bool {
-        let place = |a: &SimpleRule| (a.group.clone(), a.resource.clone(), a.name.clone());
-        self.url.is_none() && other.url.is_none() && place(self) == place(other)
+    fn same_resource(&self, other: &SimpleRule) -> bool {
+        let identity = |a: &SimpleRule| (a.group.clone(), a.resource.clone(), a.name.clone());
+        self.url.is_none() && other.url.is_none() && identity(self) == identity(other)
     }
 
     /// Go's string form of a rule, by which kubectl sorts.
-    fn key(&self) -> String {
+    fn sort_key(&self) -> String {
         let one = |v: &Option<String>| v.clone().unwrap_or_default();
         format!(
             "&PolicyRule{{Verbs:[{}],APIGroups:[{}],Resources:[{}],ResourceNames:[{}],NonResourceURLs:[{}],}}",
@@ -79,16 +79,16 @@ fn simple_rules(rule: &Value) -> Vec<SimpleRule> {
     found
 }
 
-/// Resources, paths, names and verbs, with tabs between them.
+/// Returns tab-separated table rows: resource, non-resource URL, resource name and verbs.
 pub fn rows<'a>(rules: impl IntoIterator<Item = &'a Value>) -> Vec<String> {
     let mut all: Vec<SimpleRule> = Vec::new();
     for rule in rules.into_iter().flat_map(simple_rules) {
-        match all.iter_mut().find(|known| known.same_place(&rule)) {
+        match all.iter_mut().find(|known| known.same_resource(&rule)) {
             Some(known) => known.verbs.extend(rule.verbs),
             None => all.push(rule),
         }
     }
-    all.sort_by_key(SimpleRule::key);
+    all.sort_by_key(SimpleRule::sort_key);
     all.iter().map(SimpleRule::row).collect()
 }
 

@@ -3,7 +3,7 @@
 use super::{Page, list, map_text, number, or_none, plain, sorted_pairs, text};
 use serde_json::Value;
 
-/// A Service with its EndpointSlices.
+/// Describes a Service and its endpoints.
 pub fn service(page: &mut Page, service: &Value, slices: &[Value], events: Option<&[Value]>) {
     let spec = &service["spec"];
     page.header(service, true);
@@ -36,11 +36,11 @@ pub fn service(page: &mut Page, service: &Value, slices: &[Value], events: Optio
     let ingress: Vec<String> = list(&service["status"]["loadBalancer"]["ingress"])
         .iter()
         .map(|i| {
-            let place =
+            let address =
                 if text(&i["ip"]).is_empty() { plain(&i["hostname"]) } else { plain(&i["ip"]) };
             match text(&i["ipMode"]) {
-                "" => place,
-                mode => format!("{place} ({mode})"),
+                "" => address,
+                mode => format!("{address} ({mode})"),
             }
         })
         .collect();
@@ -90,7 +90,7 @@ fn port(page: &mut Page, port: &Value, slices: &[Value]) {
     page.field(0, "Endpoints", endpoints);
 }
 
-/// The first three addresses that are ready, and how many more there are.
+/// Formats the first three ready addresses of a port, and the count of the remaining ones.
 pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
     let mut all = Vec::new();
     for slice in slices {
@@ -116,7 +116,7 @@ pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
     }
 }
 
-/// A config map.
+/// Describes a ConfigMap.
 pub fn config_map(page: &mut Page, object: &Value, events: Option<&[Value]>) {
     page.header(object, true);
     page.line(0, "\nData\n====");
@@ -131,7 +131,7 @@ pub fn config_map(page: &mut Page, object: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A secret, without its contents.
+/// Describes a Secret, showing only the size of each value.
 pub fn secret(page: &mut Page, object: &Value) {
     page.header(object, true);
     page.line(0, "");
@@ -147,7 +147,7 @@ fn decoded_length(base64: &str) -> usize {
     packed * 3 / 4
 }
 
-/// A namespace. Quotas and limits are `None` if they could not be listed.
+/// Describes a Namespace. `quotas` and `limits` are `None` if they could not be listed.
 pub fn namespace(
     page: &mut Page,
     object: &Value,
@@ -185,7 +185,9 @@ pub fn namespace(
             Some(some) => {
                 page.line(0, format!("\n{title}"));
                 if title == "Resource Limits" {
-                    super::storage::LIMITS.iter().for_each(|line| page.line(0, format!(" {line}")));
+                    super::storage::LIMIT_RANGE_HEADER
+                        .iter()
+                        .for_each(|line| page.line(0, format!(" {line}")));
                     let rows = some.iter().flat_map(super::storage::limit_rows);
                     rows.for_each(|row| page.line(0, format!(" {row}")));
                     continue;
@@ -201,7 +203,7 @@ pub fn namespace(
     }
 }
 
-/// A service account.
+/// Describes a ServiceAccount.
 pub fn service_account(page: &mut Page, object: &Value, events: Option<&[Value]>) {
     page.header(object, true);
     let names = |v: &Value| {

@@ -1,4 +1,5 @@
-//! Describes volumes, claims, storage classes, quotas, limits, roles, bindings, Ingresses and NetworkPolicies.
+//! Describes PersistentVolumes and their claims, storage, priority and ingress classes, ResourceQuotas, LimitRanges,
+//! roles, bindings, Ingresses and NetworkPolicies.
 
 use super::{
     Page, date, list, map_text, number, or_none, plain, selector_text, sorted_pairs, text,
@@ -6,7 +7,7 @@ use super::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn modes(value: &Value) -> String {
+fn access_modes(value: &Value) -> String {
     let short = |m: &Value| match text(m) {
         "ReadWriteOnce" => "RWO",
         "ReadOnlyMany" => "ROX",
@@ -22,7 +23,7 @@ fn finalizers(page: &mut Page, metadata: &Value) {
     page.field(0, "Finalizers", format!("[{}]", all.join(" ")));
 }
 
-/// A claim with the pods that use it.
+/// Describes a PersistentVolumeClaim and lists the pods that use it.
 pub fn claim(page: &mut Page, c: &Value, pods: &[Value], events: Option<&[Value]>) {
     let (metadata, spec, status) = (&c["metadata"], &c["spec"], &c["status"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -45,7 +46,7 @@ pub fn claim(page: &mut Page, c: &Value, pods: &[Value], events: Option<&[Value]
     page.field(
         0,
         "Access Modes",
-        if bound { modes(&status["accessModes"]) } else { String::new() },
+        if bound { access_modes(&status["accessModes"]) } else { String::new() },
     );
     page.field(
         0,
@@ -72,7 +73,7 @@ pub fn claim(page: &mut Page, c: &Value, pods: &[Value], events: Option<&[Value]
     page.events(events);
 }
 
-/// A volume.
+/// Describes a PersistentVolume.
 pub fn volume(page: &mut Page, v: &Value, events: Option<&[Value]>) {
     let (metadata, spec, status) = (&v["metadata"], &v["spec"], &v["status"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -92,7 +93,7 @@ pub fn volume(page: &mut Page, v: &Value, events: Option<&[Value]>) {
         },
     );
     page.field(0, "Reclaim Policy", text(&spec["persistentVolumeReclaimPolicy"]));
-    page.field(0, "Access Modes", modes(&spec["accessModes"]));
+    page.field(0, "Access Modes", access_modes(&spec["accessModes"]));
     page.field(0, "VolumeMode", text(&spec["volumeMode"]));
     page.field(0, "Capacity", text(&spec["capacity"]["storage"]));
     affinity(page, &spec["nodeAffinity"]);
@@ -126,8 +127,8 @@ fn affinity(page: &mut Page, affinity: &Value) {
     }
 }
 
-/// A storage class.
-pub fn class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
+/// Describes a StorageClass.
+pub fn storage_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     let metadata = &c["metadata"];
     page.field(0, "Name", text(&metadata["name"]));
     let default =
@@ -157,7 +158,7 @@ pub fn class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A quota with its usage.
+/// Describes a ResourceQuota and its usage.
 pub fn quota(page: &mut Page, q: &Value) {
     page.field(0, "Name", text(&q["metadata"]["name"]));
     page.field(0, "Namespace", text(&q["metadata"]["namespace"]));
@@ -188,7 +189,7 @@ pub fn quota(page: &mut Page, q: &Value) {
     quota_rows(page, 0, q);
 }
 
-/// A quota's limits and usage.
+/// Adds a row with the usage and hard limit of each resource of a quota.
 pub fn quota_rows(page: &mut Page, level: usize, q: &Value) {
     for (name, hard) in sorted_pairs(&q["status"]["hard"]) {
         let used = plain(&q["status"]["used"][&name]);
@@ -196,21 +197,21 @@ pub fn quota_rows(page: &mut Page, level: usize, q: &Value) {
     }
 }
 
-/// The headings of limits.
-pub const LIMITS: [&str; 2] = [
+/// The header lines of a LimitRange table.
+pub const LIMIT_RANGE_HEADER: [&str; 2] = [
     "Type\tResource\tMin\tMax\tDefault Request\tDefault Limit\tMax Limit/Request Ratio",
     "----\t--------\t---\t---\t---------------\t-------------\t-----------------------",
 ];
 
-/// Limits: a line for each type and resource.
-pub fn limits(page: &mut Page, l: &Value) {
+/// Describes a LimitRange.
+pub fn limit_range(page: &mut Page, l: &Value) {
     page.field(0, "Name", text(&l["metadata"]["name"]));
     page.field(0, "Namespace", text(&l["metadata"]["namespace"]));
-    LIMITS.iter().for_each(|line| page.line(0, line));
+    LIMIT_RANGE_HEADER.iter().for_each(|line| page.line(0, line));
     limit_rows(l).iter().for_each(|row| page.line(0, row));
 }
 
-/// A row for each type and resource of limits.
+/// Returns a table row for each type and resource of a LimitRange.
 pub fn limit_rows(l: &Value) -> Vec<String> {
     let mut rows = Vec::new();
     for item in list(&l["spec"]["limits"]) {
@@ -230,7 +231,7 @@ pub fn limit_rows(l: &Value) -> Vec<String> {
     rows
 }
 
-/// A role or cluster role.
+/// Describes a Role or ClusterRole.
 pub fn role(page: &mut Page, r: &Value) {
     page.field(0, "Name", text(&r["metadata"]["name"]));
     page.labels("Labels", &r["metadata"]["labels"]);
@@ -241,7 +242,7 @@ pub fn role(page: &mut Page, r: &Value) {
     super::rules::rows(list(&r["rules"])).into_iter().for_each(|row| page.line(1, row));
 }
 
-/// A role binding or cluster role binding.
+/// Describes a RoleBinding or ClusterRoleBinding.
 pub fn binding(page: &mut Page, b: &Value) {
     page.field(0, "Name", text(&b["metadata"]["name"]));
     page.labels("Labels", &b["metadata"]["labels"]);
@@ -271,7 +272,7 @@ pub fn services_of(i: &Value) -> BTreeSet<String> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
-/// An ingress, with the services that it names.
+/// Describes an Ingress and the endpoints of its backend Services.
 pub fn ingress(page: &mut Page, i: &Value, services: &Services, events: Option<&[Value]>) {
     let backend = |b: &Value| backend(b, services);
     let (metadata, spec) = (&i["metadata"], &i["spec"]);
@@ -338,9 +339,11 @@ fn backend(b: &Value, services: &Services) -> String {
     let endpoints = match services.get(name) {
         Some(Ok((service, slices))) => {
             let ports = list(&service["spec"]["ports"]).iter();
-            let fits = |p: &&Value| plain(&p["port"]) == port || text(&p["name"]) == port;
-            let named = ports.filter(fits).map(|p| text(&p["name"])).next().unwrap_or("");
-            super::simple::endpoints(named, slices)
+            let is_backend_port =
+                |p: &&Value| plain(&p["port"]) == port || text(&p["name"]) == port;
+            let port_name =
+                ports.filter(is_backend_port).map(|p| text(&p["name"])).next().unwrap_or("");
+            super::simple::endpoints(port_name, slices)
         }
         Some(Err(why)) => format!("<error: {why}>"),
         None => String::new(),
@@ -348,7 +351,7 @@ fn backend(b: &Value, services: &Services) -> String {
     format!("{name}:{port} ({endpoints})")
 }
 
-/// A priority class.
+/// Describes a PriorityClass.
 pub fn priority_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.field(0, "Name", text(&c["metadata"]["name"]));
     page.field(0, "Value", number(&c["value"]).to_string());
@@ -359,7 +362,7 @@ pub fn priority_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// An ingress class.
+/// Describes an IngressClass.
 pub fn ingress_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.header(c, false);
     page.field(0, "Controller", text(&c["spec"]["controller"]));
@@ -380,7 +383,7 @@ pub fn ingress_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A network policy.
+/// Describes a NetworkPolicy.
 pub fn network_policy(page: &mut Page, p: &Value) {
     let (metadata, spec) = (&p["metadata"], &p["spec"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -396,15 +399,15 @@ pub fn network_policy(page: &mut Page, p: &Value) {
     };
     page.line(1, format!("PodSelector:     {selector}"));
     let types: Vec<&str> = list(&spec["policyTypes"]).iter().map(text).collect();
-    for (word, title, field, peers) in
+    for (direction, title, field, peers) in
         [("ingress", "Ingress", "ingress", "from"), ("egress", "Egress", "egress", "to")]
     {
         match types.contains(&title) {
             true => {
-                page.line(1, format!("Allowing {word} traffic:"));
-                traffic(page, word, list(&spec[field]), peers);
+                page.line(1, format!("Allowing {direction} traffic:"));
+                traffic(page, direction, list(&spec[field]), peers);
             }
-            false => page.line(1, format!("Not affecting {word} traffic")),
+            false => page.line(1, format!("Not affecting {direction} traffic")),
         }
     }
     page.line(1, format!("Policy Types: {}", types.join(", ")));
@@ -420,16 +423,16 @@ fn created(time: &Value) -> String {
     }
 }
 
-fn traffic(page: &mut Page, word: &str, rules: &[Value], peers: &str) {
+fn traffic(page: &mut Page, direction: &str, rules: &[Value], peers: &str) {
     if rules.is_empty() {
-        let what = if word == "ingress" {
+        let what = if direction == "ingress" {
             "Selected pods are isolated for ingress connectivity"
         } else {
             "Selected pods are isolated for egress connectivity"
         };
         return page.line(2, format!("<none> ({what})"));
     }
-    let title = if word == "ingress" { "From" } else { "To" };
+    let title = if direction == "ingress" { "From" } else { "To" };
     for (i, rule) in rules.iter().enumerate() {
         let ports = list(&rule["ports"]);
         if ports.is_empty() {
@@ -446,12 +449,12 @@ fn traffic(page: &mut Page, word: &str, rules: &[Value], peers: &str) {
         }
         let all = list(&rule[peers]);
         if all.is_empty() {
-            let whom = if word == "ingress" {
+            let note = if direction == "ingress" {
                 "traffic not restricted by source"
             } else {
                 "traffic not restricted by destination"
             };
-            page.line(2, format!("{title}: <any> ({whom})"));
+            page.line(2, format!("{title}: <any> ({note})"));
         }
         for peer in all {
             page.line(2, format!("{title}:"));

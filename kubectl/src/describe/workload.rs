@@ -16,7 +16,7 @@ fn pods_status(page: &mut Page, pods: &[Value]) {
     page.field(0, "Pods Status", shown);
 }
 
-/// A stateful set with the pods that it owns.
+/// Describes a StatefulSet and counts its pods by phase.
 pub fn stateful_set(page: &mut Page, s: &Value, pods: &[Value], events: Option<&[Value]>) {
     let (metadata, spec) = (&s["metadata"], &s["spec"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -68,7 +68,7 @@ fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
     if text.is_empty() { default } else { text }
 }
 
-/// A daemon set with the pods that it owns.
+/// Describes a DaemonSet and counts its pods by phase.
 pub fn daemon_set(page: &mut Page, d: &Value, pods: &[Value], events: Option<&[Value]>) {
     let (metadata, spec, status) = (&d["metadata"], &d["spec"], &d["status"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -91,7 +91,7 @@ pub fn daemon_set(page: &mut Page, d: &Value, pods: &[Value], events: Option<&[V
     page.events(events);
 }
 
-/// A job.
+/// Describes a Job.
 pub fn job(page: &mut Page, j: &Value, events: Option<&[Value]>) {
     let (metadata, spec, status) = (&j["metadata"], &j["spec"], &j["status"]);
     page.field(0, "Name", text(&metadata["name"]));
@@ -160,7 +160,7 @@ fn seconds(time: &Value) -> Option<i64> {
     time.as_str()?.parse::<jiff::Timestamp>().ok().map(|t| t.as_second())
 }
 
-/// A cron job.
+/// Describes a CronJob.
 pub fn cron_job(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     let (spec, status) = (&c["spec"], &c["status"]);
     page.header(c, true);
@@ -207,8 +207,8 @@ pub fn cron_job(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A pod disruption budget.
-pub fn budget(page: &mut Page, b: &Value, events: Option<&[Value]>) {
+/// Describes a PodDisruptionBudget.
+pub fn disruption_budget(page: &mut Page, b: &Value, events: Option<&[Value]>) {
     let (metadata, spec, status) = (&b["metadata"], &b["spec"], &b["status"]);
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
@@ -236,7 +236,7 @@ pub fn budget(page: &mut Page, b: &Value, events: Option<&[Value]>) {
     page.events(events);
 }
 
-/// A ReplicationController with its pods.
+/// Describes a ReplicationController and counts its pods by phase.
 pub fn replication_controller(
     page: &mut Page,
     rc: &Value,

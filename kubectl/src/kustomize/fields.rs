@@ -70,7 +70,7 @@ pub fn cluster_scoped(group: &str, kind: &str) -> bool {
     known.any(|k| !k.namespaced && k.kind == kind && k.group == group) || NOT_STORED.contains(&kind)
 }
 
-const FIRST: [&str; 22] = [
+const ORDER_FIRST: [&str; 22] = [
     "Namespace",
     "ResourceQuota",
     "StorageClass",
@@ -94,14 +94,14 @@ const FIRST: [&str; 22] = [
     "CronJob",
     "PodDisruptionBudget",
 ];
-const LAST: [&str; 2] = ["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
+const ORDER_LAST: [&str; 2] = ["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
 
-/// Sorts the objects into the order of their creation, with dependencies first.
+/// Sorts the objects into creation order, dependencies first.
 pub fn sort(all: &mut [Res]) {
     all.sort_by_cached_key(|r| {
-        let first = FIRST.iter().position(|k| *k == r.kind());
-        let last = LAST.iter().position(|k| *k == r.kind());
-        let rank = first.unwrap_or(FIRST.len() + last.map_or(0, |l| l + 1));
+        let first = ORDER_FIRST.iter().position(|k| *k == r.kind());
+        let last = ORDER_LAST.iter().position(|k| *k == r.kind());
+        let rank = first.unwrap_or(ORDER_FIRST.len() + last.map_or(0, |l| l + 1));
         let or = |text: &str, other: &str| {
             if text.is_empty() { other.to_owned() } else { text.to_owned() }
         };
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn all_kinds_with_pods_are_known() {
+    fn pod_spec_path_matches_the_schema_of_every_builtin_kind() {
         for kind in &rkube_api::registry::builtin().kinds {
             let path = path_to_pods(&kind.type_name);
             assert_eq!(pod_spec(&kind.kind), path.as_deref(), "`pod_spec` and {}", kind.kind);

@@ -1,4 +1,4 @@
-//! `configMapGenerator` and `secretGenerator`.
+//! Generates ConfigMaps and Secrets from `configMapGenerator` and `secretGenerator`.
 
 use crate::kustomize::kustomization::Kustomization;
 use crate::kustomize::resource::{Res, Result};

@@ -28,7 +28,7 @@ fn hash(object: &Value, name: &Value) -> String {
     };
     let digest = Sha256::digest(crate::printers::json::compact(&text).as_bytes());
     let hex: String = digest.iter().take(5).map(|b| format!("{b:02x}")).collect();
-    // Avoids vowels and lookalikes, so that no words result.
+    // Replace vowels and look-alike digits, so that the hash cannot spell a word.
     hex.chars()
         .map(|c| match c {
             '0' => 'g',

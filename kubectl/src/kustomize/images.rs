@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn images_change_by_name() {
+    fn image_override_applies_only_to_the_matching_name() {
         for (image, change, want) in [
             ("nginx:1", json!({"name": "nginx", "newTag": "2"}), Some("nginx:2")),
             ("nginx", json!({"name": "nginx", "newName": "my/n"}), Some("my/n")),

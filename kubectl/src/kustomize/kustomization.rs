@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 
 /// The supported fields of a kustomization.
-pub const KNOWN: [&str; 27] = [
+pub const SUPPORTED_FIELDS: [&str; 27] = [
     "apiVersion",
     "kind",
     "metadata",

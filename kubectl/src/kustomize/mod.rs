@@ -16,13 +16,14 @@ mod resource;
 mod select;
 mod transform;
 
-use crate::kustomize::kustomization::{KNOWN, Kustomization};
+use crate::kustomize::kustomization::{Kustomization, SUPPORTED_FIELDS};
 use crate::kustomize::resource::{Res, Result, plain};
 pub use fields::cluster_scoped as lives_outside_of_namespaces;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
+const KUSTOMIZATION_FILE_NAMES: [&str; 3] =
+    ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// The maximum nesting depth of kustomizations.
 const MAX_DEPTH: usize = 50;
 
@@ -104,7 +105,7 @@ impl Builder<'_> {
             ));
         }
         let found: Vec<PathBuf> =
-            FILES.iter().map(|f| real.join(f)).filter(|f| f.is_file()).collect();
+            KUSTOMIZATION_FILE_NAMES.iter().map(|f| real.join(f)).filter(|f| f.is_file()).collect();
         let file = match found.as_slice() {
             [] => {
                 return Err(format!(
@@ -134,7 +135,7 @@ impl Builder<'_> {
             return Err(format!("{}: a kustomization is a map of fields", file.display()));
         };
         for key in map.keys() {
-            if !KNOWN.contains(&key.as_str()) {
+            if !SUPPORTED_FIELDS.contains(&key.as_str()) {
                 return Err(format!(
                     "{}: invalid Kustomization: unknown field {key:?}: not supported by this builder",
                     file.display()

@@ -1,4 +1,4 @@
-//! `patches`, `patchesStrategicMerge` and `patchesJson6902`.
+//! Applies `patches`, `patchesStrategicMerge` and `patchesJson6902`.
 
 use super::select::fits;
 use crate::kustomize::kustomization::Kustomization;
@@ -125,7 +125,7 @@ fn strategic(all: &mut [Res], at: usize, patch: &Value, options: &Value) -> Resu
     let before = res.object.clone();
     res.record_name();
     merge(schema, &shape, &mut res.object, patch);
-    // A patch must not rename its targets unless it is allowed to.
+    // A patch may rename its targets only with `allowNameChange`.
     if options["allowNameChange"] != true {
         for field in ["name", "namespace"] {
             match before["metadata"].get(field) {

@@ -1,4 +1,4 @@
-//! `replacements`: a field's value is written into other fields.
+//! Applies `replacements`, which copy a field's value into other fields.
 
 use super::select::fits;
 use crate::kustomize::kustomization::Kustomization;

@@ -1,12 +1,11 @@
-//! An object that is being built.
+//! The representation of an object during a kustomize build.
 
 use rkube_api::yaml::YamlError;
 use serde_json::Value;
 
-/// A result with an error text.
 pub type Result<T, E = String> = std::result::Result<T, E>;
 
-/// An object with its former names, by which references find it.
+/// An object and its previous names, which are needed to resolve references to it.
 #[derive(Clone, Debug)]
 pub struct Res {
     /// The object in its current state.
@@ -23,7 +22,6 @@ impl Res {
         Res { object, previous_names: Vec::new(), hashed: false }
     }
 
-    /// `Deployment`
     pub fn kind(&self) -> &str {
         self.object["kind"].as_str().unwrap_or("")
     }
@@ -33,7 +31,7 @@ impl Res {
         self.object["apiVersion"].as_str().and_then(|v| v.split_once('/')).map_or("", |(g, _)| g)
     }
 
-    /// `v1`
+    /// The version part of `apiVersion`, such as `v1`.
     pub fn version(&self) -> &str {
         let all = self.object["apiVersion"].as_str().unwrap_or("");
         all.rsplit('/').next().unwrap_or(all)

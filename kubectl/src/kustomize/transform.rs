@@ -1,11 +1,11 @@
-//! Namespaces, prefixes, suffixes, labels, annotations and replicas.
+//! The transformers for namespaces, name prefixes and suffixes, labels, annotations and replicas.
 
 use super::fields::{cluster_scoped, visit};
 use crate::kustomize::kustomization::Kustomization;
 use crate::kustomize::resource::{Res, Result};
 use serde_json::{Map, Value};
 
-/// Kinds that keep their names.
+/// Kinds that get no name prefix or suffix.
 const KEEP_NAME: [&str; 3] = ["Namespace", "CustomResourceDefinition", "APIService"];
 
 pub fn run(k: &Kustomization, all: &mut [Res]) -> Result<()> {
@@ -159,7 +159,7 @@ fn label(res: &mut Res, pairs: &Map<String, Value>, with_selectors: bool, with_t
     }
     if with_selectors || with_templates {
         for (path, create) in templates(&kind) {
-            // Volume claim templates are only labeled together with selectors.
+            // Volume claim templates are labeled only if selectors are too.
             if path.contains("volumeClaim") && !with_selectors {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! What differs between Unix and Windows: the terminal, file modes and how other programs start.
+//! Platform-specific code for Unix and Windows: the terminal, file modes and process execution.
 
 #[cfg(unix)]
 mod unix;

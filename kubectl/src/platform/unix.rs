@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The platform implementation for Linux and macOS.
 
 use futures::Stream;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
@@ -19,7 +19,7 @@ pub struct RawTerminal {
 }
 
 impl RawTerminal {
-    /// `None` if stdin is not a terminal.
+    /// Enters raw mode. Returns `None` if stdin is not a terminal.
     pub fn enter() -> Option<Self> {
         let stdin = io::stdin();
         let before = tcgetattr(&stdin).ok()?;
@@ -61,7 +61,7 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 
-/// Replaces this process with `command`. Returns only if that cannot start.
+/// Replaces this process with `command`. Returns only on failure.
 pub fn exec(command: &mut Command) -> io::Error {
     command.exec()
 }

@@ -1,4 +1,4 @@
-//! Windows, with the same items as `unix.rs`.
+//! The platform implementation for Windows, with the same interface as `unix.rs`.
 
 use crossterm_winapi::{ConsoleMode, Handle};
 use futures::Stream;
@@ -55,7 +55,7 @@ impl Drop for ChangedMode {
     }
 }
 
-/// Windows has no signal for a change of size, so the caller polls.
+/// Windows has no resize signal, so the terminal size is polled.
 pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
     let mut interval = tokio::time::interval(Duration::from_millis(250));
     Ok(futures::stream::poll_fn(move |context| interval.poll_tick(context).map(|_| Some(()))))
@@ -65,7 +65,7 @@ pub fn mode(metadata: &Metadata) -> u32 {
     if metadata.is_dir() { 0o755 } else { 0o644 }
 }
 
-/// Files inherit the access rights of their directory.
+/// Does nothing: files inherit the access rights of their directory.
 pub fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
 }
@@ -74,12 +74,12 @@ pub fn is_executable(path: &Path) -> bool {
     path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("exe"))
 }
 
-/// Callers create it in the temporary directory, which is in the user's profile.
+/// Sets no permissions: callers use the temporary directory, which is in the user's profile.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     std::fs::create_dir(path)
 }
 
-/// Windows cannot replace a process, so this one waits and exits with the same code.
+/// Windows cannot replace a process, so this waits for the child and exits with its code.
 pub fn exec(command: &mut Command) -> io::Error {
     match command.status() {
         Ok(status) => std::process::exit(status.code().unwrap_or(1)),
@@ -87,7 +87,7 @@ pub fn exec(command: &mut Command) -> io::Error {
     }
 }
 
-/// The path goes through a variable, because cmd.exe would expand a `%` in it.
+/// The path is passed in an environment variable, because cmd.exe would expand a `%` in it.
 pub fn shell_command(line: &str, file: &Path) -> Command {
     let mut command = Command::new("cmd");
     command.env("RKUBECTL_FILE", file).raw_arg(format!(r#"/S /C "{line} "%RKUBECTL_FILE%"""#));

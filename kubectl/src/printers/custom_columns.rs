@@ -1,4 +1,4 @@
-//! `-o custom-columns=NAME:.metadata.name,…`
+//! The printer for `-o custom-columns=NAME:.metadata.name,…`.
 
 use super::tabwriter::{TABLE, align_remembering};
 use crate::error::{Error, Result};
@@ -82,7 +82,7 @@ fn cell(path: &Template, object: &Value) -> Result<String> {
     Ok(if texts.is_empty() { "<none>".into() } else { texts.join(",") })
 }
 
-/// A value as Go's `fmt` shows it: `map[a:b]`, `[a b]`.
+/// Formats a value as Go's `fmt` does: `map[a:b]`, `[a b]`.
 fn go_text(value: &Value) -> String {
     match value {
         Value::Array(items) => {

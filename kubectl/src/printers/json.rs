@@ -1,4 +1,4 @@
-//! JSON as Go prints it: sorted keys, four spaces, `<`, `>` and `&` escaped.
+//! Formats JSON as Go does: sorted keys, four-space indentation, and `<`, `>` and `&` escaped.
 
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use rkube_api::jsonpath::Template;
 use serde_json::Value;
 
-/// The flags for output that all verbs which print objects share.
+/// The output flags shared by all commands that print objects.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct OutputFlags {
     /// Output format: json, yaml, name, wide, jsonpath=…, jsonpath-file=…, custom-columns=…, custom-columns-file=…
@@ -28,12 +28,12 @@ pub struct OutputFlags {
 #[derive(Debug)]
 pub enum Format {
     /// The command's default output: a table, or one line per change.
-    Human { wide: bool },
-    /// JSON
+    Human {
+        wide: bool,
+    },
     Json,
-    /// YAML
     Yaml,
-    /// `pod/x`
+    /// Only the kind and name, such as `pod/x`.
     Name,
     /// A JSONPath template.
     JsonPath(Template),
@@ -43,7 +43,7 @@ pub enum Format {
     CustomColumns(CustomColumns),
 }
 
-const ALLOWED: &str = "custom-columns,custom-columns-file,go-template,go-template-file,json,jsonpath,jsonpath-as-json,jsonpath-file,name,template,templatefile,wide,yaml";
+const ALLOWED_FORMATS: &str = "custom-columns,custom-columns-file,go-template,go-template-file,json,jsonpath,jsonpath-as-json,jsonpath-file,name,template,templatefile,wide,yaml";
 
 impl OutputFlags {
     /// Parses `-o`. `headers` applies only to custom columns.
@@ -96,7 +96,7 @@ impl OutputFlags {
                 CustomColumns::parse_file(&file()?, headers).map(Format::CustomColumns)
             }
             _ => Err(Error::msg(format!(
-                "unable to match a printer suitable for the output format {:?}, allowed formats are: {ALLOWED}",
+                "unable to match a printer suitable for the output format {:?}, allowed formats are: {ALLOWED_FORMATS}",
                 self.output
             ))),
         }

@@ -13,7 +13,7 @@ pub struct TableOptions {
     pub no_headers: bool,
     /// Prepend a namespace column.
     pub with_namespace: bool,
-    /// `pod/x` instead of `x`.
+    /// If set, names are prefixed with this kind: `pod/x` instead of `x`.
     pub with_kind: Option<ApiResource>,
     /// Append a column with all labels.
     pub show_labels: bool,
@@ -40,7 +40,6 @@ struct Column {
 }
 
 impl TablePrinter {
-    /// A printer that has printed nothing yet.
     pub fn new(options: TableOptions) -> Self {
         let headed = options.no_headers;
         TablePrinter { options, columns: Vec::new(), widths: Vec::new(), headed }
@@ -125,7 +124,7 @@ impl TablePrinter {
     }
 }
 
-/// The last part of a label's key, in capitals.
+/// The column heading for a label: the last part of its key, in upper case.
 fn label_heading(label: &str) -> String {
     label.rsplit('/').next().unwrap_or(label).to_uppercase()
 }
@@ -157,7 +156,7 @@ fn escape(text: &str) -> String {
     })
 }
 
-/// `a=b,c=d`, or `<none>`.
+/// Formats labels as `a=b,c=d`, or `<none>`.
 pub fn labels_text(labels: &Value) -> String {
     let Some(map) = labels.as_object().filter(|m| !m.is_empty()) else { return "<none>".into() };
     let mut pairs: Vec<String> =
@@ -166,7 +165,7 @@ pub fn labels_text(labels: &Value) -> String {
     pairs.join(",")
 }
 
-/// A table of names and ages, for objects that come without one.
+/// Builds a table of names and ages, for objects that the server did not return as a table.
 pub fn plain(items: &[Value], now: jiff::Timestamp) -> Value {
     let rows: Vec<Value> = items
         .iter()

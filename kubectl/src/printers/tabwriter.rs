@@ -1,7 +1,7 @@
 //! Aligns columns like Go's text/tabwriter: a cell ends with a tab, and a column is as wide as its widest cell in the
 //! consecutive lines that have that column.
 
-/// The layout of one kind of output.
+/// The column width and padding of one kind of output.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
     /// The minimum column width, including padding.
@@ -10,13 +10,13 @@ pub struct Layout {
     pub padding: usize,
 }
 
-/// kubectl's tables.
+/// The layout of kubectl's tables.
 pub const TABLE: Layout = Layout { min_width: 6, padding: 3 };
-/// kubectl's descriptions.
+/// The layout of `kubectl describe`.
 pub const DESCRIBE: Layout = Layout { min_width: 0, padding: 2 };
 
-/// Replaces tabs by spaces so that columns line up. Text after a line's last tab is no cell and
-/// does not affect the columns.
+/// Replaces tabs with spaces so that columns line up. Text after a line's last tab is not a cell and does not affect
+/// the column widths.
 pub fn align(text: &str, layout: Layout) -> String {
     lay_out(text, layout, None)
 }
@@ -45,7 +45,7 @@ fn lay_out(text: &str, layout: Layout, mut remembered: Option<&mut Vec<usize>>) 
     out
 }
 
-/// Finds each block of consecutive lines that have this column, then the columns right of it.
+/// Measures each block of consecutive lines that have this column, then the columns to its right.
 fn measure(
     lines: &[Vec<&str>],
     widths: &mut [Vec<usize>],
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn widths_are_remembered() {
+    fn column_widths_persist_across_calls() {
         let mut widths = Vec::new();
         align_remembering("NAME\tX\nlonger-name\ty\n", TABLE, &mut widths);
         assert_eq!(align_remembering("a\tb\n", TABLE, &mut widths), "a             b\n");

@@ -40,7 +40,7 @@ pub fn explain(claim: &Value, evidence: &Evidence) -> Finding {
     finding
 }
 
-/// Why a bound claim is still smaller than its request.
+/// Explains why a bound claim is still smaller than its request.
 fn failed_expansion(claim: &Value) -> Option<Finding> {
     let status = &claim["status"];
     let error =
@@ -49,7 +49,7 @@ fn failed_expansion(claim: &Value) -> Option<Finding> {
     Some(Finding::new(format!("has {size} and is not expanded yet: {cause}")))
 }
 
-/// What a claim without a volume waits for.
+/// Explains what an unbound claim is waiting for.
 fn waits_for(claim: &Value, evidence: &Evidence) -> Finding {
     let volume = text(&claim["spec"]["volumeName"]);
     if !volume.is_empty() {

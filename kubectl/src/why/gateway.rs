@@ -77,7 +77,7 @@ fn backends(route: &Value, evidence: &Evidence) -> Vec<Finding> {
     services.map(|service| backend(&service, "a rule", evidence)).collect()
 }
 
-/// The conditions in a part of a status that report a problem, each message once.
+/// Reports the failing conditions in one part of a status, without duplicate messages.
 fn bad_conditions(part: &Value) -> Vec<Finding> {
     let is_bad = |condition: &&Value| match text(&condition["type"]) {
         "Accepted" | "ResolvedRefs" | "Programmed" => condition["status"] == "False",
@@ -86,5 +86,5 @@ fn bad_conditions(part: &Value) -> Vec<Finding> {
     };
     let mut bad: Vec<&Value> = list(&part["conditions"]).iter().filter(is_bad).collect();
     bad.dedup_by_key(|condition| condition["message"].clone());
-    bad.into_iter().map(super::complaint).collect()
+    bad.into_iter().map(super::condition_finding).collect()
 }

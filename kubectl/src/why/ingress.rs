@@ -22,24 +22,24 @@ use x509_parser::prelude::{GeneralName, X509Certificate};
 pub struct IngressEvidence {
     /// The Services of the namespace.
     pub services: Vec<Value>,
-    /// Their EndpointSlices.
+    /// The EndpointSlices of those Services.
     pub slices: Vec<Value>,
     /// The IngressClasses; `None` if listing them is forbidden.
     pub classes: Option<Vec<Value>>,
-    /// The Ingresses of all namespaces, as far as they may be listed.
+    /// The Ingresses of all namespaces that the user is allowed to list.
     pub ingresses: Vec<Value>,
     /// The Secrets that the Ingress references. Missing ones are null; unreadable ones are omitted.
     pub secrets: BTreeMap<String, Value>,
     /// The Gateways that a route references, by namespace and name. Missing ones are null; unreadable ones are omitted.
     pub gateways: BTreeMap<(String, String), Value>,
-    /// The labels of the namespaces that NetworkPolicies may select the proxy by.
+    /// Namespace labels, by which NetworkPolicies may select the Ingress proxy.
     pub namespaces: BTreeMap<String, BTreeMap<String, String>>,
     pub now: Timestamp,
 }
 
 /// Explains where traffic is routed and what prevents it.
 pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
-    let entrance = &evidence.ingress;
+    let ingress_evidence = &evidence.ingress;
     let points = list(&object["status"]["loadBalancer"]["ingress"]).iter();
     let addresses =
         points.map(|p| if p["ip"].is_string() { text(&p["ip"]) } else { text(&p["hostname"]) });
@@ -50,25 +50,25 @@ pub fn explain(object: &Value, evidence: &Evidence) -> Finding {
     };
     let mut finding = Finding::new(format!("{}: {state}", shown(object)));
     let Ok(ingress) = serde_json::from_value::<Ingress>(object.clone()) else { return finding };
-    let served = served(entrance);
-    match class(&ingress, entrance) {
+    let served = served(ingress_evidence);
+    match class(&ingress, ingress_evidence) {
         Some(other_class) => finding.below.push(other_class),
         None => {
             finding.below.extend(annotations(&ingress, &served));
-            finding.below.extend(credentials(&ingress, entrance));
-            finding.below.extend(lone_canary(&ingress, &served));
+            finding.below.extend(credentials(&ingress, ingress_evidence));
+            finding.below.extend(canary_without_primary(&ingress, &served));
         }
     }
     finding.below.extend(backends(&ingress, evidence));
-    finding.below.extend(certificates(&ingress, entrance));
+    finding.below.extend(certificates(&ingress, ingress_evidence));
     finding.below.extend(conflicts(&ingress, &served));
     finding.below.extend(warnings(object, evidence));
     finding
 }
 
 /// Reports which controller serves the Ingress, if the nodes do not.
-fn class(ingress: &Ingress, entrance: &IngressEvidence) -> Option<Finding> {
-    let classes = entrance.classes.as_ref()?;
+fn class(ingress: &Ingress, evidence: &IngressEvidence) -> Option<Finding> {
+    let classes = evidence.classes.as_ref()?;
     let named = |name: &str| classes.iter().find(|class| class["metadata"]["name"] == name);
     let text = match class_of(ingress).map(|name| (name, named(name))) {
         None => "it has no class, so no controller serves it: set spec.ingressClassName".to_owned(),
@@ -99,12 +99,12 @@ fn backends(ingress: &Ingress, evidence: &Evidence) -> Vec<Finding> {
 }
 
 pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence) -> Finding {
-    let entrance = &evidence.ingress;
+    let ingress_evidence = &evidence.ingress;
     let Some(wanted) = &backend.service else {
         return Finding::new(format!("{from} has a resource backend, which the nodes can't serve"));
     };
     let name = &wanted.name;
-    let service = entrance.services.iter().find(|s| s["metadata"]["name"] == **name);
+    let service = ingress_evidence.services.iter().find(|s| s["metadata"]["name"] == **name);
     let Some(service) = service else {
         return Finding::new(format!("service/{name} does not exist, but {from} routes to it"));
     };
@@ -133,7 +133,7 @@ pub(super) fn backend(backend: &IngressBackend, from: &str, evidence: &Evidence)
             has.trim_end()
         ));
     };
-    let (ready, all) = endpoints(service, text(&port["name"]), &entrance.slices);
+    let (ready, all) = endpoints(service, text(&port["name"]), &ingress_evidence.slices);
     let mut finding = Finding::new(match all {
         0 => format!("service/{name} port {requested}: it has no endpoints"),
         _ => format!(
@@ -167,13 +167,13 @@ fn endpoints(service: &Value, port: &str, slices: &[Value]) -> (usize, usize) {
 }
 
 /// Reports problems with the Ingress's TLS certificates.
-fn certificates(ingress: &Ingress, entrance: &IngressEvidence) -> Vec<Finding> {
+fn certificates(ingress: &Ingress, evidence: &IngressEvidence) -> Vec<Finding> {
     let mut findings = Vec::new();
     for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         let name = tls.secret_name.as_deref().unwrap_or("");
-        let Some(secret) = entrance.secrets.get(name) else { continue };
+        let Some(secret) = evidence.secrets.get(name) else { continue };
         let hosts = tls.hosts.as_deref().unwrap_or(&[]);
-        if let Err(why) = certificate(secret, hosts, entrance.now) {
+        if let Err(why) = certificate(secret, hosts, evidence.now) {
             let text =
                 format!("secret/{name} {why}: browsers will reject the certificate that is served");
             findings.push(Finding::new(text));
@@ -227,13 +227,13 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
 }
 
 /// The Ingresses that the nodes serve.
-fn served(entrance: &IngressEvidence) -> Vec<Ingress> {
+fn served(evidence: &IngressEvidence) -> Vec<Ingress> {
     let read = |object: &Value| serde_json::from_value::<Ingress>(object.clone()).ok();
-    let classes = entrance.classes.iter().flatten();
+    let classes = evidence.classes.iter().flatten();
     let classes = classes.filter_map(|c| serde_json::from_value::<IngressClass>(c.clone()).ok());
     let mut known = Classes::default();
     classes.for_each(|class| known.insert(&class));
-    entrance.ingresses.iter().filter_map(read).filter(|ingress| known.serve(ingress)).collect()
+    evidence.ingresses.iter().filter_map(read).filter(|ingress| known.serve(ingress)).collect()
 }
 
 /// Whether an event repeats what [`annotations`] reports. The event would outlive the annotation.
@@ -241,7 +241,7 @@ pub fn is_about_annotations(event: &Value) -> bool {
     [BLOCKED_REASON, IGNORED_REASON].contains(&text(&event["reason"]))
 }
 
-/// The Ingress's unsupported annotations, and other Ingresses that block one of its hosts.
+/// Reports the Ingress's unsupported annotations, and other Ingresses that block one of its hosts.
 fn annotations(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     let own = Annotations::of(ingress).warnings().into_iter().map(|(_, text)| text);
     let hosts = |ingress: &Ingress| -> BTreeSet<Option<String>> {
@@ -259,12 +259,12 @@ fn annotations(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     own.chain(others).map(Finding::new).collect()
 }
 
-/// The problems of the Secrets that access control needs.
-fn credentials(ingress: &Ingress, entrance: &IngressEvidence) -> Vec<Finding> {
+/// Reports problems with the Secrets that access control needs.
+fn credentials(ingress: &Ingress, evidence: &IngressEvidence) -> Vec<Finding> {
     let (options, mut findings) = (Annotations::of(ingress).options, Vec::new());
     let basic = &options.access.basic;
     for name in BTreeSet::from_iter(options.secrets()) {
-        let Some(object) = entrance.secrets.get(name) else { continue };
+        let Some(object) = evidence.secrets.get(name) else { continue };
         let mut report = |why: &str, effect: &str| {
             findings.push(Finding::new(format!("secret/{name} {why}: {effect}")))
         };
@@ -298,8 +298,8 @@ fn credentials(ingress: &Ingress, entrance: &IngressEvidence) -> Vec<Finding> {
     findings
 }
 
-/// The paths of a canary that no other Ingress has.
-fn lone_canary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
+/// Reports the paths of a canary Ingress that have no matching primary Ingress.
+fn canary_without_primary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     let main = Vec::from_iter(served.iter().filter(|other| !is_canary(other)).flat_map(rules));
     let own = rules(ingress).into_iter().filter(|_| is_canary(ingress));
     let lone =
@@ -312,7 +312,7 @@ fn lone_canary(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
 fn conflicts(ingress: &Ingress, served: &[Ingress]) -> Vec<Finding> {
     let mut lost = lost(served);
     let own = lost.remove(&name_of(ingress)).unwrap_or_default();
-    let to_finding = |lost: rkube_api::ingress::Lost| {
+    let to_finding = |lost: rkube_api::ingress::PathConflict| {
         let (namespace, name) = lost.to;
         let text = format!(
             "{}{} goes to ingress {namespace}/{name}, which is older",
@@ -369,7 +369,7 @@ mod tests {
         };
         let secret =
             json!({"data": {"tls.crt": STANDARD.encode(certificate()), "tls.key": "eA=="}});
-        let entrance = IngressEvidence {
+        let ingress_evidence = IngressEvidence {
             services: vec![
                 service("web", json!({})),
                 service("idle", json!({})),
@@ -390,7 +390,7 @@ mod tests {
             secrets: BTreeMap::from([("good".into(), secret), ("lost".into(), Value::Null)]),
             now: now.parse().unwrap(),
         };
-        Evidence { ingress: entrance, ..Evidence::default() }
+        Evidence { ingress: ingress_evidence, ..Evidence::default() }
     }
 
     #[test]
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_credentials_and_lone_canaries_are_reported() {
+    fn unusable_credentials_and_canaries_without_primary_are_reported() {
         let mut evidence = evidence("2026-06-01T00:00:00Z");
         let data = json!({"auth": STANDARD.encode("ann:$6$salt$x\nbob:{PLAIN}x")});
         evidence.ingress.secrets.insert("users".into(), json!({"data": data}));

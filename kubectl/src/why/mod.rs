@@ -20,15 +20,15 @@ pub struct Evidence {
     /// The events of the namespace.
     pub events: Vec<Value>,
     pub nodes: Vec<Value>,
-    /// All pods on the nodes, of any namespace; None if they may not be listed.
+    /// The pods of all namespaces that are bound to nodes; `None` if they cannot be listed.
     pub placed: Option<Vec<Value>>,
     /// The kind and name of each object that pods reference but that does not exist.
     pub missing: Vec<(String, String)>,
     /// The claims of the namespace.
     pub claims: Vec<Value>,
-    /// The storage classes; None if they may not be listed.
+    /// The StorageClasses; `None` if they cannot be listed.
     pub classes: Option<Vec<Value>>,
-    /// The volumes; None if they may not be listed.
+    /// The PersistentVolumes; `None` if they cannot be listed.
     pub volumes: Option<Vec<Value>>,
     /// The quotas of the namespace.
     pub quotas: Vec<Value>,
@@ -38,7 +38,7 @@ pub struct Evidence {
     pub ingress: ingress::IngressEvidence,
 }
 
-/// A sentence, with its details one level deeper.
+/// One line of the explanation, with its nested details.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Finding {
     pub text: String,
@@ -71,7 +71,7 @@ impl Finding {
     }
 }
 
-/// `deployment.apps/web`
+/// An object's name as commands print it: `deployment.apps/web`.
 pub fn shown(object: &Value) -> String {
     let kind = text(&object["kind"]).to_lowercase();
     let name = text(&object["metadata"]["name"]);
@@ -99,11 +99,11 @@ pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
         return gateway::explain(object, evidence);
     }
     let mut finding = Finding::new(format!("{}: {}", shown(object), state(object, evidence)));
-    let complaints = complaints(object);
-    if complaints.iter().any(|c| c.text.contains("exceeded quota")) {
+    let problems = failing_conditions(object);
+    if problems.iter().any(|c| c.text.contains("exceeded quota")) {
         finding.below.extend(full_quotas(evidence));
     }
-    finding.below.extend(complaints);
+    finding.below.extend(problems);
     finding.below.extend(service::outside(object, evidence));
     finding.below.extend(warnings(object, evidence));
     let owned = owned(object, evidence);
@@ -121,7 +121,7 @@ pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
             names.join(", ")
         )));
     }
-    // A warning or complaint would mean that its controller is running.
+    // A warning event or failing condition would show that the controller is running.
     if owned.is_empty() && finding.below.is_empty() && wants_pods(object) {
         finding
             .below
@@ -135,7 +135,7 @@ pub fn chain(object: &Value, evidence: &Evidence) -> Finding {
     finding
 }
 
-/// `1 pod`, `2 pods`
+/// Formats a count with its noun: `1 pod`, `2 pods`.
 pub fn counted(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
@@ -236,17 +236,17 @@ fn state(object: &Value, evidence: &Evidence) -> String {
     }
 }
 
-/// The conditions that report a problem.
-fn complaints(object: &Value) -> Vec<Finding> {
+/// Returns a finding for each condition that reports a problem.
+fn failing_conditions(object: &Value) -> Vec<Finding> {
     let bad = |c: &&Value| match text(&c["type"]) {
         "ReplicaFailure" | "Failed" | "FailureTarget" => c["status"] == "True",
         "Available" | "Progressing" | "Ready" => c["status"] == "False",
         _ => false,
     };
-    list(&object["status"]["conditions"]).iter().filter(bad).map(complaint).collect()
+    list(&object["status"]["conditions"]).iter().filter(bad).map(condition_finding).collect()
 }
 
-fn complaint(condition: &Value) -> Finding {
+fn condition_finding(condition: &Value) -> Finding {
     let [kind, status, reason, message] =
         ["type", "status", "reason", "message"].map(|field| text(&condition[field]));
     Finding::new(format!("condition {kind}={status} ({reason}): {message}{}", rejected_by(message)))
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn services_without_pods() {
+    fn service_reports_a_selector_that_matches_no_pods() {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": {"selector": {"a": "b"}}});
         assert_eq!(
             chain(&service, &Evidence::default()).lines(),

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 
 /// Explains a node's problems.
 pub fn explain(node: &Value) -> Finding {
-    let complaints = complaints(node);
-    let state = if complaints.is_empty() { "ready" } else { "has problems" };
+    let problems = failing_conditions(node);
+    let state = if problems.is_empty() { "ready" } else { "has problems" };
     let mut finding = Finding::new(format!("node/{}: {state}", text(&node["metadata"]["name"])));
-    finding.below = complaints.into_iter().map(Finding::new).collect();
+    finding.below = problems.into_iter().map(Finding::new).collect();
     finding
 }
 
 /// The problems that a node's conditions report.
-pub fn complaints(node: &Value) -> Vec<String> {
+pub fn failing_conditions(node: &Value) -> Vec<String> {
     let mut out = Vec::new();
     for c in list(&node["status"]["conditions"]) {
         let good = if c["type"] == "Ready" { "True" } else { "False" };
@@ -38,8 +38,8 @@ pub fn complaints(node: &Value) -> Vec<String> {
     out
 }
 
-/// Why a pod can't be scheduled on a node, as far as this client can tell. `placed` are the pods on
-/// the node, if known.
+/// The reasons why a pod cannot be scheduled on a node, as far as the client can determine them. `placed` holds the
+/// pods on the node, if known.
 pub fn unschedulable_reasons(node: &Value, pod: &Value, placed: Option<&[Value]>) -> Vec<String> {
     let mut out = Vec::new();
     let spec = &pod["spec"];
@@ -82,7 +82,7 @@ fn tolerated(taint: &Value, spec: &Value) -> bool {
     })
 }
 
-/// Whether a term of node affinity matches a node.
+/// Whether a node affinity term matches a node.
 pub(super) fn term_fits(term: &Value, node: &Value) -> bool {
     let fits = |e: &Value, has: Option<&str>| {
         let key = text(&e["key"]).to_owned();

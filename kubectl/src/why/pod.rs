@@ -62,7 +62,7 @@ pub fn explain(pod: &Value, evidence: &Evidence) -> Finding {
     finding
 }
 
-/// The scheduler's message, and the reasons against each node.
+/// Reports the scheduler's message, and why each node is unsuitable.
 fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
     let gates = list(&pod["spec"]["schedulingGates"]);
     if !gates.is_empty() {
@@ -73,7 +73,7 @@ fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
         ))];
     }
     let unschedulable = condition(pod, "PodScheduled").filter(|c| c["status"] == "False");
-    let mut verdict = match unschedulable {
+    let mut finding = match unschedulable {
         Some(c) => {
             Finding::new(format!("not scheduled ({}): {}", text(&c["reason"]), text(&c["message"])))
         }
@@ -88,21 +88,21 @@ fn scheduling(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
         }
     };
     if evidence.nodes.is_empty() {
-        verdict.below.push(Finding::new("the cluster has no nodes"));
+        finding.below.push(Finding::new("the cluster has no nodes"));
     }
     for n in &evidence.nodes {
         let mut reasons = node::unschedulable_reasons(n, pod, evidence.placed.as_deref());
         reasons.extend(claim::against(n, pod, evidence));
         let name = text(&n["metadata"]["name"]);
-        verdict.below.push(Finding::new(match reasons.is_empty() {
+        finding.below.push(Finding::new(match reasons.is_empty() {
             true => format!("node {name}: no reason found to rule it out"),
             false => format!("node {name}: {}", reasons.join("; ")),
         }));
     }
-    vec![verdict]
+    vec![finding]
 }
 
-/// What is wrong with the pod's node.
+/// Reports problems with the pod's node.
 fn host(name: &str, evidence: &Evidence) -> Vec<Finding> {
     let Some(node) = evidence.nodes.iter().find(|n| n["metadata"]["name"] == name) else {
         return match evidence.nodes.is_empty() {
@@ -110,10 +110,13 @@ fn host(name: &str, evidence: &Evidence) -> Vec<Finding> {
             false => vec![Finding::new(format!("its node {name} does not exist any more"))],
         };
     };
-    node::complaints(node).into_iter().map(|c| Finding::new(format!("node {name}: {c}"))).collect()
+    node::failing_conditions(node)
+        .into_iter()
+        .map(|c| Finding::new(format!("node {name}: {c}")))
+        .collect()
 }
 
-/// Config maps, secrets and claims that the pod needs and that are missing.
+/// Reports the missing ConfigMaps, Secrets and claims that the pod needs.
 fn references(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
     needs(pod)
         .into_iter()
@@ -291,7 +294,7 @@ fn probed(p: &Value) -> String {
     format!("command {:?}", words.join(" "))
 }
 
-/// Readiness gates that are not met.
+/// Reports the readiness gates that are not met.
 fn gates(pod: &Value) -> Vec<Finding> {
     let closed = |g: &&Value| {
         condition(pod, text(&g["conditionType"])).is_none_or(|c| c["status"] != "True")

@@ -12,7 +12,7 @@ fn selecting<'a>(pod: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
         let selector = LabelSelector::from_value(&policy["spec"]["podSelector"]);
         selector.is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]))
     };
-    // Policies do not apply to pods on the node's network.
+    // NetworkPolicies do not apply to `hostNetwork` pods.
     evidence
         .policies
         .iter()
@@ -21,7 +21,8 @@ fn selecting<'a>(pod: &Value, evidence: &'a Evidence) -> Vec<&'a Value> {
         .collect()
 }
 
-/// Whether the policies of a Service's pods admit the Ingress proxy at a port of the Service; None if no policy applies.
+/// Reports whether the NetworkPolicies of a Service's pods allow the Ingress proxy to reach a Service port. `None` if
+/// no policy applies.
 pub fn of_proxy(service: &Value, port: &Value, evidence: &Evidence) -> Option<Finding> {
     let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty())?;
     let is_behind = |object: &&Value| {
@@ -56,7 +57,7 @@ pub fn of_proxy(service: &Value, port: &Value, evidence: &Evidence) -> Option<Fi
     Some(Finding::new(text))
 }
 
-/// An `ipBlock` admits the proxy if it has the address of the pod's node, which is not checked here.
+/// An `ipBlock` allows the proxy if it contains the address of the pod's node, which is not checked here.
 fn may_be_proxy(peer: &Value, policy: &Value, evidence: &Evidence) -> bool {
     let selector =
         |field: &str| peer.get(field).and_then(|value| LabelSelector::from_value(value).ok());
@@ -78,7 +79,7 @@ fn may_be_port(allowed: &Value, target: &Value) -> bool {
     range.zip(target.as_u64()).is_none_or(|(range, target)| range.contains(&target))
 }
 
-/// The policies that isolate a pod, for each direction.
+/// Reports the NetworkPolicies that isolate a pod, for ingress and egress.
 pub fn isolation(pod: &Value, evidence: &Evidence) -> Vec<Finding> {
     let selecting = selecting(pod, evidence);
     let directions = [("Ingress", "it receives"), ("Egress", "it sends")];

@@ -7,19 +7,21 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Reasons of the events that repeat the Service's condition.
-const CONDITIONS: [&str; 7] =
+const CONDITION_REASONS: [&str; 7] =
     ["PortInUse", "NoNodes", "NoEndpoints", "NoAddress", "AddressInUse", "NotInPool", "BadPool"];
 /// The reason of the event that a node emits when it claims the Service's virtual IP.
-const MOVED: &str = "AddressTaken";
+const REASON_ADDRESS_TAKEN: &str = "AddressTaken";
 /// The reasons of the events that a node emits when a local process takes or releases a port.
-const TAKEN: &str = "PortTakenOnNode";
-const FREE: &str = "PortServedOnNode";
+const REASON_PORT_TAKEN: &str = "PortTakenOnNode";
+const REASON_PORT_SERVED: &str = "PortServedOnNode";
 
 /// Whether [`outside`] already covers an event.
 pub fn is_covered(event: &Value) -> bool {
     let reason = text(&event["reason"]);
     event["involvedObject"]["kind"] == "Service"
-        && (reason == TAKEN || reason == MOVED || CONDITIONS.contains(&reason))
+        && (reason == REASON_PORT_TAKEN
+            || reason == REASON_ADDRESS_TAKEN
+            || CONDITION_REASONS.contains(&reason))
 }
 
 /// Explains the external state of a Service of type LoadBalancer.
@@ -74,13 +76,14 @@ fn events<'a>(service: &Value, evidence: &'a Evidence, reasons: &[&str]) -> Vec<
 
 /// Which node announces a virtual IP, as long as the event is retained.
 fn at_node(service: &Value, address: &str, evidence: &Evidence) -> Option<String> {
-    let mut messages = events(service, evidence, &[MOVED]).into_iter().map(|e| text(&e["message"]));
+    let mut messages =
+        events(service, evidence, &[REASON_ADDRESS_TAKEN]).into_iter().map(|e| text(&e["message"]));
     messages.rfind(|message| message.split(' ').next() == Some(address)).map(Into::into)
 }
 
 /// The ports that a local process is using, according to each node's latest event.
 fn taken(service: &Value, evidence: &Evidence) -> Vec<String> {
-    let events = events(service, evidence, &[TAKEN, FREE]);
+    let events = events(service, evidence, &[REASON_PORT_TAKEN, REASON_PORT_SERVED]);
     // Both messages begin with `port 80/TCP of node-1 …`.
     let subject = |event: &Value| {
         let words = text(&event["message"]).split(' ').take(4);
@@ -88,7 +91,7 @@ fn taken(service: &Value, evidence: &Evidence) -> Vec<String> {
     };
     let last: BTreeMap<String, &Value> =
         events.into_iter().map(|event| (subject(event), event)).collect();
-    let taken = last.into_values().filter(|event| event["reason"] == TAKEN);
+    let taken = last.into_values().filter(|event| event["reason"] == REASON_PORT_TAKEN);
     taken.map(|event| text(&event["message"]).to_owned()).collect()
 }
 
@@ -123,7 +126,7 @@ mod tests {
     #[test]
     fn reports_the_node_that_announces_the_address() {
         let event = |ip: &str, node: &str, minute: u8| {
-            json!({"reason": MOVED, "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
+            json!({"reason": REASON_ADDRESS_TAKEN, "lastTimestamp": format!("2026-01-02T03:{minute:02}:00Z"),
                 "involvedObject": {"kind": "Service", "uid": "s"},
                 "message": format!("{ip} is now announced by node {node}")})
         };
@@ -142,10 +145,10 @@ mod tests {
         };
         let served = service(json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}));
         let events = vec![
-            event(FREE, "n1", 2),
-            event(TAKEN, "n1", 1),
-            event(TAKEN, "n2", 3),
-            event(FREE, "n2", 1),
+            event(REASON_PORT_SERVED, "n1", 2),
+            event(REASON_PORT_TAKEN, "n1", 1),
+            event(REASON_PORT_TAKEN, "n2", 3),
+            event(REASON_PORT_SERVED, "n2", 1),
         ];
         assert_eq!(texts(&served, events)[1..], ["port 80/TCP of n2 is in use"]);
     }

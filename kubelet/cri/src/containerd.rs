@@ -24,18 +24,18 @@ use tonic::transport::Channel;
 
 /// The namespace in which containerd's CRI plugin keeps its containers.
 const NAMESPACE: &str = "k8s.io";
-/// A list of all containers of a full node stays far below this.
+/// The gRPC message size limit. Listing all containers of a full node stays far below it.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The timeout of read-only calls; a healthy runtime responds in a millisecond.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of create, start and remove calls; a longer call means that the runtime hangs.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Added to a grace period or a command's timeout before the call itself times out.
-const MARGIN: Duration = Duration::from_secs(10);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 /// The timeout of a pull of any size, after which it is retried.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// A client of one containerd.
+/// A CRI client for containerd.
 #[derive(Clone)]
 pub struct Containerd {
     runtime: RuntimeServiceClient<Channel>,
@@ -46,10 +46,9 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// A client of the containerd behind `endpoint`, a path or a `unix://` URL.
+    /// Creates a client for `endpoint`, a path or a `unix://` URL. Must be called within a tokio runtime.
     ///
-    /// Connects on first use and again whenever the connection is lost, so containerd may start
-    /// later. Has to be called within a tokio runtime.
+    /// Connects on first use and reconnects when the connection is lost, so containerd may start later.
     pub fn new(endpoint: &str) -> Self {
         let channel = channel(PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint)));
         Self {
@@ -109,7 +108,7 @@ macro_rules! call {
         let limit = $timeout;
         let began = std::time::Instant::now();
         let call = client.$method(request($message, limit));
-        let response = tokio::time::timeout(limit + MARGIN, call).await;
+        let response = tokio::time::timeout(limit + TIMEOUT_MARGIN, call).await;
         if let Some(observe) = $crate::OBSERVER.get() {
             observe(stringify!($method), began.elapsed(), !matches!(response, Ok(Ok(_))));
         }
@@ -121,7 +120,7 @@ macro_rules! call {
                 $name,
                 $subject,
                 Code::DeadlineExceeded,
-                format!("no response within {} s", (limit + MARGIN).as_secs()),
+                format!("no response within {} s", (limit + TIMEOUT_MARGIN).as_secs()),
             )),
         }
     }};
@@ -408,7 +407,7 @@ impl Runtime for Containerd {
             cmd: command.to_vec(),
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
-        let limit = timeout + MARGIN;
+        let limit = timeout + TIMEOUT_MARGIN;
         let response = call!(self.runtime, exec_sync, "ExecSync", id, limit, message)?;
         Ok(ExecOutput {
             exit_code: response.exit_code,
@@ -523,7 +522,7 @@ impl Runtime for Containerd {
         let filters = ["exit", "oom"]
             .map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}"))
             .to_vec();
-        // The stream is open for as long as the connection is: no deadline.
+        // No deadline: the stream lasts as long as the connection.
         let stream = self
             .events
             .clone()
@@ -579,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn features_are_those_of_the_handler() {
+    fn features_depend_on_the_runtime_handler() {
         let handler = |name: &str, recursive_read_only_mounts| wire::RuntimeHandler {
             name: name.into(),
             features: Some(wire::RuntimeHandlerFeatures { recursive_read_only_mounts }),

@@ -16,7 +16,7 @@ pub enum Code {
     Unimplemented,
     /// The runtime rejected the request as malformed.
     InvalidArgument,
-    /// Everything else.
+    /// Any other failure.
     Other,
 }
 
@@ -24,18 +24,16 @@ pub enum Code {
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
 #[error("{operation}{}{subject}: {message}", if subject.is_empty() { "" } else { " " })]
 pub struct CriError {
-    /// The call's name in CRI.
+    /// The name of the CRI method.
     pub operation: &'static str,
     /// The ID or name of the call's subject.
     pub subject: String,
-    /// The kind of failure.
     pub code: Code,
-    /// The runtime's message.
+    /// The error message from the runtime.
     pub message: String,
 }
 
 impl CriError {
-    /// An error of `operation` on `subject`.
     pub fn new(
         operation: &'static str,
         subject: &str,
@@ -77,7 +75,7 @@ impl CriError {
     }
 }
 
-/// The status as gRPC clients of other languages print it; users know this form from `describe`.
+/// Formats a status as gRPC clients in other languages do, which is the form that users know from `kubectl describe`.
 fn grpc_text(status: &tonic::Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
@@ -87,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_becomes_a_code_and_the_known_text() {
+    fn grpc_status_maps_to_code_and_upstream_message() {
         let status = tonic::Status::not_found("no such image");
         let error = CriError::from_status("PullImage", "busybox", &status);
         assert!(error.is_not_found());

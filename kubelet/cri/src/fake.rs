@@ -24,31 +24,31 @@ const EVENT_CAPACITY: usize = 1024;
 /// A mutating call, whether it succeeded or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// `RunPodSandbox` of this pod name and attempt.
+    /// `RunPodSandbox`: pod name, attempt.
     RunSandbox(String, u32),
-    /// `StopPodSandbox` of this id.
+    /// `StopPodSandbox`: sandbox ID.
     StopSandbox(String),
-    /// `RemovePodSandbox` of this id.
+    /// `RemovePodSandbox`: sandbox ID.
     RemoveSandbox(String),
-    /// `CreateContainer` of this name and attempt.
+    /// `CreateContainer`: container name, attempt.
     Create(String, u32),
-    /// `StartContainer` of this container name.
+    /// `StartContainer`: container name.
     Start(String),
-    /// `UpdateContainerResources` of this container name with this limit of memory in bytes.
+    /// `UpdateContainerResources`: container name, memory limit in bytes.
     Update(String, i64),
-    /// This signal for this container name, before its stop.
+    /// A signal sent before stopping a container: container name, signal number.
     Signal(String, u32),
-    /// `StopContainer` of this container name with this grace period in seconds.
+    /// `StopContainer`: container name, grace period in seconds.
     Stop(String, i64),
-    /// `RemoveContainer` of this id.
+    /// `RemoveContainer`: container ID.
     Remove(String),
-    /// `ExecSync` of this command in this container name.
+    /// `ExecSync`: container name, command.
     Exec(String, Vec<String>),
-    /// `PullImage` of this name.
+    /// `PullImage`: image name.
     Pull(String),
-    /// `RemoveImage` of this name.
+    /// `RemoveImage`: image name.
     RemoveImage(String),
-    /// A view of this image under this key.
+    /// Creation of a snapshot view: image, snapshot key.
     View(String, String),
     /// The removal of the view with this key.
     RemoveView(String),
@@ -57,9 +57,9 @@ pub enum Call {
 /// The scripted behaviour of the fake.
 #[derive(Debug, Clone, Default)]
 pub struct Script {
-    /// Failures still to come, by the operation's CRI name; the first is used up by the next call.
+    /// Queued failures by CRI method name. Each call consumes the first.
     pub failures: BTreeMap<&'static str, Vec<CriError>>,
-    /// How long an operation takes, by its CRI name.
+    /// Simulated latency by CRI method name.
     pub delays: BTreeMap<&'static str, Duration>,
     /// Images that no registry has: a pull returns `NotFound`.
     pub missing_images: BTreeSet<String>,
@@ -67,7 +67,7 @@ pub struct Script {
     pub exits: BTreeMap<String, i32>,
     /// Containers, by name, whose stop blocks until the test makes them exit.
     pub slow_to_stop: BTreeSet<String>,
-    /// Exit codes of commands, by their first word; others succeed.
+    /// Exit codes of exec commands, by their first word. Other commands succeed.
     pub exec_codes: BTreeMap<String, i32>,
     /// Whether the network is reported as not ready.
     pub network_down: bool,
@@ -94,7 +94,7 @@ struct State {
     count: u64,
 }
 
-/// The fake; share it in an `Arc` and keep a handle in the test.
+/// An in-memory runtime that records calls. Share it in an `Arc` and keep a handle in the test.
 pub struct FakeRuntime {
     state: Mutex<State>,
     events: Mutex<broadcast::Sender<Event>>,
@@ -107,13 +107,13 @@ impl Default for FakeRuntime {
 }
 
 impl FakeRuntime {
-    /// A runtime with nothing in it.
+    /// Creates a runtime without sandboxes, containers or images.
     pub fn new(script: Script) -> Self {
         let state = Mutex::new(State { script, ..State::default() });
         Self { state, events: Mutex::new(broadcast::channel(EVENT_CAPACITY).0) }
     }
 
-    /// Changes the script while it runs.
+    /// Modifies the script of a runtime that is in use.
     pub fn script(&self, change: impl FnOnce(&mut Script)) {
         change(&mut self.lock().script);
     }
@@ -138,7 +138,7 @@ impl FakeRuntime {
         self.lock().pulled_by.clone()
     }
 
-    /// Puts an image on the node.
+    /// Adds an image as if it had been pulled.
     pub fn add_image(&self, name: &str) {
         self.lock().add_image(name);
     }
@@ -316,7 +316,7 @@ impl State {
     }
 }
 
-/// Nanoseconds since 1970.
+/// The current Unix time in nanoseconds.
 fn now() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub use containerd::Containerd;
 pub use error::{Code, CriError};
 pub use fake::{Call, FakeRuntime, Script};
-/// CRI's configuration messages, as the runtime takes them.
+/// The CRI configuration messages.
 pub use rkube_proto::cri as config;
 pub use socket::channel;
 pub use types::*;
@@ -28,13 +28,13 @@ use config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxCon
 /// The result of a call to the runtime.
 pub type Result<T> = std::result::Result<T, CriError>;
 
-/// Receives the method, the duration and whether it failed, for each call to containerd in this process.
+/// A metrics hook that receives the method, the duration and a failure flag for each call to containerd.
 pub static OBSERVER: std::sync::OnceLock<fn(&'static str, Duration, bool)> =
     std::sync::OnceLock::new();
 
-/// What the kubelet needs of a container runtime.
+/// The container runtime operations that the kubelet uses.
 ///
-/// Every call is safe to repeat; stopping or removing something that does not exist succeeds.
+/// Every call is safe to retry; stopping or removing something that does not exist succeeds.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
     /// The runtime's name and version; also serves as a reachability check.
@@ -52,9 +52,9 @@ pub trait Runtime: Send + Sync + 'static {
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
     /// Removes a sandbox and all its containers.
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
-    /// One sandbox with its addresses.
+    /// Returns a sandbox, including its IPs.
     async fn sandbox_status(&self, id: &str) -> Result<Sandbox>;
-    /// All sandboxes, without addresses.
+    /// Lists all sandboxes, without their IPs.
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>>;
 
     /// Creates a container in a sandbox and returns the container's ID.
@@ -72,11 +72,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// signal is the image's stop signal, or SIGTERM.
     async fn stop_container(&self, id: &str, signal: Option<u32>, grace_seconds: i64)
     -> Result<()>;
-    /// Removes a container and its writable layer; its log files stay.
+    /// Removes a container and its writable layer, but not its log files.
     async fn remove_container(&self, id: &str) -> Result<()>;
     /// One container's status, including its exit details.
     async fn container_status(&self, id: &str) -> Result<Container>;
-    /// All containers, without exit codes and times of start and end.
+    /// Lists all containers, without exit codes or start and finish times.
     async fn list_containers(&self) -> Result<Vec<Container>>;
     /// Reopens a container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
@@ -98,13 +98,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// A single-use streaming URL for forwarding a sandbox's ports.
     async fn port_forward_url(&self, sandbox: &str, ports: &[i32]) -> Result<String>;
 
-    /// The image behind a name, if it is on the node.
+    /// Looks up an image by name; `None` if it is not on the node.
     async fn image_status(&self, image: &str) -> Result<Option<Image>>;
     /// Pulls an image and returns the reference that containers are created from.
     async fn pull_image(&self, image: &str, auth: Option<AuthConfig>) -> Result<String>;
-    /// All images on the node.
+    /// Lists the images on the node.
     async fn list_images(&self) -> Result<Vec<Image>>;
-    /// Removes an image.
     async fn remove_image(&self, image: &str) -> Result<()>;
     /// Makes the files of a present image available under the caller's key, until [`Runtime::remove_view`] is called.
     /// Returns the mount.
@@ -114,7 +113,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// The usage and mount point of the image filesystem.
     async fn image_fs(&self) -> Result<Option<FsUsage>>;
 
-    /// CPU and memory of all running containers.
+    /// Returns the CPU and memory usage of all running containers.
     async fn stats(&self) -> Result<Vec<Stats>>;
 
     /// A stream of process exits and OOM kills. It ends when the runtime becomes unavailable.

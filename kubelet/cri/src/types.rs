@@ -9,13 +9,13 @@ pub type Map = BTreeMap<String, String>;
 /// Name and version of a runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Version {
-    /// Such as `containerd`.
+    /// The runtime name, such as `containerd`.
     pub name: String,
-    /// Without a leading `v`.
+    /// The version, without a leading `v`.
     pub version: String,
 }
 
-/// Whether pods can be run.
+/// The readiness of the runtime and its network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RuntimeStatus {
     /// Whether the runtime is ready, with its reason if not.
@@ -40,15 +40,15 @@ pub struct Features {
 /// The mount of an image's files, as the runtime describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
-    /// Such as `overlay`.
+    /// The mount type, such as `overlay`.
     pub kind: String,
     /// The mount source.
     pub source: String,
-    /// As `mount -o` takes them.
+    /// Mount options, as for `mount -o`.
     pub options: Vec<String>,
 }
 
-/// Ready, or why not.
+/// The state of a runtime condition: ready, or the reason why not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
@@ -65,27 +65,25 @@ impl Default for Readiness {
 /// A pod's sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sandbox {
-    /// The runtime's id.
+    /// The ID assigned by the runtime.
     pub id: String,
-    /// Uid of the pod.
+    /// The pod's UID.
     pub uid: String,
-    /// Namespace of the pod.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Name of the pod.
+    /// The pod's name.
     pub name: String,
     /// The sandbox's attempt number within its pod.
     pub attempt: u32,
-    /// Whether its processes run.
+    /// Whether the sandbox is running.
     pub ready: bool,
-    /// Nanoseconds since 1970.
+    /// Unix time in nanoseconds.
     pub created_at: i64,
-    /// Addresses; empty for pods on the node's own network and in lists.
+    /// The pod IPs; empty for host-network pods and in list results.
     pub ips: Vec<String>,
     /// Its runtime handler; empty for the default one.
     pub handler: String,
-    /// As given at creation.
     pub labels: Map,
-    /// As given at creation.
     pub annotations: Map,
 }
 
@@ -95,29 +93,28 @@ pub enum ContainerState {
     /// Created, not started.
     #[default]
     Created,
-    /// Its process runs.
     Running,
     /// Its process has exited.
     Exited,
-    /// The runtime has lost track of it.
+    /// The runtime cannot determine the state.
     Unknown,
 }
 
-/// A container.
+/// A container as the runtime reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Container {
-    /// The runtime's id.
+    /// The ID assigned by the runtime.
     pub id: String,
-    /// Name in the pod's spec.
+    /// The container name in the pod spec.
     pub name: String,
     /// The container's attempt number within its pod.
     pub attempt: u32,
     /// The ID of its sandbox; empty in a single container's status.
     pub sandbox: String,
     pub state: ContainerState,
-    /// Nanoseconds since 1970.
+    /// Unix time in nanoseconds.
     pub created_at: i64,
-    /// Nanoseconds since 1970; 0 before the start.
+    /// Unix time in nanoseconds; 0 if the container has not started.
     pub started_at: i64,
     /// Nanoseconds since 1970; 0 before the exit.
     pub finished_at: i64,
@@ -125,40 +122,38 @@ pub struct Container {
     pub exit_code: i32,
     /// The runtime's reason, such as `OOMKilled`.
     pub reason: String,
-    /// The runtime's message.
+    /// The runtime's explanation of `reason`.
     pub message: String,
-    /// The image as the spec named it.
+    /// The image name from the pod spec.
     pub image: String,
-    /// The image by digest.
+    /// The image reference by digest.
     pub image_ref: String,
-    /// As given at creation.
     pub labels: Map,
-    /// As given at creation.
     pub annotations: Map,
-    /// Path of the log on the node; empty in lists.
+    /// The path of the log file on the node; empty in list results.
     pub log_path: String,
 }
 
 /// An image on the node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Image {
-    /// The runtime's id of it.
+    /// The ID assigned by the runtime.
     pub id: String,
-    /// Names with tags.
+    /// References by tag.
     pub tags: Vec<String>,
-    /// Names with digests.
+    /// References by digest.
     pub digests: Vec<String>,
-    /// Bytes on disk.
+    /// The size on disk in bytes.
     pub size: u64,
     /// The numeric user that the image specifies.
     pub uid: Option<i64>,
     /// The user name that the image specifies.
     pub username: String,
-    /// Never to be collected.
+    /// Whether the image is exempt from garbage collection.
     pub pinned: bool,
 }
 
-/// Bytes taken on one filesystem.
+/// The usage of an image filesystem.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FsUsage {
     /// A path on that filesystem.
@@ -169,16 +164,16 @@ pub struct FsUsage {
     pub inodes_used: u64,
 }
 
-/// What one container uses.
+/// The resource usage of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stats {
-    /// The container's id.
+    /// The container ID.
     pub container: String,
-    /// The container's labels, which name its pod.
+    /// The container's labels, which identify its pod.
     pub labels: Map,
-    /// Nanoseconds since 1970 of the reading.
+    /// The time of the sample, as Unix time in nanoseconds.
     pub timestamp: i64,
-    /// CPU time since the start, in core-nanoseconds.
+    /// Cumulative CPU time in core-nanoseconds.
     pub cpu_nanoseconds: u64,
     /// Memory usage minus the inactive page cache, in bytes.
     pub working_set_bytes: u64,
@@ -186,14 +181,13 @@ pub struct Stats {
     pub usage_bytes: u64,
     /// Anonymous memory, in bytes.
     pub rss_bytes: u64,
-    /// Bytes of the writable layer.
+    /// The size of the writable layer in bytes.
     pub writable_bytes: u64,
 }
 
 /// The result of a finished command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecOutput {
-    /// Its exit code.
     pub exit_code: i32,
     /// Its standard output.
     pub stdout: Vec<u8>,
@@ -201,35 +195,31 @@ pub struct ExecOutput {
     pub stderr: Vec<u8>,
 }
 
-/// A command to stream.
+/// The parameters of a streaming exec.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExecOptions {
-    /// The container's id.
+    /// The container ID.
     pub container: String,
     /// Command and arguments.
     pub command: Vec<String>,
-    /// On a terminal.
+    /// Whether to allocate a TTY.
     pub tty: bool,
-    /// Stream the input.
     pub stdin: bool,
-    /// Stream the output.
     pub stdout: bool,
-    /// Stream the error output; not with a terminal.
+    /// Must be false if `tty` is set.
     pub stderr: bool,
 }
 
-/// Streams of a container's own process.
+/// The parameters for attaching to a container's main process.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AttachOptions {
-    /// The container's id.
+    /// The container ID.
     pub container: String,
-    /// The container has a terminal.
+    /// Whether the container has a TTY.
     pub tty: bool,
-    /// Stream the input.
     pub stdin: bool,
-    /// Stream the output.
     pub stdout: bool,
-    /// Stream the error output; not with a terminal.
+    /// Must be false if `tty` is set.
     pub stderr: bool,
 }
 
@@ -238,12 +228,12 @@ pub struct AttachOptions {
 pub enum Event {
     /// The init process of a container or sandbox exited.
     Exited {
-        /// Id of the container or sandbox.
+        /// The container or sandbox ID.
         id: String,
     },
     /// A process of the container was OOM-killed.
     OutOfMemory {
-        /// Id of the container.
+        /// The container ID.
         id: String,
     },
 }

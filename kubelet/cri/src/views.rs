@@ -47,7 +47,7 @@ impl Containerd {
         })
     }
 
-    /// Removes a view.
+    /// Removes the snapshot view with this key.
     pub(crate) async fn drop_view(&self, key: &str) -> Result<()> {
         let snapshotter = self.snapshotter().await?;
         let message = RemoveSnapshotRequest { snapshotter, key: key.to_owned() };

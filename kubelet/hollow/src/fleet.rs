@@ -1,7 +1,7 @@
 //! The set of simulated nodes, addressed by index and by name.
 
 use crate::HollowConfig;
-use crate::volumes::{DISK, Volumes};
+use crate::volumes::{DISK_CAPACITY_BYTES, Volumes};
 use kube::Client;
 use parking_lot::Mutex;
 use rkube_api::claims::LOCAL_FREE;
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// First address of the range that pods are given: 100.64.0.0/10, which no real network routes.
+/// The first address of the pod CIDR 100.64.0.0/10, which is not publicly routed.
 const POD_RANGE: u32 = 0x6440_0000;
 const POD_RANGE_SIZE: u32 = 1 << 22;
 
@@ -22,7 +22,7 @@ pub struct Fleet {
     pub port: u16,
     /// The volumes of the nodes that have any, by node index.
     volumes: Mutex<HashMap<usize, Volumes>>,
-    /// Addresses given to pods so far.
+    /// The number of pod IPs allocated so far.
     addresses: AtomicU32,
 }
 
@@ -38,11 +38,11 @@ impl Fleet {
 
     /// A node's annotations.
     pub fn annotations(&self, index: usize) -> Value {
-        let free = self.volumes.lock().get(&index).map_or(DISK, Volumes::free);
+        let free = self.volumes.lock().get(&index).map_or(DISK_CAPACITY_BYTES, Volumes::free);
         json!({(LOCAL_FREE): free.to_string()})
     }
 
-    /// The name of a node.
+    /// The name of the node with this index.
     pub fn name(&self, index: usize) -> String {
         format!("{}{index}", self.config.prefix)
     }
@@ -55,7 +55,7 @@ impl Fleet {
         (index < self.config.nodes && self.name(index) == name).then_some(index)
     }
 
-    /// An address for one more pod; after four million they repeat.
+    /// Allocates a pod IP. Addresses wrap around after four million.
     pub fn next_address(&self) -> Ipv4Addr {
         let next = self.addresses.fetch_add(1, Ordering::Relaxed) % POD_RANGE_SIZE;
         Ipv4Addr::from(POD_RANGE + next)

@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 /// The number and names of the simulated nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HollowConfig {
-    /// How many nodes.
+    /// The number of nodes to simulate.
     pub nodes: usize,
-    /// Node `n` (from 0) is called `<prefix><n>`.
+    /// The node name prefix: node `n`, counted from 0, is named `<prefix><n>`.
     pub prefix: String,
     /// The maximum number of requests in flight, for registrations and for pods.
     pub parallel_requests: usize,

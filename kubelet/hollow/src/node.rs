@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// The Lease's `leaseDurationSeconds`.
-const LEASE_SECONDS: u32 = 40;
+const LEASE_DURATION_SECONDS: u32 = 40;
 
 /// The Ready node `index`, which serves volume requests on `port`.
 pub fn node(name: &str, index: usize, port: u16, now: Timestamp) -> Value {
@@ -81,7 +81,7 @@ pub fn lease(name: &str, uid: &str, now: Timestamp) -> Value {
         },
         "spec": {
             "holderIdentity": name,
-            "leaseDurationSeconds": LEASE_SECONDS,
+            "leaseDurationSeconds": LEASE_DURATION_SECONDS,
             "renewTime": microseconds(now),
         },
     })

@@ -6,15 +6,13 @@ use kube::core::Status;
 use serde_json::Value;
 use thiserror::Error;
 
-/// A request that failed.
+/// A failed API request.
 #[derive(Debug, Error)]
 pub enum HollowError {
     /// The API server rejected the request.
     #[error("{method} {path}: {message} ({code})")]
     Rejected {
-        /// The request's method.
         method: Method,
-        /// The request's path.
         path: String,
         /// The response's status code.
         code: StatusCode,
@@ -27,11 +25,8 @@ pub enum HollowError {
     /// There was no response.
     #[error("{method} {path}: {source}")]
     NoResponse {
-        /// The request's method.
         method: Method,
-        /// The request's path.
         path: String,
-        /// The client's error.
         #[source]
         source: Box<kube::Error>,
     },
@@ -49,7 +44,7 @@ impl HollowError {
 
 /// The body of a request.
 pub enum Content {
-    /// An object or options.
+    /// A JSON body: an object or request options.
     Json(Value),
     /// A strategic merge patch.
     StrategicMerge(Value),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Each node's capacity, matching its `ephemeral-storage`.
-pub const DISK: u64 = 100 << 30;
+pub const DISK_CAPACITY_BYTES: u64 = 100 << 30;
 
 /// The volumes of one node, by name, with their sizes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Volumes {
 
     /// The bytes that can still be allocated.
     pub fn free(&self) -> u64 {
-        DISK.saturating_sub(self.0.values().sum())
+        DISK_CAPACITY_BYTES.saturating_sub(self.0.values().sum())
     }
 }
 
@@ -51,10 +51,10 @@ mod tests {
             volumes.put("b", 41 << 30).unwrap_err(),
             "not enough space for volume b: it needs 41984 MiB, and 40960 MiB are free\n"
         );
-        assert_eq!(volumes.put("a", 100 << 30), Ok(DISK));
+        assert_eq!(volumes.put("a", 100 << 30), Ok(DISK_CAPACITY_BYTES));
         assert_eq!(volumes.free(), 0);
         volumes.remove("a");
         volumes.remove("a");
-        assert_eq!(volumes.free(), DISK);
+        assert_eq!(volumes.free(), DISK_CAPACITY_BYTES);
     }
 }

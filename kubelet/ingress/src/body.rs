@@ -43,7 +43,7 @@ impl Upload {
         Upload { body: copy.map(|body| Either::Right(body.boxed())), ..Upload::none() }
     }
 
-    /// Replaces the body with one that reads from it.
+    /// Replaces the body with a wrapper around it.
     pub fn wrap(&mut self, wrapper: impl FnOnce(Self) -> BoxBody<Bytes, AnyError>) {
         let inner = std::mem::replace(self, Upload::none());
         self.body = Some(Either::Right(wrapper(inner)));

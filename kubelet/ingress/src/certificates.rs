@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The ALPN protocols, in order of preference.
-const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+const ALPN_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// A certificate with its key.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Certificate {
     }
 }
 
-/// All certificates.
+/// The certificates and credentials that the proxy uses.
 #[derive(Debug, Default)]
 pub struct Certificates {
     /// By Ingress host; the empty host applies to all others.
@@ -86,15 +86,15 @@ impl Certificates {
 }
 
 /// Resolves certificates from the current routing. Established connections keep theirs.
-struct Newest(Shared, Socket);
+struct CertificateResolver(Shared, Socket);
 
-impl fmt::Debug for Newest {
+impl fmt::Debug for CertificateResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Newest")
     }
 }
 
-impl ResolvesServerCert for Newest {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.read().certificate(self.1, &hello)?.0.clone())
     }
@@ -110,9 +110,9 @@ pub struct ServerConfigs {
 impl ServerConfigs {
     pub fn new(routing: &Shared, socket: Socket) -> Result<Self, Error> {
         let build = |verifier: Arc<dyn ClientCertVerifier>| -> Result<_, Error> {
-            let mut config =
-                tls::server(verifier).with_cert_resolver(Arc::new(Newest(routing.clone(), socket)));
-            config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+            let mut config = tls::server(verifier)
+                .with_cert_resolver(Arc::new(CertificateResolver(routing.clone(), socket)));
+            config.alpn_protocols = ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
             config.ticketer = ring::Ticketer::new()?;
             Ok(Arc::new(config))
         };

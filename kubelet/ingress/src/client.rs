@@ -1,4 +1,4 @@
-//! The client of a request: the connection's peer, or the client that a trusted proxy in front reports.
+//! Determines a request's client: the connection's peer, or the address that a trusted front proxy reports.
 
 use crate::headers::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -10,18 +10,18 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The length of the shortest PROXY protocol header, `PROXY UNKNOWN\r\n`.
 const MIN_HEADER_LEN: usize = 15;
-/// The maximum length of a header of version 1.
+/// The maximum length of a PROXY protocol v1 header.
 const MAX_V1_LEN: usize = 107;
 
 /// The origin of a request.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub ip: IpAddr,
-    /// The address as text.
+    /// The client IP, as the value of `X-Real-IP`.
     pub real_ip: HeaderValue,
     /// The addresses of the client and of the trusted proxies.
     pub forwarded_for: HeaderValue,
-    /// The client used TLS.
+    /// Whether the client used TLS.
     pub is_secure: bool,
     /// The request's `Host`.
     pub host: HeaderValue,
@@ -31,7 +31,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// The peer of a connection, without a host.
+    /// Creates a client from a connection's peer, with no host set.
     pub fn peer(ip: IpAddr, is_secure: bool) -> Self {
         let ip = ip.to_canonical();
         let text = HeaderValue::from_str(&ip.to_string()).expect("an address is ASCII");
@@ -47,12 +47,12 @@ impl Client {
         }
     }
 
-    /// The client of a request from this peer.
+    /// Determines the client of a request that this peer sent.
     pub fn of_request(&self, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
         if !is_in(trusted, self.ip) {
             return self.clone();
         }
-        // Each proxy appends its peer. Entries before the last untrusted address are that client's own claims.
+        // Each proxy appends its peer. Entries before the last untrusted address are client-supplied and may be forged.
         let mut chain = vec![self.ip];
         for entry in entries(headers, &FORWARDED_FOR).rev() {
             let with_port = || entry.parse().map(|address: std::net::SocketAddr| address.ip());

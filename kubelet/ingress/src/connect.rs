@@ -3,7 +3,7 @@
 use crate::body::Upload;
 use crate::headers::{for_http1, for_http2};
 use crate::pool::PoolKey;
-use crate::upstream::is_elsewhere;
+use crate::upstream::is_allowed_target;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
-/// The default time for a connection with its TLS handshake. The kernel repeats a SYN after one second.
+/// The default timeout for connecting, including the TLS handshake. The kernel retransmits a SYN after one second.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time in which an endpoint's kernel must acknowledge a request, so that a request to a dead node is retried early.
 /// Bulk connections have no such timeout, because it also expires while a live application does not read.
@@ -97,7 +97,9 @@ pub async fn connect_by_name(host: &str, port: u16, is_secure: bool) -> Result<S
         LazyLock::new(|| Arc::new(tls::client(Verifier::system()).with_no_client_auth()));
     let host = host.trim_matches(['[', ']']);
     let mut stream = Err(Error::other(format!("{host} has only loopback or link-local addresses")));
-    for address in tokio::net::lookup_host((host, port)).await?.filter(|a| is_elsewhere(a.ip())) {
+    for address in
+        tokio::net::lookup_host((host, port)).await?.filter(|a| is_allowed_target(a.ip()))
+    {
         stream = open(address, None, CONNECT_TIMEOUT).await;
         if stream.is_ok() {
             break;
@@ -119,7 +121,7 @@ pub async fn open(
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(source) = source {
         setsockopt(&socket, sockopt::Mark, &PROXY_MARK)?;
-        // Otherwise all endpoints would share one range of ephemeral ports.
+        // Without this option, all endpoints would share one range of ephemeral ports.
         setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;
     }

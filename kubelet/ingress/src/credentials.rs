@@ -1,4 +1,4 @@
-//! Secrets for access control.
+//! Parses the Secrets for basic authentication and client certificate authentication.
 
 use crate::passwords::Users;
 use k8s_openapi::api::core::v1::Secret;
@@ -15,7 +15,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads a Secret with users or with `ca.crt`.
+    /// Parses a Secret that contains users or `ca.crt`.
     pub fn new(secret: &Secret) -> Self {
         let key = |name: &str| secret.data.as_ref()?.get(name);
         let users = |is_map| htpasswd::users(secret, is_map).ok().map(Users::new);

@@ -41,7 +41,7 @@ pub enum ForwardError {
     Broken(String),
 }
 
-/// How one request reaches an endpoint.
+/// The parameters for forwarding one request to an endpoint.
 pub struct Delivery {
     pub client: IpAddr,
     /// The endpoint to try first. [`forward`] replaces it with the endpoint that responded, if any.
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_stays_with_its_endpoint() {
+    fn client_ip_affinity_survives_removal_of_other_endpoints() {
         let (four, three) = (running(4, true), running(3, true));
         let mut used = BTreeSet::new();
         for n in 0..100 {

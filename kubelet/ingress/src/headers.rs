@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_of_unknown_length_and_cookies_keep_their_form() {
+    fn chunked_encoding_is_kept_and_http2_cookies_are_joined() {
         let headers = [("host", "a"), ("transfer-encoding", "chunked")];
         assert!(
             sent(head(Version::HTTP_11, "/", &headers))

@@ -37,7 +37,7 @@ pub type Entry = (Match, Arc<Target>);
 struct Listener {
     is_passthrough: bool,
     certificates: Vec<Name>,
-    /// Each list in the order of precedence.
+    /// The entries by hostname, each list sorted by precedence.
     entries: ByHostname<Vec<Entry>>,
 }
 
@@ -68,7 +68,7 @@ pub fn by_socket(gateways: &[Gateway]) -> BTreeMap<Socket, Listeners> {
     sockets
 }
 
-/// None for a listener that is not served.
+/// The socket of a Gateway listener; `None` if the listener is not served.
 pub fn socket_of(gateway: &Gateway, listener: &gateway::Listener) -> Option<Socket> {
     Some(Socket { port: listener.port, is_secure: gateway.serves(listener)?.is_secure() })
 }

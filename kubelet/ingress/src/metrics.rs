@@ -7,9 +7,9 @@ use prometheus_client::registry::Registry;
 use rkube_net::services::Name;
 use std::time::Duration;
 
-/// In seconds.
+/// Latency histogram buckets, in seconds.
 const BUCKETS: [f64; 10] = [0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
-const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct IngressLabels {
@@ -55,7 +55,7 @@ impl Metrics {
     /// The metrics of one Ingress. An empty name stands for requests that match none.
     pub(crate) fn of(&self, (namespace, ingress): &Name) -> Counts {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
-        let requests = CLASSES.map(|code| {
+        let requests = STATUS_CLASSES.map(|code| {
             let (namespace, ingress) = (namespace.clone(), ingress.clone());
             self.requests.get_or_create_owned(&ResponseLabels { namespace, ingress, code })
         });
@@ -68,7 +68,7 @@ impl Metrics {
     /// Removes the metrics of a deleted Ingress.
     pub fn forget(&self, (namespace, ingress): &Name) {
         let (namespace, ingress) = (namespace.clone(), ingress.clone());
-        for code in CLASSES {
+        for code in STATUS_CLASSES {
             let (namespace, ingress) = (namespace.clone(), ingress.clone());
             self.requests.remove(&ResponseLabels { namespace, ingress, code });
         }
@@ -78,7 +78,7 @@ impl Metrics {
 
 impl Counts {
     pub fn count(&self, status: StatusCode, took: Duration) {
-        let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
+        let class = usize::from(status.as_u16() / 100).clamp(1, STATUS_CLASSES.len()) - 1;
         self.requests[class].inc();
         self.seconds.observe(took.as_secs_f64());
     }

@@ -51,7 +51,7 @@ impl Mirrors {
                 match forward(&pool, &routing.running[backend], &mut Delivery::new(client), request)
                     .await
                 {
-                    // Read to its end, so that the connection can be used again.
+                    // Drain the response so that the connection can be reused.
                     Ok(mut response) => while let Some(Ok(_)) = response.frame().await {},
                     Err(failure) => tracing::debug!(?failure, "failed to mirror a request"),
                 }

@@ -1,4 +1,4 @@
-//! Verification of the passwords of basic authentication.
+//! Verifies passwords for basic authentication.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::HeaderValue;
@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 /// The maximum length of a password, in bytes. The cost of MD5-crypt grows with it.
 const MAX_PASSWORD_LEN: usize = 512;
 
-/// Hashes are slow by design. One at a time leaves the other cores to requests and pods.
+/// Password hashes are slow by design. Computing one at a time leaves the other cores to requests and pods.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// The users of one Secret.
@@ -33,7 +33,7 @@ impl Users {
         Users { hashes, accepted: Mutex::default() }
     }
 
-    /// Whether an `Authorization` header has a user's name and password.
+    /// Whether an `Authorization` header has a valid user name and password.
     pub async fn accept(&self, authorization: &HeaderValue) -> bool {
         let Some((user, password)) = basic_credentials(authorization) else { return false };
         let Some(hash) = self.hashes.get(&user).cloned() else { return false };

@@ -63,7 +63,7 @@ pub struct Port {
     _end: DropGuard,
 }
 
-/// What all connections of a port share.
+/// The state shared by all connections of a port.
 struct PortState {
     listener: TcpListener,
     socket: Socket,
@@ -120,7 +120,7 @@ async fn accept(state: Arc<PortState>) {
         };
         let Ok(stream) = stream.into_std() else { continue };
         let (worker, port) = (least_loaded(&state.workers), state.clone());
-        let counted = Counted::new(&port.workers, worker);
+        let counted = ConnectionGuard::new(&port.workers, worker);
         let core = worker.core.clone();
         let serve = async move {
             let (_place, _counted) = (permit, counted);
@@ -133,17 +133,17 @@ async fn accept(state: Arc<PortState>) {
 }
 
 /// Counts a connection against its thread until it is dropped.
-struct Counted(Arc<[Worker]>, usize);
+struct ConnectionGuard(Arc<[Worker]>, usize);
 
-impl Counted {
+impl ConnectionGuard {
     fn new(all: &Arc<[Worker]>, worker: &Worker) -> Self {
         worker.count.fetch_add(1, Ordering::Relaxed);
         let at = all.iter().position(|other| std::ptr::eq(other, worker)).unwrap_or(0);
-        Counted(all.clone(), at)
+        ConnectionGuard(all.clone(), at)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0[self.1].count.fetch_sub(1, Ordering::Relaxed);
     }

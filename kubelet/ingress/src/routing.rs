@@ -104,19 +104,19 @@ impl Routing {
         &self.counts[owner.unwrap_or(self.counts.len() - 1)]
     }
 
-    /// The sockets at which something is served, those of Ingresses first.
+    /// The sockets that have routes, Ingress sockets first.
     pub fn sockets(&self) -> Vec<Socket> {
         let first = self.ingress_sockets.iter().filter(|socket| self.has_ingresses(**socket));
         let others = self.table.listeners.keys().filter(|socket| !self.has_ingresses(**socket));
         first.chain(others).copied().collect()
     }
 
-    /// The port at which Ingresses are served over TLS.
+    /// The HTTPS port for Ingresses.
     pub fn https_port(&self) -> Option<u16> {
         self.ingress_sockets.iter().find(|socket| socket.is_secure).map(|socket| socket.port)
     }
 
-    /// Whether a TLS client that sends this server name is asked for a certificate.
+    /// Whether the TLS handshake for this server name requests a client certificate.
     pub fn has_client_auth(&self, socket: Socket, server: &str) -> bool {
         self.has_ingresses(socket) && self.table.has_client_auth(server)
     }

@@ -1,4 +1,4 @@
-//! Adds Ingresses to a [`Table`]: their rules, and what their annotations change about them. Pure.
+//! Builds a [`Table`] from the rules and annotations of Ingresses. Does no I/O.
 
 use crate::table::{Backend, Port, Route, Table};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
@@ -19,11 +19,11 @@ pub struct AnnotatedRule {
     pub pattern: Option<Pattern>,
     /// The Ingresses, by index, whose requirements for client certificates apply.
     pub client_auth: Vec<usize>,
-    /// The route that receives a share of the requests.
+    /// The canary route, which receives a share of the requests.
     pub canary: Option<Route>,
 }
 
-/// The facts about all Ingresses that the rules of each one depend on.
+/// The cross-Ingress state needed to build each Ingress's rules.
 #[derive(Default)]
 struct Builder<'a> {
     table: Table,
@@ -153,7 +153,7 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// The hosts of an Ingress's rules. The empty host stands for all.
+/// The hosts of an Ingress's rules. An empty host matches all hosts.
 fn hosts(ingress: &Ingress) -> HashSet<&str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     let hosts: HashSet<&str> = rules.map(|rule| rule.host.as_deref().unwrap_or("")).collect();

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the connections of one thread share.
+/// The state shared by the connections of one worker thread.
 pub struct Core {
     pub pool: Arc<Pool>,
     pub mirrors: Mirrors,

@@ -11,7 +11,7 @@ use rkube_net::services::Name;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Where requests go, by host and path.
+/// The Ingress routing table, by host and path.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
     hosts: HashMap<String, Paths>,
@@ -28,7 +28,7 @@ pub struct Table {
     pub(crate) annotated: Vec<AnnotatedRule>,
     /// The backend that an Ingress's `auth-url` may name, by the index of the Ingress.
     pub(crate) auth_backends: HashMap<usize, usize>,
-    /// The Secrets with users or with authorities for client certificates.
+    /// The Secrets that hold basic authentication users or client CAs.
     pub auth_secrets: BTreeSet<Name>,
     /// The Secret with each host's certificate. The empty host applies to all unlisted hosts.
     pub certificates: BTreeMap<String, Name>,
@@ -71,7 +71,7 @@ pub struct Route {
     pub ingress: usize,
     /// The length of the rule's path in canonical form.
     pub path_len: usize,
-    /// The rule's index among the annotated ones; None if no annotation applies to it.
+    /// The index among the annotated rules; `None` if no annotation applies.
     pub annotated: Option<usize>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Paths {
     rest: Option<Route>,
     /// The rules that match as regular expressions, the longest first.
     patterns: Vec<(Pattern, Route)>,
-    /// TLS clients are asked for a certificate.
+    /// Whether the TLS handshake requests a client certificate.
     pub has_client_auth: bool,
 }
 
@@ -168,8 +168,8 @@ impl Table {
         }
     }
 
-    /// The route for a request: that of the most specific host that has one for the path. Among several, the longest
-    /// wins, and an exact match comes first. `host` is in lower case.
+    /// Finds the route of the most specific host that has one for the path. The longest path wins, and exact matches
+    /// take precedence. `host` must be lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
         let (path, mut near) = (canonical(path), self.matching_hosts(host));
         near.clone()
@@ -195,7 +195,7 @@ impl Table {
             .any(|name| self.certificates.contains_key(*name))
     }
 
-    /// Whether TLS clients of a host are asked for a certificate.
+    /// Whether the TLS handshake for a host requests a client certificate.
     pub(crate) fn has_client_auth(&self, host: &str) -> bool {
         self.matching_hosts(host).any(|(_, paths)| paths.has_client_auth)
     }
@@ -288,9 +288,9 @@ mod tests {
         }
     }
 
-    /// The table in Kubernetes' documentation of path types, and what follows from it.
+    /// Covers the path type examples in the Kubernetes documentation, and cases derived from them.
     #[test]
-    fn paths_match_by_element_the_longest_first() {
+    fn paths_match_by_segment_and_longest_wins() {
         let paths = [
             ("/", "root"),
             ("/aaa/bb", "bb"),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_rule_applies_whether_it_is_an_expression_or_not() {
+    fn longest_rule_wins_whether_regex_or_not() {
         let plain = annotated("i", &rule("h", &[("/", "root"), ("/shop/images/big", "big")]), &[]);
         let paths = [("/shop(/|$)(.*)", "shop"), ("/shop/[a-z]+/cart$", "cart")];
         let regex = annotated("ii", &rule("h", &paths), &[("use-regex", "true")]);

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::mpsc;
 
-/// How many frames the second reader may be behind.
+/// The maximum number of frames by which the duplicate may lag behind the original.
 const MAX_LAG: usize = 32;
 
 /// `None` marks the end, so that a truncated copy is never mistaken for a complete one.

@@ -49,7 +49,7 @@ impl Upstream {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
             from_slice = at.app_protocol;
-            for endpoint in slice.endpoints.iter().filter(|e| is_elsewhere(e.ip)) {
+            for endpoint in slice.endpoints.iter().filter(|e| is_allowed_target(e.ip)) {
                 let address = SocketAddr::new(endpoint.ip, at.port);
                 match (endpoint.ready, endpoint.serving) {
                     (true, _) => ready.insert(address),
@@ -84,8 +84,9 @@ impl Upstream {
     }
 }
 
-/// The author of an EndpointSlice or an annotation must not reach the addresses that only the node itself may.
-pub(crate) fn is_elsewhere(ip: IpAddr) -> bool {
+/// Whether an address is not loopback, link-local or unspecified. The author of an EndpointSlice or an annotation must
+/// not be able to reach such node-local addresses.
+pub(crate) fn is_allowed_target(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
         IpAddr::V6(ip) => !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified()),

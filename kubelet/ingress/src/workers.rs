@@ -24,7 +24,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(20);
 /// How long requests in flight may take to finish once the proxy stops.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One thread.
+/// A worker thread of the proxy.
 pub struct Worker {
     pub core: Arc<Core>,
     /// Spawns tasks on the thread.

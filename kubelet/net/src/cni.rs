@@ -13,7 +13,7 @@ use tokio::process::Command;
 pub const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
 /// The plugin directories of Debian, of Fedora, SUSE and Alpine, and of the upstream release.
 pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
-const FILE: &str = "10-rkube.conflist";
+const CONFLIST_FILE: &str = "10-rkube.conflist";
 /// The version of the specification. Plugins support it from release 0.8 on; 1.0.0 requires release 1.0
 /// and adds nothing that this configuration uses.
 const SPEC_VERSION: &str = "0.4.0";
@@ -90,7 +90,7 @@ pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -
 /// Writes the configuration list into `conf_dir` unless it is unchanged. containerd watches the directory and notices
 /// only a rename inside it.
 pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
-    let target = conf_dir.join(FILE);
+    let target = conf_dir.join(CONFLIST_FILE);
     if std::fs::read_to_string(&target).is_ok_and(|now| now == content) {
         return Ok(());
     }
@@ -102,7 +102,7 @@ pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
 /// Removes the configuration list from `conf_dir` if it belongs to the node with this IPAM directory. Returns whether
 /// it did.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<bool, NetError> {
-    let file = conf_dir.join(FILE);
+    let file = conf_dir.join(CONFLIST_FILE);
     let is_ours = std::fs::read_to_string(&file)
         .is_ok_and(|text| text.contains(&json!(ipam_dir).to_string()));
     if is_ours {
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_conflist_names_the_range_and_is_written_once() {
+    fn conflist_contains_pod_cidr_and_is_written_once() {
         let dir = tempfile::tempdir().unwrap();
         let text = conflist("n1", "10.42.3.0/24".parse().unwrap(), 1500, &dir.path().join("ipam"));
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();

@@ -1,6 +1,6 @@
 //! Runs `ip` and `nft` with a script on standard input.
 
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use std::net::IpAddr;
 use std::process::Stdio;
@@ -15,14 +15,14 @@ pub enum NetError {
         "cannot run {tool}: {source}; install the package that has it (iproute2, nftables, wireguard-tools)"
     )]
     Start {
-        /// `ip` or `nft`
+        /// The command, such as `ip` or `nft`.
         tool: &'static str,
         source: std::io::Error,
     },
     /// The tool exited with an error.
     #[error("{tool} failed: {message} (script: {script})")]
     Failed {
-        /// `ip` or `nft`
+        /// The command, such as `ip` or `nft`.
         tool: &'static str,
         /// The tool's standard error.
         message: String,
@@ -43,7 +43,7 @@ pub enum NetError {
     /// The tool's output could not be parsed.
     #[error("cannot parse the output of {tool}: {message}")]
     InvalidOutput {
-        /// `ip` or `nft`
+        /// The command, such as `ip` or `nft`.
         tool: &'static str,
         message: String,
     },
@@ -80,7 +80,7 @@ pub async fn nft(script: &str) -> Result<(), NetError> {
     run("nft", &["-f", "-"], script).await.map(drop)
 }
 
-/// The machine's nftables tables, each with its family: `ip filter`.
+/// Lists the host's nftables tables as family and name, such as `ip filter`.
 pub async fn tables() -> Result<Vec<String>, NetError> {
     run("nft", &["list", "tables"], "").await.map(|output| table_names(&output))
 }

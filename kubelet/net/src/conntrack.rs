@@ -98,13 +98,13 @@ fn transact(
 }
 
 /// One direction of a conntrack entry.
-struct Side {
+struct AddressPair {
     from: SocketAddr,
     to: SocketAddr,
 }
 
 /// Parses the original or the reply tuple, if the attribute is that tuple and its protocol is UDP.
-fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(Side, &[Tuple])> {
+fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(AddressPair, &[Tuple])> {
     let tuple = match attribute {
         ConntrackAttribute::CtaTupleOrig(tuple) if original => tuple,
         ConntrackAttribute::CtaTupleReply(tuple) if !original => tuple,
@@ -128,7 +128,9 @@ fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(Side, &[Tuple
             _ => {}
         }
     }
-    let side =
-        Side { from: SocketAddr::new(from?, from_port?), to: SocketAddr::new(to?, to_port?) };
+    let side = AddressPair {
+        from: SocketAddr::new(from?, from_port?),
+        to: SocketAddr::new(to?, to_port?),
+    };
     (protocol == Some(Protocol::Udp)).then_some((side, tuple))
 }

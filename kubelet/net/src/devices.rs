@@ -7,8 +7,8 @@ use serde_json::Value;
 use std::net::IpAddr;
 
 /// The name prefix of the host side of the pods' veth pairs.
-pub const PODS: &str = "veth";
-/// The bridge of earlier versions.
+pub const POD_VETH_PREFIX: &str = "veth";
+/// The bridge that earlier rkube versions attached pods to.
 pub const BRIDGE: &str = "cni0";
 /// The VXLAN interface.
 pub const VXLAN: &str = "rkube.vxlan";
@@ -19,7 +19,7 @@ const DEFAULT_MTU: u32 = 1500;
 
 /// Whether an interface leads to the machine itself or to pods.
 pub fn is_inner(name: &str) -> bool {
-    ["lo", BRIDGE, VXLAN, WIREGUARD].contains(&name) || name.starts_with(PODS)
+    ["lo", BRIDGE, VXLAN, WIREGUARD].contains(&name) || name.starts_with(POD_VETH_PREFIX)
 }
 
 /// The networks that a machine is directly attached to, without loopback and rkube's interfaces.
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_those_with_other_machines() {
+    fn links_include_only_networks_shared_with_other_hosts() {
         let nets = ["10.0.0.0/24", "fd00::/64"].map(|net| net.parse().unwrap()).into();
         assert_eq!(Links::of(&machine(), [10, 0, 0, 1].into()), Links { nets, mtu: 9001 });
     }

@@ -3,7 +3,7 @@
 use rkube_api::family::Family;
 
 /// The keywords for an IP family.
-pub trait Spelling: Sized {
+pub trait FamilyKeywords: Sized {
     /// The nftables keyword, in expressions and as a table's family.
     fn word(self) -> &'static str;
     /// The nftables address type.
@@ -26,7 +26,7 @@ fn either(family: Family, v4: &'static str, v6: &'static str) -> &'static str {
     }
 }
 
-impl Spelling for Family {
+impl FamilyKeywords for Family {
     fn word(self) -> &'static str {
         either(self, "ip", "ip6")
     }

@@ -4,7 +4,7 @@
 //! and both kinds can reach each other meanwhile.
 
 use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, sysctl};
-use crate::devices::{BRIDGE, PODS, addresses};
+use crate::devices::{BRIDGE, POD_VETH_PREFIX, addresses};
 use crate::route_notices::PROTO;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family, nth};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::net::IpAddr;
 
 /// Gives the route for unassigned pod IPs the lowest priority.
-const LAST: &str = "metric 4096";
+const LOWEST_PRIORITY: &str = "metric 4096";
 
 /// The node's address within its pod CIDR: the network address, which no pod gets.
 pub fn own_address(pod_cidr: IpNet) -> IpAddr {
@@ -36,7 +36,7 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
     }
     let ready = |range| {
         format!(
-            "route replace unreachable {range} proto {PROTO} {LAST}\n{}{}",
+            "route replace unreachable {range} proto {PROTO} {LOWEST_PRIORITY}\n{}{}",
             add_address(own_address(range), "lo"),
             add_address(gateway(range), "lo")
         )
@@ -86,11 +86,11 @@ async fn ranges() -> Result<Vec<IpNet>, NetError> {
 
 async fn remove_range(range: IpNet) -> Result<(), NetError> {
     for address in [own_address(range), gateway(range)] {
-        // An agent of an earlier version added neither.
+        // Ignore errors: earlier versions did not add these addresses.
         let _ = run("ip", &["addr", "delete", &IpNet::from(address).to_string(), "dev", "lo"], "")
             .await;
     }
-    ip_batch(&format!("route delete unreachable {range} proto {PROTO} {LAST}\n")).await
+    ip_batch(&format!("route delete unreachable {range} proto {PROTO} {LOWEST_PRIORITY}\n")).await
 }
 
 /// The pod interfaces in the output of `ip addr`: the host side of each has an address in the pod CIDR.
@@ -99,7 +99,7 @@ fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
         addresses(link).any(|address| ranges.iter().any(|range| range.contains(&address.addr())))
     });
     let names = links.filter_map(|link| link["ifname"].as_str());
-    names.filter(|name| name.starts_with(PODS)).collect()
+    names.filter(|name| name.starts_with(POD_VETH_PREFIX)).collect()
 }
 
 /// Whether the bridge has an address in the pod CIDR. Other network plugins use the name `cni0` too.
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_pods_have_an_address_of_their_range() {
+    fn pod_links_have_an_address_in_the_pod_cidr() {
         let link = |name: &str, ip: &str| json!({"ifname": name, "addr_info": [{"local": ip, "prefixlen": 32}]});
         let all = json!([
             link("veth1", "10.42.0.1"),

@@ -6,8 +6,8 @@
 //! hundred ports, and a full write cannot drift.
 
 use crate::command::{NetError, nft};
-use crate::devices::PODS;
-use crate::family::Spelling;
+use crate::devices::POD_VETH_PREFIX;
+use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family, OfFamily};
 use std::collections::BTreeMap;
@@ -15,17 +15,14 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use tokio::sync::{Mutex, watch};
 
-/// The tables' name.
+/// The name of the table in each IP family.
 pub const NAME: &str = "rkube";
 
 /// A transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
-    /// TCP
     Tcp,
-    /// UDP
     Udp,
-    /// SCTP
     Sctp,
 }
 
@@ -60,13 +57,10 @@ impl std::fmt::Display for Protocol {
 /// A host port that is forwarded to a container port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortMapping {
-    /// The transport protocol.
     pub protocol: Protocol,
     /// Only this address of the node; all if `None`.
     pub host_ip: Option<IpAddr>,
-    /// The node's port.
     pub host_port: u16,
-    /// The pod's port.
     pub container_port: u16,
 }
 
@@ -102,7 +96,7 @@ flush chain {table} output
 flush chain {table} postrouting
 table {table} {{
   chain from-pods {{
-    iifname \"{PODS}*\" fib saddr . iif oif missing drop
+    iifname \"{POD_VETH_PREFIX}*\" fib saddr . iif oif missing drop
   }}
   chain prerouting {{
     {nat}
@@ -251,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_written_whole() {
+    fn element_script_adds_all_host_port_mappings() {
         let mut wanted = Wanted::new();
         assert_eq!(element_script(&wanted, Family::V4), "");
         let ip = "10.42.0.5".parse().unwrap();
@@ -265,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_two_pods_keeps_a_port() {
+    fn first_pod_wins_a_host_port_conflict() {
         let mut wanted = Wanted::new();
         wanted.insert("a".into(), ("10.42.0.5".parse().unwrap(), vec![mapping(None, 80, 1)]));
         wanted.insert("b".into(), ("10.42.0.6".parse().unwrap(), vec![mapping(None, 80, 2)]));

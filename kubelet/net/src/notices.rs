@@ -2,19 +2,19 @@
 //! reloads a ruleset file) may flush our rules or drop our packets.
 
 use crate::command::tables;
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::netlink::{Listener, messages};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rkube_api::family::{Dual, Family};
 use std::io;
 
 /// The bit of the netlink group for nftables changes.
-const NFTABLES: u32 = 1 << 6;
-/// The upper byte of a message's type.
+const NFTABLES_GROUP: u32 = 1 << 6;
+/// The nftables subsystem ID, which is the upper byte of a message type.
 const SUBSYSTEM: u8 = 10;
-/// The lower byte for a deleted table, and for added or deleted chains and rules.
-const TABLE_GONE: u8 = 2;
-const OTHERS: [u8; 5] = [0, 3, 5, 6, 8];
+/// The lower byte of the message type: for a deleted table, and for new tables and added or deleted chains and rules.
+const NFT_MSG_DELTABLE: u8 = 2;
+const CHANGE_MESSAGE_TYPES: [u8; 5] = [0, 3, 5, 6, 8];
 
 /// A change to a table, which is named as in `nft`: `ip filter`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +44,13 @@ pub struct Notices(Listener);
 impl Notices {
     /// Subscribes.
     pub fn open() -> io::Result<Self> {
-        Listener::open(NETLINK_NETFILTER, NFTABLES).map(Notices)
+        Listener::open(NETLINK_NETFILTER, NFTABLES_GROUP).map(Notices)
     }
 
     /// The next batch of notifications, which may be empty.
     pub async fn next(&mut self) -> io::Result<Vec<Notice>> {
         let batch = self.0.next().await?;
-        Ok(batch.map_or_else(|| vec![Notice::Missed], |told| parse(&told)))
+        Ok(batch.map_or_else(|| vec![Notice::Missed], |messages| parse(&messages)))
     }
 }
 
@@ -126,13 +126,13 @@ fn notice(message: &[u8]) -> Option<Notice> {
         10 => "ip6",
         _ => return None,
     };
-    // In all of these the first attribute is the table's name.
+    // In all these messages, the first attribute is the table name.
     let length = usize::from(u16::from_ne_bytes([*message.get(20)?, *message.get(21)?]));
     let name = message.get(24..20 + length)?.split(|byte| *byte == 0).next()?;
     let table = format!("{family} {}", String::from_utf8_lossy(name));
     match kind {
-        TABLE_GONE => Some(Notice::Gone(table)),
-        kind if OTHERS.contains(&kind) => Some(Notice::Changed(table)),
+        NFT_MSG_DELTABLE => Some(Notice::Gone(table)),
+        kind if CHANGE_MESSAGE_TYPES.contains(&kind) => Some(Notice::Changed(table)),
         _ => None,
     }
 }

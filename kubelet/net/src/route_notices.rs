@@ -8,14 +8,14 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 pub const PROTO: u8 = 142;
 /// The bits of the netlink groups for links, IPv4 routes, IPv6 addresses and IPv6 routes.
 const GROUPS: u32 = 1 | 1 << 6 | 1 << 8 | 1 << 10;
-const NEW_LINK: u16 = 16;
-const ADDRESS_GONE: u16 = 21;
-const ROUTE_GONE: u16 = 25;
+const RTM_NEWLINK: u16 = 16;
+const RTM_DELADDR: u16 = 21;
+const RTM_DELROUTE: u16 = 25;
 /// The flag of an address that is not used as a source address.
-const DEPRECATED: u8 = 0x20;
+const IFA_F_DEPRECATED: u8 = 0x20;
 /// The attribute type of an interface's name, and the offset of a link message's first attribute.
-const NAME: u16 = 3;
-const FIRST: usize = 32;
+const IFLA_IFNAME: u16 = 3;
+const FIRST_ATTRIBUTE_OFFSET: usize = 32;
 
 /// A subscription to route notifications.
 pub struct RouteNotices(Option<Listener>);
@@ -47,18 +47,18 @@ impl RouteNotices {
 
 fn concerns(message: &[u8]) -> bool {
     match u16::from_ne_bytes([message[4], message[5]]) {
-        ROUTE_GONE => message.get(21) == Some(&PROTO),
+        RTM_DELROUTE => message.get(21) == Some(&PROTO),
         // Load balancer IPs are deprecated /128 addresses.
-        ADDRESS_GONE => message[17] == 128 && message[18] & DEPRECATED != 0,
-        NEW_LINK => !is_of_pod(message),
+        RTM_DELADDR => message[17] == 128 && message[18] & IFA_F_DEPRECATED != 0,
+        RTM_NEWLINK => !is_of_pod(message),
         _ => false,
     }
 }
 
 fn is_of_pod(message: &[u8]) -> bool {
-    let attribute = message.get(FIRST..).unwrap_or_default();
-    let is_name = attribute.get(2..4) == Some(&NAME.to_ne_bytes());
-    is_name && attribute[4..].starts_with(crate::devices::PODS.as_bytes())
+    let attribute = message.get(FIRST_ATTRIBUTE_OFFSET..).unwrap_or_default();
+    let is_name = attribute.get(2..4) == Some(&IFLA_IFNAME.to_ne_bytes());
+    is_name && attribute[4..].starts_with(crate::devices::POD_VETH_PREFIX.as_bytes())
 }
 
 #[cfg(test)]
@@ -76,14 +76,14 @@ mod tests {
     fn device(name: &str) -> Vec<u8> {
         let mut body = vec![0; 16];
         body.extend((4 + name.len() as u16).to_ne_bytes());
-        body.extend(NAME.to_ne_bytes());
+        body.extend(IFLA_IFNAME.to_ne_bytes());
         body.extend(name.as_bytes());
-        message(NEW_LINK, &body)
+        message(RTM_NEWLINK, &body)
     }
 
     #[test]
     fn pod_interfaces_and_foreign_routes_are_ignored() {
-        let route = |protocol: u8| message(ROUTE_GONE, &[2, 24, 0, 0, 254, protocol, 0, 1]);
+        let route = |protocol: u8| message(RTM_DELROUTE, &[2, 24, 0, 0, 254, protocol, 0, 1]);
         let concerns = |batch: &[u8]| messages(batch).any(concerns);
         let quiet = [device("veth1234"), route(4), message(24, &[0; 12])].concat();
         assert!(!concerns(&quiet));

@@ -2,7 +2,7 @@
 
 use crate::command::{NetError, ip_json, nft, run, tables};
 use crate::devices::{BRIDGE, VXLAN, WIREGUARD};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::links::{self, has, is_unplugged};
 use crate::{addresses, firewall, loopback, nft as node_rules, policy, routes, services};
 use ipnet::IpNet;
@@ -49,7 +49,8 @@ pub async fn remove(
         nft(&format!("delete table {table}\n")).await?;
         done.push(format!("rules of table {table}"));
     }
-    let pods: Vec<_> = pods.into_iter().flat_map(Dual::iter).map(firewall::Pass::Through).collect();
+    let pods: Vec<_> =
+        pods.into_iter().flat_map(Dual::iter).map(firewall::Allow::Through).collect();
     if firewall::revoke(firewall::NODE_MARK, &pods).await? {
         done.push("rkube's rules from the host firewall".into());
     }

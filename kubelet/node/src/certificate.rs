@@ -6,9 +6,9 @@ use x509_parser::pem::parse_x509_pem;
 
 /// A node's certificate.
 pub struct Certificate {
-    /// The node's name.
+    /// The node name.
     pub node: String,
-    /// Its public key.
+    /// The public key.
     pub key: Vec<u8>,
     not_before: SystemTime,
     life: Duration,

@@ -52,7 +52,7 @@ async fn stop_in_external_runtime(
         Ok(count) => {
             Ok((count > 0).then(|| format!("stopped {count} pods of the runtime at {socket}")))
         }
-        // It may have been uninstalled first.
+        // The runtime may already have been uninstalled.
         Err(error) if error.code == rkube_cri::Code::Unavailable => Ok(Some(format!(
             "the container runtime at {socket} is unreachable: any pods that it left running keep running"
         ))),

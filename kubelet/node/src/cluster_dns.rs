@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The delay before the server is restarted after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The ConfigMap with the settings, known from kube-dns.
+/// The namespace and name of the kube-dns settings ConfigMap.
 const SETTINGS: (&str, &str) = ("kube-system", "kube-dns");
 
 /// Serves DNS on this address forever.

@@ -35,10 +35,10 @@ const NRI: &str = "io.containerd.nri.v1.nri";
 /// A containerd that keeps all its files in one directory.
 pub struct Containerd {
     dir: PathBuf,
-    /// Images of `host` come from `url` instead (`[(host, url)]`); plain http is allowed.
+    /// Registry mirrors as `(host, url)`. Plain HTTP is allowed.
     mirrors: Vec<(String, String)>,
     selinux: bool,
-    /// Entries that are added to its `NO_PROXY`.
+    /// Entries to add to containerd's `NO_PROXY`.
     direct: String,
 }
 
@@ -52,7 +52,7 @@ impl Containerd {
         Containerd { selinux, ..self }
     }
 
-    /// Makes it pull without a proxy from these comma-separated domains and addresses.
+    /// Bypasses the proxy for pulls from these comma-separated domains and addresses.
     pub fn with_no_proxy(self, direct: String) -> Self {
         Containerd { direct, ..self }
     }
@@ -235,7 +235,7 @@ impl Containerd {
         began.elapsed()
     }
 
-    /// Imports the pause image unless it is there.
+    /// Imports the pause image if it is missing.
     async fn import_pause(&self) -> Result<()> {
         let runtime = rkube_cri::Containerd::new(&self.socket().to_string_lossy());
         if runtime.image_status(pause::IMAGE).await.is_ok_and(|image| image.is_some()) {

@@ -29,7 +29,7 @@ pub struct Membership {
     pub cluster_dns: IpAddr,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
-    /// The cluster's identity, which outlives every certificate.
+    /// The cluster ID, which is stable across certificate rotations.
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_private_and_read_back() {
+    fn node_files_are_private_and_round_trip() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let files = NodeFiles::new(dir.path());

@@ -29,9 +29,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The health of a Service on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// Its namespace and name.
+    /// The Service's namespace and name.
     pub service: Name,
-    /// How many ready endpoints it has on this node.
+    /// The number of ready endpoints on this node.
     pub endpoints: usize,
 }
 
@@ -86,7 +86,7 @@ async fn listen(port: u16) -> TcpListener {
         let both = TcpListener::bind(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))).await;
         let listener = match both {
             Ok(listener) => Ok(listener),
-            // A machine may have no IPv6.
+            // The host may lack IPv6 support.
             Err(_) => TcpListener::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).await,
         };
         match listener {

@@ -37,7 +37,7 @@ pub async fn ensure_member(
             return join(files, servers, &token, node_name, addresses).await;
         }
         if certificate.is_expired(SystemTime::now()) {
-            // The token may be as old as the certificate, which can still be renewed.
+            // The token may have expired too. In that case keep the certificate, which can still be renewed.
             let again = join(files, servers, &token, node_name, addresses).await;
             return Ok(again.unwrap_or(membership));
         }

@@ -177,7 +177,7 @@ impl Node {
         }
     }
 
-    /// Pods run without these mounts, so a failure does not stop the node.
+    /// Pods do not need these mounts, so a failure is not fatal.
     fn update_log_mounts(&self, config: &KubeletConfig) {
         let root = Path::new(var_log::ROOT);
         if self.args.no_log_mounts {

@@ -17,11 +17,11 @@ pub struct OtherCluster<'a> {
 
 /// What to do about the CA that a server presents.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum CaStatus {
     Known,
     New,
     /// The node was started with a token for this CA.
-    Joins,
+    MatchesToken,
 }
 
 impl<'a> OtherCluster<'a> {
@@ -38,19 +38,19 @@ impl<'a> OtherCluster<'a> {
         }
         for server in servers {
             let Ok(claimed) = Authority::claimed_by(server).await else { continue };
-            match self.judge(&claimed.hash) {
-                Verdict::Known => {}
-                Verdict::New => self.report(server, claimed.hash),
-                Verdict::Joins => restart(),
+            match self.classify(&claimed.hash) {
+                CaStatus::Known => {}
+                CaStatus::New => self.report(server, claimed.hash),
+                CaStatus::MatchesToken => restart(),
             }
         }
     }
 
-    fn judge(&self, claimed: &str) -> Verdict {
+    fn classify(&self, claimed: &str) -> CaStatus {
         match &self.token {
-            _ if self.own.is_of(claimed) || self.reported == claimed => Verdict::Known,
-            Some(token) if token.ca_hash == claimed => Verdict::Joins,
-            _ => Verdict::New,
+            _ if self.own.is_of(claimed) || self.reported == claimed => CaStatus::Known,
+            Some(token) if token.ca_hash == claimed => CaStatus::MatchesToken,
+            _ => CaStatus::New,
         }
     }
 
@@ -96,13 +96,13 @@ mod tests {
         };
         let own_hash = Authority::parse(&own.ca).unwrap().hash;
         let mut without = OtherCluster::new(&own, None);
-        assert_eq!(without.judge(&own_hash), Verdict::Known);
-        assert_eq!(without.judge(&other), Verdict::New);
+        assert_eq!(without.classify(&own_hash), CaStatus::Known);
+        assert_eq!(without.classify(&other), CaStatus::New);
         without.report("https://h", other.clone());
-        assert_eq!(without.judge(&other), Verdict::Known);
-        for (hash, verdict) in [(&other, Verdict::Joins), (&own_hash, Verdict::New)] {
+        assert_eq!(without.classify(&other), CaStatus::Known);
+        for (hash, verdict) in [(&other, CaStatus::MatchesToken), (&own_hash, CaStatus::New)] {
             let token = format!("abcdef.0123:sha256:{hash}");
-            assert_eq!(OtherCluster::new(&own, Some(&token)).judge(&other), verdict);
+            assert_eq!(OtherCluster::new(&own, Some(&token)).classify(&other), verdict);
         }
     }
 }

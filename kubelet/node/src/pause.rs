@@ -6,12 +6,12 @@
 
 use sha2::{Digest, Sha256};
 
-/// The name under which nodes know the image.
+/// The name of the built-in pause image.
 pub const IMAGE: &str = "rkube.local/pause:1";
 
 /// The load address. The code begins after the ELF and program headers.
-const BASE: u64 = 0x40_0000;
-const HEADERS: u64 = 0x78;
+const LOAD_ADDRESS: u64 = 0x40_0000;
+const HEADERS_LEN: u64 = 0x78;
 
 /// ```text
 /// rt_sigaction(SIGCHLD, &{SIG_IGN}, NULL, 8)
@@ -32,7 +32,7 @@ mod machine {
         d2004000000000000000000400000000d2004000000000000000000000000000";
 }
 
-/// The same with arm64's numbers; `ppoll(NULL, 0, NULL, NULL)` stands for the missing `pause`.
+/// The same code for arm64, which has no `pause` system call and uses `ppoll(NULL, 0, NULL, NULL)` instead.
 #[cfg(target_arch = "aarch64")]
 mod machine {
     pub const ELF_MACHINE: u16 = 183;
@@ -46,10 +46,10 @@ mod machine {
         e000400000000000000000000000000000000000000000000000000000000000";
 }
 
-/// The program as a static ELF file.
+/// Builds the pause binary as a static ELF file.
 fn elf() -> Vec<u8> {
     let code = unhex(machine::CODE);
-    let size = HEADERS + code.len() as u64;
+    let size = HEADERS_LEN + code.len() as u64;
     let mut file = Vec::with_capacity(size as usize);
     file.extend(b"\x7fELF\x02\x01\x01");
     file.resize(16, 0);
@@ -57,7 +57,7 @@ fn elf() -> Vec<u8> {
     put16(&mut file, 2); // ET_EXEC
     put16(&mut file, machine::ELF_MACHINE);
     file.extend(1u32.to_le_bytes());
-    for word in [BASE + HEADERS, 64, 0] {
+    for word in [LOAD_ADDRESS + HEADERS_LEN, 64, 0] {
         file.extend(word.to_le_bytes()); // entry, program headers, no sections
     }
     file.extend(0u32.to_le_bytes());
@@ -66,7 +66,7 @@ fn elf() -> Vec<u8> {
     }
     file.extend(1u32.to_le_bytes()); // PT_LOAD
     file.extend(5u32.to_le_bytes()); // readable, executable
-    for word in [0, BASE, BASE, size, size, 0x1000] {
+    for word in [0, LOAD_ADDRESS, LOAD_ADDRESS, size, size, 0x1000] {
         file.extend(word.to_le_bytes());
     }
     file.extend(code);
@@ -149,7 +149,7 @@ mod tests {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         let mut child = std::process::Command::new(&path).spawn().unwrap();
         let pid = nix::unistd::Pid::from_raw(child.id() as i32);
-        // It waits in the kernel (state S) once its handlers are set.
+        // The process sleeps (state S) once its signal handlers are installed.
         let waiting = || {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
             let caught = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 /// How long a new pod waits for the policies. After that its sandbox is recreated.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The network of the pods that were started here.
+/// The network state of the pods started on this node.
 #[derive(Default)]
 pub struct Pods {
     ports: HostPorts,
@@ -28,7 +28,7 @@ pub struct Pods {
     pub setup_error: Mutex<Option<String>>,
 }
 
-/// Pods that were started here, by uid.
+/// The pods started on this node, by UID.
 #[derive(Default)]
 struct Started {
     /// The generation, incremented on each change.
@@ -44,12 +44,12 @@ struct Enforced {
 }
 
 impl Pods {
-    /// The host ports of all pods, as they change.
+    /// Subscribes to the host ports of all pods.
     pub fn host_ports(&self) -> watch::Receiver<HostPortList> {
         self.ports.watch()
     }
 
-    /// Writes the host ports into a table that may be new.
+    /// Rewrites the host ports, because the nftables table may have been recreated.
     pub async fn restore_ports(&self) -> Result<(), NetError> {
         self.ports.restore().await
     }

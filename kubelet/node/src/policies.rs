@@ -43,7 +43,7 @@ pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infal
     }
 }
 
-/// What is watched once there is a policy.
+/// The watches that start once a NetworkPolicy exists.
 struct PeerWatches {
     namespaces: ListWatch<Namespace>,
     pods: ListWatch<PodPeer>,

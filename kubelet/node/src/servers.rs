@@ -87,7 +87,7 @@ impl Known {
     }
 }
 
-/// The API servers of a slice.
+/// The API server URLs in an EndpointSlice.
 fn urls(slice: &EndpointSlice) -> Vec<String> {
     let ports = slice.ports.iter().flatten();
     let Some(port) = ports.filter(|p| p.name.as_deref() == Some("https")).find_map(|p| p.port)
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(known.take(Event::Deleted(first)), None, "an empty list is ignored");
     }
 
-    /// An API server with one member, and its URL.
+    /// Starts a single-member API server and returns it with its URL.
     async fn serve(dir: &std::path::Path) -> (Arc<ApiServer>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -32,13 +32,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The node state that, besides the Services, determines the node's ports.
 #[derive(Clone)]
 pub struct NodeState {
-    /// The node's name.
     pub name: String,
     /// The node's IPs.
     pub ips: Dual<IpAddr>,
     /// This node as the cluster sees it.
     pub here: watch::Receiver<NodeInfo>,
-    /// The host ports of its pods.
+    /// The host ports of the node's pods.
     pub host_ports: watch::Receiver<HostPortList>,
 }
 
@@ -233,12 +232,12 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     /// A TCP proxy to a server's port. Cutting it drops all its connections.
-    struct Cable {
+    struct PartitionProxy {
         url: String,
         is_cut: watch::Sender<bool>,
     }
 
-    impl Cable {
+    impl PartitionProxy {
         async fn to(port: u16) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("https://{}", listener.local_addr().unwrap());
@@ -257,7 +256,7 @@ mod tests {
                     });
                 }
             });
-            Cable { url, is_cut }
+            PartitionProxy { url, is_cut }
         }
     }
 
@@ -280,10 +279,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_was_cut_off_for_longer_than_the_history_learns_what_it_missed() {
+    async fn node_catches_up_after_a_partition_longer_than_the_watch_history() {
         let (cluster, node) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let cable = Cable::to(listener.local_addr().unwrap().port()).await;
+        let cable = PartitionProxy::to(listener.local_addr().unwrap().port()).await;
         let mut config = ApiServerConfig::new(cluster.path());
         config.watch_history = Duration::from_millis(1);
         let server = ApiServer::start(config).await.unwrap();

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub struct Serving {
     ips: Dual<IpAddr>,
     service_cidrs: Dual<IpNet>,
-    /// For each family, the addresses from further ServiceCIDRs that have a route. None if routes may be missing.
+    /// The routed IPs from additional ServiceCIDRs, per IP family. `None` if routes may be missing.
     routed: Option<Vec<BTreeSet<IpAddr>>>,
     /// One for each IP family.
     proxies: Vec<Proxy>,
@@ -172,7 +172,7 @@ mod tests {
     use rkube_net::nft::Protocol;
 
     #[test]
-    fn host_ports_come_before_those_of_services() {
+    fn host_ports_take_precedence_over_service_ports() {
         let way = |to: &str| Forward { at: None, to: vec![to.parse().unwrap()], is_sticky: false };
         let ways = |to: &str| Forwards::from([((Protocol::Tcp, 80), vec![way(to)])]);
         let both = joined(ways("10.42.0.5:80"), ways("10.42.0.6:80"));

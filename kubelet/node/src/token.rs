@@ -46,7 +46,7 @@ impl std::str::FromStr for Token {
 pub struct Authority {
     /// The certificate in DER.
     pub der: Vec<u8>,
-    /// Lower-case hex of its SHA-256, as in tokens.
+    /// The SHA-256 of the certificate in lower-case hex, as in tokens.
     pub hash: String,
 }
 

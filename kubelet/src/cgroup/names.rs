@@ -1,13 +1,13 @@
 //! Names of pod and container cgroups. As in containerd, a name that ends in `.slice` is managed by systemd, and so is
 //! everything below it.
 
-const SLICE: &str = ".slice";
+const SLICE_SUFFIX: &str = ".slice";
 /// Prefix and suffix around a container's ID.
 const SCOPE: (&str, &str) = ("cri-containerd-", ".scope");
 
-/// The unit that has this cgroup, if that is a slice.
+/// The systemd unit name of a cgroup, if the cgroup is a slice.
 pub fn slice(cgroup: &str) -> Option<&str> {
-    cgroup.trim_end_matches('/').rsplit('/').next().filter(|name| name.ends_with(SLICE))
+    cgroup.trim_end_matches('/').rsplit('/').next().filter(|name| name.ends_with(SLICE_SUFFIX))
 }
 
 /// Converts a cgroup path to systemd slices; `None` for the root of the hierarchy.
@@ -16,7 +16,7 @@ pub fn as_slice(cgroup: &str) -> Option<String> {
         return Some(cgroup.to_owned());
     }
     let mut parts = cgroup.split('/').filter(|part| !part.is_empty());
-    let top = format!("/{}{SLICE}", parts.next()?.replace('-', "_"));
+    let top = format!("/{}{SLICE_SUFFIX}", parts.next()?.replace('-', "_"));
     Some(parts.fold(top, |parent, name| child(&parent, name)))
 }
 
@@ -24,13 +24,13 @@ pub fn as_slice(cgroup: &str) -> Option<String> {
 fn child(parent: &str, name: &str) -> String {
     let parent = parent.trim_end_matches('/');
     match stem(parent) {
-        Some(above) => format!("{parent}/{above}-{}{SLICE}", name.replace('-', "_")),
+        Some(above) => format!("{parent}/{above}-{}{SLICE_SUFFIX}", name.replace('-', "_")),
         None => format!("{parent}/{name}"),
     }
 }
 
 fn stem(cgroup: &str) -> Option<&str> {
-    slice(cgroup)?.strip_suffix(SLICE)
+    slice(cgroup)?.strip_suffix(SLICE_SUFFIX)
 }
 
 /// The cgroup of a pod.
@@ -38,7 +38,7 @@ pub fn of_pod(root: &str, uid: &str) -> String {
     child(root, &format!("pod{uid}"))
 }
 
-/// The uid of the pod whose cgroup has this name.
+/// Extracts the pod UID from a cgroup name.
 pub fn pod_uid(name: &str) -> Option<String> {
     match stem(name) {
         Some(stem) => Some(stem.rsplit_once("-pod")?.1.replace('_', "-")),
@@ -52,7 +52,7 @@ pub fn of_container(pod: &str, id: &str) -> String {
     format!("{pod}/{before}{id}{after}")
 }
 
-/// The id of the container whose cgroup has this name.
+/// Extracts the container ID from a cgroup name.
 pub fn container_id(name: &str) -> &str {
     name.strip_prefix(SCOPE.0).and_then(|rest| rest.strip_suffix(SCOPE.1)).unwrap_or(name)
 }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_becomes_nested_slices_once() {
+    fn conversion_to_nested_slices_is_idempotent() {
         let nested = "/my_pods.slice/my_pods-node_1.slice";
         assert_eq!(as_slice("/my-pods/node-1/").as_deref(), Some(nested));
         assert_eq!(as_slice(nested).as_deref(), Some(nested));

@@ -7,7 +7,7 @@ use std::fs;
 /// PSI for one resource.
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Psi {
-    /// While at least one process waited.
+    /// The time during which at least one process was stalled.
     some: Stalls,
     /// While all processes waited.
     full: Stalls,
@@ -23,7 +23,7 @@ struct Stalls {
 }
 
 impl Cgroups {
-    /// The pressure on `cpu`, `memory` or `io`; none without v2 or where the kernel doesn't count it.
+    /// Reads the PSI of `cpu`, `memory` or `io`; `None` without cgroup v2 or kernel support.
     pub fn pressure(&self, cgroup: &str, resource: &str) -> Option<Psi> {
         let file = below(self.v2.as_deref()?, cgroup).join(format!("{resource}.pressure"));
         parse(&fs::read_to_string(file).ok()?)
@@ -41,7 +41,7 @@ fn parse(text: &str) -> Option<Psi> {
             total: value("total=")?.parse().ok()?,
         })
     };
-    // Before Linux 5.13 the CPU has no second line.
+    // Before Linux 5.13, `cpu.pressure` has no `full` line.
     Some(Psi { some: stalls("some")?, full: stalls("full").unwrap_or_default() })
 }
 

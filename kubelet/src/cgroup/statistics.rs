@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// A value is `None` where the kernel does not account for it.
+/// Cgroup statistics. A value is `None` if the kernel does not account for it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Elapsed periods of the CPU quota.
@@ -41,7 +41,7 @@ pub struct DeviceIo {
 }
 
 impl Cgroups {
-    /// The statistics of a cgroup, including those below it.
+    /// Reads the statistics of a cgroup, including its descendants.
     pub fn statistics(&self, cgroup: &str) -> Statistics {
         match &self.v2 {
             Some(root) if self.v1.is_empty() => read_v2(&below(root, cgroup)),

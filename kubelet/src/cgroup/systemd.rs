@@ -2,7 +2,7 @@
 //! next reload.
 
 use crate::local::tools;
-use crate::pod::resources::{PERIOD, PodLimits};
+use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
 use std::io;
 
 /// A unit property and its value; `None` means unlimited.
@@ -22,7 +22,7 @@ pub fn start(cgroup: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Stops a slice; systemd then forgets it.
+/// Stops a slice, after which systemd unloads it.
 pub fn stop(slice: &str) -> io::Result<()> {
     call("StopUnit", "ss", [slice, "replace"])
 }
@@ -38,8 +38,9 @@ pub fn set(slice: &str, properties: &[Property]) -> io::Result<()> {
 pub fn limits(limits: &PodLimits) -> [Property; 2] {
     // systemd keeps only whole CPU percents across a reload. Round up, so that the pod's quota does not drop below its
     // containers'.
-    let percent =
-        limits.quota.map(|quota| quota.saturating_mul(100).saturating_add(PERIOD - 1) / PERIOD);
+    let percent = limits.quota.map(|quota| {
+        quota.saturating_mul(100).saturating_add(CFS_PERIOD_MICROS - 1) / CFS_PERIOD_MICROS
+    });
     [("CPUQuotaPerSecUSec", percent.map(|percent| percent * 10_000)), ("MemoryMax", limits.memory)]
 }
 
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_is_rounded_up_and_no_limit_is_the_largest_number() {
+    fn quota_is_rounded_up_and_unlimited_is_the_maximum_value() {
         let arguments =
             |quota, memory| array(&limits(&PodLimits { shares: 2, quota, memory })).join(" ");
         assert_eq!(arguments(Some(50_000), Some(7)), "2 CPUQuotaPerSecUSec t 500000 MemoryMax t 7");

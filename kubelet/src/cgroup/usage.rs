@@ -7,9 +7,9 @@ use std::path::Path;
 /// CPU and memory in use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// CPU time since the start, in core-nanoseconds.
+    /// Cumulative CPU time in core-nanoseconds.
     pub cpu_nanoseconds: u64,
-    /// All memory, in bytes.
+    /// Total memory usage in bytes.
     pub memory: u64,
     /// Memory minus the inactive page cache, in bytes.
     pub working_set: u64,

@@ -10,7 +10,7 @@ use kube::api::Api;
 use std::collections::BTreeMap;
 
 /// The volume context key for the tokens that a driver requests.
-const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+const TOKENS_CONTEXT_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// The CSI type of contexts and secrets.
 pub type StringMap = BTreeMap<String, String>;
@@ -68,6 +68,6 @@ impl Csi {
             return Ok(StringMap::new());
         }
         let written = serde_json::to_string(&tokens).map_err(|error| error.to_string())?;
-        Ok([(TOKENS.to_owned(), written)].into())
+        Ok([(TOKENS_CONTEXT_KEY.to_owned(), written)].into())
     }
 }

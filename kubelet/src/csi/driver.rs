@@ -51,7 +51,7 @@ pub struct Driver {
     pub capabilities: Capabilities,
 }
 
-/// One call of a driver's node service.
+/// Calls a method of the driver's node service.
 macro_rules! call {
     ($self:ident, $name:literal, $method:ident, $request:expr) => {
         await_response($name, $self.node.clone().$method($request)).await

@@ -30,7 +30,7 @@ enum Step<'a> {
     Failed(&'a CallError),
 }
 
-/// The patch of the claim's status after a step towards `bytes`.
+/// Builds the PVC status patch after one step of an expansion to `bytes`.
 fn status(claim: &PersistentVolumeClaim, bytes: i64, step: Step<'_>, now: Timestamp) -> Value {
     let conditions = || claim.status.iter().flat_map(|s| s.conditions.iter().flatten());
     let size = Quantity::from_i64(bytes).with_format(Format::BinarySi);
@@ -49,7 +49,7 @@ fn status(claim: &PersistentVolumeClaim, bytes: i64, step: Step<'_>, now: Timest
             if error.is_permanent() || (has_failed_before && requested(claim) != Some(size)) {
                 status["allocatedResourceStatuses"]["storage"] = "NodeResizeInfeasible".into();
             }
-            // Each change of the claim causes another attempt, so the first message stays.
+            // Every PVC update triggers another attempt, so keep the first message.
             if !has_failed_before {
                 let failed = json!({"type": NODE_ERROR, "status": "True",
                     "lastTransitionTime": Time(now),

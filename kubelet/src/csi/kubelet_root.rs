@@ -85,7 +85,7 @@ impl KubeletRoot {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // `pods` and `plugins` stay.
+        // Keep the top-level directories `pods` and `plugins`.
         let kept = self.0.components().count() + 1;
         let is_removable = |dir: &&Path| dir.components().count() > kept;
         for dir in path.ancestors().skip(1).take_while(is_removable) {
@@ -133,7 +133,7 @@ pub fn unshare(state_dir: &Path) -> io::Result<usize> {
         Ok(()) => 1,
         // The agent died before it created the mount.
         Err(nix::Error::EINVAL | nix::Error::ENOENT) => 0,
-        // Another kubelet's volumes are in it.
+        // The directory contains another kubelet's volumes.
         Err(nix::Error::EBUSY) => return Ok(0),
         Err(error) => return Err(error.into()),
     };

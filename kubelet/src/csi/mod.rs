@@ -51,7 +51,7 @@ struct Registered {
 
 /// The CSI drivers and volumes of a node.
 pub struct Csi {
-    /// The node's name.
+    /// The node name.
     node: String,
     client: Client,
     objects: Arc<Objects>,
@@ -73,9 +73,9 @@ pub struct Csi {
     infos: Mutex<BTreeMap<String, node::Info>>,
     /// Held while the Node and CSINode are updated.
     update_lock: tokio::sync::Mutex<()>,
-    /// The Node's uid; empty until it has registered.
+    /// The Node's UID; empty until the node has registered.
     node_uid: watch::Sender<String>,
-    /// A volume may have lost its last pod.
+    /// Notified when a volume may no longer be used by any pod.
     released: tokio::sync::Notify,
 }
 
@@ -128,7 +128,7 @@ impl Csi {
         self.root.registry()
     }
 
-    /// The node has registered under this uid.
+    /// Records the UID under which the node has registered.
     pub fn on_node(&self, uid: &str) {
         self.node_uid.send_replace(uid.to_owned());
     }

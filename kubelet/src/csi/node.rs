@@ -50,8 +50,7 @@ impl From<kube::Error> for NodeError {
 }
 
 impl Info {
-    /// # Errors
-    /// The driver reported no node ID.
+    /// Converts a `NodeGetInfo` response. Fails if the driver reported no node ID.
     pub fn of(driver: &str, info: &NodeGetInfoResponse) -> Result<Self, String> {
         if info.node_id.is_empty() {
             return Err("NodeGetInfo: the response has no node_id".to_owned());
@@ -87,7 +86,7 @@ fn steps(
     }
 }
 
-/// The labels and the annotation that a node lacks; None if it has all.
+/// Builds a patch with the labels and the annotation that the Node lacks; `None` if nothing is missing.
 fn patch(
     node: &Node,
     driver: &str,

@@ -21,7 +21,7 @@ pub struct Publication {
     pub path: PathBuf,
 }
 
-/// A volume that a driver may have staged or published here.
+/// The checkpoint of a volume that a driver may have staged or published on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -70,7 +70,7 @@ impl Record {
     }
 }
 
-/// The records of a node, by the ids of their volumes.
+/// The node's volume checkpoints, by volume ID.
 #[derive(Debug)]
 pub struct Records {
     dir: PathBuf,
@@ -103,13 +103,13 @@ impl Records {
         self.all.iter()
     }
 
-    /// Ids of the volumes that a pod may have.
+    /// The IDs of the volumes that may be published for a pod.
     pub fn of_pod(&self, uid: &str) -> Vec<String> {
         let has = |(_, record): &(&String, &Record)| record.published.contains_key(uid);
         self.all.iter().filter(has).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Pods that may have volumes, by uid.
+    /// The UIDs of the pods that may have published volumes.
     pub fn pods(&self) -> BTreeSet<String> {
         self.all.values().flat_map(|record| record.published.keys().cloned()).collect()
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// Why a driver was not registered.
 pub enum Failure {
-    /// The driver is at fault and must be notified of the error.
+    /// The driver caused the error and must be notified of it.
     Rejected(String),
     /// Registration is retried.
     Retryable(String),

@@ -27,7 +27,7 @@ pub struct Volume {
     pub driver: String,
     /// The driver's ID of the volume.
     pub handle: String,
-    /// The PersistentVolume's name, or that of an inline volume in its pod.
+    /// The PersistentVolume name or, for an inline volume, the name in the pod spec.
     pub name: String,
     /// An inline ephemeral volume, whose lifetime is the pod's.
     pub is_inline: bool,
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_mounted_with_options_and_devices_without() {
+    fn mount_options_apply_to_filesystem_volumes_but_not_block_volumes() {
         let used = |more: Value, group| {
             volume(more).capability(&Capabilities::default(), group).access_type.unwrap()
         };

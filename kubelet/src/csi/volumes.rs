@@ -19,7 +19,7 @@ use std::time::Duration;
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Upstream's pod sync period. Where the node may watch claims, an expansion is noticed earlier.
-const REFRESH_SECONDS: i64 = 60;
+const REFRESH_INTERVAL_SECONDS: i64 = 60;
 
 /// A volume that a pod requests.
 pub struct PublishRequest<'a> {
@@ -163,7 +163,7 @@ impl Csi {
 
     /// The interval, in seconds, at which a pod's CSI volumes are refreshed; `None` if it has none.
     pub fn refresh_seconds(&self, uid: &str) -> Option<i64> {
-        (!self.records.lock().of_pod(uid).is_empty()).then_some(REFRESH_SECONDS)
+        (!self.records.lock().of_pod(uid).is_empty()).then_some(REFRESH_INTERVAL_SECONDS)
     }
 
     /// Unpublishes a pod's volumes.

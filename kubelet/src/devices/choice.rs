@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use Role::{Init, Main, Sidecar};
 
-    /// Devices are letters here.
+    /// Runs the allocation, with each device ID written as one letter.
     fn given(free: &str, preferred: &str, wants: &[(Role, usize)]) -> String {
         let wants = Vec::from_iter(wants.iter().map(|&(role, count)| DeviceRequest {
             container: "",

@@ -12,7 +12,7 @@ pub struct Grant {
     pub container: String,
     pub resource: String,
     pub ids: Vec<String>,
-    /// The plugin has to be called before each start.
+    /// Whether `PreStartContainer` must be called before each start.
     pub pre_start: bool,
     pub edits: Edits,
 }
@@ -42,7 +42,8 @@ struct DeviceFile {
 }
 
 impl Edits {
-    /// Whether CDI is the only way to the devices. Plugins name the files too for runtimes without it.
+    /// Whether the devices are available only through CDI. Plugins list device files too in order to support runtimes
+    /// without CDI.
     pub fn needs_cdi(&self) -> bool {
         !self.cdi.is_empty() && self.files.is_empty()
     }

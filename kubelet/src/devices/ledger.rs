@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-const FILE: &str = "devices.json";
+const CHECKPOINT_FILE: &str = "devices.json";
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
-        let file = data_dir.join(FILE);
+        let file = data_dir.join(CHECKPOINT_FILE);
         let node = read_versioned::<NodeCheckpoint>(&file, VERSION).unwrap_or_else(|error| {
             tracing::error!(error, "failed to read the device checkpoint; resources are unknown until their device plugins \
                  register");
@@ -48,7 +48,8 @@ impl Ledger {
         });
         let of_pod = |pod_dir: fs::DirEntry| {
             let found =
-                read_versioned::<PodCheckpoint>(&pod_dir.path().join(FILE), VERSION).transpose()?;
+                read_versioned::<PodCheckpoint>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
+                    .transpose()?;
             let grants = found.map(|pod| if pod.boot == boot { pod.grants } else { Vec::new() });
             Some((pod_dir.file_name().into_string().ok()?, grants))
         };
@@ -70,7 +71,7 @@ impl Ledger {
         &self.resources
     }
 
-    /// Whether a resource is a plugin's, and the pod has none of it.
+    /// Whether a device plugin provides the resource and the pod has no allocation of it.
     pub fn lacks(&self, uid: &str, resource: &str) -> bool {
         self.resources.contains(resource)
             && self.of_pod(uid).all(|grant| grant.resource != resource)
@@ -110,13 +111,17 @@ impl Ledger {
     pub fn add(&mut self, uid: &str, more: Vec<Grant>) -> io::Result<()> {
         let grants = self.of_pod(uid).cloned().chain(more).collect();
         let pod = PodCheckpoint { version: VERSION, boot: self.boot.clone(), grants };
-        file::write(&self.pods_dir.join(uid).join(FILE), &serde_json::to_vec(&pod)?, file::PUBLIC)?;
+        file::write(
+            &self.pods_dir.join(uid).join(CHECKPOINT_FILE),
+            &serde_json::to_vec(&pod)?,
+            file::PUBLIC,
+        )?;
         self.pods.insert(uid.to_owned(), Ok(pod.grants));
         Ok(())
     }
 
     pub fn remove(&mut self, uid: &str) -> io::Result<()> {
-        remove_if_exists(&self.pods_dir.join(uid).join(FILE))?;
+        remove_if_exists(&self.pods_dir.join(uid).join(CHECKPOINT_FILE))?;
         self.pods.remove(uid);
         Ok(())
     }
@@ -139,13 +144,14 @@ mod tests {
     fn with_pod(text: &str) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("u1")).unwrap();
-        fs::write(dir.path().join("u1").join(FILE), text).unwrap();
-        fs::write(dir.path().join(FILE), r#"{"version": 1, "resources": ["a.b/gpu"]}"#).unwrap();
+        fs::write(dir.path().join("u1").join(CHECKPOINT_FILE), text).unwrap();
+        fs::write(dir.path().join(CHECKPOINT_FILE), r#"{"version": 1, "resources": ["a.b/gpu"]}"#)
+            .unwrap();
         dir
     }
 
     #[test]
-    fn a_pod_has_its_devices_until_the_next_boot() {
+    fn device_allocations_persist_until_reboot() {
         let dir = with_pod(FIRST_VERSION);
         let [same, next] = ["b1", "b2"].map(|boot| Ledger::open(dir.path(), dir.path(), boot));
         assert_eq!(same.taken("a.b/gpu"), Ok(["x".to_owned()].into()));
@@ -155,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_whose_file_cannot_be_read_may_have_any_device() {
+    fn pod_with_unreadable_checkpoint_may_hold_any_device() {
         let dir = with_pod(r#"{"version": 2}"#);
         let mut ledger = Ledger::open(dir.path(), dir.path(), "b1");
         let why = ledger.taken("a.b/gpu").unwrap_err();

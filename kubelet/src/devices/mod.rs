@@ -32,9 +32,9 @@ use tokio::sync::watch;
 /// The supported version of the device plugin API.
 const VERSION: &str = "v1beta1";
 
-/// A node's plugins, and which pod has which of their devices.
+/// The device manager: the node's device plugins and their allocations to pods.
 pub struct Devices {
-    /// By the name of the resource.
+    /// Plugins by resource name.
     plugins: Mutex<BTreeMap<String, Plugin>>,
     ledger: Mutex<Ledger>,
     /// Held from reading the free devices until the allocation is checkpointed.

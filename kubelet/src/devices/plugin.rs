@@ -38,7 +38,7 @@ pub struct Offer {
     pub options: DevicePluginOptions,
 }
 
-/// How many devices of a resource there are.
+/// The device counts of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
     pub all: usize,
@@ -95,7 +95,7 @@ impl Offer {
         Ok(response.container_responses.into_iter().flat_map(|one| one.device_ids).collect())
     }
 
-    /// What a container needs to use these devices.
+    /// Calls `Allocate`, which returns the container settings for these devices.
     pub async fn allocate(&self, ids: &[String]) -> Result<ContainerAllocateResponse, String> {
         let container = ContainerAllocateRequest { devices_ids: ids.to_vec() };
         let request = AllocateRequest { container_requests: vec![container] };

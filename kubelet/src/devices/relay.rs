@@ -7,13 +7,13 @@ use std::convert::Infallible;
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const PREFACE_BYTES: u64 = 24;
-// Types and flags of frames, RFC 9113.
+// HTTP/2 frame types and flags (RFC 9113).
 const HEADERS: u8 = 0x1;
 const CONTINUATION: u8 = 0x9;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
-/// In HPACK, by its static table: `:method POST`, `:scheme http`, `:path`, `content-type`.
-const REGISTER: &[u8] =
+/// The request headers, HPACK-encoded with the static table: `:method POST`, `:scheme http`, `:path`, `content-type`.
+const REGISTER_HEADERS: &[u8] =
     b"\x83\x86\x04\x1e/v1beta1.Registration/Register\x0f\x10\x10application/grpc";
 
 /// Forwards a client's frames until either side closes.
@@ -28,8 +28,9 @@ pub async fn relay(
         let [high, middle, low, kind, flags, stream @ ..] = head;
         let mut payload = from.take(u32::from_be_bytes([0, high, middle, low]).into());
         if kind == HEADERS {
-            let head = [0, 0, REGISTER.len() as u8, HEADERS, (flags & END_STREAM) | END_HEADERS];
-            to.write_all(&[&head[..], &stream, REGISTER].concat()).await?;
+            let head =
+                [0, 0, REGISTER_HEADERS.len() as u8, HEADERS, (flags & END_STREAM) | END_HEADERS];
+            to.write_all(&[&head[..], &stream, REGISTER_HEADERS].concat()).await?;
         }
         if matches!(kind, HEADERS | CONTINUATION) {
             io::copy(&mut payload, &mut io::sink()).await?;

@@ -1,4 +1,4 @@
-//! `device-plugins/kubelet.sock`, at which plugins register.
+//! Serves device plugin registration on `device-plugins/kubelet.sock`.
 
 use super::Devices;
 use super::relay::relay;
@@ -17,7 +17,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status};
 
-/// More than a whole registration.
+/// Large enough for a complete registration request.
 const BUFFER_BYTES: usize = 4096;
 
 /// Serves registrations until dropped. If that fails, it keeps retrying and the node stays healthy.

@@ -120,7 +120,7 @@ fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device), String
     Ok((at, device))
 }
 
-/// As in runtimes, an edit replaces what the container has under that name or path.
+/// Applies CDI edits. As in container runtimes, an edit replaces an existing entry with the same name or path.
 fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
     let edits = Option::<Edits>::deserialize(edits).map_err(|e| e.to_string())?.unwrap_or_default();
     for variable in edits.env {

@@ -16,7 +16,7 @@ pub struct Claim {
     pub name: String,
     pub uid: String,
     pub drivers: BTreeSet<String>,
-    /// None while it is not certain that the claim is prepared.
+    /// The prepared devices; `None` until the claim is known to be prepared.
     pub devices: Option<Vec<Device>>,
 }
 
@@ -55,7 +55,7 @@ impl Claim {
 }
 
 impl Device {
-    /// A driver may name the alternative that was chosen, as `request/subrequest`.
+    /// Whether the device belongs to `request`. A driver may report the chosen subrequest as `request/subrequest`.
     fn serves(&self, request: &str) -> bool {
         let is_it = |own: &String| own == request || own.split('/').next() == Some(request);
         request.is_empty() || self.requests.is_empty() || self.requests.iter().any(is_it)
@@ -67,7 +67,7 @@ pub fn has_claims(pod: &Pod) -> bool {
     entries(pod.spec.as_ref()).next().is_some()
 }
 
-/// The pod's entries that need a claim, each with that claim's name.
+/// The pod's `resourceClaims` entries that need a ResourceClaim, each with that claim's name.
 ///
 /// # Errors
 /// A claim's name is not known yet.
@@ -108,7 +108,7 @@ pub fn cdi_devices(
         if !devices.is_empty() && !devices.iter().any(|device| device.serves(request)) {
             return Err(format!("ResourceClaim {name} has no device for the request {request:?}"));
         }
-        // In the driver's order: later edits win.
+        // Keep the driver's order, because later edits override earlier ones.
         for id in devices.iter().filter(|device| device.serves(request)).flat_map(|d| &d.cdi) {
             if !all.contains(id) {
                 all.push(id.clone());

@@ -27,14 +27,14 @@ use rkube_cri::config::ContainerConfig;
 use rkube_runtime::decode;
 use std::collections::BTreeSet;
 
-/// A node's drivers, and which pod has which claims.
+/// The DRA manager: the node's drivers and the claims prepared for each pod.
 pub struct Dra {
     pub drivers: Drivers,
     client: Client,
     records: Mutex<Records>,
     /// Locks by claim UID, so that no pod takes a claim between the check for other users and the driver's response.
     locks: KeyedLocks,
-    /// Uids of pods whose release has begun and not succeeded yet.
+    /// The UIDs of pods whose claims are still being unprepared.
     releasing: Mutex<BTreeSet<String>>,
 }
 

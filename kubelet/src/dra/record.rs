@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "resource-claims.json";
+const CHECKPOINT_FILE: &str = "resource-claims.json";
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -40,8 +40,8 @@ pub struct Records {
 impl Records {
     pub fn open(pods_dir: &Path, boot: &str) -> Self {
         let of_pod = |pod_dir: fs::DirEntry| {
-            let found =
-                read_versioned::<Record>(&pod_dir.path().join(FILE), VERSION).transpose()?;
+            let found = read_versioned::<Record>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
+                .transpose()?;
             Some((pod_dir.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
         };
         let pod_dirs = fs::read_dir(pods_dir).into_iter().flatten().flatten();
@@ -105,13 +105,13 @@ impl Records {
                  prepared"
             );
         }
-        let file = self.pods_dir.join(pod).join(FILE);
+        let file = self.pods_dir.join(pod).join(CHECKPOINT_FILE);
         remove_if_exists(&file)
             .map_err(|error| format!("failed to remove {}: {error}", file.display()))
     }
 
     fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<(), String> {
-        let file = self.pods_dir.join(pod).join(FILE);
+        let file = self.pods_dir.join(pod).join(CHECKPOINT_FILE);
         let record = Record { version: VERSION, boot: self.boot.clone(), claims };
         let write = || file::write(&file, &serde_json::to_vec(&record)?, file::PUBLIC);
         write().map_err(|error| format!("failed to write {}: {error}", file.display()))?;
@@ -132,7 +132,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for (uid, text) in pods {
             fs::create_dir(dir.path().join(uid)).unwrap();
-            fs::write(dir.path().join(uid).join(FILE), text).unwrap();
+            fs::write(dir.path().join(uid).join(CHECKPOINT_FILE), text).unwrap();
         }
         dir
     }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_whose_file_cannot_be_read_may_have_any_claim() {
+    fn pod_with_unreadable_checkpoint_may_hold_any_claim() {
         let dir = with_pods(&[("u1", FIRST_VERSION), ("u2", r#"{"version": 2}"#)]);
         let mut records = Records::open(dir.path(), "b1");
         let claim = records.of_pod("u1").remove(0);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// A driver that registers again within this time keeps its slices, as upstream.
-pub const GRACE: Duration = Duration::from_secs(30);
+pub const WIPING_DELAY: Duration = Duration::from_secs(30);
 
 /// Deletes the node's slices of unregistered drivers, at startup and whenever the set of drivers changes. Runs until
 /// dropped.

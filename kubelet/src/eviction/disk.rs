@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn layers_logs_and_emptydirs_count() {
+    fn disk_usage_includes_layers_logs_and_empty_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let config = KubeletConfig { data_dir: dir.path().to_owned(), ..KubeletConfig::default() };
         let (logs, volume) =

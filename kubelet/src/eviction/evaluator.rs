@@ -17,7 +17,7 @@ pub type Observations = BTreeMap<Signal, Observation>;
 
 /// The result of evaluating the thresholds.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Verdict {
+pub struct Evaluation {
     /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
     /// The most urgent threshold that has been met for longer than its grace period.
@@ -43,7 +43,7 @@ impl Evaluator {
         seen: &Observations,
         now: Instant,
         transition: Duration,
-    ) -> Verdict {
+    ) -> Evaluation {
         let passed: BTreeSet<usize> = (0..thresholds.len())
             .filter(|at| is_met(&thresholds[*at], seen, self.acted.contains(at)))
             .collect();
@@ -64,7 +64,7 @@ impl Evaluator {
         let starved =
             self.acted.iter().map(|at| &thresholds[*at]).min_by_key(|t| t.signal).cloned();
         let pressures = self.last.iter().map(|(pressure, (_, text))| (*pressure, text.clone()));
-        Verdict { pressures: pressures.collect(), starved }
+        Evaluation { pressures: pressures.collect(), starved }
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
             Self { judge: Evaluator::default(), thresholds, start: Instant::now() }
         }
 
-        fn see(&mut self, second: u64, seen: &[(Signal, u64)]) -> Verdict {
+        fn see(&mut self, second: u64, seen: &[(Signal, u64)]) -> Evaluation {
             let of = |(signal, available): &(Signal, u64)| {
                 (*signal, Observation { available: *available, capacity: 1000 * MIB })
             };
@@ -131,21 +131,21 @@ mod tests {
         }
     }
 
-    fn starved(verdict: &Verdict) -> Option<Signal> {
-        verdict.starved.as_ref().map(|threshold| threshold.signal)
+    fn starved(evaluation: &Evaluation) -> Option<Signal> {
+        evaluation.starved.as_ref().map(|threshold| threshold.signal)
     }
 
     #[test]
-    fn a_hard_threshold_acts_at_once_and_the_condition_stays_for_a_while() {
+    fn hard_threshold_triggers_immediately_and_condition_lasts_the_transition_period() {
         let mut node = Node::new([&[("memory.available", "100Mi")], &[], &[], &[]]);
-        assert_eq!(node.see(0, &[(Signal::Memory, 100 * MIB)]), Verdict::default());
+        assert_eq!(node.see(0, &[(Signal::Memory, 100 * MIB)]), Evaluation::default());
         let low = node.see(10, &[(Signal::Memory, 99 * MIB)]);
         assert_eq!(starved(&low), Some(Signal::Memory));
         let text = "memory.available: 99 MiB available, 100 MiB required";
         assert_eq!(low.pressures, [(Pressure::Memory, text.to_owned())].into());
         let later = node.see(310, &[(Signal::Memory, 500 * MIB)]);
         assert_eq!((starved(&later), later.pressures.len()), (None, 1));
-        assert_eq!(node.see(311, &[(Signal::Memory, 500 * MIB)]), Verdict::default());
+        assert_eq!(node.see(311, &[(Signal::Memory, 500 * MIB)]), Evaluation::default());
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::pod::worker::{PodEvent, WorkerMessage};
 use crate::pods::Known;
 use crate::usage::measure;
 use disk::StorageUsage;
-use evaluator::{Evaluator, Observation, Observations, Verdict, is_met};
+use evaluator::{Evaluation, Evaluator, Observation, Observations, is_met};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rank::{Candidate, ContainerUsage};
@@ -69,16 +69,16 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
         Manager { context, known, orders, thresholds, evaluator, images: None, reported: None };
     loop {
         let began = Instant::now();
-        let verdict = manager.evaluate().await;
-        let evicted = manager.act(&verdict).await;
+        let evaluation = manager.evaluate().await;
+        let evicted = manager.act(&evaluation).await;
         let took = began.elapsed();
         if let Some(uid) = &evicted {
             manager.wait_until_stopped(uid).await;
         }
         // Before the first pod list there is no pod to evict.
         let is_known = manager.known.is_complete();
-        let has_no_candidate = verdict.starved.is_some() && evicted.is_none() && is_known;
-        let delay = if verdict.pressures.is_empty() || has_no_candidate {
+        let has_no_candidate = evaluation.starved.is_some() && evicted.is_none() && is_known;
+        let delay = if evaluation.pressures.is_empty() || has_no_candidate {
             NORMAL_INTERVAL
         } else {
             PRESSURE_INTERVAL
@@ -89,20 +89,21 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
 
 impl Manager {
     /// Observes the node and publishes its pressure conditions.
-    async fn evaluate(&mut self) -> Verdict {
+    async fn evaluate(&mut self) -> Evaluation {
         if self.images.is_none() {
             let image_fs = self.context.runtime.image_fs().await.ok().flatten();
             self.images = image_fs.map(|fs| fs.mountpoint.into());
         }
         let seen = self.observe();
         let transition = Duration::from_secs(self.context.config.eviction_transition_seconds);
-        let verdict = self.evaluator.evaluate(&self.thresholds, &seen, Instant::now(), transition);
+        let evaluation =
+            self.evaluator.evaluate(&self.thresholds, &seen, Instant::now(), transition);
         self.context.pressures.send_if_modified(|published| {
-            let is_new = published.keys().ne(verdict.pressures.keys());
-            published.clone_from(&verdict.pressures);
+            let is_new = published.keys().ne(evaluation.pressures.keys());
+            published.clone_from(&evaluation.pressures);
             is_new
         });
-        verdict
+        evaluation
     }
 
     fn observe(&self) -> Observations {
@@ -131,8 +132,8 @@ impl Manager {
     }
 
     /// Reclaims resources or evicts pods. Returns the UID of a pod evicted for node pressure.
-    async fn act(&mut self, verdict: &Verdict) -> Option<String> {
-        let short = verdict.starved.as_ref().map(|threshold| threshold.signal);
+    async fn act(&mut self, evaluation: &Evaluation) -> Option<String> {
+        let short = evaluation.starved.as_ref().map(|threshold| threshold.signal);
         let is_new_signal = std::mem::replace(&mut self.reported, short) != short;
         if !self.known.is_complete() {
             return None;
@@ -147,7 +148,7 @@ impl Manager {
         if self.evict_over_storage_limit(&active).await {
             return None;
         }
-        let threshold = verdict.starved.as_ref()?;
+        let threshold = evaluation.starved.as_ref()?;
         let (config, resource) = (&self.context.config, threshold.signal.resource());
         if is_new_signal {
             let text = format!("Attempting to reclaim {resource}");

@@ -61,7 +61,7 @@ impl Signal {
         }
     }
 
-    /// Whether removing images and dead containers helps.
+    /// Whether removing images and dead containers reclaims this resource.
     pub fn is_disk_signal(self) -> bool {
         self.pressure() == Pressure::Disk
     }
@@ -83,7 +83,7 @@ pub enum Pressure {
 }
 
 impl Pressure {
-    /// The condition's type.
+    /// The type of the node condition.
     pub fn condition(self) -> &'static str {
         match self {
             Self::Memory => "MemoryPressure",

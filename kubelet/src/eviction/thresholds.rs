@@ -60,10 +60,7 @@ impl Threshold {
     }
 }
 
-/// All thresholds of a node, hard ones first.
-///
-/// # Errors
-/// Names the invalid setting.
+/// Parses the node's eviction thresholds, hard ones first. The error names the invalid setting.
 pub fn thresholds(config: &KubeletConfig) -> Result<Vec<Threshold>, String> {
     let of = |list: &[(String, String)], signal: Signal| {
         list.iter().find(|(name, _)| *name == signal.to_string()).map(|(_, value)| value.clone())

@@ -34,11 +34,11 @@ const NETWORKS: &str = "run/io.containerd.grpc.v1.cri/netns";
 /// Counts of what was stopped and removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stopped {
-    /// containerd, shims and all processes of containers.
+    /// The number of containerd, shim and container processes.
     pub processes: usize,
-    /// Mounts below the node's data directory.
+    /// The number of mounts below the node's data directory.
     pub mounts: usize,
-    /// Pods with a cgroup.
+    /// The number of pods with a cgroup.
     pub pods: usize,
 }
 
@@ -141,7 +141,7 @@ impl Machine {
         for uid in &pods {
             self.cgroups.remove(&self.cgroup_of(uid))?;
         }
-        // Another node's pods may be in it.
+        // The cgroup root may contain another node's pods.
         if self.cgroups.pods(&self.cgroup_root).is_empty() {
             self.cgroups.remove(&self.cgroup_root)?;
         }
@@ -189,7 +189,7 @@ impl Machine {
         cni_results::remove(Path::new(cni_results::DIR), id)
     }
 
-    /// The cgroups of a container: one, below its pod's.
+    /// The cgroups of a container: normally one, below its pod's cgroup.
     fn cgroups_of(&self, id: &str, all: &[Process]) -> Vec<String> {
         let pods = self.own_pods(all).into_iter().map(|uid| self.cgroup_of(&uid));
         let with_it = pods.filter(|pod| self.cgroups.containers(pod).contains(id));
@@ -200,7 +200,7 @@ impl Machine {
         cgroup::names::of_pod(&self.cgroup_root, uid)
     }
 
-    /// The container or sandbox for which this process of the runtime works.
+    /// The ID of the container or sandbox that this runtime process belongs to.
     fn container_of(&self, process: &Process) -> Option<String> {
         if let Some(id) = process.shim_of(&self.containerd.join("containerd.sock")) {
             return Some(id.to_owned());

@@ -53,7 +53,7 @@ pub struct Inventory {
 /// The containers and pods that the API server and the runtime know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
-    /// Ids of containers and sandboxes.
+    /// Container and sandbox IDs.
     pub containers: BTreeSet<String>,
     /// UIDs of pods, including those known only to the runtime.
     pub pods: BTreeSet<String>,

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-const LOOPS: &str = "/sys/block";
+const SYS_BLOCK_DIR: &str = "/sys/block";
 
 /// The backend for raw block volumes.
 pub struct Device;
@@ -112,7 +112,7 @@ fn extend(disk: &File, bytes: u64) -> io::Result<()> {
     disk.sync_all()
 }
 
-/// The volume's device, attached if need be.
+/// Returns the volume's loop device, attaching it if necessary.
 fn attach(home: &Path) -> Result<PathBuf, String> {
     if let Some(device) = attached(home) {
         return Ok(device);
@@ -128,7 +128,7 @@ fn attach(home: &Path) -> Result<PathBuf, String> {
     Ok(PathBuf::from(device))
 }
 
-/// The volume's device, if it is attached.
+/// Returns the volume's loop device, if it is attached.
 pub fn attached(home: &Path) -> Option<PathBuf> {
     let image = file(home).canonicalize().ok()?;
     loops().find(|(_, shown)| *shown == image).map(|(device, _)| device)
@@ -157,8 +157,11 @@ pub fn detach_below(dir: &Path) -> io::Result<usize> {
 
 /// All loop devices, each with its backing file.
 fn loops() -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    super::names(Path::new(LOOPS)).filter(|name| name.starts_with("loop")).filter_map(|name| {
-        let shown = fs::read_to_string(Path::new(LOOPS).join(&name).join("loop/backing_file"));
-        Some((Path::new("/dev").join(name), PathBuf::from(shown.ok()?.trim_end_matches('\n'))))
-    })
+    super::names(Path::new(SYS_BLOCK_DIR)).filter(|name| name.starts_with("loop")).filter_map(
+        |name| {
+            let shown =
+                fs::read_to_string(Path::new(SYS_BLOCK_DIR).join(&name).join("loop/backing_file"));
+            Some((Path::new("/dev").join(name), PathBuf::from(shown.ok()?.trim_end_matches('\n'))))
+        },
+    )
 }

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotas_are_found_where_they_are_switched_on() {
+    fn quota_support_is_detected_only_where_enabled() {
         let mounts = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw,errors=remount-ro\n\
             30 22 8:2 / /data rw - ext4 /dev/sda2 rw,prjquota\n\
             31 22 8:3 / /more rw - xfs /dev/sda3 rw,attr2,inode64,prjquota\n\

@@ -9,7 +9,7 @@ use std::path::Path;
 const FILE: &str = "volume.json";
 /// Filesystem volumes keep version 1, so that an older agent can use them.
 const VERSION: u32 = 1;
-const VERSION_OF_DEVICES: u32 = 2;
+const BLOCK_VOLUME_VERSION: u32 = 2;
 
 /// The backend that stores a volume and enforces its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct Record {
 
 impl Record {
     pub fn new(bytes: u64, kept: BackendKind) -> Self {
-        let version = if kept == BackendKind::Device { VERSION_OF_DEVICES } else { VERSION };
+        let version = if kept == BackendKind::Device { BLOCK_VOLUME_VERSION } else { VERSION };
         Self { version, bytes, kept, wanted: None }
     }
 
@@ -70,9 +70,9 @@ impl Record {
         let record: Self =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         match record.version {
-            VERSION | VERSION_OF_DEVICES => Ok(Some(record)),
+            VERSION | BLOCK_VOLUME_VERSION => Ok(Some(record)),
             other => {
-                let known = VERSION_OF_DEVICES;
+                let known = BLOCK_VOLUME_VERSION;
                 Err(damaged(format!(
                     "unsupported format version {other}; this agent supports versions up to {known}"
                 )))

@@ -121,7 +121,7 @@ fn full_volume_rejects_writes_until_it_is_expanded() {
 fn an_image_holds_the_requested_bytes_and_one_file_per_4_kib() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
-        // The second size of a name is an expansion.
+        // A repeated name expands the existing volume.
         for (name, mib) in [("a", 4), ("b", 100), ("b", 300), ("c", 1024)] {
             let volume = volumes.put_as(name, mib * MIB, &[BackendKind::Image]).unwrap();
             let stat = nix::sys::statvfs::statvfs(&volume.path).unwrap();
@@ -150,7 +150,7 @@ fn may_resize_mounted() -> bool {
 }
 
 #[test]
-fn a_volume_grows_while_it_is_used() {
+fn volume_expands_online() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
@@ -356,7 +356,7 @@ fn size_of_device(device: &Path) -> u64 {
 }
 
 #[test]
-fn a_device_is_attached_as_long_as_a_pod_has_it_and_grows_meanwhile() {
+fn block_device_stays_attached_while_in_use_and_expands_online() {
     with_own_mounts(|config| {
         let volumes = Volumes::new(config);
         let home = config.data_dir.join("volumes/pvc-1");

@@ -14,10 +14,10 @@ pub const NAMESPACE: &str = "kube-node-lease";
 /// The Lease's `leaseDurationSeconds`. The node controller uses its own grace period setting instead.
 const DURATION_SECONDS: i32 = 40;
 /// A renewal that hangs is abandoned after this time and retried.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Renews until dropped. `owner_uid` is the node's uid.
+/// Renews the node lease until the future is dropped. `owner_uid` is the Node's UID.
 pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
     let mut ticks = tokio::time::interval(config.lease_period());
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -31,9 +31,9 @@ pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
 }
 
 async fn renew_in_time(client: &Client, name: &str, owner_uid: &str) -> Result<(), String> {
-    match tokio::time::timeout(TIMEOUT, renew(client, name, owner_uid)).await {
+    match tokio::time::timeout(RENEW_TIMEOUT, renew(client, name, owner_uid)).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no response within {} s", TIMEOUT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", RENEW_TIMEOUT.as_secs())),
     }
 }
 

@@ -11,15 +11,15 @@ use std::path::Path;
 pub struct Machine {
     /// CPU capacity in millicores.
     pub cpu_milli: i64,
-    /// Bytes of memory.
+    /// Total memory in bytes.
     pub memory: i64,
-    /// Bytes of the filesystem that pods write to.
+    /// The size of the filesystem that pods write to, in bytes.
     pub storage: i64,
-    /// `amd64` and the like, as images name it.
+    /// The OCI architecture name, such as `amd64`.
     pub architecture: String,
-    /// The running kernel.
+    /// The kernel version.
     pub kernel: String,
-    /// The distribution.
+    /// The name of the OS distribution.
     pub os_image: String,
     /// The contents of `/etc/machine-id`.
     pub machine_id: String,
@@ -30,9 +30,9 @@ pub struct Machine {
 /// The host's currently free resources.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Free {
-    /// Bytes of memory.
+    /// Available memory in bytes.
     pub memory: u64,
-    /// Bytes of the filesystem that pods write to.
+    /// Free space on the filesystem that pods write to, in bytes.
     pub disk: u64,
     /// The total size of that filesystem, in bytes.
     pub disk_size: u64,
@@ -80,7 +80,7 @@ impl Free {
     }
 }
 
-/// How many processes and threads the kernel allows.
+/// The kernel's limit on the number of processes and threads.
 pub fn max_tasks() -> Option<i64> {
     let limit = |name| first_line(&format!("/proc/sys/kernel/{name}")).parse().ok();
     ["pid_max", "threads-max"].into_iter().filter_map(limit).min()
@@ -128,7 +128,7 @@ fn first_line(path: &str) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-/// A line of `/proc/meminfo` in bytes.
+/// Reads a field of `/proc/meminfo`, in bytes.
 pub fn meminfo(field: &str) -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(field));

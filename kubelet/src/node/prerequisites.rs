@@ -1,19 +1,16 @@
-//! What the host must provide before a pod can start. The container runtime reports itself ready without it.
+//! Checks the host prerequisites for starting pods. The container runtime reports ready even if they are missing.
 
 use crate::context::Context;
 use rkube_api::family::Family;
 use rkube_net::cni;
 
-/// Checks the cgroup controllers, the OCI runtime and the CNI plugins.
-///
-/// # Errors
-/// The cause and the remedy.
+/// Checks the cgroup controllers, the OCI runtime and the CNI plugins. The error states the cause and the remedy.
 pub async fn check(context: &Context) -> Result<(), String> {
     let config = &context.config;
     if !config.cgroup_root.is_empty() {
         context.cgroups.check_controllers()?;
     }
-    // An external runtime has its own choice of OCI runtime and plugin directory.
+    // An external runtime configures its own OCI runtime and plugin directory.
     if let Some(dir) = &config.managed_runtime_cni_dir {
         let path = std::env::var_os("PATH").unwrap_or_default();
         if !std::env::split_paths(&path).any(|dir| dir.join("runc").is_file()) {

@@ -32,7 +32,7 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 /// The poll interval when the node is still not Ready after that, or the runtime did not respond.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// While the host lacks a prerequisite.
+/// The polling interval while a host prerequisite is missing.
 const PREREQUISITES_INTERVAL: Duration = Duration::from_secs(2);
 /// The poll interval while the node is Ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The node object as this kubelet registers it.
+/// Builds the Node object that this kubelet registers.
 pub fn node_object(config: &KubeletConfig, machine: &Machine, status: NodeStatus) -> Node {
     Node {
         metadata: ObjectMeta {
@@ -91,7 +91,7 @@ async fn try_register(client: &Client, config: &KubeletConfig, view: &View) -> k
     }
 }
 
-/// Registers the node and keeps it alive and its status current, until dropped.
+/// Registers the node, then keeps its lease and status up to date until the future is dropped.
 pub async fn run(context: Arc<Context>, machine: Machine) {
     let (client, config) = (&context.client, &context.config);
     let (images, mut volumes) = (context.images.reported(), context.volumes.changes());
@@ -175,7 +175,7 @@ async fn refresh_view(context: &Context, view: &mut View) {
 
 /// Whether the free volume capacity differs enough from the reported value to matter to the scheduler.
 fn is_significant_change(reported: Option<u64>, bytes: u64, disk_size: u64) -> bool {
-    reported.is_none_or(|told| told.abs_diff(bytes) > disk_size / 100)
+    reported.is_none_or(|previous| previous.abs_diff(bytes) > disk_size / 100)
 }
 
 struct Reporter {
@@ -223,7 +223,7 @@ impl Reporter {
         }
         if let Some(fields) = patch["status"].as_object_mut() {
             if self.sent.as_ref().is_some_and(|sent| sent.images == status.images) {
-                // The longest part, and the one that changes least.
+                // Omit the unchanged image list, which is the largest part of the status.
                 fields.remove("images");
             }
             // Clears a stale value that the previous agent process may have left.
@@ -261,7 +261,7 @@ impl Reporter {
         match not_ready(view) {
             None if view.is_unresponsive => SLOW_POLL_INTERVAL,
             None => READY_POLL_INTERVAL,
-            // The check starts processes.
+            // Poll less often, because the check spawns processes.
             Some(_) if view.prerequisites != Some(Ok(())) => PREREQUISITES_INTERVAL,
             Some(_) if self.began.elapsed() < FAST_POLL_DURATION => FAST_POLL_INTERVAL,
             Some(_) => SLOW_POLL_INTERVAL,
@@ -300,7 +300,7 @@ impl Reporter {
     }
 }
 
-/// The version of an object, if it can be compared.
+/// The Node's resource version, if it is numeric.
 fn revision(node: &Node) -> Option<u64> {
     node.resource_version()?.parse().ok()
 }

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 pub const VERSION: &str = rkube_api::version::FULL;
 /// The runtime's last status stays valid for this long after its last response: containers keep running without it, and
 /// a crashed runtime is restarted quickly.
-const RUNTIME_GRACE: Duration = Duration::from_secs(30);
-/// The condition, and the reason of the event, of a node whose starts make no progress.
+const RUNTIME_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The condition type and event reason for a node whose pod starts make no progress.
 pub const POD_START_STALLED: &str = "PodStartStalled";
 
 /// The inputs of the node's status.
@@ -54,7 +54,7 @@ pub struct View {
     pub pod_cidr: Option<String>,
     /// Volumes that must not be detached.
     pub volumes_in_use: BTreeSet<String>,
-    /// The devices of plugins, by resource.
+    /// Device plugin counts by resource name.
     pub devices: BTreeMap<String, Count>,
     /// The node's images, once they were listed.
     pub images: Option<Vec<ContainerImage>>,
@@ -67,7 +67,7 @@ impl View {
         if response.is_ok() {
             self.last_response = Some(now);
         }
-        let is_recent = |at| now.duration_since(at) < RUNTIME_GRACE;
+        let is_recent = |at| now.duration_since(at) < RUNTIME_GRACE_PERIOD;
         if response.is_ok() || !self.last_response.is_some_and(is_recent) {
             self.runtime = Some(response);
         }
@@ -227,7 +227,7 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
     .collect()
 }
 
-/// Why pods can't run here; none if they can.
+/// The reason why the node is not ready; `None` if it is ready.
 pub fn not_ready(view: &View) -> Option<String> {
     if view.is_shutting_down {
         return Some("node is shutting down".to_owned());
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn transitions_keep_their_time() {
+    fn last_transition_time_changes_only_on_transition() {
         let (config, view) = (KubeletConfig::default(), ready_view());
         let at = |second| Timestamp::from_second(second).unwrap();
         let first = node_status(&config, &view, None, at(1));

@@ -59,7 +59,7 @@ pub enum Outcome {
 /// A container that could not be created or started.
 #[derive(Debug)]
 pub struct StartFailure {
-    /// `CreateContainerConfigError` and the like.
+    /// The waiting reason, such as `CreateContainerConfigError`.
     pub reason: &'static str,
     pub message: String,
     /// The container's status, if it was created.
@@ -648,7 +648,7 @@ impl Job {
         logs.join(log_path(container, attempt))
     }
 
-    // --- API and cleaning ---
+    // --- API updates and cleanup ---
 
     async fn report(self, status: Box<PodStatus>) -> Outcome {
         let namespace = self.pod.namespace().unwrap_or_default();
@@ -675,7 +675,7 @@ impl Job {
         };
         match api.delete(&self.pod.name_any(), &params).await {
             Ok(_) => Ok(()),
-            // Gone already, or its name belongs to another pod by now.
+            // The pod is already deleted, or was replaced by another pod of the same name.
             Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
             Err(error) => Err(error.to_string()),
         }
@@ -713,7 +713,7 @@ async fn release(context: &Context, uid: &str) -> Result<(), String> {
         .map_err(|error| format!("failed to release ReadWriteOncePod volumes: {error}"))
 }
 
-/// Removes everything on the node that belongs to a pod without processes.
+/// Removes all node resources of a pod that has no running processes.
 pub async fn clean(
     context: Arc<Context>,
     uid: String,

@@ -23,14 +23,11 @@ pub struct Rejection {
 pub struct NodeCapacity {
     /// CPU and memory.
     pub capacity: Amount,
-    /// How many pods it may run.
+    /// The maximum number of pods.
     pub pods: usize,
 }
 
 /// Rejects a pod for another operating system, or with a sysctl that the node does not allow.
-///
-/// # Errors
-/// Names the operating system or the sysctl.
 pub fn check_support(pod: &Pod, unsafe_sysctls: &[sysctl::Pattern]) -> Result<(), Rejection> {
     let Some(spec) = &pod.spec else { return Ok(()) };
     if let Some(os) = spec.os.as_ref().filter(|os| os.name != "linux") {
@@ -107,16 +104,16 @@ mod tests {
         let capacity = Amount { cpu_milli: Some(1000), memory: Some(1 << 30) };
         let node = NodeCapacity { capacity, pods: 2 };
         let first = [pod("600m", port(8080, "127.0.0.1"))];
-        let verdict = |others: &[Arc<Pod>], new: Arc<Pod>| match admit(&new, others, node) {
+        let outcome = |others: &[Arc<Pod>], new: Arc<Pod>| match admit(&new, others, node) {
             Ok(()) => "ok".to_owned(),
             Err(rejection) => rejection.reason,
         };
-        assert_eq!(verdict(&first, pod("400m", port(8081, ""))), "ok");
-        assert_eq!(verdict(&first, pod("400m", port(8080, "127.0.0.2"))), "ok");
-        assert_eq!(verdict(&first, pod("400m", port(8080, ""))), "NodePorts");
-        assert_eq!(verdict(&first, pod("500m", json!([]))), "OutOfcpu");
+        assert_eq!(outcome(&first, pod("400m", port(8081, ""))), "ok");
+        assert_eq!(outcome(&first, pod("400m", port(8080, "127.0.0.2"))), "ok");
+        assert_eq!(outcome(&first, pod("400m", port(8080, ""))), "NodePorts");
+        assert_eq!(outcome(&first, pod("500m", json!([]))), "OutOfcpu");
         assert_eq!(
-            verdict(&[pod("0", json!([])), pod("0", json!([]))], pod("0", json!([]))),
+            outcome(&[pod("0", json!([])), pod("0", json!([]))], pod("0", json!([]))),
             "OutOfpods"
         );
         let why = admit(&pod("500m", json!([])), &first, node).unwrap_err().message;

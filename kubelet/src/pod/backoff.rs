@@ -14,7 +14,7 @@ pub struct BackOff {
     pub exits: u32,
     /// Seconds that the container waits after its last exit.
     pub delay_seconds: i64,
-    /// The next start is not before this.
+    /// The earliest time for the next start.
     pub due: Timestamp,
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_to_five_minutes() {
+    fn backoff_doubles_up_to_five_minutes() {
         let delays: Vec<i64> = (1..=9).map(delay).collect();
         assert_eq!(delays, [0, 10, 20, 40, 80, 160, 300, 300, 300]);
         assert_eq!(delay(u32::MAX), 300);

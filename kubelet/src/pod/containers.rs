@@ -1,4 +1,4 @@
-//! The containers that a pod's spec names, each with its role.
+//! Looks up the containers in a pod spec and their roles.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 use std::borrow::Cow;
@@ -10,7 +10,7 @@ pub enum Role {
     Init,
     /// An init container that keeps running.
     Sidecar,
-    /// The application.
+    /// A regular application container.
     Main,
     /// Added to a running pod for debugging; it does not affect the pod's lifecycle.
     Ephemeral,
@@ -24,12 +24,12 @@ pub fn specs(pod: &Pod) -> impl Iterator<Item = (&Container, Role)> {
     init.map(|c| (c, init_role(c))).chain(main.iter().map(|c| (c, Role::Main)))
 }
 
-/// One container of a pod's spec that is not ephemeral.
+/// Finds a non-ephemeral container by name.
 pub fn find<'a>(pod: &'a Pod, name: &str) -> Option<(&'a Container, Role)> {
     specs(pod).find(|(container, _)| container.name == name)
 }
 
-/// One container of a pod, ephemeral or not.
+/// Finds a container by name, including ephemeral containers.
 pub fn find_any<'a>(pod: &'a Pod, name: &str) -> Option<(Cow<'a, Container>, Role)> {
     let regular = find(pod, name).map(|(spec, role)| (Cow::Borrowed(spec), role));
     let added = || ephemeral(pod).find(|(spec, _)| spec.name == name);

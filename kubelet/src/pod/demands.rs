@@ -19,7 +19,7 @@ use std::path::Path;
 pub enum Need {
     /// SELinux in the kernel and the runtime. On a node without SELinux the field is ignored.
     SeLinux,
-    /// The kernel confines processes by AppArmor.
+    /// AppArmor must be enabled in the kernel.
     AppArmor,
     /// Recursive read-only mounts.
     RecursiveReadOnly,
@@ -31,10 +31,10 @@ pub enum Need {
     Never(&'static str),
 }
 
-/// A field and what it needs.
+/// A pod field and the node feature that it requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
-    /// Such as `spec.hostUsers`.
+    /// The field path, such as `spec.hostUsers`.
     pub field: String,
     pub need: Need,
 }
@@ -44,9 +44,9 @@ pub struct Demand {
 pub struct NodeFeatures {
     /// The runtime's features.
     pub runtime: Features,
-    /// The kernel has SELinux switched on.
+    /// Whether SELinux is enabled in the kernel.
     pub selinux: bool,
-    /// The kernel has AppArmor switched on.
+    /// Whether AppArmor is enabled in the kernel.
     pub apparmor: bool,
 }
 
@@ -61,7 +61,7 @@ impl NodeFeatures {
         })
     }
 
-    /// Why a need is not met.
+    /// Returns the reason if the node does not meet a requirement.
     fn lacks(&self, need: Need) -> Option<&'static str> {
         let (met, why) = match need {
             Need::SeLinux => (
@@ -103,7 +103,7 @@ pub async fn verify(
     }
 }
 
-/// Names the fields that change nothing on this node.
+/// Lists the fields that have no effect on this node.
 pub fn without_effect(demands: &[Demand], features: &NodeFeatures) -> Vec<String> {
     if features.selinux && features.runtime.selinux {
         return Vec::new();
@@ -121,7 +121,7 @@ fn unmet(demands: &[Demand], features: &NodeFeatures) -> Option<String> {
     })
 }
 
-/// Collects demands.
+/// Collects the requirements of a pod spec.
 #[derive(Default)]
 struct Collector(Vec<Demand>);
 
@@ -185,7 +185,7 @@ pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand>
         None => {}
     }
     let Some(security) = &container.security_context else { return found.0 };
-    // Nothing confines a privileged container.
+    // Privileged containers are unconfined.
     let confined = security.privileged != Some(true);
     let selinux = security.se_linux_options.is_some();
     found.add_if(selinux && confined, field("securityContext.seLinuxOptions"), Need::SeLinux);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn an_annotation_demands_apparmor_as_the_field_does() {
+    fn apparmor_annotation_requires_apparmor_like_the_field() {
         let runs = |value: &str, apparmor| {
             let metadata = json!({"annotations": {(format!("{APPARMOR_ANNOTATION}a")): value}});
             let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "a"}]}});

@@ -11,17 +11,15 @@ use std::path::Path;
 use super::env_file;
 use super::resources::{limits, milli, pod_level, requests, whole};
 
-/// Variables in the order of the spec; a later one of a name replaces an earlier one.
+/// Environment variables in spec order. A later definition of a name overrides an earlier one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Env(Vec<(String, String)>);
 
 impl Env {
-    /// The variables.
     pub fn into_pairs(self) -> Vec<(String, String)> {
         self.0
     }
 
-    /// The value of a variable.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
@@ -37,11 +35,9 @@ impl Env {
 /// The node and pod facts that the downward API exposes when a container starts.
 #[derive(Debug, Clone, Default)]
 pub struct Placement {
-    /// Name of the node.
+    /// The node name.
     pub node: String,
-    /// Addresses of the node.
     pub host_ips: Vec<String>,
-    /// Addresses of the pod.
     pub pod_ips: Vec<String>,
     /// Allocatable CPU of the node in millicores: the limit of an unlimited container.
     pub node_cpu_milli: i64,
@@ -51,10 +47,10 @@ pub struct Placement {
     pub node_storage: i64,
 }
 
-/// All variables of a container: those of services, of `envFrom`, of `env`.
+/// Builds a container's environment from Service variables, `envFrom` and `env`.
 ///
 /// # Errors
-/// Names the ConfigMap, Secret, key or field that is missing.
+/// A referenced ConfigMap, Secret, key or field is missing.
 pub async fn environment(
     pod: &Pod,
     container: &Container,
@@ -183,7 +179,7 @@ fn key_value(
     }
 }
 
-/// The value of a field of the pod.
+/// Resolves a downward API field of the pod.
 pub fn field_value(
     pod: &Pod,
     field: &ObjectFieldSelector,
@@ -265,7 +261,7 @@ fn storage(container: &Container) -> (Option<i64>, Option<i64>) {
     (limit, get(resources.and_then(|r| r.requests.as_ref())).or(limit))
 }
 
-/// Replaces `$(NAME)` by the variable's value; `$$` is a dollar sign, an unknown name stays.
+/// Expands `$(NAME)` references. `$$` is a literal dollar sign, and unknown names are left unchanged.
 pub fn expand(text: &str, env: &Env) -> String {
     let mut result = String::with_capacity(text.len());
     let mut rest = text;
@@ -395,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_without_limits_has_those_of_its_pod() {
+    fn container_without_limits_uses_pod_level_limits() {
         let spec = json!({"resources": {"limits": {"memory": "64Mi"}}, "containers": []});
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
         let place =

@@ -1,16 +1,16 @@
-//! The labels and annotations by which a pod's sandboxes and containers are known in the runtime.
+//! The labels and annotations that identify a pod's sandboxes and containers in the runtime.
 
-/// Label of sandboxes: the cluster that the pod belongs to.
+/// Sandbox label: the ID of the pod's cluster.
 pub const CLUSTER: &str = "rkube.io/cluster-id";
-/// Label of sandboxes and containers: the pod's name.
+/// Sandbox and container label: the pod name.
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
-/// Label of sandboxes and containers: the pod's namespace.
+/// Sandbox and container label: the pod namespace.
 pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-/// Label of sandboxes and containers: the pod's uid.
+/// Sandbox and container label: the pod UID.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
-/// Label of containers: the name in the spec.
+/// Container label: the name in the pod spec.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// Annotation of containers: seconds of grace, for when the pod's spec is no longer known.
+/// Container annotation: the termination grace period in seconds, used when the pod spec is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// Annotation of a container: the hash of the spec that it was created from.
 pub const HASH: &str = "io.kubernetes.container.hash";
@@ -18,5 +18,5 @@ pub const HASH: &str = "io.kubernetes.container.hash";
 pub const RESOURCES: &str = "rkube.io/resources";
 /// Annotation of a container: its volume mounts as reported in its status, as JSON.
 pub const MOUNTS: &str = "rkube.io/volume-mounts";
-/// Annotation of a container: see [`super::restarts::round`].
+/// Container annotation: see [`super::restarts::round`].
 pub const ROUND: &str = "rkube.dev/restart-round";

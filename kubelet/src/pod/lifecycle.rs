@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
 /// Real-time signals, which are named by their offset from either end of this range.
-const REAL_TIME: std::ops::RangeInclusive<u32> = 34..=64;
+const REAL_TIME_SIGNALS: std::ops::RangeInclusive<u32> = 34..=64;
 
 /// The timeout of a hook that has no other time limit.
 pub const DEFAULT_HOOK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -71,18 +71,18 @@ pub fn stop_signal(container: &Container) -> Option<Result<u32, String>> {
     Some(number.ok_or_else(|| format!("unknown signal {name:?}")))
 }
 
-/// `SIGRTMIN`, `SIGRTMIN+3`, `SIGRTMAX-2` and the like.
+/// Parses a real-time signal name such as `SIGRTMIN`, `SIGRTMIN+3` or `SIGRTMAX-2`.
 fn real_time(name: &str) -> Option<u32> {
     let distance = |text: &str, sign| match text {
         "" => Some(0),
         text => text.strip_prefix(sign)?.parse::<u32>().ok(),
     };
     let number = match (name.strip_prefix("SIGRTMIN"), name.strip_prefix("SIGRTMAX")) {
-        (Some(rest), _) => REAL_TIME.start().checked_add(distance(rest, '+')?)?,
-        (None, Some(rest)) => REAL_TIME.end().checked_sub(distance(rest, '-')?)?,
+        (Some(rest), _) => REAL_TIME_SIGNALS.start().checked_add(distance(rest, '+')?)?,
+        (None, Some(rest)) => REAL_TIME_SIGNALS.end().checked_sub(distance(rest, '-')?)?,
         (None, None) => return None,
     };
-    REAL_TIME.contains(&number).then_some(number)
+    REAL_TIME_SIGNALS.contains(&number).then_some(number)
 }
 
 #[cfg(test)]

@@ -29,10 +29,7 @@ pub enum Action {
     /// Create or refresh the pod's directory, volumes and files, and allocate its devices.
     Prepare,
     /// Find or pull the image of this container.
-    Pull {
-        /// The container's name.
-        container: String,
-    },
+    Pull { container: String },
     /// Run a sandbox.
     RunSandbox {
         /// The sandbox's attempt number.
@@ -40,11 +37,10 @@ pub enum Action {
     },
     /// Create and start a container.
     Start {
-        /// The container's name.
         container: String,
         /// The container's attempt number.
         attempt: u32,
-        /// The image by the runtime's reference.
+        /// The runtime's image reference.
         image: String,
         /// For an ephemeral container with a target, the instance whose PID namespace it joins.
         target: Option<String>,
@@ -58,36 +54,28 @@ pub enum Action {
     },
     /// Stop a container.
     Stop {
-        /// The container's name.
         container: String,
-        /// The instance.
+        /// The container ID.
         id: String,
-        /// When it is killed at the latest.
+        /// The time at which the container is killed if it is still running.
         deadline: Timestamp,
-        /// Run its preStop hook first.
+        /// Whether to run the preStop hook first.
         hook: bool,
-        /// For the event.
+        /// The message for the event.
         message: String,
     },
     /// Remove an instance that is no longer needed.
     Remove {
-        /// The instance.
+        /// The container ID.
         id: String,
-        /// The container's name.
         container: String,
         /// The instance's attempt number; its log is removed too.
         attempt: u32,
     },
     /// Stop a sandbox.
-    StopSandbox {
-        /// The sandbox.
-        id: String,
-    },
+    StopSandbox { id: String },
     /// Remove a sandbox and its containers.
-    RemoveSandbox {
-        /// The sandbox.
-        id: String,
-    },
+    RemoveSandbox { id: String },
     /// Update the pod's status in the API server.
     Report(Box<PodStatus>),
     /// Delete the Pod object.
@@ -278,7 +266,7 @@ impl Draft<'_> {
         backoff.map_or(self.now, |backoff| backoff.due)
     }
 
-    /// Init containers one after the other, then all others at once.
+    /// Plans init containers sequentially, then all other containers in parallel.
     fn containers(&mut self) {
         let state = self.state;
         if !state.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready) {
@@ -539,7 +527,7 @@ impl Draft<'_> {
         }
     }
 
-    // --- always ---
+    // --- in every phase ---
 
     fn old_sandboxes(&mut self) {
         for id in self.state.old_sandboxes.iter().cloned() {
@@ -588,7 +576,7 @@ pub fn is_done(container: &cri::Container) -> bool {
     container.state == ContainerState::Exited && container.exit_code == 0
 }
 
-/// Whether an instance has to be followed by another one.
+/// Whether a container instance must be restarted.
 pub fn restarts(state: &State, container: &cri::Container, role: Role) -> bool {
     match container.state {
         ContainerState::Running | ContainerState::Unknown => false,

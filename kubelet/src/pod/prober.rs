@@ -59,8 +59,8 @@ impl Prober {
         response.is_ok_and(|status| !status.is_err_and(|error| error.is_unanswered()))
     }
 
-    /// Gets a URL and follows redirects on the same host. Fails unless the last status code is from
-    /// 200 to 399.
+    /// Sends a GET request and follows redirects on the same host. Fails unless the final status code is from 200 to
+    /// 399.
     pub async fn http_get(
         &self,
         host: &str,
@@ -399,7 +399,7 @@ mod tests {
         let prober = Prober::new(Arc::new(FakeRuntime::default()));
         let serving = grpc_server(&[0, 0, 0, 0, 2, 8, 1]).await;
         assert!(prober.grpc_health("127.0.0.1", serving, "").await.is_ok());
-        // NOT_SERVING, and a server without this service: a status and no message.
+        // Two failures: NOT_SERVING, and an unknown service, which returns a status without a message.
         for message in [&[0, 0, 0, 0, 2, 8, 2][..], &[]] {
             let port = grpc_server(message).await;
             let failed = prober.grpc_health("127.0.0.1", port, "x").await.unwrap_err();

@@ -12,14 +12,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::time::Duration;
 
 /// The time that the runtime has to respond after a command's timeout.
-const RUNTIME_MARGIN: Duration = Duration::from_secs(2);
+const EXEC_TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// Delays the other probes until the application is up; restarts the container if that takes too long.
     Startup,
-    /// Restarts the container.
+    /// Restarts the container on failure.
     Liveness,
     /// Removes the pod from the endpoints of its Services.
     Readiness,
@@ -53,7 +53,7 @@ pub struct Count {
 }
 
 impl Count {
-    /// Counts a result; gives the verdict when it reaches its threshold.
+    /// Records a result, and returns it once its success or failure threshold is reached.
     pub fn add(&mut self, success: bool, probe: &Probe) -> Option<bool> {
         self.run =
             if self.run > 0 && self.success == success { self.run.saturating_add(1) } else { 1 };
@@ -71,33 +71,23 @@ impl Count {
 pub enum Check {
     /// Run a command in the container.
     Exec(Vec<String>),
-    /// Get a URL.
+    /// Send an HTTP GET request.
     Http {
-        /// Host to connect to.
         host: String,
-        /// Port to connect to.
         port: u16,
         /// Use TLS, without verifying the certificate.
         https: bool,
         /// Path and query.
         path: String,
-        /// Headers to send.
         headers: Vec<(String, String)>,
     },
     /// Open a TCP connection.
-    Tcp {
-        /// Host to connect to.
-        host: String,
-        /// Port to connect to.
-        port: u16,
-    },
+    Tcp { host: String, port: u16 },
     /// Call the gRPC health service.
     Grpc {
-        /// Host to connect to.
         host: String,
-        /// Port to connect to.
         port: u16,
-        /// The service's name.
+        /// The gRPC service name.
         service: String,
     },
 }
@@ -135,7 +125,7 @@ pub fn http_check(http: &HTTPGetAction, container: &Container, ip: &str) -> Resu
     })
 }
 
-/// A port by number or by name of one of the container's ports.
+/// Resolves a port number or the name of a container port.
 pub fn port_of(port: &IntOrString, container: &Container) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,
@@ -183,10 +173,12 @@ pub async fn run_check(
     };
     // The runtime enforces a command's timeout, except while a child keeps its output open.
     let is_command = matches!(check, Check::Exec(_));
-    let limit = if is_command { timeout + RUNTIME_MARGIN } else { timeout };
+    let limit = if is_command { timeout + EXEC_TIMEOUT_MARGIN } else { timeout };
     match tokio::time::timeout(limit, attempt).await {
         Ok(result) => result,
-        Err(_) if is_command && !prober.runtime_responds(container_id, RUNTIME_MARGIN).await => {
+        Err(_)
+            if is_command && !prober.runtime_responds(container_id, EXEC_TIMEOUT_MARGIN).await =>
+        {
             Err(Failure::Unanswered("the container runtime does not respond".to_owned()))
         }
         Err(_) => Err(Failure::Failed(format!("timed out after {} s", timeout.as_secs()))),

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn allocations_are_recalled_from_the_status_and_put_in_the_spec() {
+    fn allocations_are_restored_from_status_and_applied_to_spec() {
         let resources = json!({"requests": {"cpu": "1", "memory": "10Mi"}});
         let status = json!({"containerStatuses": [{
             "name": "a", "image": "", "imageID": "", "ready": true, "restartCount": 0,

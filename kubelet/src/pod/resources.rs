@@ -8,7 +8,7 @@ use rkube_cri::config::LinuxContainerResources;
 use std::collections::BTreeMap;
 
 /// The CFS period of CPU quotas, in microseconds.
-pub const PERIOD: i64 = 100_000;
+pub const CFS_PERIOD_MICROS: i64 = 100_000;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA: i64 = 1_000;
@@ -16,9 +16,9 @@ const MIN_QUOTA: i64 = 1_000;
 /// CPU in millicores and memory in bytes; `None` where unspecified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amount {
-    /// Thousandths of a core.
+    /// CPU in millicores.
     pub cpu_milli: Option<i64>,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: Option<i64>,
 }
 
@@ -44,24 +44,24 @@ pub fn limits(container: &Container) -> Amount {
     Amount::of(container.resources.as_ref().and_then(|r| r.limits.as_ref()))
 }
 
-/// A quantity in thousandths, rounded up; none if it is not one.
+/// Parses a quantity into milli-units, rounded up; `None` if it is invalid.
 pub fn milli(quantity: &str) -> Option<i64> {
     Quantity::parse(quantity).ok().map(|q| q.as_milli())
 }
 
-/// A quantity in whole units, rounded up; none if it is not one.
+/// Parses a quantity into whole units, rounded up; `None` if it is invalid.
 pub fn whole(quantity: &str) -> Option<i64> {
     Quantity::parse(quantity).ok().map(|q| q.value())
 }
 
-/// CPU shares of a request.
+/// Converts a CPU request to CPU shares.
 pub fn shares(cpu_milli: i64) -> i64 {
     (cpu_milli * 1024 / 1000).clamp(MIN_SHARES, MAX_SHARES)
 }
 
-/// Microseconds of CPU in each period for a limit.
+/// Converts a CPU limit to a CFS quota in microseconds per period.
 pub fn quota(cpu_milli: i64) -> i64 {
-    (cpu_milli * PERIOD / 1000).max(MIN_QUOTA)
+    (cpu_milli * CFS_PERIOD_MICROS / 1000).max(MIN_QUOTA)
 }
 
 /// The pod's QoS class, from its pod-level resources or, without those, from its containers.
@@ -125,7 +125,7 @@ pub fn linux_resources(
     let (limits, (_, whole)) = (limits(container), pod_level(pod));
     let cpu_limit = limits.cpu_milli.or(whole.cpu_milli);
     LinuxContainerResources {
-        cpu_period: PERIOD,
+        cpu_period: CFS_PERIOD_MICROS,
         cpu_quota: cpu_limit.map_or(0, quota),
         cpu_shares: shares(requests(container).cpu_milli.or(cpu_limit).unwrap_or(0)),
         memory_limit_in_bytes: limits.memory.or(whole.memory).unwrap_or(0),
@@ -134,14 +134,13 @@ pub fn linux_resources(
     }
 }
 
-/// Limits of the pod's own cgroup.
+/// The limits of the pod-level cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PodLimits {
-    /// CPU shares.
     pub shares: i64,
     /// Microseconds per period; `None` if a container is unlimited.
     pub quota: Option<i64>,
-    /// Bytes; none if a container is unlimited.
+    /// The memory limit in bytes; `None` if any container is unlimited.
     pub memory: Option<i64>,
 }
 
@@ -219,7 +218,7 @@ pub fn pod_requests(pod: &Pod) -> Amount {
     }
 }
 
-/// The limits of the pod's own cgroup.
+/// Computes the limits of the pod-level cgroup.
 pub fn pod_limits(pod: &Pod) -> PodLimits {
     let (containers, overhead) = (limited(pod), overhead(pod));
     let cpu = containers.cpu_milli.map(|cpu| cpu + overhead.cpu_milli.unwrap_or(0));
@@ -233,7 +232,7 @@ pub fn pod_limits(pod: &Pod) -> PodLimits {
 /// The pod overhead and the containers' total, for runtimes that size a VM by them.
 pub fn of_sandbox(pod: &Pod) -> (LinuxContainerResources, LinuxContainerResources) {
     let sized = |requests: Amount, limits: Amount| LinuxContainerResources {
-        cpu_period: PERIOD,
+        cpu_period: CFS_PERIOD_MICROS,
         cpu_quota: limits.cpu_milli.map_or(0, quota),
         cpu_shares: shares(requests.cpu_milli.unwrap_or(0)),
         memory_limit_in_bytes: limits.memory.unwrap_or(0),
@@ -331,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn overhead_and_the_pods_own_amounts_count() {
+    fn pod_limits_include_overhead_and_pod_level_resources() {
         let limits = json!({"limits": {"cpu": "1", "memory": "64Mi"}});
         let mut pod = pod(json!([{"name": "a", "resources": limits}]));
         let spec = pod.spec.as_mut().unwrap();

@@ -23,7 +23,7 @@ pub fn restarts_all(pod: &Pod, ended: &cri::Container) -> bool {
     matching_rule(pod, ended).is_some_and(|rule| rule.action == RESTART_ALL)
 }
 
-/// How often all containers of the pod had been restarted when this instance was created.
+/// The number of times that all containers of the pod had been restarted when this instance was created.
 pub fn round(instance: &cri::Container) -> u32 {
     instance.annotations.get(ROUND).and_then(|round| round.parse().ok()).unwrap_or(0)
 }
@@ -33,7 +33,7 @@ fn matching_rule<'a>(pod: &'a Pod, ended: &cri::Container) -> Option<&'a Contain
     spec.restart_policy_rules.iter().flatten().find(|rule| is_met(rule, ended.exit_code))
 }
 
-/// Whether a container of this role is started again after it ended.
+/// Whether a container with this role is restarted after it exited.
 pub fn restarts_after(pod: &Pod, role: Role, ended: &cri::Container) -> bool {
     if matching_rule(pod, ended).is_some() {
         return true;
@@ -67,7 +67,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_containers_own_policy_and_rules_come_first() {
+    fn container_restart_policy_and_rules_override_the_pod_policy() {
         let restarts = |of_pod: &str, own: Value| {
             let mut container = own;
             container["name"] = "a".into();

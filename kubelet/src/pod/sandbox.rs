@@ -12,9 +12,9 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 /// The maximum length of a DNS label; a pod's name may be longer.
-const MAX_LABEL: usize = 63;
+const MAX_DNS_LABEL_LEN: usize = 63;
 /// The maximum length of a Linux hostname.
-const MAX_HOSTNAME: usize = 64;
+const MAX_HOSTNAME_LEN: usize = 64;
 
 /// The sandbox config of a pod.
 ///
@@ -77,7 +77,7 @@ fn hostname(spec: &PodSpec, name: &str, config: &KubeletConfig) -> String {
     }
     let wanted = spec.hostname.as_ref().filter(|h| !h.is_empty());
     let mut hostname = wanted.cloned().unwrap_or_else(|| name.to_owned());
-    hostname.truncate(MAX_LABEL);
+    hostname.truncate(MAX_DNS_LABEL_LEN);
     hostname.trim_end_matches(['-', '.']).to_owned()
 }
 
@@ -102,10 +102,10 @@ fn kernel_hostname(
         Some(domain) => {
             let full = format!("{short}.{domain}");
             let length = full.len();
-            (length <= MAX_HOSTNAME).then_some(full).ok_or_else(|| {
+            (length <= MAX_HOSTNAME_LEN).then_some(full).ok_or_else(|| {
                 format!(
                     "spec.setHostnameAsFQDN cannot be applied: {short}.{domain} is too long \
-                     ({MAX_HOSTNAME} characters is the max, {length} characters requested)"
+                     ({MAX_HOSTNAME_LEN} characters is the max, {length} characters requested)"
                 )
             })
         }
@@ -195,7 +195,6 @@ pub fn hosts_file(pod: &Pod, ips: &[String], config: &KubeletConfig, node_hosts:
         let namespace = pod.namespace().unwrap_or_default();
         let full = domain(&spec, &namespace, config).map(|domain| format!("{name}.{domain}\t"));
         for ip in ips {
-            // Writing to a String can't fail.
             let _ = writeln!(text, "{ip}\t{}{name}", full.as_deref().unwrap_or_default());
         }
     }
@@ -242,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_follows_the_policy() {
+    fn dns_config_follows_dns_policy() {
         let config = KubeletConfig::default();
         let host = "nameserver 9.9.9.9\nsearch corp.example\noptions timeout:1\n";
         let dns = |spec| {
@@ -278,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_name_the_pod_and_its_aliases() {
+    fn hosts_file_lists_the_pod_and_host_aliases() {
         let pod = pod(json!({"containers": [], "subdomain": "db",
             "hostAliases": [{"ip": "1.2.3.4", "hostnames": ["a", "b"]}]}));
         let text = hosts_file(&pod, &["10.42.0.9".into()], &KubeletConfig::default(), "");
@@ -316,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_on_the_nodes_network_sets_no_hostname() {
+    fn host_network_pod_sets_no_hostname() {
         let pod = pod(json!({"containers": [], "hostNetwork": true}));
         assert_eq!(sandbox_config(&pod, 0, &KubeletConfig::default(), "").unwrap().hostname, "");
     }

@@ -12,7 +12,7 @@ use rkube_cri::config::{
 };
 use std::path::Path;
 
-const MASKED: [&str; 12] = [
+const MASKED_PATHS: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -26,7 +26,7 @@ const MASKED: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-const READONLY: [&str; 5] =
+const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 /// The prefix of the legacy AppArmor annotation, which is followed by a container's name.
 pub const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -190,8 +190,8 @@ pub fn of_container(
             .or(of_pod.app_armor_profile.as_ref())
             .map(apparmor),
         no_new_privs: own.allow_privilege_escalation == Some(false) && !privileged,
-        masked_paths: paths(&MASKED),
-        readonly_paths: paths(&READONLY),
+        masked_paths: paths(&MASKED_PATHS),
+        readonly_paths: paths(&READONLY_PATHS),
         seccomp: Some(match privileged {
             true => profile(ProfileType::Unconfined, ""),
             false => seccomp([own.seccomp_profile.as_ref(), of_pod.seccomp_profile.as_ref()], node),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_overrides_the_pod() {
+    fn container_security_context_overrides_pod_security_context() {
         let (pod, container) = pod(
             json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3, "supplementalGroups": [4],
                    "seccompProfile": {"type": "RuntimeDefault"},
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn non_root_is_verified() {
+    fn run_as_non_root_is_enforced() {
         let root = Image { uid: Some(0), ..Image::default() };
         let user = Image { uid: Some(1000), ..Image::default() };
         let named = Image { username: "app".into(), ..Image::default() };

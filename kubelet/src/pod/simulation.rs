@@ -76,7 +76,7 @@ fn report(state: &State, second: i64) -> Option<PodStatus> {
     })
 }
 
-/// Keys of a plan's actions, without reports.
+/// The keys of the planned actions, excluding status reports.
 fn keys(state: &State, second: i64) -> Vec<String> {
     let plan: Plan = plan(state, &Node::default(), at(second));
     plan.actions.iter().map(Action::key).filter(|key| key != "report").collect()
@@ -369,7 +369,7 @@ fn second_restart_waits_ten_seconds() {
 }
 
 #[test]
-fn a_dead_sandbox_is_stopped_and_followed_by_the_next_attempt() {
+fn dead_sandbox_is_stopped_and_recreated() {
     let mut state = running();
     state.on_container(exited("app", 0, 137), at(1));
     state.on_sandbox(Sandbox { ready: false, ..sandbox(0) });
@@ -477,7 +477,7 @@ impl Simulation {
         at(self.second)
     }
 
-    /// Plans, checks what must never be planned, and starts everything.
+    /// Plans, checks each action against the invariants, and starts it.
     fn plan(&mut self) {
         let plan = plan(&self.state, &Node::default(), self.now());
         for action in plan.actions {

@@ -15,9 +15,9 @@ use sha2::{Digest, Sha256};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where a container writes its termination message, unless its spec names a file.
+/// The default `terminationMessagePath`.
 pub const TERMINATION_LOG: &str = "/dev/termination-log";
-/// A termination message is cut to this.
+/// Longer termination messages are truncated.
 const MAX_MESSAGE_BYTES: usize = 4096;
 /// At most this much of the log becomes the message under `FallbackToLogsOnError`.
 const MAX_LOG_MESSAGE_BYTES: usize = 2048;
@@ -27,11 +27,10 @@ const MAX_LOG_MESSAGE_LINES: usize = 80;
 #[derive(Debug, Clone)]
 pub struct ConfigInputs<'a> {
     pub pod: &'a Pod,
-    /// The container's spec.
     pub container: &'a Container,
     /// The container's attempt number.
     pub attempt: u32,
-    /// The image by the runtime's reference.
+    /// The runtime's image reference.
     pub image: &'a str,
     pub env: Env,
     pub mounts: Vec<Mount>,
@@ -39,13 +38,13 @@ pub struct ConfigInputs<'a> {
     pub devices: Vec<Device>,
     /// The `volumeMounts` of its status.
     pub mounted: Vec<VolumeMountStatus>,
-    /// Memory of the node in bytes.
+    /// The node's memory in bytes.
     pub node_memory: i64,
     /// The node's seccomp settings.
     pub seccomp: Seccomp<'a>,
 }
 
-/// The container's configuration.
+/// Builds the CRI configuration of a container.
 pub fn container_config(parts: ConfigInputs<'_>) -> ContainerConfig {
     let ConfigInputs { pod, container, attempt, image, env, .. } = parts;
     let words = |list: &Option<Vec<String>>| {
@@ -107,7 +106,7 @@ fn resources(container: &Container) -> String {
     serde_json::to_string(&resources).unwrap_or_default()
 }
 
-/// Changes when a running container has to be replaced: when its image does.
+/// A hash that changes when a running container must be recreated, which is when its image changes.
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or_default();
     let digest = Sha256::digest(format!("{}\n{image}", container.name));

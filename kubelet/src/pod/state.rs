@@ -28,9 +28,9 @@ use std::sync::Arc;
 pub enum Ending {
     /// The pod was deleted; the object remains until the kubelet removes it.
     Deleted,
-    /// The object is gone already.
+    /// The Pod object has been removed from the API.
     Gone,
-    /// It ran longer than `activeDeadlineSeconds`.
+    /// The pod exceeded `activeDeadlineSeconds`.
     Deadline,
     /// The node rejected the pod: [`State::rejection`].
     Rejected,
@@ -43,19 +43,19 @@ pub enum Ending {
 /// The state of the image for a container's next start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageState {
-    /// On the node under this reference.
+    /// The image is on the node, with this reference.
     Present(String),
     /// The image is unavailable.
     Failed {
         /// The image's name: the container's own, or that of an image volume.
         image: String,
-        /// `ErrImagePull` and the like.
+        /// The waiting reason, such as `ErrImagePull`.
         reason: String,
         /// The message of the registry or the runtime.
         message: String,
-        /// Failures in a row.
+        /// The number of consecutive failures.
         failures: u32,
-        /// The next attempt is not before this.
+        /// The earliest time for the next attempt.
         due: Timestamp,
     },
 }
@@ -66,7 +66,7 @@ const VOLUMES_RETRY_SECONDS: i64 = 2;
 /// The state of the pod's directory, volumes and files.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Volumes {
-    /// At least one has not been tried yet.
+    /// Setup has not been attempted for at least one volume.
     #[default]
     Unprepared,
     /// All are set up.
@@ -75,9 +75,9 @@ pub enum Volumes {
     Outdated,
     /// The last attempt failed.
     Failed {
-        /// What is missing.
+        /// Describes what is missing.
         message: String,
-        /// The next attempt is not before this.
+        /// The earliest time for the next attempt.
         due: Timestamp,
     },
 }
@@ -85,23 +85,23 @@ pub enum Volumes {
 /// A failure to create or start a container or sandbox, or to resize a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartError {
-    /// `CreateContainerConfigError` and the like.
+    /// The waiting reason, such as `CreateContainerConfigError`.
     pub reason: String,
     pub message: String,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub failures: u32,
-    /// The next attempt is not before this.
+    /// The earliest time for the next attempt.
     pub due: Timestamp,
 }
 
 /// The probe results of one container instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Probed {
-    /// The instance.
+    /// The container ID.
     pub id: String,
     /// The startup probe has succeeded.
     pub started: bool,
-    /// The readiness probe's last verdict.
+    /// The last readiness result that reached its threshold.
     pub ready: bool,
     /// The probe whose failure requires a restart.
     pub unhealthy: Option<Kind>,
@@ -121,10 +121,10 @@ pub struct Report {
     pub at: Timestamp,
 }
 
-/// A pod as its worker sees it.
+/// A pod worker's state.
 #[derive(Debug, Clone, Default)]
 pub struct State {
-    /// The newest version of the object, with the resources that are allocated to it.
+    /// The latest version of the Pod, with its allocated resources.
     pub pod: Arc<Pod>,
     /// The resources that the newest version of the object requests.
     pub desired: Amounts,
@@ -136,7 +136,7 @@ pub struct State {
     pub resize_pending: Option<Pending>,
     /// Why the allocated resources could not be applied.
     pub resize_error: Option<StartError>,
-    /// When the worker began; `startTime` of a pod that has none yet.
+    /// When the worker started. Used as `startTime` if the pod has none yet.
     pub since: Timestamp,
     /// Whether the pod is terminating, and why.
     pub ending: Option<Ending>,
@@ -144,11 +144,11 @@ pub struct State {
     pub rejection: Option<Rejection>,
     /// Why the pod was evicted.
     pub eviction: Option<Eviction>,
-    /// When the grace period is over.
+    /// The end of the termination grace period.
     pub deadline: Option<Timestamp>,
     /// The newest sandbox.
     pub sandbox: Option<Sandbox>,
-    /// Sandboxes whose network and processes are gone.
+    /// The sandboxes whose network and processes have been torn down.
     pub stopped: BTreeSet<String>,
     /// Earlier sandboxes that still have to be stopped and removed.
     pub old_sandboxes: BTreeSet<String>,
@@ -156,33 +156,33 @@ pub struct State {
     pub sandbox_error: Option<StartError>,
     /// Instances by container name.
     pub containers: BTreeMap<String, Vec<cri::Container>>,
-    /// How often all containers were restarted by a `RestartAllContainers` rule.
+    /// The number of restarts caused by `RestartAllContainers` rules.
     pub round: u32,
-    /// The back-off of the container that began this round; no container starts before it.
+    /// The end of the back-off of the container that triggered this round. No container starts earlier.
     pub round_due: Option<Timestamp>,
-    /// By container name: the image for its next start.
+    /// The state of the image for the next start, by container name.
     pub images: BTreeMap<String, ImageState>,
-    /// Volumes and files.
+    /// The setup state of the pod's volumes and files.
     pub volumes: Volumes,
-    /// Set if the attempt in flight to prepare them works on old data: their state after it succeeds.
+    /// Set if the volume setup in flight uses outdated data: the state to adopt after it succeeds.
     pub volumes_after_attempt: Option<Volumes>,
     /// When volumes are refreshed next: projected tokens expire, and CSI drivers may require republishing.
     pub refresh_due: Option<Timestamp>,
-    /// By container name.
+    /// Start failures by container name.
     pub start_errors: BTreeMap<String, StartError>,
-    /// By container name.
+    /// Restart back-offs by container name.
     pub backoff: BTreeMap<String, BackOff>,
-    /// By container name.
+    /// Probe results by container name.
     pub probes: BTreeMap<String, Probed>,
     /// Keys of the actions in flight.
     pub in_flight: BTreeSet<String>,
-    /// The last report, once this worker has made one.
+    /// The last status that this worker reported.
     pub reported: Option<Report>,
-    /// A report failed; the next is not before this.
+    /// The earliest time to retry a failed status update.
     pub report_due: Option<Timestamp>,
-    /// The object has been removed, or the removal found it gone.
+    /// Whether the Pod object has been deleted or was found to be gone already.
     pub finalized: bool,
-    /// Removing the object failed; the next attempt is not before this.
+    /// The earliest time to retry a failed deletion of the Pod object.
     pub finalize_due: Option<Timestamp>,
     /// Volumes and devices have been released.
     pub released: bool,
@@ -213,7 +213,6 @@ impl State {
         state
     }
 
-    /// Uid of the pod.
     pub fn uid(&self) -> String {
         self.pod.uid().unwrap_or_default()
     }
@@ -243,12 +242,12 @@ impl State {
         self.round > 0 && current.all(|instance| self.is_superseded(instance))
     }
 
-    /// Whether an instance that has exited is followed by another one.
+    /// Whether an exited instance is restarted.
     pub fn restarts_after(&self, role: Role, ended: &cri::Container) -> bool {
         self.is_superseded(ended) || restarts::restarts_after(&self.pod, role, ended)
     }
 
-    /// All instances whose process runs or may run.
+    /// All instances that are or may be running.
     pub fn running(&self) -> impl Iterator<Item = &cri::Container> {
         self.containers.values().flatten().filter(|c| may_run(c))
     }
@@ -264,12 +263,12 @@ impl State {
         self.running().next().is_none() && self.in_flight.iter().all(is_for_api)
     }
 
-    /// Whether nothing is left to do for this pod, ever.
+    /// Whether the worker has permanently finished with this pod.
     pub fn finished(&self) -> bool {
         self.finalized && self.cleaned && self.in_flight.is_empty()
     }
 
-    /// A new version of the object.
+    /// Handles an update of the Pod object.
     pub fn on_pod(&mut self, pod: Arc<Pod>, now: Timestamp) {
         self.desired = resize::amounts(&pod);
         if self.allocated.is_empty() {
@@ -402,7 +401,7 @@ impl State {
         }
     }
 
-    /// The object is gone from the API.
+    /// Handles the removal of the Pod object from the API.
     pub fn on_gone(&mut self, now: Timestamp) {
         let meta = &self.pod.metadata;
         let spec_grace = self.pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
@@ -481,7 +480,7 @@ impl State {
         // A container that never started has a run time of zero.
         let started = time(current.started_at).unwrap_or(ended);
         let ran = ended.duration_since(started).as_secs();
-        // Sidecars that are stopped because the pod has ended must not start it again.
+        // Stopping the sidecars of a finished pod must not restart the pod.
         let restarts_all = restarts::restarts_all(&self.pod, current)
             && !self.is_superseded(current)
             && self.ending.is_none()
@@ -531,9 +530,9 @@ impl State {
         if probed.id != id {
             *probed = Probed { id: id.to_owned(), ..Probed::default() };
         }
-        let verdict = probed.counts.entry(kind).or_default().add(success, probe);
+        let outcome = probed.counts.entry(kind).or_default().add(success, probe);
         let before = (probed.started, probed.ready, probed.unhealthy);
-        match (kind, verdict) {
+        match (kind, outcome) {
             (Kind::Startup, Some(true)) => probed.started = true,
             (Kind::Readiness, Some(ready)) => probed.ready = ready,
             (Kind::Startup | Kind::Liveness, Some(false)) => probed.unhealthy = Some(kind),
@@ -588,7 +587,7 @@ impl State {
     }
 }
 
-/// The version of an object; 0 if it has none that can be compared.
+/// The pod's resource version; 0 if it is missing or not numeric.
 fn revision(pod: &Pod) -> u64 {
     let version = pod.metadata.resource_version.as_deref();
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
@@ -624,7 +623,7 @@ fn merge(known: &mut cri::Container, found: cri::Container) -> bool {
     ended
 }
 
-/// Whether an instance was created from another definition than `spec`, such as another image.
+/// Whether an instance was created from a definition that differs from `spec`, for example in its image.
 pub fn is_outdated(instance: &cri::Container, spec: &Container) -> bool {
     let hash = instance.annotations.get(super::labels::HASH);
     hash.is_some_and(|hash| *hash != super::start::hash(spec))
@@ -635,7 +634,7 @@ pub fn may_run(container: &cri::Container) -> bool {
     matches!(container.state, ContainerState::Running | ContainerState::Unknown)
 }
 
-/// A runtime's nanoseconds as a time; none for 0.
+/// Converts a CRI timestamp in nanoseconds; `None` for 0.
 pub fn time(nanoseconds: i64) -> Option<Timestamp> {
     (nanoseconds > 0).then(|| Timestamp::from_nanosecond(i128::from(nanoseconds)).ok()).flatten()
 }

@@ -23,7 +23,6 @@ use std::collections::BTreeMap;
 /// The node information in every pod status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
-    /// The node's addresses.
     pub ips: Vec<String>,
 }
 
@@ -83,7 +82,7 @@ pub fn agree(one: Option<&PodStatus>, other: Option<&PodStatus>) -> bool {
     one.map(own) == other.map(own)
 }
 
-/// A status without what others write.
+/// Returns a status without the fields that other components own.
 fn own(status: &PodStatus) -> PodStatus {
     let mut own = PodStatus {
         nominated_node_name: None,
@@ -190,7 +189,7 @@ fn pod_reason(state: &State) -> (Option<String>, Option<String>) {
 
 fn phase(state: &State) -> String {
     let before = state.pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    // A phase that is final stays.
+    // A terminal phase never changes.
     if let Some(last @ ("Succeeded" | "Failed")) = before {
         return last.to_owned();
     }
@@ -226,7 +225,7 @@ fn all_started_once(state: &State) -> bool {
         && mains.all(|(spec, _)| instances(spec).any(|c| c.state != Cri::Created))
 }
 
-/// A pod that was stopped before it ran has failed too.
+/// The terminal phase of a pod. A pod that was stopped before its containers ran counts as failed.
 fn ended_phase(state: &State) -> &'static str {
     let failed = |spec: &Container| {
         state.current(&spec.name).is_none_or(|c| c.state != Cri::Exited || c.exit_code != 0)
@@ -248,7 +247,7 @@ fn conditions(state: &State, phase: &str, now: Timestamp) -> Vec<PodCondition> {
         ("Initialized", initialized(state, phase)),
         ("Ready", ready),
         ("ContainersReady", containers),
-        // The scheduler never sees a pod that was created with a node, nor later generations of a pod.
+        // The scheduler never sees pods that were created with `nodeName`, or later generations of a pod.
         ("PodScheduled", Ok(())),
     ];
     let lasting = entries.map(|(name, value)| condition(state, name, value, now));
@@ -301,9 +300,9 @@ fn resizing(state: &State, now: Timestamp) -> Vec<PodCondition> {
     pending.into_iter().chain(in_progress).collect()
 }
 
-type Verdict = Result<(), Option<(String, String)>>;
+type ConditionResult = Result<(), Option<(String, String)>>;
 
-fn condition(state: &State, name: &str, value: Verdict, now: Timestamp) -> PodCondition {
+fn condition(state: &State, name: &str, value: ConditionResult, now: Timestamp) -> PodCondition {
     let status = if value.is_ok() { "True" } else { "False" };
     let (reason, message) = match value {
         Err(Some((reason, message))) => (Some(reason), Some(message).filter(|m| !m.is_empty())),
@@ -327,7 +326,7 @@ fn names(list: &[&str]) -> String {
     format!("[{}]", list.join(" "))
 }
 
-fn initialized(state: &State, phase: &str) -> Verdict {
+fn initialized(state: &State, phase: &str) -> ConditionResult {
     let was_initialized = state.round > 0 && all_started_once(state);
     if phase == "Succeeded" || has_started_main(state) || was_initialized {
         return Ok(());
@@ -348,7 +347,7 @@ fn initialized(state: &State, phase: &str) -> Verdict {
     Err(Some(("ContainersNotInitialized".into(), message)))
 }
 
-fn containers_ready(state: &State, phase: &str) -> Verdict {
+fn containers_ready(state: &State, phase: &str) -> ConditionResult {
     match phase {
         "Succeeded" => return Err(Some(("PodCompleted".into(), String::new()))),
         "Failed" => return Err(Some(("PodFailed".into(), String::new()))),
@@ -372,7 +371,7 @@ fn containers_ready(state: &State, phase: &str) -> Verdict {
     Err(Some(("ContainersNotReady".into(), message)))
 }
 
-fn gates_ready(state: &State) -> Verdict {
+fn gates_ready(state: &State) -> ConditionResult {
     let conditions = state.pod.status.as_ref().and_then(|s| s.conditions.as_ref());
     let is_true = |name: &str| {
         conditions.into_iter().flatten().any(|c| c.type_ == name && c.status == "True")
@@ -508,7 +507,7 @@ fn crash_loop(state: &State, spec: &Container, now: Timestamp) -> Option<Contain
     Some(wait("CrashLoopBackOff", &text))
 }
 
-/// Seconds as Go prints them: `10s`, `1m20s`, `5m0s`.
+/// Formats seconds as a Go duration: `10s`, `1m20s`, `5m0s`.
 fn duration(seconds: i64) -> String {
     match seconds / 60 {
         0 => format!("{seconds}s"),

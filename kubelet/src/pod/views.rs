@@ -121,10 +121,7 @@ pub fn volumes_with_sub_path<'a>(
     parts.filter_map(|mount| find(pod, &mount.name))
 }
 
-/// The block devices of a container.
-///
-/// # Errors
-/// Names the volume that is missing or is not a block device.
+/// The block devices of a container. Fails if a volume is missing or is not a block device.
 pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<Device>, String> {
     let wanted = container.volume_devices.iter().flatten();
     let device = |wanted: &VolumeDevice| {
@@ -148,7 +145,7 @@ fn find<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
     pod.spec.as_ref()?.volumes.iter().flatten().find(|volume| volume.name == name)
 }
 
-/// Whether the pod has a volume as a block device.
+/// Whether the pod's volume is a block device.
 fn is_device(pod_dir: &Path, volume: &str) -> bool {
     device_path(pod_dir, volume).exists()
 }

@@ -35,14 +35,14 @@ use tracing::Instrument;
 /// during one planning step.
 const MAILBOX_CAPACITY: usize = 64;
 /// The delay before a failed API call is retried.
-const RETRY_SECONDS: i64 = 1;
+const RETRY_DELAY_SECONDS: i64 = 1;
 
 /// An event for a pod's worker.
 #[derive(Debug)]
 pub enum PodEvent {
-    /// A new version of the object.
+    /// The Pod object was updated.
     Pod(Arc<Pod>),
-    /// The object is gone.
+    /// The Pod object was removed from the API.
     Gone(Option<Arc<Pod>>),
     /// A process of the pod has exited: the ID of its container or sandbox.
     Exited(String),
@@ -63,9 +63,8 @@ pub enum PodEvent {
     },
     /// A probe's result.
     Probe {
-        /// The container's name.
         container: String,
-        /// The instance.
+        /// The container ID.
         id: String,
         /// The type of the probe.
         kind: Kind,
@@ -91,7 +90,6 @@ impl Handle {
 
 /// The initial state of a new worker.
 pub struct WorkerInit {
-    /// The object.
     pub pod: Arc<Pod>,
     /// The object is already gone; only cleanup remains.
     pub is_orphan: bool,
@@ -105,7 +103,7 @@ pub struct WorkerInit {
 
 /// How a pod's worker exited, with the pod's UID.
 pub enum WorkerExit {
-    /// Nothing is left to do.
+    /// The worker finished normally.
     Done(String),
     /// The worker panicked.
     Panicked(String),
@@ -542,13 +540,13 @@ impl Worker {
                 Err(ReportError::Gone) => self.state.on_reported(*status, None, now),
                 Err(ReportError::Failed(error)) => {
                     tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to update pod status, will retry");
-                    self.state.report_due = Some(after(now, RETRY_SECONDS));
+                    self.state.report_due = Some(after(now, RETRY_DELAY_SECONDS));
                 }
             },
             Outcome::Finalized(Ok(())) => self.state.finalized = true,
             Outcome::Finalized(Err(error)) => {
                 tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to delete pod from the API server");
-                self.state.finalize_due = Some(after(now, RETRY_SECONDS));
+                self.state.finalize_due = Some(after(now, RETRY_DELAY_SECONDS));
             }
             Outcome::Released(result) => self.state.released = result.is_ok(),
             Outcome::Cleaned(result) => {
@@ -699,11 +697,11 @@ impl Worker {
 
     // --- probes ---
 
-    /// One task for each probe of each running container.
+    /// Keeps one task running for each probe of each running container.
     fn sync_probes(&mut self) {
         let pod = self.state.pod.clone();
         let mut wanted = BTreeMap::new();
-        // Nothing is restarted in a terminating pod, but its readiness still decides about traffic.
+        // A terminating pod restarts no containers, but its readiness still controls traffic.
         let kinds: &[Kind] = match self.state.ending {
             None => &[Kind::Startup, Kind::Liveness, Kind::Readiness],
             Some(Ending::Deleted) => &[Kind::Readiness],

@@ -11,7 +11,7 @@ use k8s_openapi::api::authorization::v1::{
 };
 use kube::api::{Api, PostParams};
 
-/// The node subresources of which a caller needs one to read a path; empty if it is for administrators only.
+/// The node subresources that authorize reading a path; any one suffices. Empty for admin-only paths.
 pub fn subresources(path: &str) -> &'static [&'static str] {
     match path.split('/').nth(1) {
         Some("metrics") => &["metrics"],

@@ -24,7 +24,7 @@ pub async fn list(shared: &Shared) -> Response<Body> {
     }
 }
 
-/// Imports the archive that is the body, and responds with the names of its images, one a line.
+/// Imports the archive in the request body, and responds with the image names, one per line.
 pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
     let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
     let mut archive = StreamReader::new(body);
@@ -41,11 +41,11 @@ pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body>
     }
 }
 
-/// Removes an image with all of its names, unless a container uses it. Responds with those names, one a line.
+/// Removes an image with all its names, unless a container uses it. Responds with those names, one per line.
 pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriError> {
     let (context, runtime) = (&shared.context, &shared.context.runtime);
     let id = runtime.image_status(name).await?.map(|image| image.id);
-    // Only the list marks the sandbox image as pinned.
+    // The runtime marks the sandbox image as pinned only in list results.
     let images = runtime.list_images().await?;
     let Some(image) = images.iter().find(|image| Some(&image.id) == id.as_ref()) else {
         return Ok(text(StatusCode::OK, ""));

@@ -130,7 +130,7 @@ fn choose(dir: &Path, previous: bool) -> Option<(u32, PathBuf)> {
     Some((attempt, dir.join(format!("{attempt}.log"))))
 }
 
-/// Turns lines of the file into bytes for the client.
+/// Converts log file lines into the response body.
 struct Filter {
     options: Options,
     in_line: bool,
@@ -210,11 +210,11 @@ where
                 break;
             };
             if fs::symlink_metadata(log).is_ok_and(|newest| newest.ino() != inode) {
-                // A slow reader may be several rotations behind, and its own file removed.
+                // A slow reader may be several rotations behind, and its file may have been removed.
                 segments = open(log, None).await?;
                 let read = segments.iter().position(|segment| segment.inode == inode);
                 segments.drain(..read.map_or(0, |at| at + 1));
-                // One more round reads what was written up to the renaming.
+                // Loop once more to read what was written before the rename.
                 continue;
             }
             if ended {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn options_choose_lines() {
+    async fn log_options_filter_lines() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         fs::write(&log, LOG).unwrap();
@@ -339,7 +339,7 @@ mod tests {
             Self { read: receiver.recv().await.unwrap().unwrap().into(), receiver }
         }
 
-        /// What comes after the lines that were there at the beginning.
+        /// Reads to the end and returns the output after the initial lines.
         async fn rest(mut self) -> String {
             while let Some(piece) = self.receiver.recv().await {
                 self.read.extend(piece.unwrap());
@@ -349,7 +349,7 @@ mod tests {
         }
     }
 
-    /// Adds a line, and another after each of two rotations.
+    /// Appends a line, then rotates twice and writes a line after each rotation.
     fn append_and_rotate(log: &Path, keep: usize) {
         let mut file = fs::OpenOptions::new().append(true).open(log).unwrap();
         io::Write::write_all(&mut file, b"t stdout F 0\n").unwrap();
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_is_read_in_the_middle_of_its_rotation() {
+    async fn log_is_readable_during_rotation() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("0.log"), "t stdout F earlier\n").unwrap();
         fs::write(dir.path().join("1.log"), LOG).unwrap();

@@ -12,8 +12,8 @@ use rkube_cri::ContainerState;
 use serde_json::{Value, json as value};
 use std::path::Path;
 
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
+const OPENMETRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const TEXT_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub fn pods(shared: &Shared) -> Response<Body> {
     let items: Vec<Value> = shared
@@ -75,7 +75,7 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
     let name = Family::<[(&str, String); 1], Gauge>::default();
     name.get_or_create(&[("node", config.node_name.clone())]).set(1);
     registry.register("kubelet_node_name", "The name of the node", name);
-    // One certificate serves in both roles.
+    // The kubelet uses one certificate as both client and server.
     if let Some(seconds) = config.tls_cert_file.as_deref().and_then(seconds_until_expiry) {
         for role in ["client", "server"] {
             let name = format!("kubelet_certificate_manager_{role}_ttl_seconds");
@@ -96,7 +96,7 @@ pub fn probes(shared: &Shared) -> Response<Body> {
     encoded(&registry)
 }
 
-/// The result of `/healthz`.
+/// Serves the result of `/healthz` as SLI metrics.
 pub fn slis(shared: &Shared) -> Response<Body> {
     let (mut registry, checks) =
         (Registry::default(), Family::<[(&str, &str); 2], Gauge>::default());
@@ -109,7 +109,7 @@ pub fn slis(shared: &Shared) -> Response<Body> {
 fn encoded(registry: &Registry) -> Response<Body> {
     let mut body = String::new();
     match encode(&mut body, registry) {
-        Ok(()) => with_type(StatusCode::OK, OPEN_METRICS, full(body)),
+        Ok(()) => with_type(StatusCode::OK, OPENMETRICS_CONTENT_TYPE, full(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
 }
@@ -122,7 +122,7 @@ fn seconds_until_expiry(certificate: &Path) -> Option<i64> {
 
 pub async fn resource(shared: &Shared) -> Response<Body> {
     let measured = measure(&shared.context, &shared.known).await;
-    with_type(StatusCode::OK, PLAIN, full(usage::resource(measured.as_ref().ok())))
+    with_type(StatusCode::OK, TEXT_CONTENT_TYPE, full(usage::resource(measured.as_ref().ok())))
 }
 
 pub async fn cadvisor(shared: &Shared) -> Response<Body> {
@@ -133,7 +133,7 @@ pub async fn cadvisor(shared: &Shared) -> Response<Body> {
         read.await.map_err(|error| error.to_string())
     };
     match body.await {
-        Ok(body) => with_type(StatusCode::OK, PLAIN, full(body)),
+        Ok(body) => with_type(StatusCode::OK, TEXT_CONTENT_TYPE, full(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
     }
 }

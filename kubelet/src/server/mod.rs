@@ -49,7 +49,7 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A running server, which stops when dropped.
 pub struct Served {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     _task: AbortOnDropHandle<()>,
 }
@@ -61,7 +61,7 @@ struct Shared {
     rates: Arc<Rates>,
 }
 
-/// Starts to listen, if a certificate is configured.
+/// Starts the server if a certificate is configured.
 pub(crate) async fn start(
     context: Arc<Context>,
     known: Arc<Known>,
@@ -161,7 +161,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
     match parts.as_slice() {
         ["healthz" | "livez" | "readyz"] => match shared.context.tasks.failure() {
             None => text(StatusCode::OK, "ok"),
-            Some(fault) => text(StatusCode::INTERNAL_SERVER_ERROR, fault),
+            Some(failure) => text(StatusCode::INTERNAL_SERVER_ERROR, failure),
         },
         ["containerLogs", namespace, pod, container] if is_get => {
             let query = Query::of(&request);
@@ -216,7 +216,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
 
 // --- small helpers ---
 
-/// A request's query; names may repeat.
+/// A request's query parameters, which may repeat.
 #[derive(Debug, Default)]
 struct Query(HashMap<String, Vec<String>>);
 
@@ -248,7 +248,7 @@ impl Query {
     }
 }
 
-/// Decodes `%XX`.
+/// Decodes percent-encoding.
 fn decode(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
 }

@@ -11,10 +11,7 @@ use tokio_util::io::ReaderStream;
 
 type Content = BoxStream<'static, io::Result<Bytes>>;
 
-/// The content of a file, or the names in a directory.
-///
-/// # Errors
-/// The status code and the text of the response.
+/// Returns the content of a file or the names in a directory, or else the status code and text of an error response.
 pub fn read(root: &Path, path: &str) -> Result<Content, (StatusCode, String)> {
     open(root, path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => (StatusCode::NOT_FOUND, "404 page not found\n".into()),

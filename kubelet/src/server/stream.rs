@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 type ErrorResponse = Response<Body>;
 
 /// The upgrade protocol of a connection that carries raw bytes.
-const RAW: &str = "rkube-raw";
+const RAW_PROTOCOL: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -104,7 +104,7 @@ pub async fn dial(
     port: &str,
     mut request: Request<Incoming>,
 ) -> Response<Body> {
-    if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != RAW) {
+    if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != RAW_PROTOCOL) {
         return text(StatusCode::BAD_REQUEST, "Upgrade request required\n");
     }
     let client = hyper::upgrade::on(&mut request);
@@ -119,7 +119,7 @@ pub async fn dial(
     let mut response = Response::new(full(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    headers.insert(UPGRADE, HeaderValue::from_static(RAW));
+    headers.insert(UPGRADE, HeaderValue::from_static(RAW_PROTOCOL));
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     response
 }
@@ -209,7 +209,7 @@ async fn forward_request(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|e| e.to_string())?;
-    // Ends with the stream that it carries.
+    // The task ends when the upgraded stream closes.
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "connection to the container runtime's streaming server failed");

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 
-const MASTERS: &str = "system:masters";
+const MASTERS_GROUP: &str = "system:masters";
 
 /// Rereads the certificate files at each handshake, so that neither a renewal nor a new CA needs a restart.
 pub struct ReloadingTls {
@@ -36,7 +36,7 @@ pub struct Trust {
 type Contents = [Option<Vec<u8>>; 3];
 
 impl ReloadingTls {
-    /// None if no certificate is configured.
+    /// Returns `None` if no certificate is configured.
     pub fn new(config: &KubeletConfig) -> Result<Option<Arc<Self>>, KubeletError> {
         let (Some(cert), Some(key), Some(ca)) =
             (&config.tls_cert_file, &config.tls_private_key_file, &config.client_ca_file)
@@ -93,7 +93,7 @@ fn contents(paths: &[PathBuf; 3]) -> Contents {
 fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
     let read = |path: &Path| std::fs::read(path).map_err(|error| failed(path, error.to_string()));
     let identity = tls::identity(&read(cert)?, &read(key)?).map_err(|error| failed(cert, error))?;
-    // Monitors send a token instead of a certificate.
+    // Client certificates are optional, because metrics scrapers send a token instead.
     let verifier = Verifier::from_pem(&read(ca)?).map_err(|error| failed(ca, error))?;
     let cas = verifier.trusted().to_vec();
     let mut server = tls::server(verifier).with_cert_resolver(identity);
@@ -134,6 +134,6 @@ impl Caller {
 
     /// Whether the caller is in `system:masters`, which may do everything.
     pub fn is_master(&self) -> bool {
-        self.groups.iter().any(|group| group == MASTERS)
+        self.groups.iter().any(|group| group == MASTERS_GROUP)
     }
 }

@@ -16,7 +16,7 @@ const MAX_BODY_BYTES: usize = 4096;
 #[serde(deny_unknown_fields)]
 struct VolumeRequest {
     bytes: u64,
-    /// Whether it is to be a block device.
+    /// Whether to provision a block volume.
     #[serde(default)]
     block: bool,
 }

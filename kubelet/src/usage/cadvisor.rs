@@ -46,7 +46,7 @@ struct Group<'a> {
     writable_bytes: Option<u64>,
 }
 
-/// What a cgroup belongs to, in the labels that all series have.
+/// The labels that identify a cgroup's owner in every series.
 #[derive(Default)]
 struct Names<'a> {
     container: &'a str,
@@ -174,7 +174,7 @@ fn block_io(out: &mut Exposition, groups: &[Group<'_>]) {
         for (device, io) in &group.statistics.io {
             let path = paths.entry(device).or_insert_with(|| device_path(device));
             let device = labels(&[("device", path)]);
-            // Joins two sets of labels in braces.
+            // Merge the two brace-enclosed label sets.
             devices.push((
                 format!("{},{}", group.labels.trim_end_matches('}'), &device[1..]),
                 io,
@@ -194,7 +194,7 @@ fn block_io(out: &mut Exposition, groups: &[Group<'_>]) {
     }
 }
 
-/// `/dev/sda` for `8:0`.
+/// Resolves a device number such as `8:0` to a path such as `/dev/sda`.
 fn device_path(number: &str) -> String {
     let link = std::fs::read_link(format!("/sys/dev/block/{number}")).unwrap_or_default();
     link.file_name()

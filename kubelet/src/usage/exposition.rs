@@ -25,7 +25,7 @@ impl Exposition {
         self.family(name, "gauge", help, all);
     }
 
-    /// Writes a family; nothing if it has no samples.
+    /// Writes a metric family, unless it has no samples.
     fn family<'a>(
         &mut self,
         name: &str,
@@ -37,7 +37,6 @@ impl Exposition {
         if samples.peek().is_none() {
             return;
         }
-        // Writing to a String can't fail.
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for (labels, value, at) in samples {
             let _ = write!(self.0, "{name}{labels} {value}");
@@ -49,7 +48,7 @@ impl Exposition {
     }
 }
 
-/// Labels in braces.
+/// Formats a label set, including the braces.
 pub fn labels(pairs: &[(&str, &str)]) -> String {
     let escape =
         |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");

@@ -17,7 +17,7 @@ use std::fs;
 use std::io;
 use std::sync::Arc;
 
-/// All that was measured at one time.
+/// A snapshot of resource usage.
 pub struct Measured {
     pub at: Timestamp,
     pub node: Usage,
@@ -167,11 +167,11 @@ fn node_usage() -> Usage {
     }
 }
 
-/// CPU time of the machine since boot, from `/proc/stat`: ticks of a hundredth of a second.
+/// The host's CPU time since boot. `/proc/stat` counts it in ticks of 10 ms.
 fn cpu_nanoseconds(stat: &str) -> u64 {
     let first = stat.lines().next().unwrap_or_default();
     let ticks: Vec<u64> = first.split_whitespace().skip(1).filter_map(|w| w.parse().ok()).collect();
-    // user, nice, system, idle, iowait, irq, softirq, steal; guests are in user already.
+    // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
     let is_busy = |place: &usize| !matches!(place, 3 | 4 | 7);
     let busy = ticks.iter().take(8).enumerate().filter(|(place, _)| is_busy(place));
     busy.map(|(_, ticks)| ticks * 10_000_000).sum()

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// The minimum time between stored samples, so that frequent requests do not shorten the interval that rates cover.
-const SPAN_NANOSECONDS: i128 = 10_000_000_000;
+const MIN_SAMPLE_INTERVAL_NANOS: i128 = 10_000_000_000;
 
 /// CPU times in core-nanoseconds, by cgroup.
 type Times = BTreeMap<String, u64>;
@@ -22,7 +22,7 @@ impl Rates {
         let age = |entry: &Option<(Timestamp, Times)>| {
             entry.as_ref().map_or(i128::MAX, |(at, _)| now.as_nanosecond() - at.as_nanosecond())
         };
-        if age(&kept[1]) >= SPAN_NANOSECONDS {
+        if age(&kept[1]) >= MIN_SAMPLE_INTERVAL_NANOS {
             kept.swap(0, 1);
             kept[1] = Some((now, times.clone()));
         }

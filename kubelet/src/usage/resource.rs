@@ -9,7 +9,7 @@ pub fn resource(measured: Option<&Measured>) -> String {
     if let Some(measured) = measured {
         write(&mut out, measured);
     }
-    // The first is the older name of the second; both are in use.
+    // `scrape_error` is the older name of `resource_scrape_error`; both are in use.
     for name in ["scrape_error", "resource_scrape_error"] {
         let help = "1 if getting stats from the container runtime failed, 0 otherwise.";
         out.gauge(name, help, [("", f64::from(u8::from(measured.is_none())), None)]);

@@ -48,7 +48,7 @@ fn cpu_times(measured: &Measured) -> BTreeMap<String, u64> {
     times
 }
 
-/// Upstream's form of times: whole seconds.
+/// Formats a time in whole seconds, as upstream does.
 fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Local filesystems, on which `statvfs` does not depend on a server.
-const LOCAL: [&str; 4] = ["btrfs", "ext4", "tmpfs", "xfs"];
+const LOCAL_FILESYSTEMS: [&str; 4] = ["btrfs", "ext4", "tmpfs", "xfs"];
 
 /// Total, free and used bytes or inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl VolumeUsage {
     /// Measures a local filesystem.
     fn measure(path: &Path) -> Option<Self> {
         let kind = kind_of(path).ok()??;
-        let stat = LOCAL.contains(&&*kind).then(|| statvfs(path).ok())??;
+        let stat = LOCAL_FILESYSTEMS.contains(&&*kind).then(|| statvfs(path).ok())??;
         let unit = stat.fragment_size();
         let amount = |total: u64, free: u64, available: u64, unit: u64| Amount {
             total: total * unit,
@@ -96,7 +96,7 @@ fn of_pod(pod: &Pod, dir: &Path, mut from_drivers: BTreeMap<String, VolumeUsage>
     found.collect()
 }
 
-/// A volume as `/stats/summary` has it.
+/// Formats a volume's usage for `/stats/summary`.
 pub fn summarized(volume: &Volume, at: Timestamp) -> Value {
     let mut all =
         json!({"name": volume.name, "time": at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});

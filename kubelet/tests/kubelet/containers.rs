@@ -164,7 +164,7 @@ async fn limits(machine: &Machine) {
     eventually("its cgroup is removed", || !Path::new(&of_pod).exists()).await;
 }
 
-/// A claim that is bound to a device, and the device.
+/// Creates a claim that is bound to a block device, and returns the device path.
 fn claim_device(machine: &Machine, name: &str) -> PathBuf {
     let file = machine.dir.path().join(name);
     let device = sh(&format!("truncate -s 1M {0}; losetup --find --show {0}", file.display()));

@@ -37,18 +37,18 @@ impl Fixture {
         node.runtime.add_image("web:1");
         let pool = Pool::open(node.dir.join("pool")).unwrap();
         let driver = Driver { options: Options { node: "n1".into(), ..options }, pool };
-        let mut scene = Self { node, driver, serving: None };
-        scene.start_driver();
-        scene
+        let mut fixture = Self { node, driver, serving: None };
+        fixture.start_driver();
+        fixture
     }
 
     /// A fixture with a provisioned claim, for a driver that needs no attachment.
     async fn without_attaching(mode: &str) -> Self {
-        let scene = Self::start(Options::default()).await;
+        let fixture = Self::start(Options::default()).await;
         let rules = json!({"spec": {"attachRequired": false}});
-        scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
-        scene.provision(mode).await;
-        scene
+        fixture.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), rules);
+        fixture.provision(mode).await;
+        fixture
     }
 
     fn kubelet_root(&self) -> PathBuf {
@@ -194,7 +194,7 @@ fn claimed() -> Value {
     json!({"persistentVolumeClaim": {"claimName": "data"}})
 }
 
-const WHOLE_LIFE: [&str; 6] = [
+const LIFECYCLE_CALLS: [&str; 6] = [
     "CreateVolume",
     "ControllerPublishVolume",
     "NodeStageVolume",
@@ -205,27 +205,27 @@ const WHOLE_LIFE: [&str; 6] = [
 
 #[tokio::test]
 async fn node_shutdown_unstages_volumes_and_reports_them_unused() {
-    let mut scene = Fixture::start(Options { attach: true, ..Options::default() }).await;
-    scene.node.settings =
+    let mut fixture = Fixture::start(Options { attach: true, ..Options::default() }).await;
+    fixture.node.settings =
         |config| crate::KubeletConfig { shutdown_check: Some("true".into()), ..config };
-    scene.node.restart().await;
-    scene.provision("Filesystem").await;
-    let pod = scene.pod(claimed());
-    scene.attach().await;
-    scene.node.running(&pod).await;
-    scene.node.stop().await;
-    assert!(scene.done().contains(&"NodeUnstageVolume".to_owned()), "{:?}", scene.done());
-    assert_eq!(scene.api().get(NODE).unwrap()["status"].get("volumesInUse"), None);
+    fixture.node.restart().await;
+    fixture.provision("Filesystem").await;
+    let pod = fixture.pod(claimed());
+    fixture.attach().await;
+    fixture.node.running(&pod).await;
+    fixture.node.stop().await;
+    assert!(fixture.done().contains(&"NodeUnstageVolume".to_owned()), "{:?}", fixture.done());
+    assert_eq!(fixture.api().get(NODE).unwrap()["status"].get("volumesInUse"), None);
 }
 
 #[tokio::test]
 async fn driver_is_published_while_its_socket_exists() {
     let options = Options { zone: Some("a".into()), max_volumes: 3, ..Options::default() };
-    let mut scene = Fixture::start(options).await;
-    scene.serving.as_mut().unwrap().registered().await.unwrap();
+    let mut fixture = Fixture::start(options).await;
+    fixture.serving.as_mut().unwrap().registered().await.unwrap();
     let key = "topology.dirs.test.rkube.io/zone";
-    let found = scene.api().get(CSI_NODE).unwrap();
-    let node = scene.api().get(NODE).unwrap();
+    let found = fixture.api().get(CSI_NODE).unwrap();
+    let node = fixture.api().get(NODE).unwrap();
     assert_eq!(found["metadata"]["ownerReferences"][0]["uid"], node["metadata"]["uid"]);
     let entry = json!({"name": NAME, "nodeID": "id-of-n1", "topologyKeys": [key],
         "allocatable": {"count": 3}});
@@ -235,231 +235,233 @@ async fn driver_is_published_while_its_socket_exists() {
     assert_eq!(node["metadata"]["annotations"][ids], "{\"dirs.test.rkube.io\":\"id-of-n1\"}");
 
     // A changed volume limit replaces the CSINode entry.
-    drop(scene.serving.take());
-    scene.driver.options.max_volumes = 5;
-    scene.start_driver();
-    scene.serving.as_mut().unwrap().registered().await.unwrap();
-    let found = scene.api().get(CSI_NODE).unwrap();
+    drop(fixture.serving.take());
+    fixture.driver.options.max_volumes = 5;
+    fixture.start_driver();
+    fixture.serving.as_mut().unwrap().registered().await.unwrap();
+    let found = fixture.api().get(CSI_NODE).unwrap();
     assert_eq!(found["spec"]["drivers"][0]["allocatable"]["count"], 5);
 
-    drop(scene.serving.take());
-    fs::remove_file(scene.kubelet_root().join("plugins_registry/dirs-reg.sock")).unwrap();
+    drop(fixture.serving.take());
+    fs::remove_file(fixture.kubelet_root().join("plugins_registry/dirs-reg.sock")).unwrap();
     let is_empty = |node: Option<&Value>| node.unwrap()["spec"]["drivers"] == json!([]);
-    scene.api().until(CSI_NODE, "without drivers", is_empty).await;
+    fixture.api().until(CSI_NODE, "without drivers", is_empty).await;
     let is_gone =
         |node: Option<&Value>| node.unwrap()["metadata"]["annotations"].get(ids).is_none();
-    scene.api().until(NODE, "without ids", is_gone).await;
+    fixture.api().until(NODE, "without ids", is_gone).await;
 }
 
 #[tokio::test]
 async fn claim_volume_is_published_and_fully_cleaned_up() {
     // Each refresh requests stats, and a refresh follows if the claim's watch starts while the volume is being set up.
-    let scene =
+    let fixture =
         Fixture::start(Options { attach: true, no_stats: true, ..Options::default() }).await;
-    scene.provision("Filesystem").await;
-    let pod = scene.pod(claimed());
-    scene.attach().await;
-    let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
-    fs::write(scene.driver.pool.files(VOLUME).join("kept"), "1").unwrap();
-    assert!(scene.mounted_path(&running).join("kept").exists());
-    let mut staged = scene.driver.pool.journal().entries().unwrap().into_iter();
+    fixture.provision("Filesystem").await;
+    let pod = fixture.pod(claimed());
+    fixture.attach().await;
+    let running = fixture.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
+    fs::write(fixture.driver.pool.files(VOLUME).join("kept"), "1").unwrap();
+    assert!(fixture.mounted_path(&running).join("kept").exists());
+    let mut staged = fixture.driver.pool.journal().entries().unwrap().into_iter();
     let staged = staged.rfind(|entry| entry.call == "NodeStageVolume").unwrap();
     assert_eq!(
         (&*staged.mode, staged.mount_flags),
         ("SINGLE_NODE_MULTI_WRITER", vec!["noatime".into()])
     );
 
-    scene.api().delete(&pod, 30);
-    scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    let before = scene.done();
+    fixture.api().delete(&pod, 30);
+    fixture.api().until(&pod, "gone", |pod| pod.is_none()).await;
+    let before = fixture.done();
     assert!(before.contains(&"NodeUnpublishVolume".into()), "the pod went first: {before:?}");
-    scene.until_released().await;
-    assert_eq!(scene.done(), WHOLE_LIFE);
-    assert!(scene.driver.pool.files(VOLUME).join("kept").exists());
+    fixture.until_released().await;
+    assert_eq!(fixture.done(), LIFECYCLE_CALLS);
+    assert!(fixture.driver.pool.files(VOLUME).join("kept").exists());
 }
 
 #[tokio::test]
 async fn interrupted_calls_are_repeated_after_an_agent_or_driver_restart() {
-    let mut scene = Fixture::without_attaching("Filesystem").await;
-    let orders = scene.driver.pool.injector();
+    let mut fixture = Fixture::without_attaching("Filesystem").await;
+    let injector = fixture.driver.pool.injector();
 
-    orders.inject("NodeStageVolume", &Injection::HoldBefore).unwrap();
-    let pod = scene.pod(claimed());
-    scene.until("staging", || orders.is_held("NodeStageVolume")).await;
-    drop(scene.serving.take());
-    orders.release("NodeStageVolume").unwrap();
-    orders.inject("NodePublishVolume", &Injection::HoldAfter).unwrap();
-    scene.start_driver();
-    scene.until("publishing", || orders.is_held("NodePublishVolume")).await;
-    scene.node.restart().await;
-    orders.release("NodePublishVolume").unwrap();
-    scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
+    injector.inject("NodeStageVolume", &Injection::HoldBefore).unwrap();
+    let pod = fixture.pod(claimed());
+    fixture.until("staging", || injector.is_held("NodeStageVolume")).await;
+    drop(fixture.serving.take());
+    injector.release("NodeStageVolume").unwrap();
+    injector.inject("NodePublishVolume", &Injection::HoldAfter).unwrap();
+    fixture.start_driver();
+    fixture.until("publishing", || injector.is_held("NodePublishVolume")).await;
+    fixture.node.restart().await;
+    injector.release("NodePublishVolume").unwrap();
+    fixture.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
 
     // The pod is deleted while no agent runs, and the driver fails the next agent's first call.
-    scene.node.stop().await;
-    scene.api().delete(&pod, 0);
-    orders.inject("NodeUnpublishVolume", &Injection::Fail(13)).unwrap();
-    orders.inject("NodeUnstageVolume", &Injection::HoldAfter).unwrap();
-    scene.node.run();
-    scene.until("unstaging", || orders.is_held("NodeUnstageVolume")).await;
-    scene.node.restart().await;
-    orders.release("NodeUnstageVolume").unwrap();
-    scene.until_released().await;
+    fixture.node.stop().await;
+    fixture.api().delete(&pod, 0);
+    injector.inject("NodeUnpublishVolume", &Injection::Fail(13)).unwrap();
+    injector.inject("NodeUnstageVolume", &Injection::HoldAfter).unwrap();
+    fixture.node.run();
+    fixture.until("unstaging", || injector.is_held("NodeUnstageVolume")).await;
+    fixture.node.restart().await;
+    injector.release("NodeUnstageVolume").unwrap();
+    fixture.until_released().await;
 }
 
 #[tokio::test]
 async fn pod_is_not_removed_until_its_volume_is_unpublished() {
-    let mut scene = Fixture::without_attaching("Filesystem").await;
-    let pod = scene.pod(claimed());
-    let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
-    drop(scene.serving.take());
-    scene.api().delete(&pod, 30);
-    let has_event = || scene.api().reasons().contains(&"FailedUnmount".to_owned());
-    scene.until("reported as FailedUnmount", has_event).await;
+    let mut fixture = Fixture::without_attaching("Filesystem").await;
+    let pod = fixture.pod(claimed());
+    let running = fixture.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
+    drop(fixture.serving.take());
+    fixture.api().delete(&pod, 30);
+    let has_event = || fixture.api().reasons().contains(&"FailedUnmount".to_owned());
+    fixture.until("reported as FailedUnmount", has_event).await;
     let uid = running["metadata"]["uid"].as_str().unwrap();
-    assert!(scene.api().get(&pod).is_some() && scene.node.dir.join("pods").join(uid).exists());
-    scene.start_driver();
-    scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_released().await;
+    assert!(fixture.api().get(&pod).is_some() && fixture.node.dir.join("pods").join(uid).exists());
+    fixture.start_driver();
+    fixture.api().until(&pod, "gone", |pod| pod.is_none()).await;
+    fixture.until_released().await;
 }
 
 #[tokio::test]
 async fn a_failed_stage_is_undone_only_if_it_may_have_had_an_effect() {
     for (code, is_unstaged) in [(Code::InvalidArgument, false), (Code::DeadlineExceeded, true)] {
-        let scene = Fixture::without_attaching("Filesystem").await;
-        let orders = scene.driver.pool.injector();
-        orders.inject("NodeStageVolume", &Injection::FailAlways(code.into())).unwrap();
-        let pod = scene.pod(claimed());
-        scene.until_event("NodeStageVolume: rpc error").await;
-        scene.api().delete(&pod, 30);
-        scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-        scene.until_released().await;
-        let calls = scene.driver.pool.journal().entries().unwrap();
+        let fixture = Fixture::without_attaching("Filesystem").await;
+        let injector = fixture.driver.pool.injector();
+        injector.inject("NodeStageVolume", &Injection::FailAlways(code.into())).unwrap();
+        let pod = fixture.pod(claimed());
+        fixture.until_event("NodeStageVolume: rpc error").await;
+        fixture.api().delete(&pod, 30);
+        fixture.api().until(&pod, "gone", |pod| pod.is_none()).await;
+        fixture.until_released().await;
+        let calls = fixture.driver.pool.journal().entries().unwrap();
         assert_eq!(calls.iter().any(|c| c.call == "NodeUnstageVolume"), is_unstaged, "{code}");
     }
 }
 
 #[tokio::test]
 async fn a_read_write_once_pod_volume_has_one_pod_at_a_time() {
-    let mut scene = Fixture::without_attaching("Filesystem").await;
-    let mut volume = scene.api().get(PV).unwrap();
+    let mut fixture = Fixture::without_attaching("Filesystem").await;
+    let mut volume = fixture.api().get(PV).unwrap();
     volume["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
-    scene.api().put(PV, volume);
-    let first = scene.named_pod("first", claimed());
-    scene.node.running(&first).await;
-    scene.node.restart().await;
-    let second = scene.named_pod("second", claimed());
-    scene.until_event("ReadWriteOncePod access mode and is already in use by another pod").await;
-    assert_eq!(phase(scene.api().get(&second).as_ref()), "Pending");
-    scene.api().delete(&first, 30);
-    scene.node.running(&second).await;
+    fixture.api().put(PV, volume);
+    let first = fixture.named_pod("first", claimed());
+    fixture.node.running(&first).await;
+    fixture.node.restart().await;
+    let second = fixture.named_pod("second", claimed());
+    fixture.until_event("ReadWriteOncePod access mode and is already in use by another pod").await;
+    assert_eq!(phase(fixture.api().get(&second).as_ref()), "Pending");
+    fixture.api().delete(&first, 30);
+    fixture.node.running(&second).await;
 }
 
 #[tokio::test]
 async fn pod_does_not_start_with_a_terminating_claim() {
-    let scene = Fixture::without_attaching("Filesystem").await;
-    let mut claim = scene.api().get(CLAIM).unwrap();
+    let fixture = Fixture::without_attaching("Filesystem").await;
+    let mut claim = fixture.api().get(CLAIM).unwrap();
     claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    scene.api().put(CLAIM, claim);
-    let pod = scene.pod(claimed());
-    scene.until_event("PVC \"data\" is being deleted").await;
-    assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
-    assert_eq!(scene.done(), ["CreateVolume"]);
+    fixture.api().put(CLAIM, claim);
+    let pod = fixture.pod(claimed());
+    fixture.until_event("PVC \"data\" is being deleted").await;
+    assert_eq!(phase(fixture.api().get(&pod).as_ref()), "Pending");
+    assert_eq!(fixture.done(), ["CreateVolume"]);
 }
 
 #[tokio::test]
 async fn pod_does_not_start_if_the_drivers_mount_is_not_propagated() {
-    let mut scene = Fixture::without_attaching("Filesystem").await;
+    let mut fixture = Fixture::without_attaching("Filesystem").await;
     // A driver whose mounts are not propagated, as without `mountPropagation: Bidirectional`.
-    drop(scene.serving.take());
+    drop(fixture.serving.take());
     std::thread::scope(|threads| {
         let alone = || {
             with_own_mounts();
-            scene.start_driver();
+            fixture.start_driver();
         };
         threads.spawn(alone).join().unwrap();
     });
-    let pod = scene.pod(claimed());
-    scene.until_event("mountPropagation Bidirectional").await;
-    assert_eq!(phase(scene.api().get(&pod).as_ref()), "Pending");
+    let pod = fixture.pod(claimed());
+    fixture.until_event("mountPropagation Bidirectional").await;
+    assert_eq!(phase(fixture.api().get(&pod).as_ref()), "Pending");
 }
 
 #[tokio::test]
-async fn a_container_gets_a_drivers_block_device() {
-    let scene = Fixture::without_attaching("Block").await;
+async fn csi_block_volume_is_passed_to_the_container() {
+    let fixture = Fixture::without_attaching("Block").await;
     let devices = json!([{"name": "v", "devicePath": "/dev/data"}]);
     let container = json!({"name": "app", "image": "web:1", "volumeDevices": devices});
     let mut volume = claimed();
     volume["name"] = "v".into();
-    let pod = scene.node.pod("web", json!({"containers": [container], "volumes": [volume]}));
-    let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
+    let pod = fixture.node.pod("web", json!({"containers": [container], "volumes": [volume]}));
+    let running = fixture.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
     let id = running["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();
-    let config = scene.node.runtime.config_of(id.trim_start_matches("containerd://")).unwrap();
+    let config = fixture.node.runtime.config_of(id.trim_start_matches("containerd://")).unwrap();
     let device = fs::metadata(&config.devices[0].host_path).unwrap();
     assert!(device.file_type().is_block_device());
-    scene.api().delete(&pod, 30);
-    scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_released().await;
+    fixture.api().delete(&pod, 30);
+    fixture.api().until(&pod, "gone", |pod| pod.is_none()).await;
+    fixture.until_released().await;
 }
 
 #[tokio::test]
-async fn an_inline_volume_lives_with_its_pod() {
-    let scene = Fixture::start(Options::default()).await;
+async fn inline_volume_is_published_and_removed_with_its_pod() {
+    let fixture = Fixture::start(Options::default()).await;
     let rules = json!({"attachRequired": false, "podInfoOnMount": true,
         "volumeLifecycleModes": ["Ephemeral"], "requiresRepublish": true});
-    scene.api().put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), json!({"spec": rules}));
+    fixture
+        .api()
+        .put(&format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"), json!({"spec": rules}));
     let source = json!({"driver": NAME, "volumeAttributes": {"size": "1"}});
-    let pod = scene.pod(json!({"csi": source}));
-    let running = scene.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
-    fs::write(scene.mounted_path(&running).join("file"), "1").unwrap();
+    let pod = fixture.pod(json!({"csi": source}));
+    let running = fixture.api().until(&pod, "running", |pod| phase(pod) == "Running").await;
+    fs::write(fixture.mounted_path(&running).join("file"), "1").unwrap();
     let published = || {
-        let entries = scene.driver.pool.journal().entries().unwrap().into_iter();
+        let entries = fixture.driver.pool.journal().entries().unwrap().into_iter();
         entries.filter(|entry| entry.call == "NodePublishVolume").collect::<Vec<_>>()
     };
     let context = published()[0].context.clone();
     assert_eq!(context["csi.storage.k8s.io/pod.name"], "web");
     assert_eq!((&*context["csi.storage.k8s.io/ephemeral"], &*context["size"]), ("true", "1"));
     // The driver is called again when the pod's volumes are refreshed.
-    scene.touch(&pod);
-    scene.until("published again", || published().len() > 1).await;
-    assert!(scene.mounted_path(&running).join("file").exists());
-    scene.api().delete(&pod, 30);
-    scene.api().until(&pod, "gone", |pod| pod.is_none()).await;
-    scene.until_released().await;
+    fixture.touch(&pod);
+    fixture.until("published again", || published().len() > 1).await;
+    assert!(fixture.mounted_path(&running).join("file").exists());
+    fixture.api().delete(&pod, 30);
+    fixture.api().until(&pod, "gone", |pod| pod.is_none()).await;
+    fixture.until_released().await;
 }
 
 #[tokio::test]
 async fn volume_is_expanded_while_its_pod_runs() {
-    let scene = Fixture::without_attaching("Filesystem").await;
-    let pod = scene.pod(claimed());
-    scene.api().until(&pod, "ready", |pod| condition(pod, "Ready") == "True").await;
+    let fixture = Fixture::without_attaching("Filesystem").await;
+    let pod = fixture.pod(claimed());
+    fixture.api().until(&pod, "ready", |pod| condition(pod, "Ready") == "True").await;
 
     let request = ControllerExpandVolumeRequest {
         volume_id: VOLUME.into(),
         capacity_range: Some(CapacityRange { required_bytes: 2 << 30, limit_bytes: 0 }),
         ..ControllerExpandVolumeRequest::default()
     };
-    scene.driver.controller_expand_volume(Request::new(request)).await.unwrap();
-    let mut volume = scene.api().get(PV).unwrap();
+    fixture.driver.controller_expand_volume(Request::new(request)).await.unwrap();
+    let mut volume = fixture.api().get(PV).unwrap();
     volume["spec"]["capacity"]["storage"] = "2Gi".into();
-    scene.api().put(PV, volume);
-    let mut claim = scene.api().get(CLAIM).unwrap();
+    fixture.api().put(PV, volume);
+    let mut claim = fixture.api().get(CLAIM).unwrap();
     claim["status"]["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
     claim["status"]["conditions"] = json!([{"type": "FileSystemResizePending", "status": "True"}]);
-    scene.api().put(CLAIM, claim);
+    fixture.api().put(CLAIM, claim);
     let has_grown = |claim: Option<&Value>| {
         claim.is_some_and(|claim| claim["status"]["capacity"]["storage"] == "2Gi")
     };
-    let grown = scene.api().until(CLAIM, "grown", has_grown).await;
+    let grown = fixture.api().until(CLAIM, "grown", has_grown).await;
     assert_eq!(grown["status"].get("conditions"), None);
-    assert_eq!(scene.driver.pool.volumes().unwrap()[0].usable, 2 << 30);
+    assert_eq!(fixture.driver.pool.volumes().unwrap()[0].usable, 2 << 30);
 
     let wear = |volume: &mut rkube_csi_driver::Volume| {
         volume.trouble = "worn out".into();
         Ok(())
     };
-    scene.driver.pool.change(VOLUME, wear).unwrap();
-    scene.touch(&pod);
-    let has_event = || scene.api().reasons().contains(&"VolumeConditionAbnormal".to_owned());
-    scene.until("reported as abnormal", has_event).await;
+    fixture.driver.pool.change(VOLUME, wear).unwrap();
+    fixture.touch(&pod);
+    let has_event = || fixture.api().reasons().contains(&"VolumeConditionAbnormal".to_owned());
+    fixture.until("reported as abnormal", has_event).await;
 }

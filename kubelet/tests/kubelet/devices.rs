@@ -47,7 +47,7 @@ async fn devices_of(node: &Node, pod: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn containers_get_healthy_devices_that_the_plugin_prefers_and_those_of_init_containers() {
+async fn allocation_prefers_plugin_choice_of_healthy_devices_and_reuses_init_container_devices() {
     let (node, widgets) = (Node::start().await, Widgets::of("/w"));
     let _serving = plug(&node, &widgets, "device-plugins", &["a", "b", "c", "d"]).await;
     widgets.offer(&["a", "b", "c"], &["d"]);
@@ -134,7 +134,7 @@ async fn invalid_registration_is_rejected_with_the_cause() {
 
 /// Plugins written in Go do this. The Rust client cannot, so the frames are built by hand.
 #[tokio::test]
-async fn a_plugin_may_name_the_sockets_path_as_authority() {
+async fn registration_accepts_socket_path_as_http2_authority() {
     let node = Node::start().await;
     let socket = node.dir.join("kubelet/device-plugins/kubelet.sock");
     eventually("the agent listens", || socket.exists()).await;

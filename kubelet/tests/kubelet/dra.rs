@@ -135,7 +135,7 @@ async fn container_does_not_start_if_the_runtime_would_ignore_its_cdi_device() {
 }
 
 #[tokio::test]
-async fn an_evicted_pod_that_waits_for_its_driver_does_not_shield_the_next() {
+async fn evicted_pod_waiting_for_its_driver_does_not_block_further_evictions() {
     let (mut node, gadgets) = start().await;
     let serving = plug(&node, &gadgets);
     let first = claiming(&node, "first");

@@ -46,7 +46,7 @@ async fn a_pod_is_pending_until_every_container_has_started() {
 }
 
 #[tokio::test]
-async fn unsafe_sysctls_and_other_systems_are_rejected_for_new_pods() {
+async fn new_pods_with_unsafe_sysctls_or_another_os_are_rejected() {
     let allow = |config| KubeletConfig {
         allowed_unsafe_sysctls: vec!["kernel.msg*".parse().unwrap()],
         ..config

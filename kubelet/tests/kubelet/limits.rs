@@ -23,7 +23,7 @@ async fn seccomp_default_applies_to_containers_without_a_profile() {
     assert_eq!(profile(&node, "own", own).await, Unconfined);
 }
 
-/// The fake's containers use 3 MiB.
+/// Containers of the fake runtime use 3 MiB.
 #[tokio::test]
 async fn a_memory_limit_is_not_lowered_below_what_is_in_use() {
     let node = Node::start().await;

@@ -43,7 +43,7 @@ impl Node {
         Self::start_with(|config| config).await
     }
 
-    /// A node with other settings.
+    /// Starts a node with modified settings.
     async fn start_with(settings: fn(KubeletConfig) -> KubeletConfig) -> Self {
         let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));
         let dir = node_dir();
@@ -93,7 +93,7 @@ impl Node {
         path
     }
 
-    /// The id of a pod's first container, once that runs.
+    /// Waits until the pod's first container runs and returns its ID.
     async fn running(&self, pod: &str) -> String {
         let runs = |pod: Option<&Value>| container(pod, 0)["state"]["running"].is_object();
         let pod = self.api.until(pod, "running", runs).await;
@@ -198,7 +198,7 @@ async fn missing_image_is_reported_with_the_registrys_message() {
 }
 
 #[tokio::test]
-async fn a_crash_restarts_at_once_and_then_waits() {
+async fn crashed_container_restarts_immediately_then_backs_off() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     let path = node.pod("web", json!({"containers": [{"name": "app", "image": "web:1"}]}));
@@ -227,7 +227,7 @@ async fn a_crash_restarts_at_once_and_then_waits() {
 }
 
 #[tokio::test]
-async fn a_restarted_kubelet_adopts_and_changes_nothing() {
+async fn restarted_kubelet_adopts_running_pods_unchanged() {
     let mut node = Node::start().await;
     node.runtime.add_image("web:1");
     let probe = json!({"exec": {"command": ["true"]}, "periodSeconds": 1});
@@ -241,7 +241,7 @@ async fn a_restarted_kubelet_adopts_and_changes_nothing() {
     let before = changing(node.runtime.calls());
     let reports = node.api.writes("pods/web/status").len();
     node.restart().await;
-    // A second pod shows that the new kubelet is at work.
+    // A second pod proves that the restarted kubelet is running.
     let other = node.pod("other", json!({"containers": [{"name": "app", "image": "web:1"}]}));
     node.api.until(&other, "running", |pod| phase(pod) == "Running").await;
     assert_eq!(changing(node.runtime.calls()), before + 3);
@@ -267,7 +267,7 @@ async fn orphaned_containers_are_terminated() {
 }
 
 #[tokio::test]
-async fn init_containers_run_one_after_the_other() {
+async fn init_containers_run_sequentially() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.script(|script| {
@@ -309,7 +309,7 @@ async fn init_containers_run_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_failing_liveness_probe_restarts() {
+async fn failing_liveness_probe_restarts_the_container() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     node.runtime.script(|script| {
@@ -343,7 +343,7 @@ async fn pod_whose_container_exits_with_zero_succeeds() {
 }
 
 #[tokio::test]
-async fn variables_and_volumes_come_from_objects() {
+async fn env_and_volumes_are_populated_from_api_objects() {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     let map = "/api/v1/namespaces/default/configmaps/settings";

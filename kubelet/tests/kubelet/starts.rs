@@ -1,4 +1,4 @@
-//! The start queues: no pod blocks the starts of other pods, and a stall is reported.
+//! Tests of the start queues: no pod blocks the starts of other pods, and a stall is reported.
 
 use super::*;
 use crate::support::eventually;

@@ -59,19 +59,19 @@ impl Drop for NodeDir {
     }
 }
 
-/// A watch event: the collection's path, its type, the object.
+/// A watch event: collection path, event type and object.
 type Event = (String, &'static str, Value);
 type ApiResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
 
 #[derive(Default)]
 struct State {
-    /// By path, such as `/api/v1/namespaces/default/pods/web`.
+    /// Objects by path, such as `/api/v1/namespaces/default/pods/web`.
     objects: BTreeMap<String, Value>,
     revision: u64,
     writes: Vec<(Method, String, Value)>,
 }
 
-/// The server; clones share it.
+/// The fake API server. Clones share its state.
 #[derive(Clone)]
 pub struct Api {
     state: Arc<Mutex<State>>,
@@ -116,7 +116,7 @@ impl Api {
         self.state.lock().unwrap().objects.get(path).cloned()
     }
 
-    /// Writes to paths that contain `part`.
+    /// The recorded writes to paths that contain `part`.
     pub fn writes(&self, part: &str) -> Vec<Value> {
         let state = self.state.lock().unwrap();
         state.writes.iter().filter(|w| w.1.contains(part)).map(|w| w.2.clone()).collect()
@@ -145,7 +145,7 @@ impl Api {
         let _ = self.events.send((path.into(), if is_new { "ADDED" } else { "MODIFIED" }, object));
     }
 
-    /// Deletes as the API does: a pod gets its grace period first.
+    /// Deletes an object. As in the real API, a pod is deleted gracefully.
     pub fn delete(&self, path: &str, grace: i64) {
         let Some(mut object) = self.get(path) else { return };
         if grace > 0 {
@@ -265,7 +265,7 @@ impl Api {
         let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion="));
         let from: u64 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let (path, query) = (path.to_owned(), query.to_owned());
-        // What was written between the list and this call.
+        // Replay the events between the list and this watch.
         let state = self.state.lock().unwrap();
         let revision = |object: &Value| -> u64 {
             object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
@@ -301,7 +301,7 @@ fn is_collection(path: &str) -> bool {
     kinds.contains(&path.rsplit('/').next().unwrap_or_default())
 }
 
-/// Whether an object's path belongs to a collection, or to one of all namespaces.
+/// Whether an object's path belongs to a collection, which may span all namespaces.
 fn is_in(collection: &str, path: &str) -> bool {
     let kind = collection.rsplit('/').next().unwrap_or_default();
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
@@ -321,7 +321,7 @@ fn selects(query: &str, object: &Value) -> bool {
         && field("metadata.name=").is_none_or(|name| object["metadata"]["name"] == name.as_str())
 }
 
-/// A merge patch, with conditions merged by type as a strategic merge does.
+/// Applies a merge patch. Conditions are merged by type, as in a strategic merge patch.
 fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *target = patch.clone();

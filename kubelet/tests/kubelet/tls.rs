@@ -187,7 +187,7 @@ async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
         summary.contains(r#""nodeName":"n1""#) && summary.contains(r#""workingSetBytes":3145728"#)
     );
 
-    // Monitors read it with a token and a role.
+    // Metrics scrapers authenticate with a token and are authorized by a role.
     for (token, path, code) in [
         ("monitor", "/metrics/cadvisor", " 200 "),
         ("monitor", "/stats/summary", " 403 "),

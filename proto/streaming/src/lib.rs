@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
 
 /// How long to wait for the client to close after all output was sent. Closing with unread input would reset the
 /// connection and discard output that the client has not read yet.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Copies bytes in both directions until the server closes its side. EOF or an error from the client is forwarded as
 /// EOF to the server.
@@ -38,7 +38,7 @@ pub async fn join(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + 
     });
     match select(down, up).await {
         Either::Left(((), up)) => {
-            let _ = tokio::time::timeout(LINGER, up).await;
+            let _ = tokio::time::timeout(LINGER_TIMEOUT, up).await;
         }
         Either::Right(((), down)) => down.await,
     }
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_of_input_leaves_the_output_open() {
+    async fn output_stays_open_after_input_eof() {
         let (server, mut process) = duplex(64);
         let mut client = joined(server);
         client.write_all(b"input").await.unwrap();

@@ -22,10 +22,10 @@ pub const UPGRADE: &str = "SPDY/3.1";
 pub const PROTOCOL: &str = "v4.channel.k8s.io";
 
 /// The buffer size of each stream, in bytes.
-const BUFFER: usize = 256 << 10;
+const STREAM_BUFFER_BYTES: usize = 256 << 10;
 /// The capacity of the write queue: large enough to keep the socket busy, and small enough to apply back-pressure to
 /// stdin.
-const QUEUE: usize = 16;
+const WRITE_QUEUE_CAPACITY: usize = 16;
 /// Larger frames are rejected. Peers send at most a few tens of KiB.
 const MAX_FRAME: usize = 16 << 20;
 const FIN: u8 = 1;
@@ -71,7 +71,7 @@ pub fn open(
     options: StreamOptions,
 ) -> Process {
     let (reader, writer) = tokio::io::split(connection);
-    let (frames, queue) = mpsc::channel(QUEUE);
+    let (frames, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
     let mut opening = Vec::new();
     let mut streams = Streams::default();
     let mut id = 1;
@@ -84,13 +84,13 @@ pub fn open(
     streams.error = next("error", &mut opening);
     let mut tasks = Vec::new();
     let stdin = options.stdin.then(|| {
-        let (ours, theirs) = tokio::io::duplex(BUFFER);
+        let (ours, theirs) = tokio::io::duplex(STREAM_BUFFER_BYTES);
         let id = next("stdin", &mut opening);
         tasks.push(tokio::spawn(pump(theirs, id, frames.clone())));
         ours
     });
     let mut output = |kind: &str, opening: &mut Vec<Vec<u8>>| {
-        let (ours, theirs) = tokio::io::duplex(BUFFER);
+        let (ours, theirs) = tokio::io::duplex(STREAM_BUFFER_BYTES);
         streams.outputs.insert(next(kind, opening), theirs);
         ours
     };

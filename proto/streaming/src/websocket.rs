@@ -20,9 +20,9 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 
 pub use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-/// Exec and attach.
+/// The subprotocol for exec and attach.
 pub const V5: &str = "v5.channel.k8s.io";
-/// Port-forward.
+/// The subprotocol for port-forward.
 pub const PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 
 const STDIN: u8 = 0;
@@ -33,12 +33,12 @@ const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
 /// The maximum payload of an outgoing message, in bytes.
-const CHUNK: usize = 16 << 10;
+const MAX_CHUNK_BYTES: usize = 16 << 10;
 /// Larger messages are rejected. Clients send at most a few tens of KiB.
 const MAX_MESSAGE: usize = 16 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait for the client to close after all output was sent.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Socket<S> = WebSocketStream<S>;
 
@@ -60,7 +60,7 @@ where
     let (stdin, sizes) = (process.stdin.take(), process.sizes.take());
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let output = async {
-        // An empty message tells the client that the streams are ready.
+        // An empty message signals to the client that the streams are ready.
         let first = if stdout.is_some() { STDOUT } else { ERROR };
         let _ = messages.send(Message::binary(vec![first])).await;
         tokio::join!(
@@ -104,7 +104,7 @@ fn framed(channel: u8, bytes: &[u8]) -> Message {
 
 async fn copy_out(channel: u8, from: Option<DuplexStream>, to: mpsc::Sender<Message>) {
     let Some(mut from) = from else { return };
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = vec![0; MAX_CHUNK_BYTES];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         if to.send(framed(channel, &buffer[..n])).await.is_err() {
             return;
@@ -121,7 +121,7 @@ where
         let last = message.is_close();
         if sink.send(message).await.is_err() || last {
             // The client responds to a `Close` by disconnecting, which ends the reader.
-            return tokio::time::sleep(LINGER).await;
+            return tokio::time::sleep(LINGER_TIMEOUT).await;
         }
     }
 }
@@ -198,7 +198,7 @@ where
         }
     };
     let down = async {
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; MAX_CHUNK_BYTES];
         while let Ok(n @ 1..) = from_server.read(&mut buffer).await {
             if messages.send(Message::binary(buffer[..n].to_vec())).await.is_err() {
                 return;
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_go_through_a_tunnel() {
+    async fn tunnel_forwards_bytes() {
         let (client, ours) = tokio::io::duplex(1 << 16);
         let (mut server, theirs) = tokio::io::duplex(1 << 16);
         let tunnelled = tokio::spawn(tunnel(ours, theirs));

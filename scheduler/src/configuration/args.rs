@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Scores of a shape go to 10.
-const SHAPE_SCORE: i64 = 10;
+/// The maximum score of a point in a `shape`.
+const MAX_SHAPE_SCORE: i64 = 10;
 
 type Read<T> = Result<T, FieldError>;
 
@@ -70,7 +70,7 @@ pub(super) fn read(
             }
             Ok(())
         }
-        // The search for devices is bounded by steps, not by the timeouts that upstream takes.
+        // The device search is limited by a step count, so upstream's timeout arguments do not apply.
         other if other == "DynamicResources" || plugins::is_known(other) => {
             without_effect.extend(entry.get("args").map(|args| args.path));
             Ok(())
@@ -120,7 +120,7 @@ fn fit(args: &Field<'_>, profile: &mut Profile) -> Read<()> {
     Ok(())
 }
 
-/// The resources with their weights; cpu and memory where none are named.
+/// Reads the resources with their weights. The default is cpu and memory.
 fn resources(
     field: &Field<'_>,
     weights: std::ops::RangeInclusive<i64>,
@@ -151,11 +151,11 @@ fn points(ratio: &Field<'_>) -> Read<Vec<(i64, i64)>> {
     for point in ratio.items("shape")? {
         point.only(&["utilization", "score"])?;
         let taken = point.number("utilization", 0..=100)?.unwrap_or(0);
-        let score = point.number("score", 0..=SHAPE_SCORE)?.unwrap_or(0);
+        let score = point.number("score", 0..=MAX_SHAPE_SCORE)?.unwrap_or(0);
         if points.last().is_some_and(|(before, _)| *before >= taken * BEST / 100) {
             return Err(point.invalid("utilization values must be strictly increasing"));
         }
-        points.push((taken * BEST / 100, score * BEST / SHAPE_SCORE));
+        points.push((taken * BEST / 100, score * BEST / MAX_SHAPE_SCORE));
     }
     match points.is_empty() {
         true => Err(ratio

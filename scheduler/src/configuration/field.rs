@@ -52,7 +52,7 @@ impl<'v> Field<'v> {
         self.get(name).ok_or_else(missing)
     }
 
-    /// The items of a list; none where the field is missing.
+    /// The items of a list; empty if the field is missing.
     pub fn items(&self, name: &str) -> Read<Vec<Field<'v>>> {
         let Some(list) = self.get(name) else { return Ok(Vec::new()) };
         let items = list.value.as_array().ok_or_else(|| list.invalid("must be a list"))?;
@@ -77,7 +77,7 @@ impl<'v> Field<'v> {
         number.ok_or_else(wrong).map(Some)
     }
 
-    /// A flag, false where it is missing.
+    /// A boolean field; false if it is missing.
     pub fn flag(&self, name: &str) -> Read<bool> {
         let Some(field) = self.get(name) else { return Ok(false) };
         field.value.as_bool().ok_or_else(|| field.invalid("must be true or false"))

@@ -22,7 +22,7 @@ use std::time::Duration;
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
-const BALANCE: &str = "NodeResourcesBalancedAllocation";
+const BALANCED_ALLOCATION: &str = "NodeResourcesBalancedAllocation";
 
 /// Fields that are accepted but ignored. The last two are from before v1.
 const WITHOUT_EFFECT: [&str; 8] = [
@@ -211,10 +211,12 @@ fn pack(field: &Field<'_>, profile: &mut Profile, configured: &[&str]) -> Result
     if !named.contains(&"PodTopologySpread") {
         profile.spreads_by_controller = false;
     }
-    if !named.contains(&BALANCE) {
+    if !named.contains(&BALANCED_ALLOCATION) {
         let mut weights = profile.weights.take().unwrap_or_else(|| WEIGHTS.into());
         let places = plugin::listed().into_iter().zip(weights.iter_mut());
-        places.filter(|(plugin, _)| plugin.name == BALANCE).for_each(|(_, weight)| *weight = 0);
+        places
+            .filter(|(plugin, _)| plugin.name == BALANCED_ALLOCATION)
+            .for_each(|(_, weight)| *weight = 0);
         profile.weights = Some(weights);
     }
     Ok(())

@@ -29,16 +29,16 @@ const OTHER_POINTS: [&str; 11] = [
     "placementScore",
 ];
 
-/// What is enabled and disabled at one point.
+/// The plugins that are enabled and disabled at one extension point.
 #[derive(Debug, Default)]
-struct Set {
+struct PluginSet {
     weights: BTreeMap<String, i64>,
     disabled: BTreeSet<String>,
 }
 
-impl Set {
+impl PluginSet {
     fn read(plugins: &Field<'_>, point: &str) -> Result<Self, FieldError> {
-        let mut set = Set::default();
+        let mut set = PluginSet::default();
         let Some(field) = plugins.get(point) else { return Ok(set) };
         field.only(&["enabled", "disabled"])?;
         for plugin in field.items("enabled")? {
@@ -98,7 +98,7 @@ fn check(name: &Field<'_>, point: &str) -> Result<(), FieldError> {
     Err(name.invalid(detail))
 }
 
-/// Whether upstream has a plugin of that name whose work is done, or not needed, here.
+/// Whether this is an upstream plugin that rkube implements or does not need.
 pub(super) fn is_known(name: &str) -> bool {
     name == PREEMPTION || FIXED.contains(&name) || OBSOLETE.contains(&name)
 }
@@ -111,10 +111,10 @@ pub(super) fn read(
 ) -> Result<(), FieldError> {
     let points = ["multiPoint", "filter", "score", "postFilter"];
     plugins.only(&[&points[..], &OTHER_POINTS].concat())?;
-    let [every, filter, score, post_filter] = points.map(|point| Set::read(plugins, point));
+    let [every, filter, score, post_filter] = points.map(|point| PluginSet::read(plugins, point));
     let (every, filter, score, post_filter) = (every?, filter?, score?, post_filter?);
     for point in OTHER_POINTS {
-        Set::read(plugins, point)?;
+        PluginSet::read(plugins, point)?;
         without_effect.extend(plugins.get(point).map(|field| field.path));
     }
     let ours = plugin::listed();

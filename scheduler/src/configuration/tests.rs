@@ -19,7 +19,7 @@ fn one(rest: &str) -> Profile {
     (*config.profiles[0]).clone()
 }
 
-/// Weights of those plugins that have a score, by name.
+/// The weights of the scoring plugins, by name.
 fn weights(profile: &Profile) -> Vec<(&'static str, i64)> {
     let weights = profile.weights.as_deref().unwrap_or(WEIGHTS);
     let all = plugin::listed().into_iter().zip(weights);
@@ -70,7 +70,7 @@ plugins:
 }
 
 #[test]
-fn nothing_undoes_packing_unless_it_is_named() {
+fn bin_packing_disables_spreading_scores_unless_configured() {
     let packed =
         "pluginConfig: [{name: NodeResourcesFit, args: {scoringStrategy: {type: MostAllocated}}}";
     let balance = |profile: &Profile, weight| {
@@ -87,7 +87,7 @@ fn nothing_undoes_packing_unless_it_is_named() {
 }
 
 #[test]
-fn a_point_comes_before_multi_point_and_enabled_before_disabled() {
+fn extension_point_overrides_multi_point_and_enabled_overrides_disabled() {
     let profile = one("plugins:
   multiPoint:
     disabled: [{name: '*'}]

@@ -56,7 +56,7 @@ fn config(claim: &Unallocated, picks: &[Pick<'_>]) -> Vec<DeviceAllocationConfig
     of_classes.chain(own).collect()
 }
 
-/// The nodes that can use all these devices; None if every node can.
+/// The term that selects the nodes which can access all these devices; `None` if every node can.
 fn reach(picks: &[Pick<'_>], node: &NodeState) -> Option<NodeSelectorTerm> {
     let mut all = NodeSelectorTerm::default();
     for (_, device) in picks {

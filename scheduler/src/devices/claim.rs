@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// An entry of a pod's `resourceClaims`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimRef {
-    /// A claim that it names, and may share.
+    /// A claim that the pod references by name and may share with other pods.
     Named(ObjectKey),
     /// A claim that was generated for it from a template.
     Generated(ObjectKey),
@@ -33,7 +33,7 @@ impl ClaimRef {
             .collect()
     }
 
-    /// The key of its claim, once there is one.
+    /// The key of the claim, once it is known.
     pub(crate) fn key(&self) -> Option<&ObjectKey> {
         match self {
             ClaimRef::Named(key) | ClaimRef::Generated(key) => Some(key),
@@ -42,7 +42,7 @@ impl ClaimRef {
     }
 }
 
-/// A claim with the devices that a pod counts on.
+/// A claim with the allocation that a pod relies on.
 #[derive(Clone, Debug)]
 pub(crate) struct Reservation {
     pub claim: ObjectKey,
@@ -58,7 +58,7 @@ impl Reservation {
     }
 }
 
-/// Whether the pod of this uid is or may become one of the claim's consumers.
+/// Checks that the pod with this UID is or can become a consumer of the claim.
 pub(crate) fn admits(claim: &ResourceClaim, pod: &str) -> Result<(), String> {
     const MAX_CONSUMERS: usize = 256;
     if claim.metadata.deletion_timestamp.is_some() {

@@ -4,7 +4,7 @@ use super::Devices;
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use rkube_runtime::{Caches, Delta, Subscription};
 
-/// Changes of all kinds that [`Devices`] is made of.
+/// The watch events for all kinds that [`Devices`] tracks.
 pub(crate) struct Feed {
     claims: Subscription<ResourceClaim>,
     slices: Subscription<ResourceSlice>,

@@ -35,9 +35,9 @@ pub struct Devices {
     taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     /// The allocations promised to pods that are being bound, by pod uid.
     promises: HashMap<Arc<str>, Vec<Reservation>>,
-    /// The same by the uids of claims, once for each pod that shares the claim.
+    /// The allocations of `promises` by claim UID, once for each pod that shares the claim.
     assumed: HashMap<String, Vec<Arc<AllocationResult>>>,
-    /// How many claims and promises name each device.
+    /// The number of claims and promises that refer to each device.
     taken: HashMap<DeviceId, isize>,
 }
 
@@ -75,7 +75,7 @@ impl Devices {
         };
     }
 
-    /// The taints of a device: its driver's, and those of rules. A rule without a selector taints nothing.
+    /// The taints of a device, from its driver and from DeviceTaintRules. A rule without a selector taints nothing.
     fn taints<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a DeviceTaint> {
         let DeviceId { pool, name } = &device.id;
         let is = |wanted: &Option<String>, it: &str| wanted.as_deref().is_none_or(|w| w == it);
@@ -100,7 +100,7 @@ impl Devices {
         self.promises.insert(pod.clone(), reservations);
     }
 
-    /// What the pod of this uid was promised.
+    /// The reservations promised to the pod with this UID.
     pub(crate) fn promised(&self, pod: &str) -> &[Reservation] {
         self.promises.get(pod).map_or(&[], Vec::as_slice)
     }
@@ -119,7 +119,7 @@ impl Devices {
         }
     }
 
-    /// The claim of this key, if its status names the pod.
+    /// The claim's reservation, if its status lists the pod as a consumer.
     pub(crate) fn reserved(&self, key: &ObjectKey, pod: &str) -> Option<Reservation> {
         let claim =
             self.claims.get(key).filter(|claim| resource_claim::is_reserved_for(claim, pod))?;

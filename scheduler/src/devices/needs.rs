@@ -16,9 +16,9 @@ use std::ptr;
 use std::sync::Arc;
 
 /// The search budget on one node, …
-const STEPS_PER_NODE: usize = 100_000;
+const MAX_STEPS_PER_NODE: usize = 100_000;
 /// … until a pod has used this many steps on all nodes together, since other pods are waiting; …
-const STEPS_PER_POD: usize = 1_000_000;
+const MAX_STEPS_PER_POD: usize = 1_000_000;
 /// … and the budget per node after that, so that hard nodes don't hide an easy one.
 const MIN_STEPS_PER_NODE: usize = 1_000;
 
@@ -57,7 +57,7 @@ impl Needs {
             devices,
             allocated: Vec::new(),
             unallocated: Vec::new(),
-            steps: STEPS_PER_POD.into(),
+            steps: MAX_STEPS_PER_POD.into(),
             cost: RUNTIME_BUDGET.into(),
             selector_error: OnceCell::new(),
             results: RefCell::default(),
@@ -101,7 +101,7 @@ impl Needs {
         self.selector_error.get().cloned()
     }
 
-    /// What each claim has or gets if the pod goes to the node.
+    /// The existing or new allocation of each claim if the pod is placed on the node.
     pub fn on(&self, node: &NodeState) -> NodeResult {
         if let Some((far, _)) = self.allocated.iter().find(|(_, reach)| !reach.includes(node)) {
             return Err(NoDevices::Elsewhere(far.claim.name.as_str().into()));
@@ -124,7 +124,7 @@ impl Needs {
                 requests.push(offers.map_err(|why| format!("claim {}: {why}", claim.name()))?);
             }
         }
-        let allowed = self.steps.get().clamp(MIN_STEPS_PER_NODE, STEPS_PER_NODE);
+        let allowed = self.steps.get().clamp(MIN_STEPS_PER_NODE, MAX_STEPS_PER_NODE);
         let mut steps = allowed;
         let picks = search(&requests, supply.left, &mut steps);
         self.steps.set(self.steps.get().saturating_sub(allowed - steps));
@@ -135,7 +135,8 @@ impl Needs {
             .collect())
     }
 
-    /// The alternatives of a request that could be satisfied if it were the only one: at least one.
+    /// The alternatives of a request that can be satisfied when other requests are ignored. On success there is at
+    /// least one.
     fn offers<'a>(
         &self,
         claim: &'a Unallocated,
@@ -179,7 +180,7 @@ impl Needs {
         let allowed = self.cost.get().min(PER_CALL_LIMIT);
         let mut budget = Budget::new(allowed);
         let mut each = alternative.selectors.iter().map(|s| s.matches(device.input(), &mut budget));
-        let result = each.find(|answer| *answer != Ok(true)).unwrap_or(Ok(true));
+        let result = each.find(|matched| *matched != Ok(true)).unwrap_or(Ok(true));
         self.cost.set(self.cost.get() - (allowed - budget.remaining()));
         let selected = result?;
         self.selected.borrow_mut().insert(pair, selected);

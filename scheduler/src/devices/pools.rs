@@ -36,7 +36,7 @@ pub(crate) struct CounterId {
     name: String,
 }
 
-/// What is left of each counter.
+/// The remaining amount of each counter.
 pub(crate) type Counters<'a> = HashMap<&'a CounterId, Quantity>;
 
 /// The nodes that can use a device or an allocation.
@@ -62,7 +62,7 @@ pub(crate) struct Device {
 struct Slice {
     pool: PoolId,
     generation: i64,
-    /// How many slices the pool has in this generation.
+    /// The number of slices that the pool has in this generation.
     count: i64,
     /// Empty unless all its devices belong to one node.
     node: String,
@@ -74,11 +74,11 @@ struct Slice {
 struct Pool {
     slices: BTreeMap<String, Arc<Slice>>,
     generation: i64,
-    /// Why nothing is allocated from it.
+    /// The reason why nothing can be allocated from the pool.
     error: Option<String>,
 }
 
-/// All slices.
+/// All ResourceSlices, grouped by pool.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pools {
     by_name: HashMap<String, Arc<Slice>>,
@@ -123,7 +123,7 @@ impl Reach {
         }
     }
 
-    /// The term that selects the node, if a term does.
+    /// The term that selects the node, if any.
     pub fn term(&self, node: &NodeState) -> Option<&NodeSelectorTerm> {
         let Reach::Selected(terms) = self else { return None };
         terms.iter().find(|(term, _)| term.matches(&node.name, &node.labels)).map(|(_, term)| term)
@@ -131,24 +131,24 @@ impl Reach {
 }
 
 impl Device {
-    /// What selectors see of it.
+    /// The device as the input of CEL selectors.
     pub fn input(&self) -> &Input {
         self.input.get_or_init(|| Input::of(&self.id.pool.driver, &self.spec))
     }
 
-    /// The attribute `DOMAIN/NAME`; a driver may leave its own domain out.
+    /// Looks up the attribute `DOMAIN/NAME`. A driver may omit its own domain.
     pub fn attribute(&self, name: &str) -> Option<&DeviceAttribute> {
         let all = self.spec.attributes.as_ref()?;
         let short = || name.strip_prefix(&*self.id.pool.driver)?.strip_prefix('/');
         all.get(name).or_else(|| all.get(short()?))
     }
 
-    /// Whether enough is left of all that it consumes.
+    /// Whether enough remains of every counter that the device consumes.
     pub fn fits(&self, left: &Counters<'_>) -> bool {
         self.consumes.iter().all(|(id, amount)| left.get(id).is_some_and(|left| left >= amount))
     }
 
-    /// Subtracts what it consumes, or adds it again.
+    /// Subtracts the device's consumption from the counters, or adds it back.
     pub fn account(&self, left: &mut Counters<'_>, by: fn(Quantity, Quantity) -> Quantity) {
         for (id, amount) in &self.consumes {
             if let Some(left) = left.get_mut(id) {
@@ -227,7 +227,7 @@ impl Pool {
 
     fn review(&mut self, id: &PoolId) {
         self.generation = self.slices.values().map(|slice| slice.generation).max().unwrap_or(0);
-        self.error = self.find_error().map(|fault| format!("pool {} {fault}", id.name));
+        self.error = self.find_error().map(|problem| format!("pool {} {problem}", id.name));
     }
 
     fn find_error(&self) -> Option<String> {

@@ -11,14 +11,14 @@ use rkube_runtime::resource_claim::{
 };
 use serde_json::{Value, json};
 
-/// What a claim needs next.
+/// The next step in reserving a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
-    /// Nothing.
+    /// No write is needed.
     Done,
-    /// This merge patch.
+    /// Apply this merge patch to the claim.
     Patch(Value),
-    /// This merge patch of its status.
+    /// Apply this merge patch to the claim's status.
     PatchStatus(Value),
     /// The goal cannot be reached, for this reason.
     Broken(String),
@@ -31,7 +31,7 @@ pub(crate) fn reserve(pod: &PodInfo, promised: &Reservation, claim: &ResourceCla
     }
     let mut patch = precondition(claim);
     match allocation(claim) {
-        // Other devices than the promised ones will do, if the same nodes reach them.
+        // An allocation other than the promised one is acceptable if it has the same node selector.
         Some(has) if has.node_selector != promised.allocation.node_selector => {
             return Step::Broken("was concurrently allocated for other nodes".into());
         }

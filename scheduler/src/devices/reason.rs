@@ -1,16 +1,16 @@
-//! Why a pod's resource claims get no devices.
+//! The reasons why devices cannot be allocated for a pod's resource claims.
 
 use crate::reason::{ClusterEvents, Explain, Summary};
 use std::fmt;
 
-/// Why a pod's resource claims keep it from a node.
+/// The reason why a pod's resource claims make a node infeasible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoDevices {
-    /// What is wrong with a claim, whatever the node.
+    /// A problem with a claim that is independent of the node.
     Claim(Box<str>),
-    /// The claim of this name has devices that the node can't use.
+    /// The named claim is allocated devices that the node cannot access.
     Elsewhere(Box<str>),
-    /// What the node lacks.
+    /// The node cannot provide the requested devices.
     Unallocatable(Box<str>),
 }
 

@@ -21,7 +21,7 @@ pub(super) struct Class {
 #[derive(Debug)]
 pub(super) struct Unallocated {
     pub object: Arc<ResourceClaim>,
-    /// Each request as its alternatives, the preferred one first; `exactly` is a single one.
+    /// The alternatives of each request, in order of preference. An `exactly` request has one alternative.
     pub requests: Vec<Vec<Alternative>>,
     pub constraints: Vec<Constraint>,
 }
@@ -142,7 +142,7 @@ impl Alternative {
         requests.is_empty() || requests.iter().any(|r| *r == self.name || Some(&**r) == parent)
     }
 
-    /// As with the taints of nodes. An effect that is unknown counts as `None`.
+    /// Whether the taint is tolerated, by the same rules as for node taints. An unknown effect counts as `None`.
     pub fn tolerates(&self, taint: &DeviceTaint) -> bool {
         let DeviceTaint { effect, key, time_added, value } = taint.clone();
         let taint = Taint { effect, key, time_added, value };

@@ -12,7 +12,7 @@ pub(super) const MAX_PER_CLAIM: usize = 32;
 /// Bounds the depth of the recursion.
 const MAX_PER_POD: usize = 256;
 
-/// An alternative of a request with the devices that it could have if it were alone.
+/// An alternative of a request, with its candidate devices when other requests are ignored.
 pub(super) struct Offer<'a> {
     pub claim: &'a Unallocated,
     pub alternative: &'a Alternative,
@@ -20,10 +20,10 @@ pub(super) struct Offer<'a> {
     pub devices: Vec<&'a Device>,
 }
 
-/// A device and what it is for.
+/// A chosen device and the request that it satisfies.
 pub(super) type Pick<'a> = (&'a Offer<'a>, &'a Device);
 
-/// What kept a device from being picked.
+/// The reason why a device could not be chosen.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle<'a> {
     Constraint(&'a str),
@@ -130,7 +130,7 @@ impl<'a> Search<'a, '_> {
         if of_claim().count() == MAX_PER_CLAIM || self.picks.len() == MAX_PER_POD {
             return Some(Obstacle::Limit);
         }
-        // Administrative access shares a device with other claims, but no claim has one twice.
+        // Admin access can share a device with other claims, but no claim gets the same device twice.
         let excludes = |other: &Offer<'_>| {
             ptr::eq(other.claim, claim)
                 || !(alternative.admin_access || other.alternative.admin_access)

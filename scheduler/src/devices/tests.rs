@@ -20,7 +20,7 @@ pub(crate) fn gpus(numa: &[i64]) -> Value {
     numa.iter().enumerate().map(gpu).collect()
 }
 
-/// The whole pool of a node.
+/// A ResourceSlice that holds a node's entire pool.
 pub(crate) fn slice(node: &str, devices: Value) -> Value {
     json!({"metadata": {"name": node}, "spec": {"driver": "a.io", "nodeName": node, "devices": devices,
         "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}}})
@@ -119,7 +119,7 @@ impl Cluster {
 }
 
 #[test]
-fn pods_go_where_the_devices_are_until_none_is_left() {
+fn pods_are_placed_on_nodes_with_free_devices_until_exhausted() {
     let mut c = Cluster::of(&[("m", gpus(&[0])), ("n", gpus(&[0, 1, 1, 1]))]);
     c.publish("other", slice("m", gpus(&[1, 1])), json!({"driver": "b.io"}));
     let two = one(with(selecting("device.attributes['a.io'].numa == 1"), json!({"count": 2})));
@@ -138,7 +138,7 @@ fn pods_go_where_the_devices_are_until_none_is_left() {
 }
 
 #[test]
-fn only_the_whole_newest_generation_of_a_pool_counts() {
+fn only_the_complete_newest_generation_of_a_pool_is_used() {
     let mut c = Cluster::of(&[("n", gpus(&[0]))]);
     let next = json!({"pool": {"generation": 2, "resourceSliceCount": 2}});
     let all = one(json!({"allocationMode": "All"}));
@@ -153,7 +153,7 @@ fn only_the_whole_newest_generation_of_a_pool_counts() {
 }
 
 #[test]
-fn an_allocation_reaches_as_far_as_its_devices() {
+fn allocation_selects_the_nodes_that_can_access_its_devices() {
     let selector = |by: &str, key: &str| json!({"nodeSelectorTerms": [{by: [{"key": key, "operator": "In", "values": ["n"]}]}]});
     let by_label = selector("matchExpressions", "kubernetes.io/hostname");
     let by_name = selector("matchFields", "metadata.name");
@@ -173,7 +173,7 @@ fn an_allocation_reaches_as_far_as_its_devices() {
 }
 
 #[test]
-fn admin_access_neither_minds_nor_hinders_others() {
+fn admin_access_shares_devices_with_other_claims() {
     let mut c = Cluster::of(&[("n", gpus(&[0, 0]))]);
     assert_eq!(c.request("a", one(json!({}))), "n r=d0");
     c.rejects(one(json!({"allocationMode": "All"})), "1 available (2 of 2 match, 1 in use)");
@@ -201,7 +201,7 @@ fn search_backtracks_for_constraints_and_other_claims() {
 }
 
 #[test]
-fn the_first_available_alternative_brings_its_configuration() {
+fn first_available_alternative_is_allocated_with_its_config() {
     let mut c = Cluster::of(&[("n", gpus(&[0, 0, 0]))]);
     let opaque = |n: i64| json!({"driver": "a.io", "parameters": {"n": n}});
     let class = with(class(), json!({"spec": {"config": [{"opaque": opaque(0)}]}}));
@@ -248,7 +248,7 @@ fn partitions_share_the_counters_of_their_pool() {
 }
 
 #[test]
-fn a_hopeless_search_ends() {
+fn an_unsatisfiable_search_terminates() {
     let mut c = Cluster::of(&[("n", gpus(&[[0; 12], [1; 12]].concat()))]);
     let many = |n| json!({"requests": (0..n).map(|i| request(&format!("r{i}"), json!({}))).collect::<Value>()});
     c.rejects(many(25), "all requests together need 25 devices, 24 available");
@@ -286,7 +286,7 @@ fn a_selector_that_fails_on_one_node_keeps_the_pod_off_all() {
 }
 
 #[test]
-fn a_claim_from_a_template_must_be_there_and_the_pods_own() {
+fn a_claim_from_a_template_must_exist_and_be_owned_by_the_pod() {
     let mut c = Cluster::of(&[("n", gpus(&[0]))]);
     let entry = |name: &str| json!({"name": name, "resourceClaimTemplateName": "t"});
     let made = json!([{"name": "gpu", "resourceClaimName": "c"}, {"name": "needless"}]);
@@ -328,9 +328,9 @@ impl Model {
         }
     }
 
-    /// Performs a pod's next write; `fate` selects whether it is rejected, delayed, applied without a response, or
+    /// Performs a pod's next write; `outcome` selects whether it is rejected, delayed, applied without a response, or
     /// applied.
-    fn proceed(&mut self, index: usize, fate: usize) {
+    fn proceed(&mut self, index: usize, outcome: usize) {
         let (pod, devices) = (self.binding[index].clone(), self.cluster.0.devices());
         let step = |r: &Reservation| {
             (r.uid.clone(), progress::reserve(&pod, r, &devices.claims[&r.claim]))
@@ -338,13 +338,13 @@ impl Model {
         match devices.promised(&pod.uid).iter().map(step).find(|(_, step)| *step != Step::Done) {
             None => self.bound.push(pod.clone()),
             Some((name, Step::Patch(patch) | Step::PatchStatus(patch)))
-                if fate > 0 || self.sent.contains(&(name.clone(), patch.clone())) =>
+                if outcome > 0 || self.sent.contains(&(name.clone(), patch.clone())) =>
             {
                 self.sent.push((name.clone(), patch));
-                if fate > 1 {
+                if outcome > 1 {
                     self.arrive(self.sent.len() - 1);
                 }
-                if fate > 2 {
+                if outcome > 2 {
                     self.cluster.show(self.live[&name].clone());
                 }
                 return;
@@ -361,7 +361,7 @@ impl Model {
         write(self.live.get_mut(name).unwrap(), patch);
     }
 
-    /// A pod ends, and the claim controller does its work.
+    /// Terminates a pod and simulates the claim controller's cleanup.
     fn end(&mut self, index: usize) {
         let pod = self.bound.remove(index);
         for live in self.live.values_mut() {

@@ -6,7 +6,7 @@
 
 use super::claim::Reservation;
 use super::progress::Step;
-use crate::binding::{Verdict, verdict};
+use crate::binding::{WriteFailure, classify_write_failure};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::api::Patch;
 use rkube_runtime::backoff::RECONNECT;
@@ -69,10 +69,10 @@ impl Writer {
                 Ok(_) => continue,
                 Err(error) => error,
             };
-            match verdict(&error) {
-                Verdict::Rejected if in_doubt != *version => return Err(error.to_string()),
-                Verdict::Contested => {}
-                Verdict::Rejected | Verdict::Unknown => {
+            match classify_write_failure(&error) {
+                WriteFailure::Rejected if in_doubt != *version => return Err(error.to_string()),
+                WriteFailure::Contested => {}
+                WriteFailure::Rejected | WriteFailure::Unknown => {
                     in_doubt.clone_from(version);
                     delayed(&error);
                 }

@@ -81,7 +81,7 @@ fn batch_fills_nodes_and_reports_shortages() {
 }
 
 #[test]
-fn every_node_has_its_own_reason() {
+fn each_node_reports_its_filter_failure() {
     let mut s = cluster(&[("cpu", "1")]);
     let mut tainted = node("tainted", "4");
     tainted["spec"] = json!({"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]});
@@ -104,7 +104,7 @@ fn every_node_has_its_own_reason() {
 }
 
 #[test]
-fn pods_of_one_set_are_spread() {
+fn pods_of_one_controller_are_spread() {
     let mut s = cluster(&[("a", "4"), ("b", "4"), ("c", "4")]);
     let mut count: HashMap<String, usize> = HashMap::new();
     for name in run(&mut s, (0..9).map(|i| owned(&format!("p{i}"))).collect()) {
@@ -114,7 +114,7 @@ fn pods_of_one_set_are_spread() {
 }
 
 #[test]
-fn a_profile_may_pack_pods_of_one_set() {
+fn a_profile_may_pack_pods_of_one_controller() {
     let text = "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration, profiles: [
         {pluginConfig: [{name: NodeResourcesFit, args: {scoringStrategy: {type: MostAllocated}}}]}]}";
     let config = crate::configuration::read(text).unwrap().config;
@@ -132,7 +132,7 @@ fn a_profile_may_pack_pods_of_one_set() {
 }
 
 #[test]
-fn default_constraints_and_affinity_of_a_profile_hold() {
+fn default_constraints_and_affinity_of_a_profile_apply() {
     let text = "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration, profiles: [
         {pluginConfig: [
             {name: PodTopologySpread, args: {defaultingType: List, defaultConstraints: [
@@ -204,7 +204,7 @@ fn soft_taints_and_preferred_affinity_affect_scores() {
 }
 
 #[test]
-fn host_ports_are_taken_once() {
+fn conflicting_host_ports_do_not_share_a_node() {
     let port = |name: &str| {
         let mut p = pod(name, "10m");
         p["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
@@ -249,7 +249,7 @@ fn required_pod_affinity_and_anti_affinity_are_enforced() {
 }
 
 #[test]
-fn running_pods_attract_and_repel_others() {
+fn affinity_terms_of_running_pods_apply_to_new_pods() {
     let prefers = |kind: &str, app: &str| {
         let terms = json!([{"weight": 100, "podAffinityTerm": term(app, "zone")[0]}]);
         json!({"nodeSelector": {"zone": "b"},
@@ -272,7 +272,7 @@ fn running_pods_attract_and_repel_others() {
 }
 
 #[test]
-fn domains_are_kept_even() {
+fn topology_spread_keeps_domains_balanced() {
     let mut s = zoned(&[("a1", "a"), ("a2", "a"), ("b1", "b")]);
     let pods = (0..4)
         .map(|i| labelled(&format!("p{i}"), "web", even("web", "zone", "DoNotSchedule")))
@@ -305,7 +305,7 @@ fn pod_with_pending_resource_claim_is_unschedulable() {
 }
 
 #[test]
-fn a_large_cluster_is_searched_in_turns() {
+fn node_search_rotates_through_a_large_cluster() {
     let mut s = Snapshot::default();
     for i in 0..1000 {
         set(&mut s, node(&format!("n{i:03}"), "4"));
@@ -337,8 +337,8 @@ fn arbitrary_pod() -> impl Strategy<Value = Value> {
         Just(away("web", "zone")),
         Just(even("web", "zone", "DoNotSchedule")),
     ];
-    (0_u32..1500, constraint, 0..3).prop_map(|(milli, wish, port)| {
-        let mut p = labelled("", "web", wish);
+    (0_u32..1500, constraint, 0..3).prop_map(|(milli, pod_constraint, port)| {
+        let mut p = labelled("", "web", pod_constraint);
         p["spec"]["containers"][0]["resources"]["requests"]["cpu"] = format!("{milli}m").into();
         if port > 0 {
             p["spec"]["containers"][0]["ports"] = json!([{"containerPort": 1, "hostPort": port}]);

@@ -15,8 +15,8 @@ use std::rc::Rc;
 pub struct DynamicResources(Option<Rc<Result<Needs, NoDevices>>>);
 
 impl DynamicResources {
-    /// What the claims have or get on the node. Kept out of the loop over nodes, which most pods go through
-    /// without claims.
+    /// The existing or new allocations of the claims on the node. Kept out of the hot loop over nodes, because most
+    /// pods have no claims.
     #[cold]
     pub(crate) fn on(&self, node: &NodeState) -> Result<Vec<Reservation>, NoDevices> {
         let Some(needs) = self.0.as_deref() else { return Ok(Vec::new()) };
@@ -32,7 +32,7 @@ impl Plugin for DynamicResources {
         DynamicResources((!pod.resource_claims.is_empty()).then(needs))
     }
 
-    fn refuses(&self) -> Option<NoDevices> {
+    fn pre_filter_failure(&self) -> Option<NoDevices> {
         self.0.as_deref()?.as_ref().map_or_else(|error| Some(error.clone()), Needs::selector_error)
     }
 

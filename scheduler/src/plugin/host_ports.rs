@@ -11,7 +11,7 @@ use std::fmt;
 #[derive(Clone, Debug, Default)]
 pub struct HostPorts;
 
-/// The ports that other pods have.
+/// The requested host ports that other pods already use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortsTaken(pub Vec<i32>);
 

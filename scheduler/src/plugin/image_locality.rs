@@ -15,7 +15,7 @@ const MAX_BYTES: i64 = 1000 << 20;
 /// Prefers nodes that have the pod's large images. Empty if no node could score.
 #[derive(Clone, Debug, Default)]
 pub struct ImageLocality {
-    /// Each image with what it is worth on a node that has it.
+    /// Each image with the score that it adds on a node that has it.
     images: Vec<(Name, i64)>,
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn large_images_that_several_nodes_have_attract() {
+    fn nodes_with_large_widespread_images_score_higher() {
         let mut s = Snapshot::default();
         for (name, image, mib) in
             [("a", "large:1", 800), ("b", "large:1", 800), ("c", "small:1", 20)]
@@ -77,7 +77,7 @@ mod tests {
             let pod = info(pod);
             ImageLocality::prepare(&pod, &s).score(&pod, s.node(node).unwrap())
         };
-        // Two of three nodes have it: 800 MiB count as 533.
+        // Two of the three nodes have the image, so its 800 MiB count as 533 MiB.
         assert_eq!(
             (score("large:1", "a"), score("large:1", "c")),
             (100 * (533 - 23) / (1000 - 23), 0)

@@ -22,12 +22,13 @@ pub struct InterPodAffinity {
     affinity: Vec<Sum>,
     /// The pod's affinity selects the pod itself.
     selects_itself: bool,
-    /// It selects no other pod yet: the pod may go anywhere, else the first of a group could never start.
+    /// The affinity selects no other pod yet, so the pod may run anywhere. Otherwise the first pod of a group could
+    /// never start.
     first_of_group: bool,
     anti_affinity: Vec<Sum>,
-    /// One for each topology key.
+    /// The anti-affinity counts of running pods, one sum for each topology key.
     existing_anti_affinity: Vec<Sum>,
-    /// One for each topology key.
+    /// The counts of preferred terms, one sum for each topology key.
     preferred: Vec<Sum>,
 }
 
@@ -65,7 +66,7 @@ impl Plugin for InterPodAffinity {
         prepared
     }
 
-    /// Preferred terms are left as they were: they only matter for scores.
+    /// Preferred terms are not adjusted, because they only affect scores.
     fn adjust(&mut self, pod: &PodInfo, change: Change<'_>, snapshot: &Snapshot) {
         let namespaces = snapshot.namespaces();
         if let Some(terms) = &pod.affinity_terms {
@@ -143,7 +144,7 @@ impl fmt::Display for Unmet {
 }
 
 impl InterPodAffinity {
-    /// The pod's own terms. For affinity a pod counts if all terms select it, not just the one.
+    /// Counts the pod's own terms. For affinity, another pod counts only if all terms select it.
     fn count_own(&mut self, pod: &PodInfo, terms: &AffinityTerms, snapshot: &Snapshot) {
         let count = |terms: &[AffinityTerm], topology_key: &TopologyKey| {
             let topology_key = topology_key.clone();
@@ -166,7 +167,7 @@ impl InterPodAffinity {
         self.find_first_of_group();
     }
 
-    /// The terms of running pods that select this one.
+    /// Counts the terms of running pods that select this pod.
     fn count_existing(&mut self, pod: &PodInfo, snapshot: &Snapshot) {
         let profile = &pod.profile;
         let attracted =

@@ -10,17 +10,17 @@ pub trait Plugin: Clone + Default {
     /// Why a node does not fit. A plugin without a filter has [`Infallible`](std::convert::Infallible).
     type Reason: Explain;
 
-    /// How much the score counts beside those of other plugins. 0 for a plugin without a score.
+    /// The weight of the plugin's score; 0 for a plugin without a score.
     const WEIGHT: i64 = 0;
 
-    /// Scores can have any range: the worst node that fits gets 0, the best 100. If false, the
-    /// plugin itself gives scores from 0 to [`BEST`](Self::BEST).
+    /// Whether scores are normalized, so that the worst feasible node gets 0 and the best 100. If false, the plugin
+    /// itself must return scores from 0 to [`BEST`](Self::BEST).
     const NORMALIZE: bool = true;
 
-    /// The best score of a plugin whose scores are not normalized.
+    /// The maximum score of a plugin whose scores are not normalized.
     const BEST: i64 = 100;
 
-    /// The filter reads the node, but not which pods run on it.
+    /// Whether the filter depends only on the node, and not on the pods that run on it.
     const IGNORES_RUNNING_PODS: bool = false;
 
     /// Precomputes what does not depend on the node, once per pod (`PreFilter` in Kubernetes).
@@ -29,7 +29,7 @@ pub trait Plugin: Clone + Default {
     }
 
     /// Why the pod fits no node at all, regardless of nodes and running pods.
-    fn refuses(&self) -> Option<Self::Reason> {
+    fn pre_filter_failure(&self) -> Option<Self::Reason> {
         None
     }
 
@@ -47,7 +47,7 @@ pub trait Plugin: Clone + Default {
         true
     }
 
-    /// How good the node is for the pod. More is better.
+    /// Scores the node for the pod. Higher is better.
     fn score(&self, _pod: &PodInfo, _node: &NodeState) -> i64 {
         0
     }
@@ -56,9 +56,9 @@ pub trait Plugin: Clone + Default {
 /// The hypothetical addition of another pod to a node, or its removal.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The other pod.
+    /// The pod that is added or removed.
     pub other: &'a PodInfo,
-    /// Its node.
+    /// The node of that pod.
     pub node: &'a NodeState,
     /// 1 to add it, -1 to remove it.
     pub by: i64,

@@ -54,7 +54,7 @@ macro_rules! plugins {
 
         /// The index of each plugin in the list.
         #[derive(Clone, Copy)]
-        enum Place {
+        enum PluginIndex {
             $($Plugin,)+
         }
 
@@ -87,9 +87,9 @@ macro_rules! plugins {
                 Plugins { $($module: Plugin::prepare(pod, snapshot),)+ }
             }
 
-            /// See [`Plugin::refuses`].
-            pub fn refuse(&self, pod: &PodInfo) -> Option<Reason> {
-                $(if is_on(pod, Place::$Plugin) && let Some(reason) = self.$module.refuses() {
+            /// See [`Plugin::pre_filter_failure`].
+            pub fn pre_filter_failure(&self, pod: &PodInfo) -> Option<Reason> {
+                $(if is_on(pod, PluginIndex::$Plugin) && let Some(reason) = self.$module.pre_filter_failure() {
                     return Some(Reason::$Plugin(reason));
                 })+
                 None
@@ -110,9 +110,9 @@ macro_rules! plugins {
                 Ok(())
             }
 
-            /// The same without the filters that the pod's profile turns off.
+            /// Like `filter`, but skips the filters that the pod's profile disables.
             fn filter_by_some(&self, pod: &PodInfo, node: &NodeState) -> Result<(), Reason> {
-                $(if is_on(pod, Place::$Plugin) {
+                $(if is_on(pod, PluginIndex::$Plugin) {
                     self.$module.filter(pod, node).map_err(Reason::$Plugin)?;
                 })+
                 Ok(())
@@ -123,18 +123,18 @@ macro_rules! plugins {
                 $(self.$module.is_local())&&+
             }
 
-            /// How good the node is for the pod.
+            /// Scores the node with each plugin.
             #[inline]
             pub fn scores(&self, pod: &PodInfo, node: &NodeState) -> Scores {
                 let all = [$(self.$module.score(pod, node),)+];
                 std::array::from_fn(|k| all[k])
             }
 
-            /// Whether the filters that ignore running pods let the pod on the node.
+            /// Whether the node passes the filters that ignore running pods.
             pub fn node_allows(pod: &PodInfo, node: &NodeState, snapshot: &Snapshot) -> bool {
                 $(
                     (!$module::$Plugin::IGNORES_RUNNING_PODS
-                        || !is_on(pod, Place::$Plugin)
+                        || !is_on(pod, PluginIndex::$Plugin)
                         || $module::$Plugin::prepare(pod, snapshot).filter(pod, node).is_ok())
                 )&&+
             }
@@ -185,7 +185,7 @@ pub struct Listed {
 }
 
 /// Whether the pod's profile enables the plugin's filter.
-fn is_on(pod: &PodInfo, plugin: Place) -> bool {
+fn is_on(pod: &PodInfo, plugin: PluginIndex) -> bool {
     pod.profile.filters_off & (1 << plugin as u32) == 0
 }
 
@@ -210,17 +210,17 @@ plugins! {
 }
 
 impl Plugins {
-    /// What the pod's claims that have no volume yet get on a node that fits.
+    /// The volumes chosen for the pod's unbound claims on a feasible node.
     pub(crate) fn volumes(&self, pod: &PodInfo, node: &NodeState) -> Vec<Choice> {
-        match is_on(pod, Place::VolumeBinding) {
+        match is_on(pod, PluginIndex::VolumeBinding) {
             true => self.volume_binding.choices(node),
             false => Vec::new(),
         }
     }
 
-    /// What the pod's resource claims have or get on a node that fits.
+    /// The allocations of the pod's resource claims on a feasible node.
     pub(crate) fn devices(&self, pod: &PodInfo, node: &NodeState) -> Vec<Reservation> {
-        match is_on(pod, Place::DynamicResources) {
+        match is_on(pod, PluginIndex::DynamicResources) {
             true => self.dynamic_resources.on(node).unwrap_or_default(),
             false => Vec::new(),
         }

@@ -1,4 +1,4 @@
-//! `nodeSelector` and node affinity.
+//! The NodeAffinity plugin: `nodeSelector` and node affinity.
 
 use super::interface::Plugin;
 use crate::node::NodeState;
@@ -11,12 +11,12 @@ use std::fmt;
 #[derive(Clone, Debug, Default)]
 pub struct NodeAffinity;
 
-/// Selector or affinity does not match.
+/// The node selector or affinity that the node does not match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoMatch {
     /// The pod's selector or affinity.
     Pod,
-    /// The affinity that its profile adds.
+    /// The affinity that the pod's profile adds.
     Profile,
 }
 

@@ -15,10 +15,10 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub struct NodeResourcesFit;
 
-/// What the node lacks.
+/// The resources that the node lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// Every resource of which too little is left, with how much is missing.
+    /// Each insufficient resource, with the missing amount.
     Insufficient(Vec<(Arc<str>, Quantity)>),
     /// Like `Insufficient`, but the pod would not fit even on the empty node.
     TooSmall(Vec<(Arc<str>, Quantity)>),
@@ -54,7 +54,7 @@ impl Plugin for NodeResourcesFit {
         let (used, requested) = (node.non_zero_requested, pod.non_zero_requests);
         let cpu = left(used.0, requested.0, node.allocatable.cpu_milli);
         let memory = left(used.1, requested.1, node.allocatable.memory);
-        // In whole percent: nodes that hardly differ take turns.
+        // Rounded to whole percent, so that nearly equal nodes tie and are chosen in rotation.
         (cpu + memory) / 2 * (Self::BEST / 100)
     }
 }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn emptier_scores_higher() {
+    fn less_allocated_node_scores_higher() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("a", "4"));
         fixture::set(&mut s, fixture::node("b", "4"));

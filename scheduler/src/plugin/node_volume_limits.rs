@@ -19,7 +19,7 @@ pub struct NodeVolumeLimits(Option<Arc<Volumes>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TooMany {
     pub driver: Arc<str>,
-    /// How many there would be.
+    /// The number of volumes that the node would have with the pod.
     pub would_be: usize,
     pub limit: usize,
 }
@@ -108,7 +108,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn volumes_count_once_each() {
+    fn a_shared_volume_is_counted_once() {
         let mut s = Snapshot::default();
         fixture::set(&mut s, fixture::node("n", "4"));
         class(&mut s, "disk", json!({"provisioner": "csi.example.com"}));

@@ -1,4 +1,4 @@
-//! Topology spread constraints.
+//! The PodTopologySpread plugin: topology spread constraints.
 
 use super::interface::{Change, Plugin};
 use crate::count_cache::{DomainCounts, Query, Spread};
@@ -16,7 +16,7 @@ pub struct PodTopologySpread(Vec<SpreadCounts>);
 /// A violated constraint, with its topology key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Uneven {
-    /// The domain would have too many more pods than the emptiest.
+    /// Placing the pod in the domain would exceed `maxSkew`.
     Skew {
         topology_key: TopologyKey,
         /// The skew with the pod added.
@@ -24,11 +24,11 @@ pub enum Uneven {
         /// `maxSkew`
         max: i64,
     },
-    /// The node lacks the label.
+    /// The node lacks the topology label.
     MissingTopologyKey { topology_key: TopologyKey },
 }
 
-/// The pods that a constraint selects in each domain.
+/// The number of pods that a constraint selects in each domain.
 #[derive(Clone, Debug)]
 struct SpreadCounts {
     topology_key: TopologyKey,
@@ -37,7 +37,7 @@ struct SpreadCounts {
     counts: DomainCounts,
     /// The correction from `adjust` for the current node's domain.
     here: i64,
-    /// The count of the emptiest domain, 0 if there are too few.
+    /// The lowest count of any domain; 0 if there are fewer than `minDomains` domains.
     emptiest: i64,
     /// There are fewer domains than `minDomains`.
     few: bool,
@@ -68,7 +68,7 @@ impl Plugin for PodTopologySpread {
         self.0.iter().all(|s| !s.required)
     }
 
-    /// Minus the pods that constraints with `ScheduleAnyway` count in the node's domains.
+    /// The negated number of pods that `ScheduleAnyway` constraints count in the node's domains.
     #[inline]
     fn score(&self, _pod: &PodInfo, node: &NodeState) -> i64 {
         let anyway = self.0.iter().filter(|s| !s.required);
@@ -88,7 +88,7 @@ impl Explain for Uneven {
 
     fn helped_by(&self) -> ClusterEvents {
         match self {
-            // An added pod can raise the emptiest domain, a removed one lower the fullest.
+            // An added pod can raise the minimum count, and a removed pod can lower the maximum.
             Uneven::Skew { .. } => ClusterEvents::POD_ADDED.or(ClusterEvents::POD_REMOVED),
             Uneven::MissingTopologyKey { .. } => ClusterEvents::NODE_CHANGED,
         }
@@ -150,7 +150,7 @@ impl SpreadCounts {
         Ok(())
     }
 
-    /// The pods in the node's domain; a node outside all domains is the worst.
+    /// The number of pods in the node's domain. A node outside all domains ranks last.
     fn score(&self, node: &NodeState) -> i64 {
         let domains = &self.counts.domains;
         let domain = node.topology.domain(&self.topology_key);

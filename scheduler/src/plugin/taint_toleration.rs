@@ -1,4 +1,4 @@
-//! Taints and tolerations.
+//! The TaintToleration plugin: filters and scores nodes by their taints.
 
 use super::interface::Plugin;
 use crate::node::{NodeState, tolerated};
@@ -15,7 +15,7 @@ pub struct TaintToleration;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Untolerated {
     pub key: String,
-    /// Its value, maybe empty.
+    /// The taint's value, which may be empty.
     pub value: String,
 }
 

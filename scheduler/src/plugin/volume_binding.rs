@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub struct VolumeBinding(Option<Arc<Result<Needs, NoVolume>>>);
 
 impl VolumeBinding {
-    /// What the claims that have no volume yet get on a node that fits.
+    /// The volumes chosen for the unbound claims on a feasible node.
     pub(crate) fn choices(&self, node: &NodeState) -> Vec<Choice> {
         let needs = self.0.as_ref().and_then(|needs| needs.as_ref().as_ref().ok());
         needs.and_then(|needs| needs.on(node).ok()).unwrap_or_default()
@@ -33,7 +33,7 @@ impl Plugin for VolumeBinding {
         VolumeBinding(Some(Needs::of(pod, snapshot.volumes(), is_node).into()))
     }
 
-    fn refuses(&self) -> Option<NoVolume> {
+    fn pre_filter_failure(&self) -> Option<NoVolume> {
         self.0.as_ref()?.as_ref().as_ref().err().cloned()
     }
 
@@ -48,7 +48,7 @@ impl Plugin for VolumeBinding {
     }
 }
 
-// Kept out of the loop over nodes, which most pods go through without claims.
+// Kept out of the hot loop over nodes, because most pods have no claims.
 #[cold]
 fn check(needs: &Result<Needs, NoVolume>, node: &NodeState) -> Result<(), NoVolume> {
     needs.as_ref().map_err(Clone::clone)?.on(node).map(drop)

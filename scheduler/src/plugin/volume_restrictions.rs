@@ -19,9 +19,9 @@ pub struct VolumeRestrictions {
 #[derive(Clone, Debug)]
 struct Exclusive {
     key: Arc<ObjectKey>,
-    /// How many other pods use it.
+    /// The number of other pods that use the claim.
     users: i64,
-    /// One of them.
+    /// One of those pods.
     user: Arc<str>,
 }
 
@@ -29,7 +29,7 @@ struct Exclusive {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InUse {
     pub claim: Arc<ObjectKey>,
-    /// A pod that uses it.
+    /// A pod that uses the claim.
     pub by: Arc<str>,
 }
 

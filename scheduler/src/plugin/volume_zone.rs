@@ -15,7 +15,7 @@ const LABELS: [(&str, &str); 2] = [
     ("topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"),
     ("topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"),
 ];
-/// Between the zones of a volume that is in several.
+/// Separates the zones in the label of a multi-zone volume.
 const SEPARATOR: &str = "__";
 
 /// Rejects a node that is in another zone or region than a volume of the pod. Nodes with neither label are accepted.
@@ -28,7 +28,7 @@ pub struct VolumeZone {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherZone {
     pub volume: Arc<str>,
-    /// Where it is.
+    /// The volume's zones or regions.
     pub zones: Arc<str>,
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_node_must_be_where_the_volume_is() {
+    fn the_node_must_be_in_the_zone_of_the_volume() {
         let mut s = Snapshot::default();
         for (name, labels) in [
             ("a", json!({"topology.kubernetes.io/zone": "a"})),

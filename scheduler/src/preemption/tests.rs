@@ -35,8 +35,8 @@ fn decide(snapshot: &mut Snapshot, pod: Value) -> (String, Vec<String>) {
     let decision = Planner::default().cycle(snapshot, &[info(pod)]).remove(0);
     match decision {
         Decision::Bind { node, .. } => (format!("bound to {node}"), Vec::new()),
-        Decision::Unschedulable { fit_error: refusal, evict, .. } => {
-            let node = refusal.nominated.as_deref().unwrap_or("nowhere");
+        Decision::Unschedulable { fit_error: failure, evict, .. } => {
+            let node = failure.nominated.as_deref().unwrap_or("nowhere");
             (node.to_string(), evict.iter().map(|victim| victim.key.name.clone()).collect())
         }
     }
@@ -170,7 +170,7 @@ fn message_names_the_victims() {
     place(&mut s, "n", &[ranked("low", "1", 0)]);
     let mut planner = Planner::default();
     let mut message = || match planner.cycle(&mut s, &[info(ranked("p", "1", 9))]).remove(0) {
-        Decision::Unschedulable { fit_error: refusal, .. } => refusal.message(),
+        Decision::Unschedulable { fit_error: failure, .. } => failure.message(),
         bound => panic!("{bound:?}"),
     };
     assert_eq!(

@@ -20,7 +20,7 @@ fn seconds(n: u64) -> Duration {
 }
 
 #[test]
-fn priority_comes_first_then_age() {
+fn pods_are_ordered_by_priority_then_age() {
     let (mut q, now) = (Queue::default(), Instant::now());
     let at = |p: &mut Value, time: &str| p["metadata"]["creationTimestamp"] = time.into();
     q.put(with("late", |p| at(p, "2026-01-02T00:00:00Z")), now);
@@ -97,7 +97,7 @@ fn unschedulable_pod_is_retried_after_timeout_unless_removed() {
 }
 
 #[test]
-fn gates_hold_until_they_are_removed() {
+fn gated_pods_wait_until_their_gates_are_removed() {
     let (mut q, now) = (Queue::default(), Instant::now());
     q.put(with("a", |p| p["spec"]["schedulingGates"] = json!([{"name": "g"}])), now);
     assert!(!q.has_active());

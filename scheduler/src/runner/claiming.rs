@@ -12,7 +12,7 @@
 //! follows it there.
 
 use super::{Outcome, Runner, condition};
-use crate::binding::{Attempt, Verdict, verdict};
+use crate::binding::{Attempt, WriteFailure, classify_write_failure};
 use crate::plugin::Plugins;
 use crate::pod::PodInfo;
 use crate::reason::ClusterEvents;
@@ -189,7 +189,10 @@ impl Runner {
         let (pod, since, promise) = (of.0.clone(), of.1, of.2);
         self.requests.spawn(async move {
             let done = write(&client, note).await;
-            if done.as_ref().is_err_and(|error| verdict(error) != Verdict::Rejected) {
+            if done
+                .as_ref()
+                .is_err_and(|error| classify_write_failure(error) != WriteFailure::Rejected)
+            {
                 tokio::time::sleep(RECONNECT.delay(times)).await;
             }
             Outcome::VolumeWritten(WriteResult { pod, since, promise, done })
@@ -210,7 +213,7 @@ impl Runner {
         // The watch may have shown in the meantime that the choice is recorded.
         let WriteState::InFlight(times) = *state else { return events };
         let pod = claiming.pod.clone();
-        if verdict(&error) == Verdict::Rejected {
+        if classify_write_failure(&error) == WriteFailure::Rejected {
             self.claiming.remove(&pod.uid);
             return events.or(self.abort_volume_binding(&pod, &error.to_string(), now));
         }

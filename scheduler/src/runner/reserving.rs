@@ -6,7 +6,7 @@
 //! without claims.
 
 use super::{Outcome, Runner, reference};
-use crate::binding::{Found, found};
+use crate::binding::{LiveState, found};
 use crate::devices::progress;
 use crate::plugin::Plugins;
 use crate::pod::PodInfo;
@@ -75,9 +75,9 @@ impl Runner {
         let (client, pod) = (self.scheduler.client.clone(), pod.clone());
         self.reserving.spawn(async move {
             let release = async {
-                // A binding that the watch has not shown yet may have put the devices to use.
+                // A binding that the watch has not delivered yet may already use the devices.
                 let live = client.get_live::<Pod>(&pod.key).await.map_err(|e| e.to_string())?;
-                if matches!(found(live.as_ref(), &pod.uid), Found::Unbound) {
+                if matches!(found(live.as_ref(), &pod.uid), LiveState::Unbound) {
                     for one in &held {
                         writer.drive(one, |claim| progress::release(&pod, claim), &delayed).await?;
                     }

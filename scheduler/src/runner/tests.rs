@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 /// How the fake server handles a binding request.
 #[derive(Clone, Copy)]
-enum Fate {
+enum BindFault {
     /// 409, and nothing has changed.
     Conflict,
     /// 403
@@ -26,7 +26,7 @@ enum Fate {
     /// 503, nothing has changed.
     Lost,
     /// The pod is bound, but there is no response and no watch event.
-    Unanswered,
+    NoResponse,
     /// No response. The pod is bound after the next live read, without a watch event.
     Late,
     /// 409: another client has bound the pod to this node, without a watch event.
@@ -37,12 +37,12 @@ enum Fate {
 
 /// A fake API server whose watch shows the contents of the store. It binds pods, injecting the configured faults.
 struct Fake {
-    /// What the watch has shown.
+    /// The pods that the watch has delivered.
     pods: Store<Pod>,
     /// Changes that the watch has not delivered yet. `None` for a deleted pod.
     ahead: Mutex<HashMap<ObjectKey, Option<Pod>>>,
     /// The faults for the next bindings, by pod name.
-    fates: Mutex<Vec<(&'static str, Fate)>>,
+    bind_faults: Mutex<Vec<(&'static str, BindFault)>>,
     late: Mutex<Option<(ObjectKey, String)>>,
     /// The number of live reads that will fail.
     unreadable: Mutex<usize>,
@@ -121,23 +121,23 @@ impl Fake {
             return Some((409, status("Conflict", 409)));
         }
         self.claims.lock().assert_reserved_for(&live);
-        match self.fate(&key.name) {
-            Some(Fate::Conflict) => Some((409, status("Conflict", 409))),
-            Some(Fate::Forbidden) => Some((403, status("Forbidden", 403))),
-            Some(Fate::Lost) => Some((503, status("ServiceUnavailable", 503))),
-            Some(Fate::Unanswered) => {
+        match self.next_bind_fault(&key.name) {
+            Some(BindFault::Conflict) => Some((409, status("Conflict", 409))),
+            Some(BindFault::Forbidden) => Some((403, status("Forbidden", 403))),
+            Some(BindFault::Lost) => Some((503, status("ServiceUnavailable", 503))),
+            Some(BindFault::NoResponse) => {
                 self.bind_ahead(key, node);
                 None
             }
-            Some(Fate::Late) => {
+            Some(BindFault::Late) => {
                 *self.late.lock() = Some((key.clone(), node.into()));
                 None
             }
-            Some(Fate::Elsewhere(other)) => {
+            Some(BindFault::Elsewhere(other)) => {
                 self.bind_ahead(key, other);
                 Some((409, status("Conflict", 409)))
             }
-            Some(Fate::Removed) => {
+            Some(BindFault::Removed) => {
                 self.ahead.lock().insert(key.clone(), None);
                 None
             }
@@ -150,10 +150,10 @@ impl Fake {
         }
     }
 
-    fn fate(&self, pod: &str) -> Option<Fate> {
-        let mut fates = self.fates.lock();
-        let next = fates.iter().position(|(name, _)| *name == pod)?;
-        Some(fates.remove(next).1)
+    fn next_bind_fault(&self, pod: &str) -> Option<BindFault> {
+        let mut faults = self.bind_faults.lock();
+        let next = faults.iter().position(|(name, _)| *name == pod)?;
+        Some(faults.remove(next).1)
     }
 
     fn bind_ahead(&self, key: &ObjectKey, node: &str) {
@@ -199,17 +199,17 @@ struct Running {
     task: tokio::task::JoinHandle<()>,
 }
 
-fn start(fates: &[(&'static str, Fate)]) -> Running {
-    start_with(SchedulerConfig::default(), fates)
+fn start(faults: &[(&'static str, BindFault)]) -> Running {
+    start_with(SchedulerConfig::default(), faults)
 }
 
-fn start_with(config: SchedulerConfig, fates: &[(&'static str, Fate)]) -> Running {
+fn start_with(config: SchedulerConfig, faults: &[(&'static str, BindFault)]) -> Running {
     let caches = Caches::offline();
     let (pods, nodes) = (caches.store::<Pod>(), caches.store::<Node>());
     let fake = Arc::new(Fake {
         pods,
         ahead: Mutex::default(),
-        fates: Mutex::new(fates.to_vec()),
+        bind_faults: Mutex::new(faults.to_vec()),
         late: Mutex::default(),
         unreadable: Mutex::default(),
         reads: Mutex::default(),
@@ -252,8 +252,8 @@ fn lead(caches: &Caches, client: &Client, config: SchedulerConfig) -> Leading {
 }
 
 /// Starts with a node that pod `a` fills, and returns once the live read for `a`'s binding has been requested.
-async fn start_unclear(fates: &[(&'static str, Fate)]) -> Running {
-    let r = start(fates);
+async fn start_unclear(faults: &[(&'static str, BindFault)]) -> Running {
+    let r = start(faults);
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
     r.reads(1).await;
@@ -419,7 +419,7 @@ async fn higher_priority_pod_preempts_another() {
 
 #[tokio::test]
 async fn failed_binding_requeues_only_that_pod() {
-    let r = start(&[("a", Fate::Conflict)]);
+    let r = start(&[("a", BindFault::Conflict)]);
     r.add_node("n", "2");
     r.add_pod(pod("a", "1"));
     r.add_pod(pod("b", "1"));
@@ -509,13 +509,13 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn binding_with_lost_response_is_confirmed_by_live_read() {
-    let mut r = start(&[("a", Fate::Unanswered)]);
+    let mut r = start(&[("a", BindFault::NoResponse)]);
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
     assert_eq!(r.events(1).await, pairs(&[("Scheduled", "a")]));
     r.add_pod(pod("b", "1"));
     assert_eq!(r.events(1).await, pairs(&[("FailedScheduling", "b")]));
-    // The watch shows an older change first.
+    // The watch delivers an older change first.
     let mut older = pod("a", "1");
     let bound = r.fake.live(&ObjectKey::new("default", "a")).unwrap();
     let version: u64 = bound.metadata.resource_version.unwrap().parse().unwrap();
@@ -534,7 +534,7 @@ async fn binding_with_lost_response_is_confirmed_by_live_read() {
 
 #[tokio::test]
 async fn lost_binding_is_resent_to_the_same_node() {
-    let r = start_unclear(&[("a", Fate::Lost)]).await;
+    let r = start_unclear(&[("a", BindFault::Lost)]).await;
     r.add_node("m", "1");
     r.add_pod(pod("b", "1"));
     assert_eq!((r.bound_to("b").await, r.bound_to("a").await), ("m".into(), "n".into()));
@@ -545,7 +545,7 @@ async fn lost_binding_is_resent_to_the_same_node() {
 
 #[tokio::test]
 async fn resources_stay_reserved_for_a_delayed_binding() {
-    let mut r = start_unclear(&[("a", Fate::Late)]).await;
+    let mut r = start_unclear(&[("a", BindFault::Late)]).await;
     r.add_pod(pod("b", "1"));
     // The resent binding gets a conflict, which triggers a second live read.
     assert_eq!(r.events(2).await, pairs(&[("FailedScheduling", "b"), ("Scheduled", "a")]));
@@ -556,7 +556,7 @@ async fn resources_stay_reserved_for_a_delayed_binding() {
 
 #[tokio::test]
 async fn conflict_does_not_resolve_an_earlier_lost_binding() {
-    let mut r = start(&[("a", Fate::Lost), ("a", Fate::Conflict)]);
+    let mut r = start(&[("a", BindFault::Lost), ("a", BindFault::Conflict)]);
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
     r.reads(2).await;
@@ -568,7 +568,7 @@ async fn conflict_does_not_resolve_an_earlier_lost_binding() {
 
 #[tokio::test]
 async fn pod_stays_assumed_while_live_reads_fail() {
-    let mut r = start(&[("a", Fate::Unanswered)]);
+    let mut r = start(&[("a", BindFault::NoResponse)]);
     *r.fake.unreadable.lock() = 3;
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
@@ -582,7 +582,7 @@ async fn pod_stays_assumed_while_live_reads_fail() {
 
 #[tokio::test]
 async fn pod_bound_by_another_client_counts_on_its_actual_node() {
-    let mut r = start(&[("a", Fate::Elsewhere("m"))]);
+    let mut r = start(&[("a", BindFault::Elsewhere("m"))]);
     // Makes `b` unschedulable first, so that it must be requeued when the resources are freed.
     *r.fake.unreadable.lock() = 2;
     r.add_node("n", "1");
@@ -603,7 +603,7 @@ async fn pod_bound_by_another_client_counts_on_its_actual_node() {
 
 #[tokio::test]
 async fn pod_deleted_during_binding_frees_resources() {
-    let r = start(&[("a", Fate::Removed), ("b", Fate::Conflict)]);
+    let r = start(&[("a", BindFault::Removed), ("b", BindFault::Conflict)]);
     r.add_node("n", "1");
     r.add_pod(pod("a", "1"));
     r.add_pod(pod("b", "1"));
@@ -615,7 +615,7 @@ async fn pod_deleted_during_binding_frees_resources() {
 
 #[tokio::test]
 async fn rejected_resend_frees_resources() {
-    let r = start_unclear(&[("a", Fate::Lost), ("a", Fate::Forbidden)]).await;
+    let r = start_unclear(&[("a", BindFault::Lost), ("a", BindFault::Forbidden)]).await;
     r.add_pod(pod("b", "1"));
     assert_eq!(r.bound_to("b").await, "n");
     assert_eq!(r.bindings(), pairs(&[("a", "n"), ("a", "n"), ("b", "n")]));
@@ -624,7 +624,7 @@ async fn rejected_resend_frees_resources() {
 
 #[tokio::test]
 async fn pod_terminating_before_binding_frees_resources() {
-    let r = start_unclear(&[("a", Fate::Lost)]).await;
+    let r = start_unclear(&[("a", BindFault::Lost)]).await;
     let mut leaving = pod("a", "1");
     leaving["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     leaving["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -637,7 +637,7 @@ async fn pod_terminating_before_binding_frees_resources() {
 
 #[tokio::test]
 async fn a_lost_binding_is_not_sent_again_to_a_cordoned_node() {
-    let r = start_unclear(&[("a", Fate::Lost)]).await;
+    let r = start_unclear(&[("a", BindFault::Lost)]).await;
     let mut cordoned = node("n", "1");
     cordoned["spec"] = json!({"unschedulable": true});
     cordoned["metadata"]["resourceVersion"] = "2".into();

@@ -35,7 +35,7 @@ pub struct Volumes {
     csi_nodes: HashMap<String, Arc<CSINode>>,
     drivers: HashMap<String, Arc<CSIDriver>>,
     capacities: HashMap<ObjectKey, Arc<CSIStorageCapacity>>,
-    /// The pods on nodes that use each claim.
+    /// The scheduled pods that use each claim.
     users: HashMap<Arc<ObjectKey>, Vec<Arc<PodInfo>>>,
     /// The volume choices of assumed pods, by pod UID.
     choices: HashMap<Arc<str>, Vec<Choice>>,
@@ -217,7 +217,7 @@ impl Volumes {
         }
     }
 
-    /// The pods on nodes that use the claim.
+    /// The scheduled pods that use the claim.
     pub fn users(&self, claim: &ObjectKey) -> &[Arc<PodInfo>] {
         self.users.get(claim).map_or(&[], Vec::as_slice)
     }

@@ -23,22 +23,22 @@ use std::sync::Arc;
 /// The claims of a pod, none of which rules out all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
-    bound: Vec<Bound>,
+    bound: Vec<BoundClaim>,
     /// Smallest first, so that large volumes remain for large claims.
-    open: Vec<Open>,
+    open: Vec<UnboundClaim>,
     /// Bytes of local volumes that other claims are about to provision, per node.
     pending_bytes: HashMap<Arc<str>, i64>,
 }
 
 #[derive(Debug)]
-struct Bound {
+struct BoundClaim {
     claim: Arc<str>,
     volume: Result<Arc<Volume>, Arc<str>>,
 }
 
 /// An unbound `WaitForFirstConsumer` claim.
 #[derive(Debug)]
-struct Open {
+struct UnboundClaim {
     key: Arc<ObjectKey>,
     uid: Arc<str>,
     name: Arc<str>,
@@ -70,12 +70,14 @@ impl Needs {
             if is_bound(claim) {
                 let volume = volumes.volume(volume_name(claim)).cloned();
                 let volume = volume.ok_or_else(|| volume_name(claim).into());
-                needs.bound.push(Bound { claim: name, volume });
+                needs.bound.push(BoundClaim { claim: name, volume });
                 continue;
             }
             match volumes.class(claim).filter(|class| waits(class) && volume_name(claim).is_empty())
             {
-                Some(class) => needs.open.push(Open::of(one, claim, class, volumes, &is_node)),
+                Some(class) => {
+                    needs.open.push(UnboundClaim::of(one, claim, class, volumes, &is_node))
+                }
                 None => immediate.push(unbound(claim, volumes)),
             }
         }
@@ -120,7 +122,7 @@ impl Needs {
     }
 }
 
-impl Open {
+impl UnboundClaim {
     fn of(
         one: &PodClaim,
         claim: &PersistentVolumeClaim,
@@ -142,7 +144,7 @@ impl Open {
         let capacities = volumes
             .reports_capacity(driver)
             .then(|| volumes.capacities.values().filter(of_class).cloned().collect());
-        Open {
+        UnboundClaim {
             key: one.key.clone(),
             uid: claim.metadata.uid.as_deref().unwrap_or("").into(),
             name: one.key.name.as_str().into(),

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 pub(crate) enum Step {
     /// The claim is bound.
     Done,
-    /// The binder or a provisioner is at work.
+    /// Wait for the binder or a provisioner.
     Wait,
     /// The choice has to be written to the API server.
     Write(BindingPatch),

@@ -20,7 +20,7 @@ pub(crate) fn using(name: &str, claims: &[&str]) -> Value {
     pod
 }
 
-/// A claim without a volume.
+/// An unbound claim.
 pub(crate) fn claim(name: &str, size: &str, class: &str) -> Value {
     json!({"metadata": {"name": name, "namespace": "default", "uid": format!("{name}-uid"), "resourceVersion": "1"},
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": class,

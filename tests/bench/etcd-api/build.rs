@@ -1,4 +1,4 @@
-//! Compiles the protocol definition in Rust: a build needs no `protoc`.
+//! Compiles the protobuf definitions in pure Rust, so the build does not need `protoc`.
 
 use std::error::Error;
 

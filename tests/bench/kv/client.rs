@@ -36,7 +36,7 @@ impl Service<http::Request<Body>> for Connection {
     }
 }
 
-/// A client; copies share the connection.
+/// An etcd API client. Clones share the connection.
 #[derive(Clone)]
 pub struct Client {
     kv: KvClient<Connection>,
@@ -44,7 +44,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the member at this port of the loopback.
+    /// Connects to the member that listens on this loopback port.
     pub async fn connect(port: u16, tls: &Arc<ClientConfig>) -> Result<Self, BoxError> {
         let tcp = TcpStream::connect(("127.0.0.1", port)).await?;
         tcp.set_nodelay(true)?;
@@ -68,7 +68,7 @@ impl Client {
         Ok(())
     }
 
-    /// A linearizable read.
+    /// Reads a key linearizably.
     pub async fn get(&mut self, key: Bytes) -> Result<Option<KeyValue>, Status> {
         let request = RangeRequest { key, ..RangeRequest::default() };
         Ok(self.kv.range(request).await?.into_inner().kvs.pop())

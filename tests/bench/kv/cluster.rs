@@ -67,7 +67,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a new one and returns once all members serve.
+    /// Starts a new cluster and waits until all members serve requests.
     pub async fn start(kind: Kind) -> Result<Self, BoxError> {
         let count = match kind {
             Kind::Etcd => 3,
@@ -100,7 +100,7 @@ impl Cluster {
         self.members.len()
     }
 
-    /// Starts a member on the data that it has.
+    /// Starts a member with its existing data.
     pub fn spawn(&mut self, index: usize) {
         let member = &mut self.members[index];
         let log = self.dir.path().join(format!("member-{index}.log"));
@@ -115,7 +115,7 @@ impl Cluster {
         member.child = Some(child);
     }
 
-    /// Ends a member by kill -9 and returns once it is gone.
+    /// Kills a member with SIGKILL and waits for it to exit.
     pub fn kill(&mut self, index: usize) {
         self.members[index].kill();
     }
@@ -124,9 +124,9 @@ impl Cluster {
         Client::connect(self.members[index].spec.addresses[index].client, &self.tls).await
     }
 
-    /// Waits until the member serves a linearizable read of this key; if `there`, the key must exist.
-    pub async fn serves(&self, index: usize, key: &Bytes, there: bool) {
-        let answer = async {
+    /// Waits until the member serves a linearizable read of this key. With `must_exist`, the read must find the key.
+    pub async fn serves(&self, index: usize, key: &Bytes, must_exist: bool) {
+        let serving = async {
             let client = loop {
                 match self.connect(index).await {
                     Ok(client) => break client,
@@ -135,20 +135,20 @@ impl Cluster {
             };
             let read = |_| {
                 let (mut client, key) = (client.clone(), key.clone());
-                async move { client.get(key).await.ok().filter(|kv| kv.is_some() || !there) }
+                async move { client.get(key).await.ok().filter(|kv| kv.is_some() || !must_exist) }
             };
             first_success(read).await;
         };
-        let answer = timeout(TIMEOUT, answer).await;
-        assert!(answer.is_ok(), "member {index} does not serve: {}", self.log(index));
+        let result = timeout(TIMEOUT, serving).await;
+        assert!(result.is_ok(), "member {index} does not serve: {}", self.log(index));
     }
 
-    /// The same for all members.
-    pub async fn all_serve(&self, key: &Bytes, there: bool) {
-        join_all((0..self.len()).map(|index| self.serves(index, key, there))).await;
+    /// Calls [`Self::serves`] for every member.
+    pub async fn all_serve(&self, key: &Bytes, must_exist: bool) {
+        join_all((0..self.len()).map(|index| self.serves(index, key, must_exist))).await;
     }
 
-    /// The member that leads, once all that run agree on it.
+    /// Waits until all running members agree on a leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let agreed = async {
             loop {
@@ -162,20 +162,20 @@ impl Cluster {
     }
 
     async fn statuses(&self) -> Result<Vec<StatusResponse>, BoxError> {
-        let ask = async |index| Ok(self.connect(index).await?.status().await?);
-        try_join_all((0..self.len()).map(ask)).await
+        let status_of = async |index| Ok(self.connect(index).await?.status().await?);
+        try_join_all((0..self.len()).map(status_of)).await
     }
 
     fn pids(&self) -> impl Iterator<Item = u32> {
         self.members.iter().filter_map(|member| member.child.as_ref()).map(Child::id)
     }
 
-    /// CPU that all members have used since their start, in microseconds.
+    /// The total CPU time of all members since they started, in microseconds.
     pub fn cpu_us(&self) -> f64 {
         self.pids().map(cpu_all_us).sum()
     }
 
-    /// Memory of all members in MB: resident, and how much of it is anonymous.
+    /// The total resident and anonymous memory of all members, in MB.
     pub fn memory_mb(&self) -> (f64, f64) {
         let sum = |what| self.pids().map(|pid| memory_mb(pid, what)).sum();
         (sum("VmRSS:"), sum("RssAnon:"))

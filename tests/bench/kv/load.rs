@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 /// Which members the clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum At {
-    /// All to the leader.
+pub enum PutTarget {
+    /// All clients connect to the leader.
     Leader,
     /// Evenly spread, so that two of three puts are forwarded.
     All,
@@ -61,13 +61,13 @@ impl Puts {
 pub async fn put(
     cluster: &Cluster,
     clients: usize,
-    at: At,
+    at: PutTarget,
     keys: Range<usize>,
 ) -> Result<Puts, BoxError> {
     let leader = cluster.leader().await;
     let member = |client: usize| match at {
-        At::Leader => leader,
-        At::All => client % cluster.len(),
+        PutTarget::Leader => leader,
+        PutTarget::All => client % cluster.len(),
     };
     let clients = try_join_all((0..clients).map(|client| cluster.connect(member(client)))).await?;
     let next = Arc::new(AtomicUsize::new(keys.start));

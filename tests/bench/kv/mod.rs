@@ -21,7 +21,7 @@ use crate::process::median;
 use bytes::Bytes;
 use cluster::{Cluster, Kind, etcd_version, first_success};
 use floor::Floor;
-use load::{At, Puts, put};
+use load::{PutTarget, Puts, put};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use table::Row;
@@ -34,39 +34,39 @@ const KINDS: [Kind; 2] = [Kind::Etcd, Kind::Rkube];
 
 /// How many times each load runs.
 const ROUNDS: usize = 4;
-const WARM: usize = 2000;
+const WARMUP_PUTS: usize = 2000;
 const FLOOR_TIME: Duration = Duration::from_millis(500);
-/// How many keys there are when memory and restarts are measured.
+/// The number of keys stored when memory and restart times are measured.
 const KEYS: usize = 100_000;
 /// Time for memory freed after the last put to be returned to the kernel.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const RESTARTS: usize = 3;
 const FAILOVERS: usize = 5;
 
 /// The target: this many times etcd's put rate, and this many times less CPU per put.
-const TIMES: f64 = 3.0;
-const RESTART_MS: f64 = 500.0;
-const GAP_MS: f64 = 300.0;
+const TARGET_SPEEDUP: f64 = 3.0;
+const MAX_RESTART_MS: f64 = 500.0;
+const MAX_WRITE_GAP_MS: f64 = 300.0;
 
 /// A load, with its number of puts per round.
 struct Load {
     clients: usize,
-    at: At,
+    at: PutTarget,
     puts: usize,
 }
 
 const LOADS: [Load; 4] = [
-    Load { clients: 1, at: At::Leader, puts: 500 },
-    Load { clients: 64, at: At::Leader, puts: 8000 },
-    Load { clients: 64, at: At::All, puts: 8000 },
-    Load { clients: 256, at: At::All, puts: 8000 },
+    Load { clients: 1, at: PutTarget::Leader, puts: 500 },
+    Load { clients: 64, at: PutTarget::Leader, puts: 8000 },
+    Load { clients: 64, at: PutTarget::All, puts: 8000 },
+    Load { clients: 256, at: PutTarget::All, puts: 8000 },
 ];
 
 fn key(index: usize) -> Bytes {
     format!("{PREFIX}{index:08}").into()
 }
 
-/// Differs from key to key.
+/// Returns a distinct value for each key.
 fn value(index: usize) -> Bytes {
     let mut value = format!("{index:08}").into_bytes();
     value.resize(VALUE_BYTES, b'x');
@@ -89,23 +89,23 @@ fn block_on(work: impl Future<Output = Result<Vec<Row>, BoxError>>) {
 /// The results of one load over all rounds.
 #[derive(Default)]
 struct LoadResults {
-    /// What each batch took.
+    /// The duration of each batch of the disk baseline, in microseconds.
     floor: Vec<f64>,
     /// In the order of [`KINDS`].
     puts: [Puts; 2],
 }
 
-/// Puts per second, their times and what they cost, with one client and with many.
+/// Measures put throughput, latency and CPU cost, with one client and with many.
 pub fn puts() {
     block_on(async {
         let dir = tempfile::tempdir()?;
         let mut floor = Floor::new(dir.path())?;
         let clusters = [Cluster::start(KINDS[0]).await?, Cluster::start(KINDS[1]).await?];
         for cluster in &clusters {
-            put(cluster, 64, At::All, 0..WARM).await?;
+            put(cluster, 64, PutTarget::All, 0..WARMUP_PUTS).await?;
         }
         let mut results: [LoadResults; 4] = Default::default();
-        let mut next = WARM;
+        let mut next = WARMUP_PUTS;
         for _ in 0..ROUNDS {
             for (load, result) in LOADS.iter().zip(&mut results) {
                 let keys: Range<usize> = next..next + load.puts;
@@ -117,14 +117,14 @@ pub fn puts() {
             }
         }
         for cluster in &clusters {
-            all_there(cluster, next).await?;
+            check_all_keys_exist(cluster, next).await?;
         }
         Ok(LOADS.iter().zip(results).flat_map(|(load, result)| load_rows(load, result)).collect())
     });
 }
 
-/// Every put was acknowledged, so every key has to be there.
-async fn all_there(cluster: &Cluster, keys: usize) -> Result<(), BoxError> {
+/// Checks that every key exists, since every put was acknowledged.
+async fn check_all_keys_exist(cluster: &Cluster, keys: usize) -> Result<(), BoxError> {
     for index in 0..cluster.len() {
         let count = cluster.connect(index).await?.count(PREFIX.as_bytes()).await?;
         assert_eq!(count, keys, "keys on member {index}");
@@ -156,13 +156,13 @@ fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
     };
     let who = match (load.clients, load.at) {
         (1, _) => "1 client".to_owned(),
-        (clients, At::Leader) => format!("{clients} clients at the leader"),
-        (clients, At::All) => format!("{clients} clients"),
+        (clients, PutTarget::Leader) => format!("{clients} clients at the leader"),
+        (clients, PutTarget::All) => format!("{clients} clients"),
     };
     let rate = load.clients as f64 * 1e6 / batch;
-    let more = aimed.then(|| Target::Above(etcd.rate() * TIMES));
+    let more = aimed.then(|| Target::Above(etcd.rate() * TARGET_SPEEDUP));
     let quick = one.then(|| Target::Below(2.0 * floor(50) + 100.0));
-    let cheap = aimed.then(|| Target::Below(etcd.cpu_each() / TIMES));
+    let cheap = aimed.then(|| Target::Below(etcd.cpu_each() / TARGET_SPEEDUP));
     let p50 = |puts: &Puts| percentile(&puts.latencies, 50);
     let p99 = |puts: &Puts| percentile(&puts.latencies, 99);
     let mut cpu = row("  CPU per put, all members".into(), "µs", None, &Puts::cpu_each, cheap);
@@ -176,15 +176,16 @@ fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
     ]
 }
 
-/// Memory with 100,000 keys, and the time until a member, or all, are back with them.
+/// Measures memory with 100,000 keys, and the restart time of one member and of all members.
 pub fn memory() {
     block_on(async {
         let mut measured = Vec::new();
         for kind in KINDS {
-            measured.push(Filled::measure(kind).await?);
+            measured.push(MemoryResults::measure(kind).await?);
         }
-        let both =
-            |value: fn(&Filled) -> f64| (Some(value(&measured[0])), Some(value(&measured[1])));
+        let both = |value: fn(&MemoryResults) -> f64| {
+            (Some(value(&measured[0])), Some(value(&measured[1])))
+        };
         let row = |name: &str, unit, (etcd, rkube), goal, note| Row {
             name: name.into(),
             unit,
@@ -196,7 +197,7 @@ pub fn memory() {
         };
         let note =
             format!("anonymous: {:.0} and {:.0}", measured[0].anonymous, measured[1].anonymous);
-        let soon = || Some(Target::Below(RESTART_MS));
+        let soon = || Some(Target::Below(MAX_RESTART_MS));
         Ok(vec![
             row("memory with 100,000 keys, all members", "MB", both(|f| f.memory), None, note),
             row(
@@ -218,19 +219,19 @@ pub fn memory() {
 }
 
 /// Memory (MB) and restart times (ms) of a cluster with many keys.
-struct Filled {
+struct MemoryResults {
     memory: f64,
     anonymous: f64,
     one: f64,
     all: f64,
 }
 
-impl Filled {
+impl MemoryResults {
     async fn measure(kind: Kind) -> Result<Self, BoxError> {
         let mut cluster = Cluster::start(kind).await?;
-        put(&cluster, 256, At::All, 0..KEYS).await?;
-        all_there(&cluster, KEYS).await?;
-        tokio::time::sleep(SETTLE).await;
+        put(&cluster, 256, PutTarget::All, 0..KEYS).await?;
+        check_all_keys_exist(&cluster, KEYS).await?;
+        tokio::time::sleep(SETTLE_DELAY).await;
         let (memory, anonymous) = cluster.memory_mb();
         let last = key(KEYS - 1);
         let (mut one, mut all) = (Vec::new(), Vec::new());
@@ -249,12 +250,12 @@ impl Filled {
             cluster.all_serve(&last, true).await;
             all.push(began.elapsed().as_secs_f64() * 1e3);
         }
-        all_there(&cluster, KEYS).await?;
-        Ok(Filled { memory, anonymous, one: median(one), all: median(all) })
+        check_all_keys_exist(&cluster, KEYS).await?;
+        Ok(MemoryResults { memory, anonymous, one: median(one), all: median(all) })
     }
 }
 
-/// From kill -9 of the leader to the first write that another member acknowledges.
+/// Measures the time from killing the leader to the first write that another member acknowledges.
 pub fn failover() {
     block_on(async {
         let (etcd, rkube) = (gaps(Kind::Etcd).await?, gaps(Kind::Rkube).await?);
@@ -272,7 +273,7 @@ pub fn failover() {
             row(
                 "next write after kill -9 of the leader (p50)",
                 &|gaps| median(gaps.to_vec()),
-                Some(Target::Below(GAP_MS)),
+                Some(Target::Below(MAX_WRITE_GAP_MS)),
             ),
             row("  the longest of 5", &longest, None),
         ])
@@ -285,7 +286,7 @@ async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, BoxError> {
     if cluster.len() == 1 {
         return Ok(None);
     }
-    put(&cluster, 64, At::All, 0..WARM).await?;
+    put(&cluster, 64, PutTarget::All, 0..WARMUP_PUTS).await?;
     let mut gaps = Vec::new();
     for round in 0..FAILOVERS {
         let leader = cluster.leader().await;
@@ -304,7 +305,7 @@ async fn gaps(kind: Kind) -> Result<Option<Vec<f64>>, BoxError> {
         first_success(write).await;
         gaps.push(began.elapsed().as_secs_f64() * 1e3);
         cluster.spawn(leader);
-        cluster.serves(leader, &key(WARM - 1), true).await;
+        cluster.serves(leader, &key(WARMUP_PUTS - 1), true).await;
     }
     Ok(Some(gaps))
 }

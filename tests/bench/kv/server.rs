@@ -27,14 +27,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use tower::Service;
 
-/// How many members a cluster of ours has.
+/// The number of members in the rkube store cluster.
 pub const MEMBERS: usize = 3;
 
 const RESOURCE: &str = "kv";
 /// Maximum concurrent requests per connection; more than any client here sends.
-const STREAMS: u32 = 16_384;
+const MAX_STREAMS: u32 = 16_384;
 
-/// Runs until it is killed or the store fails.
+/// Runs one member until it is killed or the store fails.
 pub fn main(args: &[String]) {
     let spec: Spec = serde_json::from_str(&args[0]).expect("a member's description");
     // The etcd API layer is not what is measured, so it runs on one thread to avoid cross-thread wakeups.
@@ -150,7 +150,7 @@ async fn connection(tcp: TcpStream, acceptor: TlsAcceptor, member: Served) -> Re
         }
     });
     let mut server = Builder::new(TokioExecutor::new());
-    server.max_concurrent_streams(STREAMS);
+    server.max_concurrent_streams(MAX_STREAMS);
     server.serve_connection(stream, TowerToHyperService::new(service)).await?;
     Ok(())
 }

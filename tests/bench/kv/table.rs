@@ -53,7 +53,7 @@ impl Row {
     }
 }
 
-/// With as many digits as can be trusted.
+/// Formats a value, with fewer decimals for larger values.
 fn number(value: Option<f64>) -> String {
     match value {
         None => "-".into(),

@@ -51,7 +51,7 @@ impl Certificates {
         params.subject_alt_names.push(SanType::IpAddress(loopback));
         params.distinguished_name.push(DnType::CommonName, name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // A member is its peers' client too.
+        // A member also connects to its peers as a client.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = rkube_apiserver::pki::private_key::generate()?;
@@ -134,7 +134,7 @@ fn member_name(member: usize) -> String {
     format!("member-{member}")
 }
 
-/// The suite that Go's servers choose on a machine with AES instructions.
+/// A provider with the cipher suite that Go servers choose on a CPU with AES instructions.
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],

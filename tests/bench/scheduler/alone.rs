@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const ROUNDS: usize = 5;
-/// As many pods as the scheduler takes off its queue at once.
+/// The number of pods that the scheduler takes from its queue at once.
 const BATCH: usize = 64;
 const DRIVER: &str = "csi.example.com";
 
 type Pods = Vec<Arc<PodInfo>>;
 
-/// All cases.
+/// Measures scheduling decisions for every case.
 pub fn decisions() -> Vec<Measurement> {
     let node = |i| serde_json::from_value(cases::node(i)).expect("a node");
     let nodes: Vec<Node> = (0..NODES).map(node).collect();
@@ -77,8 +77,8 @@ fn schedule(planner: &mut Planner, snapshot: &mut Snapshot, pods: &[Arc<PodInfo>
     for decision in planner.cycle(snapshot, pods) {
         match decision {
             Decision::Bind { pod, node } => snapshot.place(pod, &node),
-            Decision::Unschedulable { pod, fit_error: refusal, evict } => {
-                std::hint::black_box(refusal.message());
+            Decision::Unschedulable { pod, fit_error, evict } => {
+                std::hint::black_box(fit_error.message());
                 for victim in evict {
                     snapshot.remove_pod(&victim.uid);
                 }

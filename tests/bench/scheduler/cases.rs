@@ -16,7 +16,7 @@ pub struct Case {
     pub floor: Option<f64>,
     /// The pods already running, evenly spread: a count for each template.
     running: Vec<(usize, Value)>,
-    /// What is to be scheduled.
+    /// The count and template of the pods to schedule.
     new: (usize, Value),
     /// If set, nodes are added and removed meanwhile, and pods of this template, which fit no node, are attempted.
     churn: Option<Value>,
@@ -72,7 +72,7 @@ pub fn all() -> Vec<Case> {
 }
 
 impl Case {
-    /// The pods that run already, each with its node.
+    /// The pods that are already running, each bound to a node.
     pub fn running(&self) -> impl Iterator<Item = Value> {
         let templates = self.running.iter().flat_map(|(count, pod)| (0..*count).map(move |_| pod));
         templates.enumerate().map(|(i, template)| {
@@ -82,12 +82,12 @@ impl Case {
         })
     }
 
-    /// The pods that are to be scheduled.
+    /// The pods to schedule.
     pub fn waiting(&self) -> impl Iterator<Item = Value> {
         (0..self.new.0).map(|i| pod(NAMESPACES[1], &self.new.1, i))
     }
 
-    /// One pod of the churn, if the case has any.
+    /// The `i`-th churn pod, if the case has churn.
     pub fn churn(&self, i: usize) -> Option<Value> {
         Some(pod(NAMESPACES[2], self.churn.as_ref()?, i))
     }

@@ -64,7 +64,7 @@ async fn create(credentials: &Credentials, path: &str, bodies: Rc<[Bytes]>) {
     over(std::slice::from_ref(credentials), count.min(32), count, one).await;
 }
 
-/// Five times a second one more pod of the churn, and a cordoned node that comes and goes.
+/// Five times a second, creates a churn pod and recreates a cordoned node.
 async fn churn(credentials: &Credentials, pods: &str, case: &Case) -> Infallible {
     let mut connection = credentials.connect().await;
     let mut node = cases::node(NODES);

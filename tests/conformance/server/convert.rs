@@ -1,4 +1,4 @@
-//! The conversion webhook: `hostPort` of version v1 is `host` and `port` of v2.
+//! A conversion webhook that maps v1's `hostPort` to v2's `host` and `port`.
 
 use serde_json::{Value, json};
 

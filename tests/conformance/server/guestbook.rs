@@ -13,21 +13,21 @@ use serde_json::json as value;
 use std::sync::Arc;
 use std::time::Duration;
 
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The entry, and the replicas to send it to.
 #[derive(Default)]
-struct Book {
+struct Guestbook {
     entry: Mutex<String>,
     replicas: Mutex<Vec<String>>,
 }
 
 /// Serves the book, as a replica of `primary` (host and port) if that is given.
 pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
-    let book = Arc::new(Book::default());
-    let answering = book.clone();
+    let book = Arc::new(Guestbook::default());
+    let served_book = book.clone();
     let handler: Handler = Arc::new(move |request| {
-        let book = answering.clone();
+        let book = served_book.clone();
         Box::pin(async move { book.respond(&request).await })
     });
     if let Some(primary) = primary {
@@ -37,7 +37,7 @@ pub async fn keep(port: u16, primary: Option<String>) -> Result<()> {
             let entry = loop {
                 match register(&primary, port).await {
                     Ok(entry) => break entry,
-                    Err(_) => tokio::time::sleep(RETRY).await,
+                    Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
                 }
             };
             // Later updates do not include what was written before the registration.
@@ -56,7 +56,7 @@ async fn register(primary: &str, port: u16) -> Result<String> {
     fetch(&format!("http://{primary}/register?value={own}:{port}")).await
 }
 
-impl Book {
+impl Guestbook {
     async fn respond(&self, request: &Request<Bytes>) -> FullResponse {
         let given = parameter(request, "value").to_owned();
         let replicas = || self.replicas.lock().clone();

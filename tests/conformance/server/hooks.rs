@@ -18,7 +18,7 @@ const TEST_KEY: &str = "webhook-e2e-test";
 enum Verdict {
     Allowed,
     Denied(String),
-    /// A JSON patch.
+    /// The request is allowed with this JSON patch.
     Patched(Value),
     /// Never respond.
     Silent,

@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 /// An environment variable that is set in the image and makes this binary act as a server.
-const MARK: &str = "RKUBE_TEST_SERVER";
+const SERVER_MODE_ENV: &str = "RKUBE_TEST_SERVER";
 
 type FullResponse = Response<Full<Bytes>>;
 
@@ -42,7 +42,7 @@ type Handler = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, FullResponse> + 
 
 /// If this process runs in the server image, serves until SIGTERM.
 pub fn run_if_in_image() -> Option<ExitCode> {
-    std::env::var_os(MARK)?;
+    std::env::var_os(SERVER_MODE_ENV)?;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let ended = runtime.block_on(async {
         let mut terminate =

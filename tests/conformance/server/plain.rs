@@ -70,7 +70,7 @@ fn respond(request: Request<Bytes>) -> BoxFuture<'static, FullResponse> {
             "/echo" => text(200, query.strip_prefix("msg=").unwrap_or("")),
             "/hostname" => text(200, hostname()),
             "/dial" => match dial(query).await {
-                Ok(answer) => json(&value!({"responses": [answer]})),
+                Ok(reply) => json(&value!({"responses": [reply]})),
                 Err(error) => json(&value!({"errors": [format!("{error:#}")]})),
             },
             "/grpc.health.v1.Health/Check" => health(request.body()),

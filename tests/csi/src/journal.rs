@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 
-/// One call.
+/// A recorded CSI call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The node ID of the plugin that was called; empty for the controller plugin.
@@ -21,10 +21,10 @@ pub struct Entry {
     /// The staging, target or volume path of the request.
     #[serde(default)]
     pub path: String,
-    /// The volume's context, or the parameters of a new one.
+    /// The volume context, or the parameters when a volume is created.
     #[serde(default)]
     pub context: BTreeMap<String, String>,
-    /// `SINGLE_NODE_WRITER` and the like.
+    /// The access mode, such as `SINGLE_NODE_WRITER`.
     #[serde(default)]
     pub mode: String,
     #[serde(default)]
@@ -34,11 +34,11 @@ pub struct Entry {
     /// The keys of the request's secrets.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// `Ok`, `NotFound` and the like; `Held` when the call began to wait.
+    /// The gRPC status code, such as `Ok` or `NotFound`, or `Held` when an injected fault blocks the call.
     pub answer: String,
 }
 
-/// All calls to the drivers of a pool, one line each.
+/// The journal file of a pool, with one line for each call to its drivers.
 #[derive(Clone, Debug)]
 pub struct Journal(pub(crate) PathBuf);
 
@@ -94,10 +94,10 @@ impl Injector {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn inject(&self, call: &str, order: &Injection) -> io::Result<()> {
+    pub fn inject(&self, call: &str, injection: &Injection) -> io::Result<()> {
         // Write and rename, because a call may arrive at any time.
         let new = self.0.join(format!("{call}.new"));
-        fs::write(&new, serde_json::to_string(order)?)?;
+        fs::write(&new, serde_json::to_string(injection)?)?;
         fs::rename(new, self.0.join(call))
     }
 
@@ -141,8 +141,8 @@ pub(crate) async fn handle_call<T>(
     work: impl FnOnce() -> Result<T, Status>,
 ) -> Result<Response<T>, Status> {
     let (journal, orders) = (pool.journal(), pool.injector());
-    let write = |answer: &str| {
-        let entry = Entry { answer: answer.to_owned(), ..entry.clone() };
+    let write = |status_name: &str| {
+        let entry = Entry { answer: status_name.to_owned(), ..entry.clone() };
         journal.write(&entry).map_err(crate::internal)
     };
     let order = orders.take(&entry.call);

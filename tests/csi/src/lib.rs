@@ -131,7 +131,7 @@ impl Identity for Driver {
     }
 }
 
-/// A field that every request of its kind must have.
+/// Rejects an empty value for a required request field.
 fn required<'a>(name: &str, value: &'a str) -> Result<&'a str, Status> {
     if value.is_empty() {
         return Err(Status::invalid_argument(format!("{name} is missing")));

@@ -39,7 +39,7 @@ pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Mount options as flags.
+/// Converts mount options to `mount(2)` flags.
 pub(crate) fn flags(options: &[String]) -> Result<MsFlags, String> {
     options.iter().try_fold(MsFlags::empty(), |flags, option| {
         Ok(flags

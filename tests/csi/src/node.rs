@@ -22,7 +22,7 @@ pub(crate) fn mode(capability: Option<&VolumeCapability>) -> Mode {
     capability.and_then(|c| c.access_mode).map_or(Mode::Unknown, |mode| mode.mode())
 }
 
-/// Whether only one node may have a volume.
+/// Whether the access mode limits a volume to a single node.
 pub(crate) fn is_for_one_node(mode: Mode) -> bool {
     matches!(
         mode,
@@ -217,7 +217,7 @@ impl Driver {
         };
         let bytes = csi::volume_usage::Unit::Bytes;
         let volume = match self.pool.volume(&request.volume_id) {
-            // An inline one has no record and no size.
+            // An inline volume has no record and no size.
             Err(_) if self.pool.inline(&request.volume_id).is_dir() => Volume::default(),
             found => found?,
         };

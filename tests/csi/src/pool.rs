@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tonic::Status;
 
-/// One volume.
+/// The stored record of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub id: String,
@@ -33,7 +33,7 @@ pub struct Volume {
     pub trouble: String,
 }
 
-/// What a volume was copied from.
+/// The data source that a volume was created from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
     Snapshot(String),
@@ -46,15 +46,15 @@ pub struct Attachment {
     pub readonly: bool,
 }
 
-/// A copy of a volume.
+/// The stored record of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub id: String,
     pub name: String,
-    /// The volume's id.
+    /// The ID of the source volume.
     pub volume: String,
     pub size: i64,
-    /// Seconds since 1970.
+    /// The creation time, as a Unix timestamp in seconds.
     pub created: i64,
 }
 
@@ -84,7 +84,7 @@ impl Pool {
         Ok(Self { root })
     }
 
-    /// All calls to the drivers that share this pool.
+    /// The journal of calls to the drivers that share this pool.
     pub fn journal(&self) -> Journal {
         Journal(self.root.join("journal"))
     }
@@ -110,22 +110,22 @@ impl Pool {
         all(&self.root.join("snapshots"))
     }
 
-    /// Where a volume's files are.
+    /// The directory that holds a volume's files.
     pub fn files(&self, id: &str) -> PathBuf {
         self.root.join("volumes").join(id).join("files")
     }
 
-    /// Where an inline volume's files are.
+    /// The directory that holds an inline volume's files.
     pub(crate) fn inline(&self, id: &str) -> PathBuf {
         self.root.join("inline").join(id)
     }
 
-    /// The image of a volume that is a device.
+    /// The backing image file of a block volume.
     pub fn image(&self, id: &str) -> PathBuf {
         self.root.join("volumes").join(id).join("image")
     }
 
-    /// One volume.
+    /// Reads a volume's record.
     pub(crate) fn volume(&self, id: &str) -> Result<Volume, Status> {
         read(&self.dir_of("volumes", "volume_id", id)?)
     }
@@ -183,12 +183,12 @@ impl Pool {
         write(&dir, snapshot).map_err(internal)
     }
 
-    /// One snapshot.
+    /// Reads a snapshot's record.
     pub(crate) fn snapshot(&self, id: &str) -> Result<Snapshot, Status> {
         read(&self.dir_of("snapshots", "snapshot_id", id)?)
     }
 
-    /// Removes a volume or a snapshot, which may be gone already.
+    /// Removes a volume or a snapshot. Succeeds if it does not exist.
     pub(crate) fn remove(&self, kind: &str, id: &str) -> Result<(), Status> {
         match fs::remove_dir_all(self.dir_of(kind, "the id", id)?) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(internal(error)),

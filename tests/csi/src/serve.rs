@@ -35,9 +35,9 @@ impl Serving {
     /// # Errors
     /// The agent rejected the driver; the error is its reason.
     pub async fn registered(&mut self) -> Result<(), String> {
-        let answer = self.registered.wait_for(Option::is_some).await;
-        let answer = answer.map_err(|_| "this plugin does not register".to_owned())?;
-        answer.clone().unwrap_or(Ok(()))
+        let result = self.registered.wait_for(Option::is_some).await;
+        let result = result.map_err(|_| "this plugin does not register".to_owned())?;
+        result.clone().unwrap_or(Ok(()))
     }
 }
 
@@ -50,7 +50,7 @@ impl Drop for Serving {
     }
 }
 
-/// How the node's agent finds the driver.
+/// The settings for registering the driver with the node's agent.
 #[derive(Clone, Debug)]
 pub struct Registration {
     /// A socket in the kubelet's `plugins_registry` directory.
@@ -76,11 +76,11 @@ pub fn serve_node(
         .add_service(IdentityServer::new(driver.clone()))
         .add_service(NodeServer::new(driver.clone()));
     listen(&runtime, router, socket)?;
-    let (answer, registered) = watch::channel(None);
+    let (result_sender, registered) = watch::channel(None);
     if let Some(registration) = registration {
         let name = options.name.clone();
         let endpoint = registration.endpoint.display().to_string();
-        let registrar = Registrar { name, endpoint, answer };
+        let registrar = Registrar { name, endpoint, result_sender };
         let router = Server::builder().add_service(RegistrationServer::new(registrar));
         listen(&runtime, router, &registration.socket)?;
     }
@@ -128,7 +128,7 @@ fn listen(runtime: &Runtime, router: Router, socket: &Path) -> io::Result<()> {
 struct Registrar {
     name: String,
     endpoint: String,
-    answer: watch::Sender<RegistrationResult>,
+    result_sender: watch::Sender<RegistrationResult>,
 }
 
 #[tonic::async_trait]
@@ -147,7 +147,7 @@ impl registration_server::Registration for Registrar {
         request: Request<RegistrationStatus>,
     ) -> Result<Response<RegistrationStatusResponse>, Status> {
         let RegistrationStatus { plugin_registered, error } = request.into_inner();
-        self.answer.send_replace(Some(if plugin_registered { Ok(()) } else { Err(error) }));
+        self.result_sender.send_replace(Some(if plugin_registered { Ok(()) } else { Err(error) }));
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }

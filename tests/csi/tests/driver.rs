@@ -33,14 +33,14 @@ fn capability(mode: Mode, is_block: bool) -> Option<csi::VolumeCapability> {
 }
 
 /// A pool with a controller plugin, and a directory for node plugins.
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
     driver: Driver,
     controller: ControllerClient<Channel>,
     _serving: Serving,
 }
 
-impl World {
+impl Fixture {
     fn new(options: Options) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let pool = Pool::open(dir.path().join("pool")).unwrap();
@@ -69,8 +69,8 @@ impl World {
             volume_capabilities: capability(Mode::SingleNodeWriter, is_block).into_iter().collect(),
             ..Default::default()
         };
-        let answer = self.controller.create_volume(request).await.unwrap();
-        answer.into_inner().volume.unwrap()
+        let response = self.controller.create_volume(request).await.unwrap();
+        response.into_inner().volume.unwrap()
     }
 
     fn stage(&self, volume: &str, is_block: bool) -> csi::NodeStageVolumeRequest {
@@ -106,7 +106,7 @@ impl World {
 
 #[tokio::test]
 async fn volume_lifecycle_with_snapshot_and_restore() {
-    let mut world = World::new(Options::default());
+    let mut world = Fixture::new(Options::default());
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, _serving) = world.node("n1");
     let early = node.node_publish_volume(world.publish(&volume, false)).await.unwrap_err();
@@ -156,7 +156,7 @@ async fn volume_lifecycle_with_snapshot_and_restore() {
 
 #[tokio::test]
 async fn single_node_volume_cannot_attach_to_a_second_node() {
-    let mut world = World::new(Options { attach: true, ..Options::default() });
+    let mut world = Fixture::new(Options { attach: true, ..Options::default() });
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, _one) = world.node("n1");
     let (_, _two) = world.node("n2");
@@ -182,7 +182,7 @@ async fn single_node_volume_cannot_attach_to_a_second_node() {
 
 #[tokio::test]
 async fn block_device_grows_after_node_expansion() {
-    let mut world = World::new(Options::default());
+    let mut world = Fixture::new(Options::default());
     let volume = world.create("pvc-1", true).await.volume_id;
     let (mut node, _serving) = world.node("n1");
     node.node_stage_volume(world.stage(&volume, true)).await.unwrap();
@@ -215,7 +215,7 @@ async fn block_device_grows_after_node_expansion() {
 
 #[tokio::test]
 async fn call_aborted_by_a_killed_driver_can_be_retried() {
-    let mut world = World::new(Options::default());
+    let mut world = Fixture::new(Options::default());
     let volume = world.create("pvc-1", false).await.volume_id;
     let (mut node, serving) = world.node("n1");
     let orders = world.driver.pool.injector();
@@ -235,8 +235,8 @@ async fn call_aborted_by_a_killed_driver_can_be_retried() {
     orders.inject("NodeStageVolume", &Injection::Fail(Code::Unavailable as i32)).unwrap();
     let rejected = node.node_stage_volume(world.stage(&volume, false)).await.unwrap_err();
     assert_eq!(rejected.code(), Code::Unavailable);
-    let answers = world.driver.pool.journal().entries().unwrap();
-    let answers: Vec<_> = answers.iter().map(|e| (e.call.as_str(), e.answer.as_str())).collect();
+    let entries = world.driver.pool.journal().entries().unwrap();
+    let results: Vec<_> = entries.iter().map(|e| (e.call.as_str(), e.answer.as_str())).collect();
     let expected = [
         ("CreateVolume", "Ok"),
         ("NodeStageVolume", "Held"),
@@ -245,12 +245,12 @@ async fn call_aborted_by_a_killed_driver_can_be_retried() {
         ("NodeUnstageVolume", "Ok"),
         ("NodeStageVolume", "Unavailable"),
     ];
-    assert_eq!(answers, expected);
+    assert_eq!(results, expected);
 }
 
 #[tokio::test]
 async fn driver_serves_plugin_registration() {
-    let world = World::new(Options { node: "n1".to_owned(), ..Options::default() });
+    let world = Fixture::new(Options { node: "n1".to_owned(), ..Options::default() });
     let endpoint = PathBuf::from("/var/lib/kubelet/plugins/dirs/csi.sock");
     let registration = Registration { socket: world.path("registry/dirs.sock"), endpoint };
     let socket = world.path("csi.sock");

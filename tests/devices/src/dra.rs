@@ -20,7 +20,7 @@ use tonic::{Request, Response};
 /// The driver's name in slices and allocations.
 pub const DRIVER: &str = "gadgets.test.rkube.io";
 
-/// What the driver does with calls.
+/// How the driver responds to calls.
 #[derive(Clone, Copy, Default)]
 pub enum Mode {
     /// Executes them.

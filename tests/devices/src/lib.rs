@@ -101,21 +101,22 @@ impl DevicePlugin for Widgets {
         &self,
         request: Request<PreferredAllocationRequest>,
     ) -> RpcResult<PreferredAllocationResponse> {
-        let prefer = |asked: ContainerPreferredAllocationRequest| {
-            let must = &asked.must_include_device_ids;
-            let others = asked.available_device_ids.iter().rev().filter(|id| !must.contains(id));
-            let chosen = must.iter().chain(others).take(asked.allocation_size as usize);
+        let prefer = |container: ContainerPreferredAllocationRequest| {
+            let must = &container.must_include_device_ids;
+            let others =
+                container.available_device_ids.iter().rev().filter(|id| !must.contains(id));
+            let chosen = must.iter().chain(others).take(container.allocation_size as usize);
             ContainerPreferredAllocationResponse { device_ids: chosen.cloned().collect() }
         };
-        let asked = request.into_inner().container_requests.into_iter();
+        let containers = request.into_inner().container_requests.into_iter();
         Ok(Response::new(PreferredAllocationResponse {
-            container_responses: asked.map(prefer).collect(),
+            container_responses: containers.map(prefer).collect(),
         }))
     }
 
     async fn allocate(&self, request: Request<AllocateRequest>) -> RpcResult<AllocateResponse> {
-        let asked = request.get_ref().container_requests.iter();
-        let container_responses = asked.map(|one| self.allocation(&one.devices_ids)).collect();
+        let containers = request.get_ref().container_requests.iter();
+        let container_responses = containers.map(|one| self.allocation(&one.devices_ids)).collect();
         Ok(Response::new(AllocateResponse { container_responses }))
     }
 

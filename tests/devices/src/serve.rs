@@ -20,7 +20,7 @@ use tonic::{Request, Response};
 const SOCKET: &str = "widgets.sock";
 const VERSION: &str = "v1beta1";
 /// How often the plugin checks that its socket still exists.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running plugin. Dropping it acts like killing the process.
 pub struct Serving(Option<Runtime>);
@@ -49,9 +49,9 @@ impl Widgets {
         let (plugin, dir) = (self.clone(), dir.to_owned());
         Serving::start(async move {
             loop {
-                // An error means that no agent is there yet.
+                // An error means that the agent is not running yet.
                 let _ = plugin.serve_once(&dir).await;
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
     }
@@ -77,7 +77,7 @@ impl Widgets {
             .add_service(RegistrationServer::new(self.clone()));
         let server = tokio::spawn(server.serve_with_incoming(calls));
         while socket.exists() {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         server.abort();
         Ok(())

@@ -1,5 +1,5 @@
-//! DaemonSets: one pod per node, or with a surge one per template. Without faults, no more nodes lack a pod than
-//! allowed.
+//! DaemonSet invariants: one pod per node, or one per template with `maxSurge`. Without faults, no more nodes lack a
+//! pod than allowed.
 
 use super::{Invariant, State, uid};
 use crate::history::{Change, Event};
@@ -13,7 +13,7 @@ pub struct Daemons {
     made_by: HashMap<String, String>,
 }
 
-/// The node that a daemon is for.
+/// The target node of a DaemonSet pod.
 fn node_of(pod: &Value) -> &Value {
     let terms = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
     let terms = pod.pointer(terms).unwrap_or(&Value::Null);

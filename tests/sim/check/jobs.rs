@@ -12,7 +12,7 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// What is tracked about a Job in addition to its status.
 #[derive(Default)]
 struct JobHistory {
-    /// The uids that its status has ever listed as ended.
+    /// The UIDs of the pods that the Job's status has ever listed as terminated.
     listed: HashSet<String>,
     /// The highest parallelism since the controller last wrote the status.
     most: i64,
@@ -28,7 +28,7 @@ struct TerminatedPod {
 #[derive(Default)]
 pub struct Jobs {
     books: HashMap<String, JobHistory>,
-    /// By the pod's uid.
+    /// Terminated pods by UID.
     ends: BTreeMap<String, TerminatedPod>,
 }
 
@@ -74,7 +74,7 @@ fn is_indexed(job: &Value) -> bool {
     job["spec"]["completionMode"] == "Indexed"
 }
 
-/// The indexes that are done.
+/// The completed indexes of a Job.
 fn done(job: &Value) -> BTreeSet<u64> {
     let text = job["status"]["completedIndexes"].as_str().unwrap_or_default();
     let parts = text.split(',').filter(|part| !part.is_empty());
@@ -85,7 +85,7 @@ fn done(job: &Value) -> BTreeSet<u64> {
     parts.flat_map(range).collect()
 }
 
-/// The ended pods that a status lists but has not counted yet.
+/// The UIDs in one list of `status.uncountedTerminatedPods`.
 fn listed(job: &Value, end: &str) -> BTreeSet<String> {
     let list = job["status"]["uncountedTerminatedPods"][end].as_array();
     list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()

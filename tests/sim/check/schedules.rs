@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 #[derive(Default)]
 pub struct Schedules {
-    /// The times for which a CronJob has started something.
+    /// The scheduled times for which each CronJob has created a Job.
     started: HashSet<(String, String)>,
 }
 

@@ -64,7 +64,7 @@ fn detects_moved_pods_and_overcommitted_nodes() {
 fn detects_lost_writes_and_ignored_finalizers() {
     let held = |r, change| {
         let mut pod = pod("a", "");
-        pod["metadata"]["finalizers"] = json!([HOLD]);
+        pod["metadata"]["finalizers"] = json!([USER_FINALIZER]);
         event(r, "Pod", change, pod)
     };
     let events = vec![held(1, Change::Added), held(2, Change::Deleted)];

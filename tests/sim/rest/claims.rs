@@ -18,14 +18,14 @@ pub(super) fn claim(state: &State, claim: &Value) -> Option<String> {
         .or_else(|| (phase != "Bound" && is_free).then(|| format!("{phase}, and a volume is free")))
 }
 
-/// Whether a pod on a node has the claim, which then outlasts its deletion.
+/// Whether a scheduled pod uses the claim, which delays the claim's deletion.
 fn is_used(state: &State, claim: &Value) -> bool {
     let (namespace, name) = name_of(claim);
     let mut pods = state.kind("Pod").filter(|(pod, _)| pod.0 == namespace);
     pods.any(|(_, pod)| pod["spec"]["nodeName"].is_string() && claim_of(pod) == Some(&name))
 }
 
-/// The claim of a pod of a StatefulSet.
+/// The claim of a StatefulSet pod.
 pub fn claim_of(pod: &Value) -> Option<&str> {
     let mut volumes = pod["spec"]["volumes"].as_array()?.iter();
     volumes.find_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())

@@ -23,8 +23,8 @@ impl State {
     }
 }
 
-/// Whether all these counts are as wanted.
-fn are(status: &Value, counts: &[&str], wanted: usize) -> bool {
+/// Whether all these status counts equal `wanted`.
+fn counts_equal(status: &Value, counts: &[&str], wanted: usize) -> bool {
     counts.iter().all(|count| status[count].as_u64().unwrap_or(0) == wanted as u64)
 }
 
@@ -41,8 +41,8 @@ pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
     let all = ["replicas", "readyReplicas", "availableReplicas"];
     let right = named
         && (is_on_delete(set) || updated >= wanted.saturating_sub(partition as usize))
-        && are(status, &all, wanted)
-        && are(status, &["updatedReplicas"], updated)
+        && counts_equal(status, &all, wanted)
+        && counts_equal(status, &["updatedReplicas"], updated)
         && (updated < wanted || status["currentRevision"] == update)
         && observed(set);
     let mut live: BTreeSet<&str> = pods.iter().map(|p| label(p, REVISION)).collect();
@@ -79,13 +79,13 @@ pub(super) fn daemon_set(state: &State, set: &Value) -> Option<String> {
     let on: BTreeSet<_> = pods.iter().filter_map(|p| p["spec"]["nodeName"].as_str()).collect();
     let all =
         ["desiredNumberScheduled", "currentNumberScheduled", "numberReady", "numberAvailable"];
-    let right = pods.len() == nodes && on.len() == nodes && are(status, &all, nodes);
-    let right = right && are(status, &["numberMisscheduled", "numberUnavailable"], 0);
+    let right = pods.len() == nodes && on.len() == nodes && counts_equal(status, &all, nodes);
+    let right = right && counts_equal(status, &["numberMisscheduled", "numberUnavailable"], 0);
     let revisions = || state.owned("ControllerRevision", set);
     let newest = revisions().max_by_key(|revision| revision["revision"].as_i64());
     let newest = newest.map_or("", |revision| label(revision, REVISION));
     let updated = pods.iter().filter(|p| label(p, REVISION) == newest).count();
-    let rolled = are(status, &["updatedNumberScheduled"], updated)
+    let rolled = counts_equal(status, &["updatedNumberScheduled"], updated)
         && (updated == nodes || is_on_delete(set));
     let live: BTreeSet<&str> = pods.iter().map(|p| label(p, REVISION)).chain([newest]).collect();
     let past = revisions().filter(|r| !live.contains(label(r, REVISION))).count() as u64;
@@ -99,7 +99,7 @@ pub(super) fn daemon_set(state: &State, set: &Value) -> Option<String> {
 
 pub(super) fn job(state: &State, job: &Value) -> Option<String> {
     let left = state.owned("Pod", job).filter(|p| is_active(p) || is_tracked(p)).count();
-    let ended = is_finished(job) && left == 0 && are(&job["status"], &["active"], 0);
+    let ended = is_finished(job) && left == 0 && counts_equal(&job["status"], &["active"], 0);
     let expires = job["spec"]["ttlSecondsAfterFinished"].is_u64();
     stuck_terminating(job)
         .or_else(|| {
@@ -127,7 +127,7 @@ pub(super) fn autoscaler(state: &State, autoscaler: &Value) -> Option<String> {
     let bound = |key: &str| spec[key].as_u64().expect("a bound");
     let load = crate::load::of(autoscaler).expect("a load");
     let wanted = load.clamp(bound("minReplicas"), bound("maxReplicas"));
-    let right = *replicas == wanted && are(status, &["desiredReplicas"], wanted as usize);
+    let right = *replicas == wanted && counts_equal(status, &["desiredReplicas"], wanted as usize);
     (!(right && observed(autoscaler))).then(|| format!("{replicas} of {wanted}: {status}"))
 }
 
@@ -147,9 +147,9 @@ pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {
     };
     let desired = status["desiredHealthy"].as_u64().unwrap_or(0) as usize;
     let allowed = if expected == 0 { 0 } else { healthy.saturating_sub(desired) };
-    let right = are(status, &["currentHealthy"], healthy)
-        && are(status, &["expectedPods"], expected)
-        && are(status, &["disruptionsAllowed"], allowed)
+    let right = counts_equal(status, &["currentHealthy"], healthy)
+        && counts_equal(status, &["expectedPods"], expected)
+        && counts_equal(status, &["disruptionsAllowed"], allowed)
         && status["disruptedPods"].as_object().is_none_or(|pods| pods.is_empty())
         && observed(budget);
     let describe = || {

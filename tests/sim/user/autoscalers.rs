@@ -1,6 +1,6 @@
 //! User actions on autoscalers.
 
-use super::{Act, User};
+use super::{User, UserRequest};
 use crate::cast::SCALED;
 use crate::history::{Name, path_of};
 use crate::load;
@@ -20,7 +20,7 @@ impl User {
         })
     }
 
-    /// Load and bounds; often no pod is needed.
+    /// A random load and replica bounds. The load is often zero.
     fn demand(&mut self) -> Value {
         let rng = &mut self.rng;
         let load = rng.random_range(0..8_u32).saturating_sub(2);
@@ -31,7 +31,7 @@ impl User {
     }
 
     /// An autoscaler is never deleted: its successor would treat a target with zero replicas as disabled.
-    pub(super) fn on_autoscaler(&mut self, name: &Name) -> Option<Act> {
+    pub(super) fn on_autoscaler(&mut self, name: &Name) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("HorizontalPodAutoscaler", &name.0), name.1);
         Some(("PATCH", "", path, json!({"spec": self.demand()})))
     }

@@ -1,6 +1,6 @@
 //! User actions on claims, and administrator actions on their volumes.
 
-use super::{Act, User};
+use super::{User, UserRequest};
 use crate::history::{Name, path_of};
 use crate::provisioner::{VOLUMES, is_provided};
 use rand::Rng;
@@ -27,13 +27,13 @@ impl User {
         }
     }
 
-    pub(super) fn on_claim(&mut self, name: &Name) -> Option<Act> {
+    pub(super) fn on_claim(&mut self, name: &Name) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("PersistentVolumeClaim", &name.0), name.1);
         self.rng.random_bool(0.7).then_some(("DELETE", "", path, Value::Null))
     }
 
     /// Clears the `claimRef` of a released volume, if it is unchanged.
-    pub(super) fn on_volume(&mut self, name: &Name, volume: &Value) -> Option<Act> {
+    pub(super) fn on_volume(&mut self, name: &Name, volume: &Value) -> Option<UserRequest> {
         let free = json!([
             {"op": "test", "path": "/spec/claimRef/uid", "value": volume["spec"]["claimRef"]["uid"]},
             {"op": "remove", "path": "/spec/claimRef"},

@@ -1,6 +1,6 @@
 //! User actions on Services: those with selectors, and one whose Endpoints the user writes.
 
-use super::{Act, User};
+use super::{User, UserRequest};
 use crate::cast::{GUARDED, OUTSIDE};
 use crate::history::path_of;
 use rand::Rng;
@@ -33,7 +33,7 @@ impl User {
     }
 
     /// Changes or deletes Endpoints, including those that a controller manages.
-    pub(super) fn on_endpoints(&mut self, namespace: &str, name: &str) -> Option<Act> {
+    pub(super) fn on_endpoints(&mut self, namespace: &str, name: &str) -> Option<UserRequest> {
         let path = format!("{}/{name}", path_of("Endpoints", namespace));
         match self.rng.random_bool(0.2) {
             true => Some(("DELETE", "", path, Value::Null)),

@@ -1,6 +1,6 @@
 //! User actions on workloads other than Deployments, and on disruption budgets.
 
-use super::{Act, HOLD, User};
+use super::{USER_FINALIZER, User, UserRequest};
 use crate::cast::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
 use crate::history::{Name, Objects, path_of};
 use crate::provisioner::CLASS;
@@ -182,7 +182,7 @@ impl User {
         bounds.choose(&mut self.rng).cloned().expect("there are some")
     }
 
-    pub(super) fn on_stateful(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    pub(super) fn on_stateful(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("StatefulSet", &name.0), name.1);
         let number = self.rng.random_range(0..4);
         match self.rng.random_range(0..100) {
@@ -197,7 +197,7 @@ impl User {
         }
     }
 
-    pub(super) fn on_daemon(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    pub(super) fn on_daemon(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("DaemonSet", &name.0), name.1);
         match self.rng.random_range(0..100) {
             0..70 => Some(("PATCH", "", path, self.image())),
@@ -206,7 +206,7 @@ impl User {
         }
     }
 
-    pub(super) fn on_job(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    pub(super) fn on_job(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("Job", &name.0), name.1);
         let is_suspended = object["spec"]["suspend"] == true;
         let parallelism = self.rng.random_range(0..4);
@@ -218,7 +218,7 @@ impl User {
         }
     }
 
-    pub(super) fn on_cron(&mut self, name: &Name, object: &Value) -> Option<Act> {
+    pub(super) fn on_cron(&mut self, name: &Name, object: &Value) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("CronJob", &name.0), name.1);
         let is_suspended = object["spec"]["suspend"] == true;
         match self.rng.random_range(0..100) {
@@ -232,7 +232,7 @@ impl User {
         }
     }
 
-    pub(super) fn on_budget(&mut self, name: &Name) -> Option<Act> {
+    pub(super) fn on_budget(&mut self, name: &Name) -> Option<UserRequest> {
         let path = format!("{}/{}", path_of("PodDisruptionBudget", &name.0), name.1);
         if self.rng.random_bool(0.3) {
             return self.delete(path);
@@ -243,9 +243,9 @@ impl User {
         Some(("PATCH", "", path, json!({ "spec": spec })))
     }
 
-    fn toggle_finalizer(&mut self, path: String, object: &Value) -> Option<Act> {
+    fn toggle_finalizer(&mut self, path: String, object: &Value) -> Option<UserRequest> {
         let held = object["metadata"]["finalizers"].as_array();
-        let patch = match held.is_some_and(|f| f.iter().any(|f| f == HOLD)) {
+        let patch = match held.is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER)) {
             true => self.release_patch(object),
             false => super::hold(object),
         };

@@ -1,5 +1,5 @@
-//! The choice of a proxy by `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. hyper-util's matcher follows curl,
-//! which proxies loopback and knows neither ports nor `*.example.com`.
+//! Selects a proxy from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. hyper-util's matcher is not used because it follows
+//! curl, which proxies loopback and supports neither ports nor `*.example.com`.
 
 use super::{Proxy, host_and_port, is_https};
 use http::Uri;

@@ -69,11 +69,11 @@ impl fmt::Display for Proxy {
 }
 
 impl Proxy {
-    /// Returns the proxy that `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select for a URL. Loopback is
-    /// never proxied. Callers do not use this for destinations inside the cluster.
+    /// Returns the proxy that `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select for a URL. Loopback is never proxied.
+    /// Callers do not use this for destinations inside the cluster.
     ///
     /// # Errors
-    /// If the selected variable is no valid URL. A direct connection would bypass the user's setting.
+    /// If the selected variable is not a valid URL, because a direct connection would bypass the user's setting.
     pub fn from_environment(url: &Uri) -> Result<Option<Self>, String> {
         environment::select(url, |name| std::env::var(name).ok())
     }
@@ -142,7 +142,7 @@ impl Proxy {
 /// Connects to the host of a URL. The caller adds TLS and a timeout.
 ///
 /// # Errors
-/// If the host or the proxy cannot be reached, or the proxy refuses the tunnel.
+/// If the host or the proxy cannot be reached, or the proxy rejects the tunnel.
 pub async fn connect(url: &Uri, proxy: Option<&Proxy>) -> Result<Stream, BoxError> {
     let Some(proxy) = proxy else {
         return Ok(Stream::new(tcp().oneshot(url.clone()).await?.into_inner()));

@@ -13,7 +13,7 @@ impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 /// An outbound connection.
 pub struct Stream {
     io: Pin<Box<dyn Io>>,
-    /// Tells hyper to send requests in absolute form.
+    /// Makes hyper send requests in absolute form.
     is_forwarded: bool,
 }
 

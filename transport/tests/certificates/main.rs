@@ -1,4 +1,4 @@
-//! Handshakes with the certificates that OpenSSL's usual commands make (`make.sh`).
+//! Tests of handshakes with certificates that common OpenSSL commands create (`make.sh`).
 
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::client::danger::ServerCertVerifier;
@@ -38,7 +38,7 @@ fn trusting(name: &str) -> Arc<Verifier> {
     Verifier::from_pem(&pem(name)).unwrap()
 }
 
-/// A certificate with the key of another one.
+/// Pairs a certificate with the key of another certificate.
 fn impostor(certificate: &str, key: &str) -> Arc<SingleCertAndKey> {
     let key = PrivateKeyDer::from_pem_slice(&pem(key)).unwrap();
     let key = rkube_transport::crypto::provider().key_provider.load_private_key(key).unwrap();

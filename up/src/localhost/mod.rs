@@ -405,10 +405,10 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "http://localhost/ leads to the service shop/web",
-                "localhost:53/UDP leads to the service shop/web",
-                "localhost:5432 leads to the service shop/web",
-                "https://localhost:9000/ leads to the service shop/web",
+                "http://localhost/ forwards to the service shop/web",
+                "localhost:53/UDP forwards to the service shop/web",
+                "localhost:5432 forwards to the service shop/web",
+                "https://localhost:9000/ forwards to the service shop/web",
             ]
         );
         assert_eq!(found[0].1.nodes, ["10.99.0.11:80".parse().unwrap()]);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_taken_port_is_replaced_and_connections_go_past_a_dead_node() {
+    async fn busy_port_is_replaced_and_connections_skip_a_dead_node() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();

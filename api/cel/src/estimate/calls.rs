@@ -2,7 +2,7 @@
 
 use super::{Estimator, Parts, Place, Range, Step, declared_size};
 use crate::ast::{Expr, ExprId, ExprKind, SORT_BY};
-use crate::cost::{CHECK, COMPARISON, NEW_LIST, REGEX, TRAVERSAL};
+use crate::cost::{AUTHZ_CHECK_COST, COMPARISON_COST, NEW_LIST_COST, REGEX_COST, TRAVERSAL_COST};
 use crate::types::Type;
 use crate::value::Value;
 
@@ -94,9 +94,9 @@ impl<'a> Estimator<'a> {
     /// Estimates the functions for which Kubernetes defines its own costs.
     fn library(&self, function: &str, overload: &str, operands: &[&Expr]) -> Option<CallEstimate> {
         let size = |index| self.operand(operands, index);
-        let read = |index| size(index).scaled(TRAVERSAL);
+        let read = |index| size(index).scaled(TRAVERSAL_COST);
         Some(match function {
-            "check" => Range::exact(CHECK).into(),
+            "check" => Range::exact(AUTHZ_CHECK_COST).into(),
             "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
                 self.search(operands.first()?).into()
             }
@@ -107,23 +107,26 @@ impl<'a> Estimator<'a> {
                 read(0).into()
             }
             "ip" if overload != "cidr_ip" => read(0).into(),
-            "ip.isCanonical" => size(0).scaled(2.0 * TRAVERSAL).into(),
+            "ip.isCanonical" => size(0).scaled(2.0 * TRAVERSAL_COST).into(),
             "containsIP" | "containsCIDR" => network(overload, read(1)).into(),
             "replace" => {
-                sized(size(0).scaled(2.0 * TRAVERSAL), replaced(size(0), size(1), size(2)))
+                sized(size(0).scaled(2.0 * TRAVERSAL_COST), replaced(size(0), size(1), size(2)))
             }
             "split" => {
                 let limit = operands.get(2).and_then(|limit| int_literal(limit));
                 // A negative limit means no limit.
                 let most = limit.map(|limit| u64::try_from(limit).unwrap_or(u64::MAX));
-                sized(size(0).scaled(2.0 * TRAVERSAL), Range::up_to(most.unwrap_or(size(0).max)))
+                sized(
+                    size(0).scaled(2.0 * TRAVERSAL_COST),
+                    Range::up_to(most.unwrap_or(size(0).max)),
+                )
             }
             "join" => {
                 let joined = self.joined(operands.first()?, operands.get(1));
-                sized(joined.scaled(TRAVERSAL), joined)
+                sized(joined.scaled(TRAVERSAL_COST), joined)
             }
             "find" | "findAll" => sized(pattern(size(0), size(1)), Range::up_to(size(0).max)),
-            "validate" => read(1).scaled(FORMAT_PATTERN * REGEX).into(),
+            "validate" => read(1).scaled(FORMAT_PATTERN * REGEX_COST).into(),
             "fieldSelector" | "labelSelector" => selector(size(1)).into(),
             "sets.contains" | "sets.intersects" => size(0).times(size(1)).add(Range::ONE).into(),
             "sets.equivalent" => size(0).times(size(1)).scaled(2.0).add(Range::ONE).into(),
@@ -140,7 +143,7 @@ impl<'a> Estimator<'a> {
             number.map(|number| number.map(|n| u64::try_from(n).unwrap_or(0)))
         };
         let text = overload.contains("_string_") || overload.contains("_bytes_");
-        let comparison = if text { COMPARISON + TRAVERSAL } else { COMPARISON };
+        let comparison = if text { COMPARISON_COST + TRAVERSAL_COST } else { COMPARISON_COST };
         let (each, size) = match function {
             "reverse" => (1.0, size),
             "slice" => {
@@ -149,7 +152,7 @@ impl<'a> Estimator<'a> {
             }
             "lists.range" => (1.0, Range::exact(written(0)?.unwrap_or(u64::MAX))),
             "flatten" => (written(1).map_or(1, |depth| depth.unwrap_or(u64::MAX)) as f64, size),
-            "distinct" => (COMPARISON, size.times(size)),
+            "distinct" => (COMPARISON_COST, size.times(size)),
             "sort" => (comparison, size.times(size)),
             SORT_BY => {
                 let keys = self.operand(operands, 1);
@@ -157,13 +160,13 @@ impl<'a> Estimator<'a> {
             }
             _ => return None,
         };
-        Some(sized(size.scaled(each).add(Range::exact(NEW_LIST)), size))
+        Some(sized(size.scaled(each).add(Range::exact(NEW_LIST_COST)), size))
     }
 
     /// Estimates CEL's standard functions.
     fn language(&self, overload: &str, operands: &[&Expr]) -> CallEstimate {
         let size = |index| self.operand(operands, index);
-        let read = |index| size(index).scaled(TRAVERSAL);
+        let read = |index| size(index).scaled(TRAVERSAL_COST);
         match overload {
             "string_format" => read(0).into(),
             "string_to_bytes" => {
@@ -179,7 +182,7 @@ impl<'a> Estimator<'a> {
             "contains_string" => read(0).times(read(1)).into(),
             "add_string" | "add_bytes" => {
                 let both = size(0).add(size(1));
-                sized(both.scaled(TRAVERSAL), both)
+                sized(both.scaled(TRAVERSAL_COST), both)
             }
             "add_list" => sized(Range::ONE, size(0).add(size(1))),
             "equals"
@@ -199,10 +202,10 @@ impl<'a> Estimator<'a> {
     /// The cost of one traversal of a list or string.
     fn search(&self, within: &Expr) -> Range {
         let Type::List(item) = self.ty(within) else {
-            return self.size_or_any(within).scaled(TRAVERSAL);
+            return self.size_or_any(within).scaled(TRAVERSAL_COST);
         };
         let each = match **item {
-            Type::String | Type::Bytes => self.item_size(within).scaled(TRAVERSAL),
+            Type::String | Type::Bytes => self.item_size(within).scaled(TRAVERSAL_COST),
             _ => Range::ZERO,
         };
         self.size_or_any(within).times(each.add(Range::ONE))
@@ -235,10 +238,12 @@ impl<'a> Estimator<'a> {
         let Type::Opaque(name, _) = ty else { return None };
         match &**name {
             _ if ty != self.ty(b) => None,
-            "kubernetes.NamedFormat" => Some(Range { min: 1, max: FORMAT_NAME }.scaled(TRAVERSAL)),
+            "kubernetes.NamedFormat" => {
+                Some(Range { min: 1, max: FORMAT_NAME }.scaled(TRAVERSAL_COST))
+            }
             "kubernetes.URL" => {
                 let max = self.size(b).map_or(1, |size| size.max);
-                Some(Range { min: 1, max }.scaled(TRAVERSAL))
+                Some(Range { min: 1, max }.scaled(TRAVERSAL_COST))
             }
             name if name.starts_with("kubernetes.") || name.starts_with("net.") => Some(Range::ONE),
             _ => None,
@@ -259,20 +264,20 @@ fn int_literal(expr: &Expr) -> Option<i64> {
 }
 
 fn pattern(text: Range, pattern: Range) -> Range {
-    text.add(Range::ONE).scaled(TRAVERSAL).times(pattern.scaled(REGEX))
+    text.add(Range::ONE).scaled(TRAVERSAL_COST).times(pattern.scaled(REGEX_COST))
 }
 
 fn compared(a: Range, b: Range) -> Range {
     let max = a.max.min(b.max);
-    Range { min: u64::from(max > 0), max }.scaled(TRAVERSAL)
+    Range { min: u64::from(max > 0), max }.scaled(TRAVERSAL_COST)
 }
 
 /// The cost of `containsIP` or `containsCIDR`, including parsing a string argument.
 fn network(overload: &str, reading: Range) -> Range {
     let address = Range { min: 4, max: 16 };
-    let mut cost = address.add(address).scaled(TRAVERSAL);
+    let mut cost = address.add(address).scaled(TRAVERSAL_COST);
     if overload.starts_with("cidr_contains_cidr") {
-        cost = cost.add(address.scaled(TRAVERSAL)).add(Range::ONE);
+        cost = cost.add(address.scaled(TRAVERSAL_COST)).add(Range::ONE);
     }
     if overload.ends_with("_string") { cost.add(reading) } else { cost }
 }
@@ -280,7 +285,7 @@ fn network(overload: &str, reading: Range) -> Range {
 /// The cost of parsing a selector. A requirement takes at least two characters.
 fn selector(text: Range) -> Range {
     let requirements = text.scaled(0.5).scaled(50.0);
-    Range::exact(10).add(text.scaled(TRAVERSAL)).add(requirements)
+    Range::exact(10).add(text.scaled(TRAVERSAL_COST)).add(requirements)
 }
 
 /// The size of the result of `replace`.

@@ -17,9 +17,9 @@ use crate::value::Value;
 use std::collections::HashMap;
 
 /// The base costs of constructing a list, a map and an object.
-const LIST: Range = Range::exact(10);
-const MAP: Range = Range::exact(30);
-const OBJECT: Range = Range::exact(40);
+const LIST_BASE_COST: Range = Range::exact(10);
+const MAP_BASE_COST: Range = Range::exact(30);
+const OBJECT_BASE_COST: Range = Range::exact(40);
 
 /// The minimum and maximum cost of evaluating a program.
 pub(super) fn estimate(env: &Env, program: &Program) -> Range {
@@ -174,7 +174,7 @@ impl<'a> Estimator<'a> {
             ExprKind::List { items, .. } => self.list(expr.id, items),
             ExprKind::Map(entries) => self.map(expr.id, entries),
             ExprKind::Struct { fields, .. } => {
-                fields.iter().fold(OBJECT, |sum, field| sum.add(self.cost(&field.value)))
+                fields.iter().fold(OBJECT_BASE_COST, |sum, field| sum.add(self.cost(&field.value)))
             }
             ExprKind::Comprehension(fold) if is_binding(fold) => self.binding(expr.id, fold),
             ExprKind::Comprehension(fold) => self.fold(expr.id, fold),
@@ -194,7 +194,7 @@ impl<'a> Estimator<'a> {
     }
 
     fn list(&mut self, id: ExprId, items: &'a [Expr]) -> Range {
-        let cost = items.iter().fold(LIST, |sum, item| sum.add(self.cost(item)));
+        let cost = items.iter().fold(LIST_BASE_COST, |sum, item| sum.add(self.cost(item)));
         let value = self.common_size(items.iter());
         self.parts.insert(id, Parts { list: true, key: Range::ONE, value });
         cost
@@ -202,7 +202,7 @@ impl<'a> Estimator<'a> {
 
     fn map(&mut self, id: ExprId, entries: &'a [Entry]) -> Range {
         let both = entries.iter().flat_map(|entry| [&entry.key, &entry.value]);
-        let cost = both.fold(MAP, |sum, part| sum.add(self.cost(part)));
+        let cost = both.fold(MAP_BASE_COST, |sum, part| sum.add(self.cost(part)));
         let key = self.common_size(entries.iter().map(|entry| &entry.key));
         let value = self.common_size(entries.iter().map(|entry| &entry.value));
         self.parts.insert(id, Parts { list: false, key, value });
@@ -254,7 +254,7 @@ impl<'a> Estimator<'a> {
     fn binding(&mut self, id: ExprId, fold: &'a Comprehension) -> Range {
         let value = self.cost(&fold.accu_init);
         let mut local = self.named(&fold.accu_init);
-        let mut once = LIST.add(value);
+        let mut once = LIST_BASE_COST.add(value);
         if fold.accu_var == TARGET {
             // Upstream repeats the target of `optMap`, whereas we bind it to a variable.
             (local.cost, once) = (value, Range::ZERO);

@@ -1,7 +1,7 @@
-//! `'%s has %d'.format([x, y])` and quoting.
+//! The string functions `format`, as in `'%s has %d'.format([x, y])`, and `strings.quote`.
 
 use crate::evaluated::{EvalError, Evaluated, no_overload};
-use crate::library::strings::MAX_TEXT;
+use crate::library::strings::MAX_STRING_LEN;
 use crate::text::double_text;
 use crate::value::Value;
 use crate::value::to_text;
@@ -41,7 +41,7 @@ pub fn format(args: &[Value]) -> Evaluated {
             values.next().ok_or_else(|| EvalError::from(format!("index {used} out of range")))?;
         used += 1;
         write(&mut out, clause, precision, value)?;
-        if out.len() > MAX_TEXT {
+        if out.len() > MAX_STRING_LEN {
             return Err("result is too long".into());
         }
     }
@@ -146,7 +146,7 @@ fn shown(value: &Value, depth: usize) -> Result<String, EvalError> {
             for (i, item) in list.items.iter().enumerate() {
                 items += if i > 0 { ", " } else { "" };
                 items += &shown(item, depth + 1)?;
-                if items.len() > MAX_TEXT {
+                if items.len() > MAX_STRING_LEN {
                     return Err("result is too long".into());
                 }
             }
@@ -159,7 +159,7 @@ fn shown(value: &Value, depth: usize) -> Result<String, EvalError> {
                 entries += &shown(&key.value(), depth + 1)?;
                 entries += ": ";
                 entries += &shown(value, depth + 1)?;
-                if entries.len() > MAX_TEXT {
+                if entries.len() > MAX_STRING_LEN {
                     return Err("result is too long".into());
                 }
             }

@@ -6,9 +6,9 @@ use crate::value::Value;
 use regex::Regex;
 
 /// The maximum length of a result. Without it, a short expression could allocate any amount.
-pub const MAX_TEXT: usize = 16 << 20;
+pub const MAX_STRING_LEN: usize = 16 << 20;
 /// A compiled pattern's size limit, in bytes.
-const MAX_REGEX: usize = 4 << 20;
+const MAX_REGEX_SIZE: usize = 4 << 20;
 
 /// Looks up the implementation of a string function.
 pub fn builtin(name: &str) -> Option<Builtin> {
@@ -59,7 +59,7 @@ fn two(args: &[Value], f: fn(&str, &str) -> Value) -> Evaluated {
 /// # Errors
 /// Returns a message that is as close as possible to that of Go's `regexp`.
 pub fn compile_regex(pattern: &str) -> Result<Regex, String> {
-    rkube_primitives::regexp::compile(pattern, MAX_REGEX).map_err(|error| {
+    rkube_primitives::regexp::compile(pattern, MAX_REGEX_SIZE).map_err(|error| {
         let text = error.to_string();
         let why = text.lines().last().unwrap_or_default().trim();
         let why = why.strip_prefix("error: ").unwrap_or(why);
@@ -160,7 +160,7 @@ fn replace(args: &[Value]) -> Evaluated {
     let limit = limit(rest)?.unwrap_or(usize::MAX);
     let count = text.matches(&**old).take(limit).count();
     let length = text.len() + count.saturating_mul(new.len());
-    if length > MAX_TEXT {
+    if length > MAX_STRING_LEN {
         return Err("result is too long".into());
     }
     Ok(text.replacen(&**old, new, limit).into())
@@ -211,7 +211,7 @@ fn join(args: &[Value]) -> Evaluated {
     let mut out = String::new();
     for (i, item) in list.items.iter().enumerate() {
         let Value::String(item) = item else { return no_overload() };
-        if out.len() + by.len() + item.len() > MAX_TEXT {
+        if out.len() + by.len() + item.len() > MAX_STRING_LEN {
             return Err("result is too long".into());
         }
         if i > 0 {

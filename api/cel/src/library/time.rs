@@ -41,7 +41,7 @@ fn part(args: &[Value], of: fn(&Zoned) -> i64, unit: Option<i64>) -> Evaluated {
     }
 }
 
-/// `UTC`, `-08:00`, or a name from the time zone database.
+/// Parses `UTC`, an offset such as `-08:00`, or a name from the time zone database.
 fn time_zone(name: &str) -> Result<TimeZone, crate::evaluated::EvalError> {
     if matches!(name, "" | "UTC") {
         return Ok(TimeZone::UTC);
@@ -61,7 +61,7 @@ fn time_zone(name: &str) -> Result<TimeZone, crate::evaluated::EvalError> {
     offset.map(TimeZone::fixed).map_err(|_| unknown())
 }
 
-/// RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub fn parse_timestamp(text: &str) -> Evaluated {
     timestamp(text).map(Value::Timestamp).ok_or_else(|| {
         format!("parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": cannot parse {text:?}")
@@ -69,7 +69,7 @@ pub fn parse_timestamp(text: &str) -> Evaluated {
     })
 }
 
-/// Go's durations: `1h30m`, `-1.5s`.
+/// Parses a duration in Go's syntax, such as `1h30m` or `-1.5s`.
 pub fn parse_duration(text: &str) -> Evaluated {
     rkube_primitives::duration::parse(text)
         .map(Value::Duration)

@@ -11,12 +11,12 @@ use std::sync::Arc;
 /// The name of the type of `self` at the root.
 pub const ROOT_TYPE: &str = "selfType";
 /// The cost limit of one rule, summed over all values that it is evaluated for.
-const RULE_LIMIT: u64 = 10_000_000;
+const RULE_COST_LIMIT: u64 = 10_000_000;
 /// The cost limit of all rules of a schema.
-const TOTAL_LIMIT: u64 = 100_000_000;
+const TOTAL_COST_LIMIT: u64 = 100_000_000;
 /// How many of the most expensive rules are reported when the total exceeds the limit.
 const MAX_REPORTED_RULES: usize = 4;
-/// The largest request, in bytes.
+/// The maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
@@ -213,8 +213,8 @@ impl Check {
     }
 
     fn cost(&mut self, what: &str, cost: u64, path: &str) {
-        if cost > RULE_LIMIT {
-            let detail = exceeds(what, cost, RULE_LIMIT);
+        if cost > RULE_COST_LIMIT {
+            let detail = exceeds(what, cost, RULE_COST_LIMIT);
             self.errors.push(FieldError::Forbidden { path: path.into(), detail });
         }
         self.costs.push((cost, path.into()));
@@ -222,7 +222,7 @@ impl Check {
 
     fn total(&mut self, path: &str) {
         let total = self.costs.iter().fold(0u64, |sum, (cost, _)| sum.saturating_add(*cost));
-        if total <= TOTAL_LIMIT {
+        if total <= TOTAL_COST_LIMIT {
             return;
         }
         self.costs.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
@@ -232,7 +232,7 @@ impl Check {
             .map(|(_, path)| FieldError::Forbidden { path: path.clone(), detail: detail.into() });
         self.errors.extend(named);
         let what = "x-kubernetes-validations estimated rule & messageExpression cost total for entire OpenAPIv3 schema";
-        let detail = exceeds(what, total, TOTAL_LIMIT);
+        let detail = exceeds(what, total, TOTAL_COST_LIMIT);
         self.errors.push(FieldError::Forbidden { path: path.into(), detail });
     }
 }
@@ -290,6 +290,6 @@ fn is_path(schema: &Json, path: &str) -> bool {
         let Some(next) = next else { return false };
         (at, rest) = (next, after);
     }
-    // An embedded resource has its metadata, declared or not.
+    // An embedded resource has metadata even if the schema does not declare it.
     !(embedded(at) && at.is_null())
 }

@@ -55,7 +55,7 @@ struct Findings<'w> {
 type Unchanged = bool;
 
 impl Rules {
-    /// The rules of a schema; `None` if it has none.
+    /// Compiles the rules of a schema. Returns `None` if it has no rules.
     pub fn compile(schema: &Json) -> Option<Rules> {
         let mut table = rkube_cel::ObjectTable::default();
         let shape = shape::shape(schema, true, check::ROOT_TYPE, &mut table);

@@ -11,9 +11,9 @@ use serde_json::Value as Json;
 use std::sync::Arc;
 
 /// The maximum size of a `messageExpression` result, in bytes.
-const MAX_MESSAGE: usize = 5 * 1024;
+const MAX_MESSAGE_LEN: usize = 5 * 1024;
 
-/// A rule of a schema.
+/// A compiled validation rule.
 #[derive(Debug)]
 pub struct Rule {
     program: Result<Program, String>,
@@ -145,7 +145,7 @@ impl Rule {
         let made = self.message_program.as_ref().map(|p| run(p, activation, budget));
         if let Some(Ok(Some(Value::String(text)))) = made {
             let text = text.trim();
-            if !text.is_empty() && text.len() <= MAX_MESSAGE && !text.contains('\n') {
+            if !text.is_empty() && text.len() <= MAX_MESSAGE_LEN && !text.contains('\n') {
                 return text.into();
             }
         }
@@ -174,7 +174,7 @@ impl Rule {
     }
 }
 
-/// `.a['b']` as field paths are printed: `.a.b`.
+/// Converts `.a['b']` to `.a.b`, the form in which field paths are printed.
 fn normalized(path: &str) -> String {
     path.replace("['", ".").replace("']", "")
 }

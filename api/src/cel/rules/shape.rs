@@ -15,7 +15,7 @@ const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 #[derive(Debug)]
 pub struct Shape {
     kind: Kind,
-    /// Its type and sizes.
+    /// The CEL type and its size bounds.
     pub declared: Arc<Declared>,
     /// The schema's `type`, for errors.
     pub type_name: String,
@@ -29,7 +29,7 @@ enum Kind {
         kind: ListKind,
     },
     Map(Arc<Shape>),
-    /// By JSON name: the escaped name, if it has one, and the shape.
+    /// The properties by JSON name, each with its escaped name, if any, and its shape.
     Object(BTreeMap<String, (Option<String>, Arc<Shape>)>),
     Bytes,
     Duration,

@@ -93,7 +93,7 @@ fn invalid_rules_are_rejected_with_upstream_messages() {
 }
 
 #[test]
-fn old_self_needs_correlation() {
+fn old_self_is_rejected_in_uncorrelatable_lists() {
     let rule = json!([{"rule": "self == oldSelf"}]);
     let mut schema = spec(json!({}));
     schema["properties"]["spec"]["properties"]["small"]["items"]["x-kubernetes-validations"] =
@@ -107,7 +107,7 @@ fn old_self_needs_correlation() {
 }
 
 #[test]
-fn costs_add_up() {
+fn total_rule_cost_is_limited() {
     let rule =
         |n: usize| json!({"rule": format!("self.list.all(a, a.size() < {n})"), "message": "m"});
     let rules: Vec<Json> = (0..40).map(rule).collect();
@@ -200,7 +200,7 @@ fn errors_show_scalar_values() {
 }
 
 #[test]
-fn transitions_and_ratcheting() {
+fn updates_apply_transition_rules_and_ratcheting() {
     let grows = json!([{"rule": "self.x >= oldSelf.x"}]);
     assert!(errors(grows.clone(), json!({"x": 1}), None).0.is_empty());
     assert!(errors(grows.clone(), json!({"x": 2}), Some(json!({"x": 1}))).0.is_empty());
@@ -251,7 +251,7 @@ fn evaluation_stops_at_the_cost_limit() {
 }
 
 #[test]
-fn definitions_without_rules_have_none() {
+fn schema_without_rules_compiles_to_none() {
     assert!(Rules::compile(&spec(json!({}))).is_none());
     assert!(Rules::compile(&json!({})).is_none());
 }

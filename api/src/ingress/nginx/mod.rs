@@ -29,7 +29,6 @@ pub struct Options {
     pub max_body_size: Option<u64>,
     /// Timeouts for the backends.
     pub timeouts: Timeouts,
-    /// Redirects.
     pub redirects: Redirects,
     /// Access control for the Ingress's paths.
     pub access: Access,
@@ -39,7 +38,6 @@ pub struct Options {
     pub limits: Limits,
     /// Cross-origin requests.
     pub cors: Cors,
-    /// Session affinity.
     pub affinity: Affinity,
     /// The Ingress's share of another Ingress's requests.
     pub canary: Canary,
@@ -110,11 +108,9 @@ pub struct Access {
     pub allowed: Option<Vec<IpNet>>,
     /// Client addresses that are denied, even if they are in `allowed`.
     pub denied: Vec<IpNet>,
-    /// One passed check is enough.
+    /// Whether passing any one check is sufficient.
     pub satisfy_any: bool,
-    /// Basic authentication.
     pub basic: BasicAuth,
-    /// External authentication.
     pub external: ExternalAuth,
 }
 
@@ -172,7 +168,7 @@ pub enum VerifyClient {
     OptionalNoCa,
 }
 
-/// Client certificates.
+/// Client certificate authentication.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientAuth {
     /// The Secret with the trusted certificates in `ca.crt`.
@@ -190,7 +186,7 @@ pub struct ClientAuth {
 }
 
 impl ClientAuth {
-    /// Whether clients are asked for a certificate.
+    /// Whether the proxy requests a client certificate.
     pub fn is_enabled(&self) -> bool {
         self.secret.is_some() && self.verify != VerifyClient::Off
     }
@@ -262,6 +258,6 @@ pub struct Canary {
     pub cookie: Option<String>,
     /// The share of all other requests.
     pub weight: u32,
-    /// The weight of all requests; 100 by default.
+    /// The total that `weight` is relative to; 100 by default.
     pub total_weight: Option<u32>,
 }

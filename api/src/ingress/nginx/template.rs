@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_replaced_and_groups_stay_text() {
+    fn variables_are_expanded_and_groups_are_encoded() {
         let variables = Variables {
             scheme: "https",
             host: "a.example",

@@ -13,7 +13,7 @@ const MAX_REGEX_SIZE: usize = 64 << 10;
 
 pub(super) type Parsed<T> = Result<T, String>;
 
-/// The spellings of Go's `strconv.ParseBool`, in any case.
+/// Parses the spellings of Go's `strconv.ParseBool`, case-insensitively.
 pub(super) fn boolean(value: &str) -> Parsed<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Ok(true),
@@ -32,14 +32,14 @@ pub(super) fn number(value: &str) -> Parsed<u32> {
     value.parse().map_err(|_| "it must be a whole number".into())
 }
 
-/// Zero is no timeout.
+/// Parses a timeout. Zero means no timeout.
 pub(super) fn timeout(value: &str) -> Parsed<Option<Duration>> {
     let seconds = number(value.strip_suffix('s').unwrap_or(value));
     let seconds = seconds.map_err(|_| "it must be a number of seconds")?;
     Ok((seconds > 0).then(|| Duration::from_secs(seconds.into())))
 }
 
-/// Zero is no limit.
+/// Parses a size. Zero means no limit.
 pub(super) fn size(value: &str) -> Parsed<Option<u64>> {
     let value = value.to_ascii_lowercase();
     let units = [("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30), ("b", 1), ("", 1)];
@@ -87,7 +87,7 @@ pub fn range(value: &str) -> Parsed<IpNet> {
     range.map_err(|_| format!("{value:.60?} is not an IP address or CIDR"))
 }
 
-/// None allows all origins.
+/// Parses a list of CORS origins. `None` allows all origins.
 pub(super) fn origins(value: &str) -> Parsed<Option<Vec<String>>> {
     let origins = list(value, |origin| match origin == "*" || origin.contains("://") {
         true => Ok(origin.to_ascii_lowercase()),
@@ -133,7 +133,6 @@ pub struct AuthUrl {
     pub is_secure: bool,
     /// The host in lower case, or None for the request's own host.
     pub host: Option<String>,
-    /// The port.
     pub port: u16,
     /// The path and query.
     pub path: Template,
@@ -141,9 +140,9 @@ pub struct AuthUrl {
 
 impl AuthUrl {
     pub(super) fn parse(value: &str) -> Parsed<Self> {
-        const EXPECTED: &str =
+        const EXPECTED_FORMAT: &str =
             "it must be an http or https URL whose host is a fixed name or $host";
-        let (scheme, rest) = value.split_once("://").ok_or(EXPECTED)?;
+        let (scheme, rest) = value.split_once("://").ok_or(EXPECTED_FORMAT)?;
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let path = Template::parse(&format!("/{}", path.strip_prefix('/').unwrap_or(path)))?;
         let is_secure = one_of(scheme, &[("http", false), ("https", true), ("$scheme", true)])?;
@@ -152,7 +151,7 @@ impl AuthUrl {
             return Ok(AuthUrl { is_secure, host: None, port, path });
         }
         let parsed = authority.parse::<http::uri::Authority>().ok();
-        let parsed = parsed.filter(|_| !authority.contains(['$', '@'])).ok_or(EXPECTED)?;
+        let parsed = parsed.filter(|_| !authority.contains(['$', '@'])).ok_or(EXPECTED_FORMAT)?;
         let host = parsed.host().trim_end_matches('.').to_ascii_lowercase();
         Ok(AuthUrl { is_secure, host: Some(host), port: parsed.port_u16().unwrap_or(port), path })
     }

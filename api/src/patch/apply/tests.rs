@@ -55,7 +55,7 @@ fn managers(object: &Value) -> Vec<&str> {
 
 /// The expected value was recorded from kube-apiserver.
 #[test]
-fn create_owns_what_is_set() {
+fn create_owns_the_fields_that_it_sets() {
     let mut created = updated(
         None,
         deployment(json!({
@@ -112,7 +112,7 @@ fn managed_fields_can_be_reset() {
 }
 
 #[test]
-fn many_updaters_are_folded() {
+fn excess_update_entries_are_merged() {
     let mut live = updated(None, deployment(json!({"replicas": 1})), writer("m", 0));
     for i in 0..14 {
         let mut new = live.clone();
@@ -121,7 +121,7 @@ fn many_updaters_are_folded() {
         live = updated(Some(&live), new, writer(&manager, i));
     }
     assert_eq!(managers(&live).len(), MAX_UPDATE_ENTRIES);
-    assert!(managers(&live).contains(&ANCIENT));
+    assert!(managers(&live).contains(&ANCIENT_CHANGES_MANAGER));
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn apply_keeps_fields_that_others_own() {
 }
 
 #[test]
-fn conflicts_are_worded_as_upstream() {
+fn conflict_messages_match_upstream() {
     let one = applied(None, deployment(json!({"replicas": 3})), writer("a", 0), false).unwrap();
     let error =
         applied(Some(&one), deployment(json!({"replicas": 4})), writer("b", 1), false).unwrap_err();
@@ -250,7 +250,7 @@ fn apply_preserves_list_order() {
 }
 
 #[test]
-fn missing_keys_have_their_default() {
+fn missing_list_keys_use_their_default() {
     let ports = |ports: Value| {
         deployment(json!({"template": template(json!([{"name": "c", "ports": ports}]))}))
     };
@@ -277,7 +277,7 @@ fn missing_keys_have_their_default() {
 }
 
 #[test]
-fn a_configuration_has_no_managed_fields() {
+fn apply_rejects_a_configuration_with_managed_fields() {
     let mut config = deployment(json!({}));
     config["metadata"]["managedFields"] = json!([{"manager": "x"}]);
     let error = applied(None, config, writer("a", 0), false).unwrap_err();

@@ -1,4 +1,4 @@
-//! The fields in which two objects differ.
+//! Computes the fields in which two objects differ.
 
 use super::{Walk, item_type};
 use crate::patch::fieldset::{self, FieldSet};
@@ -44,7 +44,7 @@ struct Comparer<'s> {
     implicit: bool,
 }
 
-/// The parts of a value, if it is a granular map.
+/// The fields of a value, if it is a granular map.
 type Fields<'v> = Option<&'v Map<String, Value>>;
 /// The items of a value with their path elements, if it is an associative list.
 type Items<'v> = Option<Vec<(Box<str>, &'v Value)>>;

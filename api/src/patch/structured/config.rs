@@ -1,4 +1,4 @@
-//! The fields that an applied configuration sets.
+//! Computes the set of fields that an applied configuration specifies.
 
 use super::{Walk, is_associative, item_type};
 use crate::patch::fieldset::{self, FieldSet};
@@ -41,7 +41,7 @@ impl Reader<'_> {
                 self.map(map, ty, path)
             }
             Value::Array(list) if is_associative(ty) => self.list(list, ty, path),
-            // An atomic value is one field. Its parts are only checked.
+            // An atomic value is one field. Its children are only validated.
             Value::Object(map) => {
                 self.map(map, ty, path);
                 FieldSet::leaf()
@@ -66,7 +66,7 @@ impl Reader<'_> {
                 continue;
             }
             let mut child = self.value(value, self.walk.child_type(ty, name), &path);
-            // The key of a map entry is data, so it has an owner. The name of a field is not.
+            // A map key is user data, so it has an owner. A struct's field name does not.
             child.member |= field.is_none();
             set.put(fieldset::field(name), child);
         }

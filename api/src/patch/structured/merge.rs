@@ -1,4 +1,4 @@
-//! The two steps of an apply: merging the configuration, and pruning what it no longer has.
+//! The two steps of an apply: merging the configuration, and pruning the fields that it no longer specifies.
 
 use super::{Walk, is_associative, item_type};
 use crate::patch::fieldset::FieldSet;
@@ -85,7 +85,7 @@ struct Pruner<'s> {
 
 impl Pruner<'_> {
     fn prune(&self, value: &mut Value, ty: &FieldType, last: &FieldSet, owned: Option<&FieldSet>) {
-        // Returns whether a part stays, and prunes it if so.
+        // Returns whether a child is kept, and prunes it if so.
         let keeps = |element: &str, part: &mut Value, ty: &FieldType, is_field: bool| {
             let Some(last) = last.children.get(element) else { return true };
             let owned = owned.and_then(|owned| owned.children.get(element));

@@ -21,7 +21,7 @@ static ATOMIC_MAP: LazyLock<FieldType> =
     LazyLock::new(|| FieldType::Map { value: Box::new(FieldType::Any), atomic: true });
 static EMPTY_STRING: Value = Value::String(String::new());
 
-/// Looks up the types of the parts of a value.
+/// Looks up the types of a value's children.
 #[derive(Clone, Copy)]
 struct Walk<'s> {
     schema: &'s Schema,

@@ -4,7 +4,7 @@
 use crate::registry::access::{child, existing, get, int, remove, text};
 use serde_json::{Map, Value, json};
 
-/// The annotations of v1 that carry what only v2 has.
+/// The v1 annotations that store the fields which exist only in v2.
 pub(super) const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
@@ -75,7 +75,7 @@ const METRIC_FIELDS: &[(&str, &str, &[FieldMapping])] = &[
     ),
 ];
 
-/// Whether a metric is the one that v1 has a field for.
+/// Whether this is a CPU resource metric, the only kind of metric that v1 has a field for.
 fn is_cpu(metric: &Value) -> bool {
     text(metric, "type") == "Resource"
         && metric.pointer("/resource/name").is_some_and(|n| n == "cpu")
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_form_has_one_metric_and_annotations() {
+    fn v1_has_one_metric_and_stores_the_rest_in_annotations() {
         let old = to_v1(object());
         assert_eq!(old["apiVersion"], "autoscaling/v1");
         assert_eq!(old["spec"], json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 70}));

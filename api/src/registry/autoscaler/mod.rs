@@ -12,7 +12,7 @@ use k8s_openapi::api::autoscaling::{v1, v2};
 use serde_json::{Value, json};
 
 /// The default target CPU utilization, in percent of the request.
-const TARGET_CPU: i64 = 80;
+const DEFAULT_TARGET_CPU: i64 = 80;
 
 pub(super) fn entries() -> Vec<Kind> {
     vec![current(), view()]
@@ -60,7 +60,7 @@ fn view() -> Kind {
                 let Some(spec) = child(object, "spec") else { return };
                 default_to(spec, "minReplicas", 1);
                 if !has_others {
-                    default_to(spec, "targetCPUUtilizationPercentage", TARGET_CPU);
+                    default_to(spec, "targetCPUUtilizationPercentage", DEFAULT_TARGET_CPU);
                 }
             },
             status: |_| json!({"currentReplicas": 0, "desiredReplicas": 0}),
@@ -79,7 +79,7 @@ fn default(object: &mut Value) {
     default_to(spec, "minReplicas", 1);
     if len(spec, "metrics") == 0 {
         spec["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu",
-            "target": {"type": "Utilization", "averageUtilization": TARGET_CPU}}}]);
+            "target": {"type": "Utilization", "averageUtilization": DEFAULT_TARGET_CPU}}}]);
     }
     let Some(behavior) = existing(spec, "behavior") else { return };
     let ways = [
@@ -106,7 +106,7 @@ mod tests {
     use crate::registry::builtin;
 
     #[test]
-    fn both_versions_are_one_object() {
+    fn v1_and_v2_share_one_stored_object() {
         let all = builtin();
         let old = all.resource("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
         let new = all.resource("autoscaling", "v2", "horizontalpodautoscalers").unwrap();

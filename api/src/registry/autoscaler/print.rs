@@ -4,10 +4,10 @@ use crate::registry::access::{get, int, items, text};
 use crate::registry::rules::{spec, status};
 use serde_json::Value;
 
-/// How many metrics a row shows.
-const SHOWN: usize = 2;
+/// The maximum number of metrics in a table row.
+const MAX_SHOWN_METRICS: usize = 2;
 
-/// The cells between name and age.
+/// The table cells between `Name` and `Age`.
 pub(super) fn cells(object: &Value) -> Vec<Value> {
     let (spec, status) = (spec(object), status(object));
     let target = get(spec, "scaleTargetRef").unwrap_or(&Value::Null);
@@ -28,8 +28,12 @@ fn metrics(spec: &Value, status: &Value) -> String {
         .collect();
     match all.len() {
         0 => "<none>".into(),
-        count if count > SHOWN => {
-            format!("{} + {} more...", all[..SHOWN].join(", "), count - SHOWN)
+        count if count > MAX_SHOWN_METRICS => {
+            format!(
+                "{} + {} more...",
+                all[..MAX_SHOWN_METRICS].join(", "),
+                count - MAX_SHOWN_METRICS
+            )
         }
         _ => all.join(", "),
     }

@@ -8,10 +8,10 @@ use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
 const POLICY_TYPES: &[&str] = &["Percent", "Pods"];
-const SELECT: &[&str] = &["Disabled", "Max", "Min"];
-const TARGETS: &[&str] = &["AverageValue", "Utilization", "Value"];
-const MAX_PERIOD: i64 = 1800;
-const MAX_WINDOW: i64 = 3600;
+const SELECT_POLICIES: &[&str] = &["Disabled", "Max", "Min"];
+const TARGET_TYPES: &[&str] = &["AverageValue", "Utilization", "Value"];
+const MAX_PERIOD_SECONDS: i64 = 1800;
+const MAX_WINDOW_SECONDS: i64 = 3600;
 /// Each metric type with the field of its source.
 const SOURCES: &[(&str, &str)] = &[
     ("ContainerResource", "containerResource"),
@@ -73,7 +73,7 @@ pub(super) fn check_status(errors: &mut ErrorList, new: &Value, _old: &Value) {
     }
 }
 
-/// A segment of a URL's path.
+/// Validates a name that is used as a URL path segment.
 fn segment(errors: &mut ErrorList, path: &Path<'_>, value: &str) {
     if value.is_empty() {
         return errors.required(path, "");
@@ -158,7 +158,7 @@ fn target(errors: &mut ErrorList, path: &Path<'_>, key: &str, target: &Value) {
     if kind.is_empty() {
         errors.required(&path.field("type"), "must specify a metric target type");
     }
-    if !TARGETS.contains(&kind) {
+    if !TARGET_TYPES.contains(&kind) {
         let detail = "must be either Utilization, Value, or AverageValue";
         errors.invalid(&path.field("type"), kind, detail);
     }
@@ -202,13 +202,17 @@ fn scaling_rules(errors: &mut ErrorList, path: &Path<'_>, rules: &Value) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
         let path = path.field("stabilizationWindowSeconds");
         errors.non_negative(&path, Some(window));
-        if window > MAX_WINDOW {
-            errors.invalid(&path, window, format!("must be less than or equal to {MAX_WINDOW}"));
+        if window > MAX_WINDOW_SECONDS {
+            errors.invalid(
+                &path,
+                window,
+                format!("must be less than or equal to {MAX_WINDOW_SECONDS}"),
+            );
         }
     }
     let select = text(rules, "selectPolicy");
-    if !select.is_empty() && !SELECT.contains(&select) {
-        errors.not_supported(&path.field("selectPolicy"), select, SELECT);
+    if !select.is_empty() && !SELECT_POLICIES.contains(&select) {
+        errors.not_supported(&path.field("selectPolicy"), select, SELECT_POLICIES);
     }
     let list = path.field("policies");
     if len(rules, "policies") == 0 {
@@ -227,8 +231,8 @@ fn scaling_rules(errors: &mut ErrorList, path: &Path<'_>, rules: &Value) {
             }
         }
         let period = int(policy, "periodSeconds").unwrap_or(0);
-        if period > MAX_PERIOD {
-            let detail = format!("must be less than or equal to {MAX_PERIOD}");
+        if period > MAX_PERIOD_SECONDS {
+            let detail = format!("must be less than or equal to {MAX_PERIOD_SECONDS}");
             errors.invalid(&path.field("periodSeconds"), period, detail);
         }
     }

@@ -6,7 +6,7 @@ use super::SPEC;
 use serde_json::Value;
 
 /// The supported ConversionReview versions.
-const REVIEWS: &[&str] = &["v1", "v1beta1"];
+const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];
 
 /// Validates `spec.conversion`. An unchanged conversion is skipped, so that unsupported review versions do not block
 /// other updates.
@@ -42,9 +42,9 @@ pub(super) fn check(errors: &mut ErrorList, spec: &Value, old: Option<&Value>) {
         .collect();
     if versions.is_empty() {
         errors.required(&reviews_path, "");
-    } else if !versions.iter().any(|v| REVIEWS.contains(v)) {
+    } else if !versions.iter().any(|v| REVIEW_VERSIONS.contains(v)) {
         let list = Value::from(versions);
-        let detail = format!("must include at least one of {}", REVIEWS.join(", "));
+        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.invalid(&reviews_path, list, detail);
     }
 }
@@ -78,15 +78,15 @@ fn client(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
 }
 
 fn url(errors: &mut ErrorList, path: &Path<'_>, url: &str) {
-    const FORM: &str = "; desired format: https://host[/path]";
+    const URL_FORMAT_HINT: &str = "; desired format: https://host[/path]";
     let Some(rest) = url.strip_prefix("https://") else {
         let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
-        let detail = format!("'https' is the only allowed URL scheme{FORM}");
+        let detail = format!("'https' is the only allowed URL scheme{URL_FORMAT_HINT}");
         return errors.invalid(path, scheme, detail);
     };
     let host = rest.split(['/', '?', '#']).next().unwrap_or("");
     if host.is_empty() {
-        errors.invalid(path, "", format!("host must be specified{FORM}"));
+        errors.invalid(path, "", format!("host must be specified{URL_FORMAT_HINT}"));
     }
     if let Some((user, _)) = host.split_once('@') {
         errors.invalid(path, user, "user information is not permitted in the URL");

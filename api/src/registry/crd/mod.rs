@@ -1,4 +1,4 @@
-//! CustomResourceDefinition.
+//! The registry entry of CustomResourceDefinition.
 
 mod columns;
 mod conversion;
@@ -22,12 +22,12 @@ use jiff::Timestamp;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde_json::{Value, json};
 
-/// The group of the kind.
+/// The API group of CustomResourceDefinitions.
 pub const GROUP: &str = "apiextensions.k8s.io";
-/// The plural of the kind.
+/// The resource name of CustomResourceDefinitions.
 pub const PLURAL: &str = "customresourcedefinitions";
 /// The finalizer that keeps a terminating definition until its objects are deleted.
-pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 pub(super) fn entries() -> Vec<Kind> {
     let definition = define::<CustomResourceDefinition>()
@@ -41,7 +41,7 @@ pub(super) fn entries() -> Vec<Kind> {
     vec![definition]
 }
 
-/// The version in which a definition's objects are stored; empty if it names none.
+/// The storage version of a CRD; empty if no version is marked as such.
 pub fn storage_version(definition: &Value) -> &str {
     let versions = definition.get("spec").into_iter().flat_map(|s| items(s, "versions"));
     let mut storage = versions.filter(|(_, v)| v.get("storage") == Some(&Value::Bool(true)));
@@ -63,9 +63,9 @@ fn note_storage_version(definition: &mut Value) {
 /// Marks a definition as terminating, so that its objects are deleted first.
 pub fn mark_deleted(definition: &mut Value, now: &str) {
     let held = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    if !held.iter().any(|f| f == CLEANUP) {
+    if !held.iter().any(|f| f == CLEANUP_FINALIZER) {
         let mut held = held;
-        held.push(CLEANUP.into());
+        held.push(CLEANUP_FINALIZER.into());
         definition["metadata"]["finalizers"] = held.into();
     }
     let message =
@@ -126,5 +126,4 @@ impl Strategy for Rules {
     }
 }
 
-/// `spec`
 const SPEC: Path<'static> = Path::root("spec");

@@ -90,12 +90,12 @@ pub fn accepted(definition: &Value, taken: &Names, now: &str) -> Value {
     }
     take(&mut given, requested, "categories");
     new["status"]["acceptedNames"] = given;
-    let verdict = match conflict {
+    let names_accepted = match conflict {
         None => condition("NamesAccepted", true, "NoConflicts", "no conflicts found"),
         Some((reason, text)) => condition("NamesAccepted", false, reason, &text),
     };
-    let ok = verdict["status"] == "True";
-    set_condition(&mut new, verdict, now);
+    let ok = names_accepted["status"] == "True";
+    set_condition(&mut new, names_accepted, now);
     if !is_true(&new, "Established") {
         let text = "the initial names have been accepted";
         let state = match ok {
@@ -104,8 +104,8 @@ pub fn accepted(definition: &Value, taken: &Names, now: &str) -> Value {
         };
         set_condition(&mut new, state, now);
     }
-    if let Some(verdict) = approval(definition) {
-        set_condition(&mut new, verdict, now);
+    if let Some(approval_condition) = approval(definition) {
+        set_condition(&mut new, approval_condition, now);
     }
     new
 }
@@ -123,26 +123,26 @@ fn take(given: &mut Value, requested: &Value, field: &str) {
 
 /// The API approval condition, which applies only to protected groups.
 fn approval(definition: &Value) -> Option<Value> {
-    const KIND: &str = "KubernetesAPIApprovalPolicyConformant";
+    const CONDITION_TYPE: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = text(&definition["spec"], "group");
     if !is_protected(group) || group == GROUP {
         return None;
     }
-    let note = text(&definition["metadata"]["annotations"], APPROVED);
+    let note = text(&definition["metadata"]["annotations"], APPROVAL_ANNOTATION);
     Some(if note.starts_with("unapproved") {
-        condition(KIND, false, "UnapprovedAnnotation", &format!("not approved: {note:?}"))
+        condition(CONDITION_TYPE, false, "UnapprovedAnnotation", &format!("not approved: {note:?}"))
     } else if note.starts_with("http") {
-        condition(KIND, true, "ApprovedAnnotation", &format!("approved in {note}"))
+        condition(CONDITION_TYPE, true, "ApprovedAnnotation", &format!("approved in {note}"))
     } else {
         let text = format!(
-            "protected groups must have approval annotation {APPROVED:?}, see https://github.com/kubernetes/enhancements/pull/1111"
+            "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, see https://github.com/kubernetes/enhancements/pull/1111"
         );
-        condition(KIND, false, "MissingAnnotation", &text)
+        condition(CONDITION_TYPE, false, "MissingAnnotation", &text)
     })
 }
 
-/// The annotation that names the approval.
-pub(super) const APPROVED: &str = "api-approved.kubernetes.io";
+/// The annotation that records the API approval.
+pub(super) const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// Whether the group belongs to the Kubernetes project.
 pub(super) fn is_protected(group: &str) -> bool {
@@ -152,7 +152,7 @@ pub(super) fn is_protected(group: &str) -> bool {
         || group.ends_with(".kubernetes.io")
 }
 
-/// A condition without its time.
+/// Builds a condition without `lastTransitionTime`.
 pub fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
     let status = if holds { "True" } else { "False" };
     json!({"type": kind, "status": status, "reason": reason, "message": message})
@@ -184,7 +184,7 @@ pub fn set_condition(definition: &mut Value, mut condition: Value, now: &str) {
     }
 }
 
-/// The conditions of a definition.
+/// The status conditions of a CRD.
 pub fn conditions_of(definition: &Value) -> impl Iterator<Item = &Value> {
     definition.get("status").into_iter().flat_map(|s| items(s, "conditions")).map(|(_, c)| c)
 }
@@ -194,7 +194,7 @@ fn is_true(definition: &Value, kind: &str) -> bool {
     conditions_of(definition).any(|c| text(c, "type") == kind && text(c, "status") == "True")
 }
 
-/// Whether a definition's objects are served.
+/// Whether a CRD is established, so that its resources are served.
 pub fn established(definition: &Value) -> bool {
     is_true(definition, "Established") && !metadata_str(definition, "name").is_empty()
 }

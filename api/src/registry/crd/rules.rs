@@ -3,7 +3,7 @@
 use super::super::access::{equivalent, flag, get, items, text};
 use super::super::field::{ErrorList, Path};
 use super::super::{Target, metadata, names as shape};
-use super::names::{APPROVED, established, is_protected};
+use super::names::{APPROVAL_ANNOTATION, established, is_protected};
 use super::{SPEC, columns, conversion, schema_rules, selectable, storage_version};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
@@ -96,19 +96,20 @@ fn group(errors: &mut ErrorList, object: &Value, group: &str) {
         errors.invalid(&path, group, "should be a domain with at least one dot");
     }
     if is_protected(group) {
-        let note = text(&object["metadata"]["annotations"], APPROVED);
+        let note = text(&object["metadata"]["annotations"], APPROVAL_ANNOTATION);
         let metadata = Path::root("metadata");
         let annotations = metadata.field("annotations");
         let help = "see https://github.com/kubernetes/enhancements/pull/1111";
         if note.is_empty() {
-            let detail =
-                format!("protected groups must have approval annotation {APPROVED:?}, {help}");
-            errors.required(&annotations.key(APPROVED), &detail);
+            let detail = format!(
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, {help}"
+            );
+            errors.required(&annotations.key(APPROVAL_ANNOTATION), &detail);
         } else if !note.starts_with("http") && !note.starts_with("unapproved") {
             let detail = format!(
-                "protected groups must have approval annotation {APPROVED:?} with either a URL or a reason starting with \"unapproved\", {help}"
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?} with either a URL or a reason starting with \"unapproved\", {help}"
             );
-            errors.invalid(&annotations.key(APPROVED), note, detail);
+            errors.invalid(&annotations.key(APPROVAL_ANNOTATION), note, detail);
         }
     }
 }
@@ -139,7 +140,7 @@ fn versions(errors: &mut ErrorList, spec: &Value) {
 }
 
 fn one_version(errors: &mut ErrorList, path: &Path<'_>, version: &Value) {
-    const MAX_WARNING: usize = 256;
+    const MAX_WARNING_LEN: usize = 256;
     let schema_path = path.field("schema");
     let open_path = schema_path.field("openAPIV3Schema");
     let schema = version.get("schema").and_then(|s| get(s, "openAPIV3Schema"));
@@ -153,8 +154,8 @@ fn one_version(errors: &mut ErrorList, path: &Path<'_>, version: &Value) {
         if !flag(version, "deprecated") {
             errors.invalid(&warning_path, warning, "can only be set for deprecated versions");
         }
-        if warning.len() > MAX_WARNING {
-            errors.too_long(&warning_path, MAX_WARNING);
+        if warning.len() > MAX_WARNING_LEN {
+            errors.too_long(&warning_path, MAX_WARNING_LEN);
         }
         if warning.chars().any(char::is_control) {
             let detail =
@@ -232,7 +233,7 @@ fn stored_versions(errors: &mut ErrorList, object: &Value, spec: &Value) {
     }
 }
 
-/// RFC 1035 label, at most 63 bytes.
+/// Validates an RFC 1035 label of at most 63 bytes.
 fn dns_1035(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 63 {

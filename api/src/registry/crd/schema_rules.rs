@@ -27,7 +27,7 @@ pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
 }
 
 fn too_deep(schema: &Value, depth: usize) -> bool {
-    // Each level of a schema takes at most two of JSON.
+    // Each schema level adds at most two levels of JSON nesting.
     match schema {
         _ if depth > 2 * MAX_DEPTH => true,
         Value::Object(map) => map.values().any(|v| too_deep(v, depth + 1)),

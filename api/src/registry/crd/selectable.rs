@@ -4,16 +4,16 @@ use super::super::access::{get, items, text};
 use super::super::field::{ErrorList, Path};
 use serde_json::Value;
 
-const MAX: usize = 8;
+const MAX_SELECTABLE_FIELDS: usize = 8;
 
 pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, version: &Value, schema: &Value) {
     let list = path.field("selectableFields");
     let count = items(version, "selectableFields").count();
-    if count > MAX {
+    if count > MAX_SELECTABLE_FIELDS {
         errors.0.push(crate::error::FieldError::TooMany {
             path: list.to_string(),
             actual: count,
-            max: MAX,
+            max: MAX_SELECTABLE_FIELDS,
         });
     }
     let mut seen = Vec::new();

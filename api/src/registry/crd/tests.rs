@@ -31,8 +31,8 @@ fn rule(text: &str) -> Value {
     json!({"x-kubernetes-validations": [{"rule": text}]})
 }
 
-/// A schema with a rule.
-fn ruled(mut schema: Value, text: &str) -> Value {
+/// Adds a validation rule to a schema.
+fn with_validation_rule(mut schema: Value, text: &str) -> Value {
     schema.as_object_mut().unwrap().extend(rule(text).as_object().cloned().unwrap());
     schema
 }
@@ -43,15 +43,21 @@ fn rules_within_the_cost_limit_are_accepted() {
     let text = |most: u64| json!({"type": "string", "maxLength": most});
     let oars = |text: &str| {
         let item = json!({"type": "object", "properties": {"left": either(), "right": either()}});
-        json!({"oars": {"type": "array", "items": ruled(item, text)}})
+        json!({"oars": {"type": "array", "items": with_validation_rule(item, text)}})
     };
     let flags = json!({"type": "object", "maxProperties": 30,
         "additionalProperties": {"type": "string"}});
     let ports = || json!({"from": text(43), "to": text(43)});
     let crew = json!({"crew": {"type": "array", "maxItems": 12, "items": {"type": "string"}}});
     for (properties, more) in [
-        (json!({"flags": ruled(flags.clone(), "self.all(name, !name.contains('_'))")}), json!({})),
-        (json!({"flags": ruled(flags, "self.all(name, name.matches('^[a-z]+$'))")}), json!({})),
+        (
+            json!({"flags": with_validation_rule(flags.clone(), "self.all(name, !name.contains('_'))")}),
+            json!({}),
+        ),
+        (
+            json!({"flags": with_validation_rule(flags, "self.all(name, name.matches('^[a-z]+$'))")}),
+            json!({}),
+        ),
         (ports(), rule("cidr(self.from) == cidr(self.to)")),
         (ports(), rule("ip(self.from) == ip(self.to)")),
         (ports(), rule("quantity(self.from) == quantity(self.to)")),
@@ -107,7 +113,8 @@ fn int_or_string_may_specify_types() {
 
 #[test]
 fn old_self_is_allowed_in_atomic_maps_but_not_in_atomic_lists() {
-    let same = || ruled(json!({"type": "string", "maxLength": 9}), "self == oldSelf");
+    let same =
+        || with_validation_rule(json!({"type": "string", "maxLength": 9}), "self == oldSelf");
     let owner = json!({"type": "object", "x-kubernetes-map-type": "atomic",
         "properties": {"name": same()}});
     assert_eq!(schema_errors(json!({"owner": owner}), json!({})), [""; 0]);

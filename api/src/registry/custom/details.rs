@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// The schema, conversion and storage details of one version of a custom kind.
 pub struct Custom {
-    /// The definition's name.
+    /// The name of the CRD.
     pub definition: String,
     /// The types that the kind's type refers to.
     pub schema: Schema,
@@ -21,13 +21,13 @@ pub struct Custom {
     pub form: u64,
     /// The parsed schema.
     pub node: Arc<Node>,
-    /// The kind of a list.
+    /// The list kind (`spec.names.listKind`).
     pub list_kind: String,
     /// The `apiVersion` in which objects are stored.
     pub stored_as: String,
-    /// The fields that the stored version can be selected by.
+    /// The selectable fields of the storage version.
     pub stored_selectable: Arc<[Template]>,
-    /// The webhook that converts objects; without one only their `apiVersion` changes.
+    /// The conversion webhook. Without one, conversion only changes `apiVersion`.
     pub webhook: Option<Arc<Webhook>>,
     /// The definition is being deleted, so creates are rejected.
     pub terminating: bool,
@@ -38,7 +38,7 @@ pub struct Custom {
     pub since: u64,
 }
 
-/// `spec.conversion.webhook` of a definition.
+/// A CRD's `spec.conversion.webhook`.
 pub struct Webhook {
     /// `url` or `service`, and `caBundle`.
     pub client_config: Value,
@@ -73,7 +73,7 @@ impl Custom {
     }
 }
 
-/// The values of selectable fields, empty where there is none.
+/// The values of the selectable fields; empty for a missing field.
 pub fn selected(paths: &[Template], object: &Value) -> Vec<String> {
     let value = |path: &Template| {
         path.find(object).ok().and_then(|found| found.first().map(|v| text_of(v)))

@@ -19,7 +19,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use strategy::Rules;
 
-/// The kinds of a definition; none before it is established. `since`: see [`Custom::since`].
+/// The kinds that a CRD defines; empty until it is established. For `since`, see [`Custom::since`].
 pub fn kinds(definition: &Value, since: u64) -> Vec<Arc<Kind>> {
     if !established(definition) {
         return Vec::new();
@@ -49,7 +49,7 @@ fn webhook(spec: &Value) -> Option<Webhook> {
     })
 }
 
-/// What all versions of a definition have in common.
+/// The data that all versions of a CRD share.
 struct Shared<'a> {
     definition: &'a Value,
     stored_as: String,
@@ -168,7 +168,7 @@ fn is_terminating(definition: &Value) -> bool {
         || !metadata_str(definition, "deletionTimestamp").is_empty()
 }
 
-/// `com.example.stable.v1.CronTab`: what OpenAPI calls the type.
+/// The type's OpenAPI definition name, such as `com.example.stable.v1.CronTab`.
 fn definition_name(group: &str, version: &str, kind: &str) -> String {
     let mut words: Vec<&str> = group.split('.').collect();
     words.reverse();

@@ -8,12 +8,12 @@ use crate::cel;
 use crate::error::FieldError;
 use crate::jsonpath::{Template, text_of};
 use crate::registry::custom::details::selected;
-use crate::schema::structural::{self, NOWHERE, Node};
+use crate::schema::structural::{self, NIL_PATH, Node};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The rules of one version.
+/// The strategy of one version of a custom resource.
 pub(super) struct Rules {
     pub node: Arc<Node>,
     /// `x-kubernetes-validations`
@@ -31,8 +31,8 @@ pub(super) struct Cell {
 
 /// The columns of a version, and the cells after the name.
 pub(super) fn columns(version: &Value) -> (Vec<Column>, Vec<Cell>) {
-    const NAME: &str = "Name must be unique within a namespace.";
-    let mut columns = vec![column("Name", "string", "name", NAME, 0)];
+    const NAME_DESCRIPTION: &str = "Name must be unique within a namespace.";
+    let mut columns = vec![column("Name", "string", "name", NAME_DESCRIPTION, 0)];
     let mut cells = Vec::new();
     for (_, entry) in items(version, "additionalPrinterColumns") {
         let path = format!("{{{}}}", text(entry, "jsonPath"));
@@ -50,8 +50,8 @@ pub(super) fn columns(version: &Value) -> (Vec<Column>, Vec<Cell>) {
         cells.push(Cell { path, ty: ty.into() });
     }
     if cells.is_empty() {
-        const AGE: &str = "CreationTimestamp is when the object was created.";
-        columns.push(column("Age", "date", "", AGE, 0));
+        const AGE_DESCRIPTION: &str = "CreationTimestamp is when the object was created.";
+        columns.push(column("Age", "date", "", AGE_DESCRIPTION, 0));
     }
     (columns, cells)
 }
@@ -107,7 +107,7 @@ impl Rules {
         let Some(rules) = &self.cel else { return };
         if errors.iter().any(blocks_rules) {
             errors.push(FieldError::Invalid {
-                path: NOWHERE.into(),
+                path: NIL_PATH.into(),
                 value: Value::Null,
                 detail: "some validation rules were not checked because the object was invalid; \
                     correct the existing errors to complete validation"
@@ -117,7 +117,7 @@ impl Rules {
         }
         let mut broken = rules.validate(new, old, &mut Vec::new());
         for path in broken.iter_mut().map(FieldError::path_mut).filter(|path| path.is_empty()) {
-            *path = NOWHERE.into();
+            *path = NIL_PATH.into();
         }
         errors.extend(broken);
     }

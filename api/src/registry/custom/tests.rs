@@ -5,7 +5,7 @@ use super::strategy::columns;
 use serde_json::{Value, json};
 
 #[test]
-fn a_column_that_cannot_be_read_is_left_out() {
+fn an_invalid_printer_column_is_omitted() {
     let column = |name: &str, path: &str| json!({"name": name, "type": "string", "jsonPath": path});
     let version = json!({"additionalPrinterColumns":
         [column("Crew", ".spec.crew[?(@.rank"), column("Sail", ".spec.sail")]});

@@ -30,7 +30,7 @@ const RESOURCE_FIELDS: &[&str] = &[
     "requests.memory",
 ];
 /// The fields that an ephemeral container may not set, besides `resources`.
-const NOT_EPHEMERAL: &[&str] = &[
+const FORBIDDEN_EPHEMERAL_FIELDS: &[&str] = &[
     "lifecycle",
     "livenessProbe",
     "ports",
@@ -47,7 +47,7 @@ const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 
 /// The pod-level context for validating its containers.
 pub(super) struct Context<'a> {
-    /// The names that mounts may use.
+    /// The volumes that mounts may refer to.
     pub volumes: &'a Volumes<'a>,
     /// The spec of the pod.
     pub spec: &'a Value,
@@ -55,7 +55,7 @@ pub(super) struct Context<'a> {
     pub is_pod: bool,
 }
 
-/// The pod's main containers.
+/// Validates the pod's `containers`.
 pub(super) fn main_containers(
     errors: &mut ErrorList,
     context: &Context<'_>,
@@ -136,7 +136,7 @@ pub(super) fn ephemeral_containers(
         if !target.is_empty() && !known().any(|(_, c)| text(c, "name") == target) {
             errors.not_found(&path.field("targetContainerName"), target);
         }
-        for key in NOT_EPHEMERAL {
+        for key in FORBIDDEN_EPHEMERAL_FIELDS {
             if get(container, key).is_some() {
                 let detail = "cannot be set for an Ephemeral Container";
                 errors.forbidden(&path.field(key), detail);
@@ -454,7 +454,7 @@ fn mounts(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, contai
             );
         }
         for (key, value) in [("subPath", sub), ("subPathExpr", expression)] {
-            // Upstream names the list, not the item.
+            // Upstream reports the path of the list, not of the item.
             super::volume::local_path(errors, &list.field(key), value);
         }
         propagation(errors, &path.field("mountPropagation"), mount, container);
@@ -616,7 +616,7 @@ fn http_get(errors: &mut ErrorList, path: &Path<'_>, action: &Value) {
     }
 }
 
-/// A port by number or by name.
+/// Validates a port that is given by number or by name.
 pub(in crate::registry) fn port(errors: &mut ErrorList, path: &Path<'_>, port: Option<&Value>) {
     match port {
         Some(Value::String(name)) => errors.each(path, name, names::port_name(name)),

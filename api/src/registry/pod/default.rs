@@ -7,8 +7,8 @@ use crate::registry::access::{
 };
 use serde_json::{Map, Value};
 
-/// `0644`.
-const FILE_MODE: i64 = 420;
+/// `0644` in octal.
+const DEFAULT_FILE_MODE: i64 = 420;
 
 /// The fields of a pod's spec that hold containers.
 pub(super) const CONTAINER_LISTS: [&str; 3] =
@@ -100,7 +100,7 @@ fn container(container: &mut Value) {
     }
 }
 
-/// An image's tag. None if the image means `latest` implicitly; empty if it is empty or has only a digest.
+/// An image's tag. `None` if the tag is implicitly `latest`; empty if the image is empty or has only a digest.
 fn tag(image: &str) -> Option<&str> {
     let (name, digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
     let tag = name.rsplit('/').next()?.split_once(':').map(|(_, tag)| tag);
@@ -175,10 +175,10 @@ fn volume(volume: &mut Value) {
         map.insert("emptyDir".into(), Map::new().into());
     }
     for (key, field, default) in [
-        ("configMap", "defaultMode", Value::from(FILE_MODE)),
-        ("secret", "defaultMode", FILE_MODE.into()),
-        ("projected", "defaultMode", FILE_MODE.into()),
-        ("downwardAPI", "defaultMode", FILE_MODE.into()),
+        ("configMap", "defaultMode", Value::from(DEFAULT_FILE_MODE)),
+        ("secret", "defaultMode", DEFAULT_FILE_MODE.into()),
+        ("projected", "defaultMode", DEFAULT_FILE_MODE.into()),
+        ("downwardAPI", "defaultMode", DEFAULT_FILE_MODE.into()),
         ("iscsi", "iscsiInterface", "default".into()),
     ] {
         if let Some(source) = existing(volume, key) {

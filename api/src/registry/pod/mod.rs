@@ -1,4 +1,4 @@
-//! Pod.
+//! The registry entry of Pod.
 
 mod container;
 mod default;

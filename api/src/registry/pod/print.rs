@@ -1,4 +1,4 @@
-//! A pod's row in a table.
+//! Computes a pod's table row.
 
 use crate::registry::access::{flag, get, int, items, len, name_cell, text};
 use crate::registry::age::{age_cell, since};
@@ -86,7 +86,7 @@ fn condition(status: &Value, kind: &str) -> bool {
     items(status, "conditions").any(|(_, c)| text(c, "type") == kind && text(c, "status") == "True")
 }
 
-/// Counts a container's restarts and remembers when the last one ended.
+/// Adds a container's restarts, and records when it last terminated.
 fn add_restarts(summary: &mut Summary, container: &Value) {
     summary.restarts += int(container, "restartCount").unwrap_or(0);
     let ended = get(container, "lastState")

@@ -8,10 +8,10 @@ use crate::registry::field::{ErrorList, Path};
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
-/// The containers that can be resized.
-const LISTS: [&str; 2] = ["containers", "initContainers"];
-/// The resources that can be changed.
-const CHANGEABLE: [&str; 2] = ["cpu", "memory"];
+/// The container lists that can be resized.
+const RESIZABLE_LISTS: [&str; 2] = ["containers", "initContainers"];
+/// The resources that can be resized.
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Resets `new` to the old pod, keeping only its containers' new resources. Changed container lists and changed
 /// pod-level resources are kept as sent, so that validation rejects them.
@@ -21,7 +21,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
         carry_over(new, old, half);
     }
     let Some(spec) = existing(new, "spec") else { return };
-    for list in LISTS {
+    for list in RESIZABLE_LISTS {
         if !names(spec, list).eq(names(&wanted, list)) {
             carry_over(spec, &wanted, list);
         }
@@ -43,40 +43,42 @@ fn names<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
 }
 
 /// Validates a resize.
-pub(super) fn validate(faults: &mut ErrorList, new: &Value, old: &Value) {
-    if let Some(list) = LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list))) {
+pub(super) fn validate(errors: &mut ErrorList, new: &Value, old: &Value) {
+    if let Some(list) =
+        RESIZABLE_LISTS.into_iter().find(|list| !names(new, list).eq(names(old, list)))
+    {
         let path = SPEC.field(list);
         if names(new, list).count() != names(old, list).count() {
-            return faults
+            return errors
                 .forbidden(&path, format!("{list} may not be added or removed on resize"));
         }
         for (index, (now, before)) in names(new, list).zip(names(old, list)).enumerate() {
             if now != before {
                 let detail = format!("{list} may not be renamed or reordered on resize");
-                faults.forbidden(&path.index(index).field("name"), detail);
+                errors.forbidden(&path.index(index).field("name"), detail);
             }
         }
         return;
     }
     if !equivalent(resources_of(new), resources_of(old)) {
-        faults.forbidden(&SPEC.field("resources"), "pod-level resources cannot be resized");
+        errors.forbidden(&SPEC.field("resources"), "pod-level resources cannot be resized");
     }
     if qos_class(new) != qos_class(old) {
         let detail = "Pod QOS Class may not change as a result of resizing";
-        faults.invalid(&SPEC, qos_class(new), detail);
+        errors.invalid(&SPEC, qos_class(new), detail);
     }
-    for list in LISTS {
+    for list in RESIZABLE_LISTS {
         let path = SPEC.field(list);
         for ((index, now), (_, before)) in items(new, list).zip(items(old, list)) {
             let path = path.index(index);
             let path = path.field("resources");
-            resources(faults, &path, resources_of(now), resources_of(before));
+            resources(errors, &path, resources_of(now), resources_of(before));
             if !equivalent(
                 get(now, "resizePolicy").unwrap_or(&Value::Null),
                 get(before, "resizePolicy").unwrap_or(&Value::Null),
             ) {
                 let detail = "only cpu and memory resources are mutable";
-                faults.forbidden(&SPEC, detail);
+                errors.forbidden(&SPEC, detail);
             }
         }
     }
@@ -91,11 +93,11 @@ fn resources(errors: &mut ErrorList, path: &Path<'_>, new: &Value, old: &Value) 
     for side in ["limits", "requests"] {
         let (now, before) = (get(new, side).unwrap_or(&none), get(old, side).unwrap_or(&none));
         let gone = |name: &&str| get(before, name).is_some() && get(now, name).is_none();
-        if CHANGEABLE.iter().any(gone) {
+        if RESIZABLE_RESOURCES.iter().any(gone) {
             errors.forbidden(&path.field(side), format!("resource {side} cannot be removed"));
         }
         let others = |of: &Value| -> Value {
-            let kept = fields(of).filter(|(name, _)| !CHANGEABLE.contains(&name.as_str()));
+            let kept = fields(of).filter(|(name, _)| !RESIZABLE_RESOURCES.contains(&name.as_str()));
             kept.map(|(name, amount)| (name.clone(), amount.clone())).collect()
         };
         if others(now) != others(before) {

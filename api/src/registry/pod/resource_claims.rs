@@ -37,7 +37,7 @@ fn source(errors: &mut ErrorList, path: &Path<'_>, claim: &Value) {
     errors.invalid(path, claim.clone(), detail);
 }
 
-/// A container uses a claim as a whole, or some of its requests, each once.
+/// Validates a container's claims: it uses either a whole claim or some of its requests, without duplicates.
 fn uses(errors: &mut ErrorList, path: &Path<'_>, resources: &Value, declared: &[&str]) {
     let list = path.field("claims");
     let mut seen: Vec<(&str, &str)> = Vec::new();

@@ -8,12 +8,12 @@ use crate::registry::field::{ErrorList, Path};
 use crate::registry::names;
 use serde_json::Value;
 
-/// Whether `spec.resources` of a pod may have a resource.
+/// Whether a resource is allowed in a pod's `spec.resources`.
 pub(super) fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// `spec.resources`, which must cover the resources of the containers.
+/// Validates `spec.resources`, which must cover the resources of the containers.
 pub(super) fn pod_level(errors: &mut ErrorList, spec_path: &Path<'_>, spec: &Value) {
     let Some(own) = get(spec, "resources") else { return };
     let path = spec_path.field("resources");
@@ -56,7 +56,7 @@ pub(super) fn pod_level(errors: &mut ErrorList, spec_path: &Path<'_>, spec: &Val
     }
 }
 
-/// Requests and limits: names, signs, and requests within limits.
+/// Validates requests and limits: valid names, no negative amounts, and no request above its limit.
 pub(super) fn resources(errors: &mut ErrorList, path: &Path<'_>, resources: &Value) {
     let none = Value::Null;
     let limits = get(resources, "limits").unwrap_or(&none);

@@ -7,7 +7,7 @@ use serde_json::Value;
 const MAX_RULES: usize = 20;
 const MAX_EXIT_CODES: usize = 255;
 
-/// `restartPolicy`, `restartPolicyRules` and `resizePolicy` of a container in the pod `spec`.
+/// Validates `restartPolicy`, `restartPolicyRules` and `resizePolicy` of a container in the pod `spec`.
 pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, container: &Value, spec: &Value) {
     let (policy_path, rules) = (path.field("restartPolicy"), len(container, "restartPolicyRules"));
     match get(container, "restartPolicy").and_then(Value::as_str) {

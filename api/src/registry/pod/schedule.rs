@@ -9,7 +9,7 @@ const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Node and pod affinity, and pod anti-affinity.
+/// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(errors: &mut ErrorList, path: &Path<'_>, affinity: &Value) {
     if let Some(node) = get(affinity, "nodeAffinity") {
         node_affinity(errors, &path.field("nodeAffinity"), node);

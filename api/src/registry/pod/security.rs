@@ -27,7 +27,7 @@ const LINUX_ONLY: &[&str] = &[
 ];
 const NOT_ON_WINDOWS: &str = "cannot be set for a windows pod";
 
-/// The security settings of a pod's spec.
+/// Validates the security settings of a pod's spec.
 pub(super) fn pod(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     if let Some(security) = get(spec, "securityContext") {
         pod_context(errors, &path.field("securityContext"), security, spec);
@@ -42,7 +42,7 @@ pub(super) fn pod(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     }
 }
 
-/// The fields that the security contexts of pods and containers share.
+/// Validates the fields that the security contexts of pods and containers share.
 fn common(errors: &mut ErrorList, path: &Path<'_>, security: &Value, spec: &Value) {
     if let Some(profile) = get(security, "seccompProfile") {
         seccomp(errors, &path.field("seccompProfile"), profile);
@@ -137,7 +137,7 @@ fn sysctl_name(name: &str) -> bool {
     name.len() <= 253 && name.split(['.', '/']).all(segment)
 }
 
-/// A seccomp profile and its file.
+/// Validates a seccomp profile and its `localhostProfile`.
 fn seccomp(errors: &mut ErrorList, path: &Path<'_>, profile: &Value) {
     let kind = text(profile, "type");
     let file = get(profile, "localhostProfile").and_then(Value::as_str);
@@ -163,7 +163,7 @@ fn seccomp(errors: &mut ErrorList, path: &Path<'_>, profile: &Value) {
     }
 }
 
-/// A container's `securityContext`.
+/// Validates a container's `securityContext`.
 pub(super) fn container(errors: &mut ErrorList, path: &Path<'_>, security: &Value, spec: &Value) {
     for key in ["runAsUser", "runAsGroup"] {
         id(errors, &path.field(key), int(security, key));

@@ -16,7 +16,7 @@ pub(super) fn sync_pod_ips(status: &mut Value) {
     }
 }
 
-/// Keeps the fields that a writer of the status may not know.
+/// Preserves the status fields that a client may not know about.
 pub(super) fn keep_server_fields(new: &mut Value, old: &Value) {
     if get(old, "qosClass").is_some() {
         carry_over(new, old, "qosClass");

@@ -79,7 +79,7 @@ fn gated(errors: &mut ErrorList, mut new: Value, mut old: Value) {
     }
 }
 
-/// The existing terms of a gated pod may only get more requirements.
+/// Checks that the existing terms of a gated pod only gain requirements.
 fn required_node_affinity(errors: &mut ErrorList, new: &Value, old: &Value) {
     const TERMS: &str =
         "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";

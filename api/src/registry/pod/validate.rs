@@ -15,7 +15,7 @@ const RESTART_POLICIES: &[&str] = &["Always", "OnFailure", "Never"];
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCH_PATHS: usize = 32;
 const MAX_SEARCH_BYTES: usize = 2048;
-/// The limit of the kernel.
+/// The kernel's limit on the length of a hostname.
 const MAX_HOSTNAME_BYTES: usize = 64;
 
 /// Validates the spec of a pod or pod template.
@@ -145,7 +145,7 @@ fn searches(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
         let search = search.as_str().unwrap_or("");
         let plain = search.strip_suffix('.').unwrap_or(search);
         if search != "." {
-            // A label may start with an underscore and contain more, as in `_ldap._tcp`.
+            // A label may begin with and contain underscores, as in `_ldap._tcp`.
             let labels = plain.split('.').map(|label| label.strip_prefix('_').unwrap_or(label));
             let wrong =
                 names::dns_subdomain(&labels.collect::<Vec<_>>().join(".").replace('_', "-"));

@@ -18,8 +18,8 @@ const FILE_FIELDS: &[&str] = &[
     "metadata.namespace",
     "metadata.uid",
 ];
-/// The fields that each type of volume needs. rkube cannot mount most of these types, and checks no
-/// more of them than this.
+/// The required fields of each volume type. rkube cannot mount most of these types, and validates nothing else about
+/// them.
 const REQUIRED_FIELDS: &[(&str, &[&str])] = &[
     ("awsElasticBlockStore", &["volumeID"]),
     ("azureDisk", &["diskName", "diskURI"]),
@@ -43,7 +43,7 @@ const REQUIRED_FIELDS: &[(&str, &[&str])] = &[
     ("storageos", &["volumeName"]),
     ("vsphereVolume", &["volumePath"]),
 ];
-const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
+const INVALID_FILE_MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 const HOST_PATH_TYPES: &[&str] = &[
     "",
     "BlockDevice",
@@ -89,11 +89,11 @@ pub(super) fn volumes<'a>(
 fn source(errors: &mut ErrorList, path: &Path<'_>, volume: &Value) {
     let mut seen = 0;
     // The common sources are checked in upstream's order; the others follow in key order.
-    const FIRST: [&str; 2] = ["emptyDir", "hostPath"];
-    let early = FIRST.iter().filter_map(|kind| get(volume, kind).map(|s| (*kind, s)));
+    const CHECKED_FIRST: [&str; 2] = ["emptyDir", "hostPath"];
+    let early = CHECKED_FIRST.iter().filter_map(|kind| get(volume, kind).map(|s| (*kind, s)));
     let late = fields(volume)
         .filter(|(kind, source)| {
-            *kind != "name" && !source.is_null() && !FIRST.contains(&kind.as_str())
+            *kind != "name" && !source.is_null() && !CHECKED_FIRST.contains(&kind.as_str())
         })
         .map(|(kind, source)| (kind.as_str(), source));
     for (kind, source) in early.chain(late) {
@@ -188,7 +188,7 @@ fn host_path(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     }
 }
 
-/// A path without `..` components.
+/// Checks that a path has no `..` components.
 pub(super) fn no_backsteps(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
     if at.split('/').any(|step| step == "..") {
         errors.invalid(path, at, "must not contain '..'");
@@ -307,7 +307,7 @@ fn token(errors: &mut ErrorList, path: &Path<'_>, projection: &Value) {
 
 fn mode(errors: &mut ErrorList, path: &Path<'_>, mode: Option<i64>) {
     if let Some(mode) = mode.filter(|m| !(0..=0o777).contains(m)) {
-        errors.invalid(path, mode, MODE);
+        errors.invalid(path, mode, INVALID_FILE_MODE);
     }
 }
 
@@ -321,7 +321,7 @@ pub(super) fn local_path(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
     }
 }
 
-/// A local path that also doesn't begin with two dots.
+/// Validates a local path that must also not begin with `..`.
 fn non_escaping(errors: &mut ErrorList, path: &Path<'_>, at: &str) {
     local_path(errors, path, at);
     if at.starts_with("..") && !at.starts_with("../") {

@@ -146,7 +146,7 @@ fn rejects_deep_nesting_and_too_many_objects() {
 }
 
 #[test]
-fn reads_yaml_but_no_alias_bomb() {
+fn decodes_yaml_and_rejects_alias_bombs() {
     let schema = builtin();
     let id = schema.id("core.v1.ConfigMap").unwrap();
     let yaml = "kind: ConfigMap\napiVersion: v1\nmetadata: {name: a}\ndata:\n  k: |\n    text\n";

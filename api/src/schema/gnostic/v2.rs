@@ -1,10 +1,10 @@
-//! `openapi.v2.Document`. The numbers are those of gnostic's `OpenAPIv2.proto`.
+//! Encodes `openapi.v2.Document`. The field numbers come from gnostic's `OpenAPIv2.proto`.
 
 use super::super::wire::Writer;
 use super::{any, bounds, entries, flag, items, named, text, texts, vendor_extensions};
 use serde_json::Value;
 
-/// What clients put into `Accept`.
+/// The media type that clients send in `Accept`.
 pub const ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 /// The response's `Content-Type`. The `@` in [`ACCEPT`] is not a valid token character, and clients that parse the type
 /// fail on it.

@@ -1,10 +1,10 @@
-//! `openapi.v3.Document`. The numbers are those of gnostic's `OpenAPIv3.proto`.
+//! Encodes `openapi.v3.Document`. The field numbers come from gnostic's `OpenAPIv3.proto`.
 
 use super::super::wire::Writer;
 use super::{bounds, entries, flag, items, named, text, texts, vendor_extensions};
 use serde_json::Value;
 
-/// What clients put into `Accept`.
+/// The media type that clients send in `Accept`.
 pub const ACCEPT: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
 /// The response's `Content-Type`, without `@` for the same reason as in version 2.
 pub const CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
@@ -133,7 +133,7 @@ fn schema(w: &mut Writer, s: &Value) {
     vendor_extensions(w, 36, s);
 }
 
-/// `DefaultType { number = 1 | boolean = 2 | string = 3 }`, which has no place for objects and lists.
+/// `DefaultType { number = 1 | boolean = 2 | string = 3 }`, which cannot represent objects and lists.
 fn default(w: &mut Writer, value: &Value) {
     match value {
         Value::Number(number) => {
@@ -152,7 +152,7 @@ mod tests {
     use crate::registry::builtin;
     use crate::schema;
 
-    /// The messages and texts in the fields with this number.
+    /// The payloads of the length-delimited fields with this number.
     fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
         let (mut reader, mut found) = (Reader::new(message), Vec::new());
         while let Some((number, raw)) = reader.next().expect("a message") {
@@ -168,7 +168,7 @@ mod tests {
         numbers.iter().fold(message, |inside, number| fields(inside, *number)[0])
     }
 
-    /// The value of a `NamedX` of a list.
+    /// Finds the value of the `NamedX` entry with this name.
     fn called<'a>(message: &'a [u8], number: u32, name: &str) -> &'a [u8] {
         let all = fields(message, number);
         let named = all.into_iter().find(|entry| at(entry, &[1]) == name.as_bytes());

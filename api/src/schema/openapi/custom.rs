@@ -80,7 +80,7 @@ fn whole(out: &mut Value, form: Form, common: &Common<'_>) {
     out["properties"]["metadata"] = place(form, metadata, common.metadata);
 }
 
-/// Completes embedded objects.
+/// Adds `apiVersion`, `kind` and `metadata` to the schemas of embedded resources.
 fn embedded(schema: &mut Value, form: Form, common: &Common<'_>) {
     each_below(schema, &mut |inner| embedded(inner, form, common));
     let flag = |key: &str| schema.get(key) == Some(&Value::Bool(true));

@@ -47,7 +47,7 @@ impl<'a> Definitions<'a> {
         }
     }
 
-    /// A reference to a type, which is defined with all that it refers to.
+    /// Returns a reference to a type, and adds the definitions of the type and of all types that it refers to.
     pub fn refer(&mut self, id: TypeId) -> Value {
         if self.seen.insert(id) {
             self.wanted.push(id);
@@ -55,7 +55,7 @@ impl<'a> Definitions<'a> {
         reference(self.form, &definition_name(&self.schema.get(id).name))
     }
 
-    /// A reference to the type with this name; any object if there is none.
+    /// Returns a reference to the type with this name, or the schema of an arbitrary object if the type is unknown.
     pub fn refer_name(&mut self, type_name: &str) -> Value {
         if let Some(kind) = self.custom.get(type_name).cloned() {
             return self.refer_custom(type_name, &kind);
@@ -92,7 +92,7 @@ impl<'a> Definitions<'a> {
         self.special(PATCH)
     }
 
-    /// All definitions.
+    /// Returns all collected definitions.
     pub fn finish(mut self) -> Value {
         while let Some(id) = self.wanted.pop() {
             let name = definition_name(&self.schema.get(id).name);

@@ -55,7 +55,7 @@ mod tests {
     use crate::registry::builtin;
 
     #[test]
-    fn knows_types_and_fields_of_a_kind() {
+    fn descriptions_cover_the_types_and_fields_of_a_kind() {
         let pod = builtin().kind("", "v1", "Pod").unwrap();
         let texts = Descriptions::of(std::slice::from_ref(pod));
         assert!(texts.of_type("io.k8s.api.core.v1.PodSpec").contains("pod"));

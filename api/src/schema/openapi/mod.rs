@@ -54,7 +54,7 @@ pub fn v3_hash(kinds: &[Arc<Kind>], path: &str) -> Option<String> {
     by_group_version(kinds).get(path).map(|kinds| hash(kinds))
 }
 
-/// The one document of version 2, in JSON. For protobuf see [`super::gnostic::v2`].
+/// The OpenAPI v2 document, in JSON. For protobuf see [`super::gnostic::v2`].
 pub fn v2(schema: &Schema, kinds: &[Arc<Kind>]) -> Value {
     let (paths, definitions) = parts(schema, kinds, Form::V2);
     json!({
@@ -65,7 +65,7 @@ pub fn v2(schema: &Schema, kinds: &[Arc<Kind>]) -> Value {
     })
 }
 
-/// Changes when a document of these kinds may change: an ETag.
+/// A hash for use as an ETag. It changes whenever the document for these kinds may change.
 pub fn hash(kinds: &[Arc<Kind>]) -> String {
     static TABLE: LazyLock<u64> = LazyLock::new(|| {
         let mut hasher = DefaultHasher::new();

@@ -72,7 +72,7 @@ pub(super) fn paths(
 struct Target<'a> {
     gvk: (&'a str, &'a str, &'a str),
     ty: String,
-    /// Ends the operation's id: `NamespacedPodStatus`.
+    /// The suffix of the operation ID, such as `NamespacedPodStatus`.
     suffix: String,
 }
 
@@ -287,7 +287,7 @@ impl Builder<'_, '_> {
 
 type Query = (&'static str, &'static str, &'static str);
 
-const WRITE: [Query; 3] = [
+const WRITE_PARAMETERS: [Query; 3] = [
     ("dryRun", "string", "\"All\" runs every stage of the request but persists nothing"),
     ("fieldManager", "string", "the name of the actor that makes the change"),
     (
@@ -298,7 +298,7 @@ const WRITE: [Query; 3] = [
 ];
 const FORCE: [Query; 1] =
     [("force", "boolean", "makes an apply take ownership of conflicting fields")];
-const DELETE: [Query; 4] = [
+const DELETE_PARAMETERS: [Query; 4] = [
     ("dryRun", "string", "\"All\" runs every stage of the request but persists nothing"),
     (
         "gracePeriodSeconds",
@@ -312,7 +312,7 @@ const DELETE: [Query; 4] = [
         "how dependents are garbage collected: Orphan, Background or Foreground",
     ),
 ];
-const LIST: [Query; 10] = [
+const LIST_PARAMETERS: [Query; 10] = [
     ("allowWatchBookmarks", "boolean", "the watch may send bookmarks"),
     ("continue", "string", "the continue token of the previous page"),
     ("fieldSelector", "string", "restricts the list by fields"),
@@ -327,11 +327,11 @@ const LIST: [Query; 10] = [
 
 fn query(verb: &str) -> impl Iterator<Item = &'static Query> {
     let (first, second): (&[Query], &[Query]) = match verb {
-        "create" | "update" => (&WRITE, &[]),
-        "patch" => (&WRITE, &FORCE),
-        "delete" => (&DELETE, &[]),
-        "deletecollection" => (&DELETE, &LIST),
-        "list" => (&LIST, &[]),
+        "create" | "update" => (&WRITE_PARAMETERS, &[]),
+        "patch" => (&WRITE_PARAMETERS, &FORCE),
+        "delete" => (&DELETE_PARAMETERS, &[]),
+        "deletecollection" => (&DELETE_PARAMETERS, &LIST_PARAMETERS),
+        "list" => (&LIST_PARAMETERS, &[]),
         _ => (&[], &[]),
     };
     first.iter().chain(second.iter().filter(|q| first.is_empty() || q.0 != "watch"))

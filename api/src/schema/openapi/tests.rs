@@ -8,7 +8,7 @@ fn kinds() -> &'static [Arc<Kind>] {
     &registry::builtin().kinds
 }
 
-/// Every `$ref` of a document, with what it must resolve to.
+/// Collects every `$ref` in a document.
 fn references(value: &Value, out: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
@@ -66,7 +66,7 @@ fn v3_has_what_kubectl_reads() {
 }
 
 #[test]
-fn the_hash_follows_the_kinds() {
+fn the_hash_changes_with_the_kinds() {
     let all = v3_index(kinds());
     let url = all["paths"]["api/v1"]["serverRelativeURL"].as_str().unwrap().to_string();
     assert_eq!(url, format!("/openapi/v3/api/v1?hash={}", v3_hash(kinds(), "api/v1").unwrap()));

@@ -16,7 +16,7 @@ fn round_trip(name: &str, gvk: &GroupVersionKind, value: &Value) -> Value {
 }
 
 #[test]
-fn writes_the_bytes_that_go_writes() {
+fn encoding_matches_go_byte_for_byte() {
     let gvk = GroupVersionKind::new("v1", "ConfigMap");
     let value = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"}});
     let bytes = encode(builtin(), &gvk, id("core.v1.ConfigMap"), &value).unwrap();
@@ -167,7 +167,7 @@ fn reads_and_writes_what_kubectl_sends() {
     assert_eq!(encode(builtin(), &gvk, id("apps.v1.Deployment"), &got).unwrap(), body);
 }
 
-/// What client-go sends for a new namespace: zero strings, an empty time, empty structures.
+/// The body is what client-go sends for a new namespace: empty strings, a zero time and empty structs.
 #[test]
 fn drops_the_zero_values_that_go_writes() {
     let mut w = Writer::default();
@@ -190,7 +190,7 @@ fn drops_the_zero_values_that_go_writes() {
 }
 
 #[test]
-fn lists_and_watches_carry_messages() {
+fn lists_and_watch_frames_embed_encoded_objects() {
     let schema = builtin();
     let pod = json!({"metadata": {"name": "p"}});
     let message = encode_message(schema, id("core.v1.Pod"), &pod).unwrap();
@@ -255,7 +255,7 @@ fn rejects_broken_and_hostile_bodies() {
     assert_eq!(encode(schema, &gvk, table, &json!({})).unwrap_err().reason, Reason::NotAcceptable);
 }
 
-/// A small generator: values of a type from a stream of random bytes.
+/// Generates random values of a type.
 struct Random(u64);
 
 impl Random {
@@ -323,7 +323,7 @@ impl Random {
     }
 }
 
-/// JSON bytes, a value, a message, a value, JSON bytes: for each type of the table.
+/// Converts JSON to protobuf and back, for each type in the table.
 #[test]
 fn every_type_round_trips() {
     let schema = builtin();
@@ -344,7 +344,7 @@ fn every_type_round_trips() {
 
 /// Also covers values that were never decoded, because the server builds some objects itself.
 #[test]
-fn json_becomes_the_same_message_without_a_tree() {
+fn transcoding_json_matches_encoding_a_value() {
     let schema = builtin();
     let same = |id: TypeId, value: &Value| {
         let direct = transcode(schema, id, value.to_string().as_bytes());

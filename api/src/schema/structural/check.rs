@@ -6,12 +6,12 @@ use crate::schema::ListKind;
 use serde_json::{Map, Value};
 
 /// The path of an error that has no field, as upstream prints it.
-pub const NOWHERE: &str = "<nil>";
+pub const NIL_PATH: &str = "<nil>";
 
 /// Validates an object. Parts that are unchanged from `old` are skipped (ratcheting), so a stricter schema does not
 /// block unrelated updates.
 pub(super) fn validate(node: &Node, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut found = Found::default();
+    let mut found = CheckResult::default();
     value(node, object, old, "", &mut found);
     embedded(node, object, "", &mut found);
     found.errors
@@ -19,19 +19,19 @@ pub(super) fn validate(node: &Node, object: &Value, old: Option<&Value>) -> Vec<
 
 /// The errors, and the number of checks that passed, which selects the best alternative to report.
 #[derive(Default)]
-struct Found {
+struct CheckResult {
     errors: Vec<FieldError>,
     passed: usize,
 }
 
-impl Found {
+impl CheckResult {
     fn add(&mut self, error: FieldError) {
         if !self.errors.contains(&error) {
             self.errors.push(error);
         }
     }
 
-    fn merge(&mut self, other: Found) {
+    fn merge(&mut self, other: CheckResult) {
         other.errors.into_iter().for_each(|error| self.add(error));
         self.passed += other.passed;
     }
@@ -49,7 +49,7 @@ impl Found {
 
     fn composite(&mut self, path: &str, what: &str) {
         self.add(FieldError::Invalid {
-            path: NOWHERE.into(),
+            path: NIL_PATH.into(),
             value: "".into(),
             detail: format!("{path:?} must {what}"),
         });
@@ -57,14 +57,14 @@ impl Found {
 }
 
 fn shown(path: &str) -> String {
-    if path.is_empty() { NOWHERE.into() } else { path.into() }
+    if path.is_empty() { NIL_PATH.into() } else { path.into() }
 }
 
 fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.into() } else { format!("{path}.{key}") }
 }
 
-fn value(node: &Node, value: &Value, old: Option<&Value>, path: &str, found: &mut Found) {
+fn value(node: &Node, value: &Value, old: Option<&Value>, path: &str, found: &mut CheckResult) {
     if old == Some(value) {
         return;
     }
@@ -139,7 +139,13 @@ fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, found: &mut Found) {
+fn alternatives(
+    checks: &Checks,
+    v: &Value,
+    old: Option<&Value>,
+    path: &str,
+    found: &mut CheckResult,
+) {
     if !checks.any_of.is_empty() {
         let (good, best) = tried(&checks.any_of, v, path);
         if good == 0 {
@@ -163,7 +169,7 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
     if !checks.all_of.is_empty() {
         let mut good = 0;
         for node in &checks.all_of {
-            let mut inner = Found::default();
+            let mut inner = CheckResult::default();
             value(node, v, old, path, &mut inner);
             good += usize::from(inner.errors.is_empty());
             found.merge(inner);
@@ -174,7 +180,7 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
         }
     }
     if let Some(node) = &checks.not {
-        let mut inner = Found::default();
+        let mut inner = CheckResult::default();
         value(node, v, None, path, &mut inner);
         if inner.errors.is_empty() {
             found.composite(path, "not validate the schema (not)");
@@ -183,11 +189,11 @@ fn alternatives(checks: &Checks, v: &Value, old: Option<&Value>, path: &str, fou
 }
 
 /// The number of schemas that a value matches, and the errors of the closest failing one.
-fn tried(nodes: &[Node], v: &Value, path: &str) -> (usize, Found) {
+fn tried(nodes: &[Node], v: &Value, path: &str) -> (usize, CheckResult) {
     let mut good = 0;
-    let mut best: Option<Found> = None;
+    let mut best: Option<CheckResult> = None;
     for node in nodes {
-        let mut inner = Found::default();
+        let mut inner = CheckResult::default();
         value(node, v, None, path, &mut inner);
         if inner.errors.is_empty() {
             good += 1;
@@ -198,7 +204,7 @@ fn tried(nodes: &[Node], v: &Value, path: &str) -> (usize, Found) {
     (good, best.unwrap_or_default())
 }
 
-fn string(checks: &Checks, text: &str, path: &str, found: &mut Found) {
+fn string(checks: &Checks, text: &str, path: &str, found: &mut CheckResult) {
     let length = text.chars().count() as u64;
     match checks.length {
         Bounds { max: Some(max), .. } if length > max => {
@@ -220,7 +226,7 @@ fn string(checks: &Checks, text: &str, path: &str, found: &mut Found) {
     }
 }
 
-fn number(checks: &Checks, value: &Value, path: &str, found: &mut Found) {
+fn number(checks: &Checks, value: &Value, path: &str, found: &mut CheckResult) {
     let n = value.as_f64().unwrap_or_default();
     if let Some(multiple) = checks.multiple_of.filter(|m| *m != 0.0)
         && (n / multiple).fract() != 0.0
@@ -252,7 +258,7 @@ fn number(checks: &Checks, value: &Value, path: &str, found: &mut Found) {
     }
 }
 
-fn list(node: &Node, items: &[Value], old: Option<&Value>, path: &str, found: &mut Found) {
+fn list(node: &Node, items: &[Value], old: Option<&Value>, path: &str, found: &mut CheckResult) {
     let bounds = node.checks.items;
     let count = items.len() as u64;
     if let Some(min) = bounds.min.filter(|min| count < *min) {
@@ -273,7 +279,7 @@ fn list(node: &Node, items: &[Value], old: Option<&Value>, path: &str, found: &m
     }
 }
 
-/// The item of an older list with the same keys.
+/// Finds the item with the same keys in the old list.
 fn same_item<'o>(old: &'o Value, item: &Value, keys: &[String]) -> Option<&'o Value> {
     if keys.is_empty() {
         return None;
@@ -286,7 +292,7 @@ fn object(
     map: &Map<String, Value>,
     old: Option<&Value>,
     path: &str,
-    found: &mut Found,
+    found: &mut CheckResult,
 ) {
     let bounds = node.checks.properties;
     let count = map.len() as u64;
@@ -309,7 +315,7 @@ fn object(
 }
 
 /// Embedded resources must set `apiVersion` and `kind`.
-fn embedded(node: &Node, value: &Value, path: &str, found: &mut Found) {
+fn embedded(node: &Node, value: &Value, path: &str, found: &mut CheckResult) {
     match value {
         Value::Object(map) => {
             for key in ["apiVersion", "kind"] {

@@ -6,7 +6,7 @@ use regex::Regex;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
-const KNOWN: &[&str] = &[
+const KNOWN_FORMATS: &[&str] = &[
     "bsonobjectid",
     "byte",
     "cidr",
@@ -38,11 +38,11 @@ const KNOWN: &[&str] = &[
 
 /// Whether a string format is validated.
 pub fn is_known(format: &str) -> bool {
-    KNOWN.contains(&format)
+    KNOWN_FORMATS.contains(&format)
 }
 
 /// The regular expression of each format that has one.
-const SHAPES: &[(&str, &str)] = &[
+const FORMAT_PATTERNS: &[(&str, &str)] = &[
     ("bsonobjectid", "^[0-9a-fA-F]{24}$"),
     ("creditcard", r"^[0-9][0-9 -]{11,22}[0-9]$"),
     ("email", r"^[^@\s<>]+@[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?$"),
@@ -72,7 +72,10 @@ const SHAPES: &[(&str, &str)] = &[
 
 static COMPILED: LazyLock<Vec<(&str, Regex)>> = LazyLock::new(|| {
     // The expressions are constants, and a test checks that they all compile.
-    SHAPES.iter().filter_map(|(name, text)| Some((*name, Regex::new(text).ok()?))).collect()
+    FORMAT_PATTERNS
+        .iter()
+        .filter_map(|(name, text)| Some((*name, Regex::new(text).ok()?)))
+        .collect()
 });
 
 /// Whether a string matches a format. An unknown format always matches.
@@ -172,7 +175,7 @@ mod tests {
 
     #[test]
     fn all_expressions_compile() {
-        assert_eq!(COMPILED.len(), SHAPES.len());
+        assert_eq!(COMPILED.len(), FORMAT_PATTERNS.len());
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod lists;
 mod prune;
 pub mod types;
 
-pub use check::NOWHERE;
+pub use check::NIL_PATH;
 pub use default::{apply_defaults, drop_nulls};
 pub use format::{is_known as is_known_format, matches as matches_format};
 pub use prune::{prune, unknown};
@@ -21,32 +21,25 @@ use crate::regexp::Pattern;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// `type`
+/// The `type` of a schema.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Type {
     /// Not specified.
     #[default]
     Any,
-    /// `object`
     Object,
-    /// `array`
     Array,
-    /// `string`
     String,
-    /// `integer`
     Integer,
-    /// `number`
     Number,
-    /// `boolean`
     Boolean,
 }
 
-/// A schema of one value.
+/// A node of a structural schema.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
-    /// What the value must be.
     pub ty: Type,
-    /// `null` is a value.
+    /// Whether `null` is allowed.
     pub nullable: bool,
     /// `x-kubernetes-preserve-unknown-fields`
     pub preserve: bool,
@@ -56,9 +49,9 @@ pub struct Node {
     pub int_or_string: bool,
     /// Fields by name.
     pub properties: BTreeMap<Box<str>, Node>,
-    /// The values of a map.
+    /// `additionalProperties`: the schema of a map's values.
     pub additional: Option<Box<Node>>,
-    /// The items of a list.
+    /// The schema of a list's items.
     pub items: Option<Box<Node>>,
     /// `x-kubernetes-list-type` and `x-kubernetes-list-map-keys`
     pub list: ListShape,
@@ -96,9 +89,9 @@ pub struct Checks {
     pub items: Bounds,
     /// `minProperties`, `maxProperties`
     pub properties: Bounds,
-    /// `minimum` and whether it is excluded.
+    /// `minimum` and `exclusiveMinimum`.
     pub minimum: Option<(f64, bool)>,
-    /// `maximum` and whether it is excluded.
+    /// `maximum` and `exclusiveMaximum`.
     pub maximum: Option<(f64, bool)>,
     /// `multipleOf`
     pub multiple_of: Option<f64>,
@@ -198,7 +191,7 @@ fn texts(schema: &Value, key: &str) -> Vec<String> {
 }
 
 impl Type {
-    /// The type with this name.
+    /// Parses the value of `type`.
     pub fn parse(name: &str) -> Type {
         match name {
             "object" => Type::Object,

@@ -1,7 +1,7 @@
 //! Tests of link ordering, limits, replacement and failure.
 
 use super::*;
-use crate::FRAME_BYTES;
+use crate::MAX_FRAME_BYTES;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -11,7 +11,7 @@ async fn frames_arrive_in_order_both_ways() {
     let (mut one, mut two) = pair(&Ca::new()).await;
     const FRAMES: u32 = 3000;
     for i in 0..FRAMES {
-        // Some larger than what goes into one message with others.
+        // Some frames are too large to be batched with others.
         let length = if i % 500 == 0 { 2 << 20 } else { (i as usize * 37) % 5000 };
         let mut frame = i.to_le_bytes().to_vec();
         frame.resize(4 + length, i as u8);
@@ -30,14 +30,14 @@ async fn frames_arrive_in_order_both_ways() {
 }
 
 #[tokio::test]
-async fn frames_wait_for_the_first_link() {
+async fn frames_are_queued_until_the_first_link_is_up() {
     let ca = Ca::new();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.send(2, "no such member yet");
     one.set_members(&[(2, &two.address)]);
     until(|| one.peers.metrics().contains_key(&2)).await;
     loop {
-        // The attempt may not have begun.
+        // Frames are dropped until the connection attempt has started.
         let dropped = one.metrics(2).frames_dropped;
         one.send(2, "early");
         if one.metrics(2).frames_dropped == dropped {
@@ -49,17 +49,17 @@ async fn frames_wait_for_the_first_link() {
 }
 
 #[tokio::test]
-async fn the_largest_frame_goes_through_and_no_larger_one() {
+async fn frames_are_delivered_only_up_to_the_maximum_size() {
     let ca = Ca::new();
     let (mut one, mut two) = pair(&ca).await;
-    one.send(2, vec![7; FRAME_BYTES + 1]);
+    one.send(2, vec![7; MAX_FRAME_BYTES + 1]);
     assert_eq!(one.metrics(2).frames_dropped, 1);
-    one.send(2, vec![7; FRAME_BYTES]);
-    assert_eq!(two.frame(1).await.len(), FRAME_BYTES);
+    one.send(2, vec![7; MAX_FRAME_BYTES]);
+    assert_eq!(two.frame(1).await.len(), MAX_FRAME_BYTES);
 
     let tls = ca.member(member(3));
-    let raw = Raw::dial(&tls, &one.address, hello(3, 1, 1)).await.unwrap();
-    let frames = vec![Bytes::from(vec![7; FRAME_BYTES + 2048])];
+    let raw = RawLink::dial(&tls, &one.address, hello(3, 1, 1)).await.unwrap();
+    let frames = vec![Bytes::from(vec![7; MAX_FRAME_BYTES + 2048])];
     raw.requests.send(LinkRequest { hello: None, frames }).unwrap();
     let status = raw.end().await;
     assert_eq!(status.code(), Code::OutOfRange, "{status}");
@@ -99,44 +99,44 @@ async fn a_full_queue_drops_and_does_not_block() {
 }
 
 #[tokio::test]
-async fn a_newer_link_takes_over() {
+async fn newer_link_replaces_the_older_one() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     one.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
-    let older = Raw::dial(&tls, &one.address, hello(2, 5, 1)).await.unwrap();
+    let older = RawLink::dial(&tls, &one.address, hello(2, 5, 1)).await.unwrap();
     one.fake.gate.add_permits(1);
     older.send(b"old");
     assert_eq!(one.frame(2).await, "old");
-    // The next ones wait in the store when the newer link comes: they are never delivered.
+    // These frames are still waiting for the store when the newer link arrives, so they are never delivered.
     older.send(b"old and late");
     older.send(b"old and later");
-    let newer = Raw::dial(&tls, &one.address, hello(2, 5, 2)).await.unwrap();
+    let newer = RawLink::dial(&tls, &one.address, hello(2, 5, 2)).await.unwrap();
     assert_eq!(older.end().await.code(), Code::Aborted);
     newer.send(b"new");
     one.fake.gate.add_permits(10);
     assert_eq!(one.frame(2).await, "new");
 
-    let stale = Raw::dial(&tls, &one.address, hello(2, 5, 1)).await.err().expect("a rejection");
+    let stale = RawLink::dial(&tls, &one.address, hello(2, 5, 1)).await.err().expect("a rejection");
     assert_eq!(stale.code(), Code::Aborted);
     newer.send(b"still there");
     assert_eq!(one.frame(2).await, "still there");
 }
 
 #[tokio::test]
-async fn a_link_of_the_next_process_means_that_the_one_before_died() {
+async fn link_from_a_restarted_peer_reports_the_old_process_as_lost() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
-    let _before = Raw::dial(&tls, &one.address, hello(2, 5, 7)).await.unwrap();
-    let after = Raw::dial(&tls, &one.address, hello(2, 6, 1)).await.unwrap();
+    let _before = RawLink::dial(&tls, &one.address, hello(2, 5, 7)).await.unwrap();
+    let after = RawLink::dial(&tls, &one.address, hello(2, 6, 1)).await.unwrap();
     assert_eq!(one.event().await, Event::Lost(2));
     after.send(b"new");
     assert_eq!(one.frame(2).await, "new");
 }
 
 #[tokio::test]
-async fn a_killed_member_is_noticed_at_once_and_once() {
+async fn killed_member_is_reported_immediately_and_only_once() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -152,7 +152,7 @@ async fn a_killed_member_is_noticed_at_once_and_once() {
     one.set_members(&[(2, &two.await.unwrap())]);
     one.linked(2).await;
     until(|| one.metrics(2).receiving).await;
-    // All of its tasks and sockets go, as with a process.
+    // Drop all of the member's tasks and sockets, as if its process was killed.
     process.shutdown_background();
     assert_eq!(one.event().await, Event::Lost(2));
     until(|| !one.metrics(2).sending && !one.metrics(2).receiving).await;
@@ -160,7 +160,7 @@ async fn a_killed_member_is_noticed_at_once_and_once() {
     assert_eq!(one.metrics(2).breaks, 1, "both links broke for one reason");
     assert!(one.events.try_recv().is_err());
 
-    // It comes back, under the same address or another.
+    // The member restarts, possibly at a different address.
     let mut two = Node::start(&ca, 2).await;
     two.set_members(&[(1, &one.address)]);
     one.set_members(&[(2, &two.address)]);
@@ -170,12 +170,12 @@ async fn a_killed_member_is_noticed_at_once_and_once() {
 }
 
 #[tokio::test]
-async fn a_break_is_noticed_while_the_store_is_busy() {
+async fn broken_link_is_detected_while_the_store_is_busy() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     one.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
-    let link = Raw::dial(&tls, &one.address, hello(2, 1, 1)).await.unwrap();
+    let link = RawLink::dial(&tls, &one.address, hello(2, 1, 1)).await.unwrap();
     one.fake.gate.add_permits(1);
     link.send(b"taken");
     link.send(b"held");
@@ -185,7 +185,7 @@ async fn a_break_is_noticed_while_the_store_is_busy() {
 }
 
 #[tokio::test]
-async fn a_silent_member_is_noticed() {
+async fn unresponsive_member_is_detected() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let two = Node::start(&ca, 2).await;
@@ -212,7 +212,7 @@ async fn a_silent_member_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_member_that_moves_is_followed_and_not_taken_for_dead() {
+async fn address_change_reconnects_without_counting_a_break() {
     let ca = Ca::new();
     let (mut one, mut two) = pair(&ca).await;
     let elsewhere = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -244,11 +244,11 @@ async fn a_server_that_stops_ends_its_links() {
     let Node { stop, serving, links: _links, .. } = two;
     stop.cancel();
     assert_eq!(one.event().await, Event::Lost(2));
-    tokio::time::timeout(LIMIT, serving).await.expect("an end").unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, serving).await.expect("an end").unwrap();
 }
 
 #[tokio::test]
-async fn links_end_with_their_transport() {
+async fn dropping_the_transport_closes_its_links() {
     let (mut one, two) = pair(&Ca::new()).await;
     drop(two.links);
     assert_eq!(one.event().await, Event::Lost(2));
@@ -264,7 +264,7 @@ async fn moved_member_is_dialled_at_its_advertised_address() {
     let before = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     one.set_members(&[(2, &before.to_string())]);
     let moved = Hello { address: two.address.clone(), ..hello(2, 1, 1) };
-    let _link = Raw::dial(&ca.member(member(2)), &one.address, moved).await.unwrap();
+    let _link = RawLink::dial(&ca.member(member(2)), &one.address, moved).await.unwrap();
     one.linked(2).await;
     one.send(2, "found");
     assert_eq!(two.frame(1).await, "found");

@@ -7,7 +7,7 @@ use tonic::Code;
 
 /// The status with which member 1 rejects a link that uses these certificates.
 async fn rejection(one: &Node, tls: &PeerTls, hello: Hello) -> Status {
-    let raw = tokio::time::timeout(LIMIT, Raw::dial(tls, &one.address, hello)).await;
+    let raw = tokio::time::timeout(TEST_TIMEOUT, RawLink::dial(tls, &one.address, hello)).await;
     raw.expect("a response").err().expect("a rejection")
 }
 
@@ -65,7 +65,7 @@ async fn certificates_of_nodes_and_users_are_rejected() {
     let cases = [
         ("system:node:n1", vec!["n1".to_owned()]),
         ("kubernetes-admin", vec![]),
-        // A node that has chosen a member's name for itself.
+        // A node certificate that claims a member's DNS name.
         ("system:node:n1", vec![two.clone()]),
         ("rkube-member", vec![two.clone(), "127.0.0.1".to_owned()]),
     ];
@@ -162,7 +162,7 @@ async fn incompatible_releases_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_link_begins_with_a_hello_and_has_no_second() {
+async fn link_must_start_with_exactly_one_hello() {
     let ca = Ca::new();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
@@ -170,7 +170,7 @@ async fn a_link_begins_with_a_hello_and_has_no_second() {
     let first = LinkRequest { hello: None, frames: vec![Bytes::from_static(b"rude")] };
     let result = connection.client.link(futures::stream::iter([first])).await;
     assert_eq!(result.expect_err("a rejection").code(), Code::InvalidArgument);
-    let raw = Raw::dial(&tls, &one.address, hello(2, 1, 1)).await.unwrap();
+    let raw = RawLink::dial(&tls, &one.address, hello(2, 1, 1)).await.unwrap();
     let again = LinkRequest { hello: Some(hello(2, 1, 2)), frames: Vec::new() };
     raw.requests.send(again).unwrap();
     assert_eq!(raw.end().await.code(), Code::InvalidArgument);
@@ -183,7 +183,7 @@ async fn either_end_closes_a_link_when_it_retires_the_ca() {
     for end in 0..2 {
         let tls = [1, 2].map(|id| old.member(member(id)));
         let mut one = Node::with(member(1), tls[0].clone(), |_| {}).await;
-        let raw = Raw::dial(&tls[1], &one.address, hello(2, 1, 1)).await.unwrap();
+        let raw = RawLink::dial(&tls[1], &one.address, hello(2, 1, 1)).await.unwrap();
         let who = member(end as u64 + 1);
         tls[end].replace(&old.member(who));
         let frames = vec![Bytes::from_static(b"still")];

@@ -14,7 +14,8 @@ async fn unresponsive_member_does_not_delay_other_statuses() {
     let members =
         [listed(3, &mute_address), listed(2, &two.address), listed(4, &gone), listed(1, "")];
     let timeout = Duration::from_secs(2);
-    let results = tokio::time::timeout(LIMIT, one.peers.statuses(&members, timeout)).await.unwrap();
+    let results =
+        tokio::time::timeout(TEST_TIMEOUT, one.peers.statuses(&members, timeout)).await.unwrap();
     let ids: Vec<u64> = results.iter().map(|(id, _)| *id).collect();
     assert_eq!(ids, [3, 2, 4, 1]);
     assert!(matches!(results[0].1, Err(PeerError::Timeout(limit)) if limit == timeout));
@@ -34,7 +35,7 @@ async fn non_member_gets_no_status() {
     let node = ca.named("system:node:n1", &["n1".to_owned()]);
     let client = Node::with(member(2), node, |_| {}).await;
     let members = [listed(1, &one.address)];
-    let results = client.peers.statuses(&members, LIMIT).await;
+    let results = client.peers.statuses(&members, TEST_TIMEOUT).await;
     let Err(PeerError::Call { why, .. }) = &results[0].1 else { panic!("{results:?}") };
     assert_eq!(why, "the certificate belongs to an API user, not to a member");
 }

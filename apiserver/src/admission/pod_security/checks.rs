@@ -42,12 +42,12 @@ impl fmt::Display for Level {
 /// A short reason and its details.
 pub type Violation = (&'static str, String);
 
-/// The N of a policy's version 1.N.
+/// The minor version of a policy: the N of `v1.N`.
 pub type Minor = u32;
-/// Newer than any other version.
+/// The policy version `latest`, which compares as newer than any other.
 pub const LATEST: Minor = Minor::MAX;
 
-/// A check of a pod with its containers, as of a version.
+/// A check of a pod and its containers at a given policy version.
 type Check = fn(&Value, &[&Value], Minor) -> Option<Violation>;
 
 /// The baseline checks, each with the first version that has it and the first version in which a restricted check
@@ -98,7 +98,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 /// The safe sysctls, each with the first version that allows it.
-const SYSCTLS: [(Minor, &str); 12] = [
+const SAFE_SYSCTLS: [(Minor, &str); 12] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),
     (0, "net.ipv4.ip_unprivileged_port_start"),
@@ -120,12 +120,13 @@ const SE_LINUX_TYPES: [(Minor, &str); 5] = [
     (31, "container_engine_t"),
 ];
 /// From this version on, Windows pods are exempt from Linux-only checks.
-const WINDOWS: Minor = 25;
+const WINDOWS_EXEMPT_SINCE: Minor = 25;
 /// The deprecated annotation that sets a pod's seccomp profile.
-pub const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+pub const SECCOMP_POD_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 /// The prefix of the same annotation for a container; the container name follows.
-pub const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const VOLUMES: [&str; 8] = [
+pub const SECCOMP_CONTAINER_ANNOTATION_PREFIX: &str =
+    "container.seccomp.security.alpha.kubernetes.io/";
+const ALLOWED_VOLUME_TYPES: [&str; 8] = [
     "configMap",
     "csi",
     "downwardAPI",
@@ -158,7 +159,7 @@ fn name(container: &Value) -> &str {
     container["name"].as_str().unwrap_or("")
 }
 
-/// `container "a"`, `containers "a", "b"`.
+/// Formats container names as `container "a"` or `containers "a", "b"`.
 fn containers(names: &[&str]) -> String {
     plural("container", names)
 }
@@ -185,7 +186,7 @@ fn spec_context(pod: &Value) -> &Value {
 }
 
 fn is_windows(pod: &Value, minor: Minor) -> bool {
-    minor >= WINDOWS && pod["spec"]["os"]["name"] == "windows"
+    minor >= WINDOWS_EXEMPT_SINCE && pod["spec"]["os"]["name"] == "windows"
 }
 
 fn unique(mut words: Vec<&str>) -> Vec<&str> {
@@ -194,7 +195,7 @@ fn unique(mut words: Vec<&str>) -> Vec<&str> {
     words
 }
 
-/// `pod`, `container "a"`, or both.
+/// Formats the violators of a check as `pod`, `container "a"`, or both.
 fn offenders(pod: bool, names: &[&str]) -> Option<String> {
     match (pod, names) {
         (false, []) => None,
@@ -231,7 +232,7 @@ fn app_armor(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     (!how.is_empty()).then(|| (what, how.join("; ")))
 }
 
-/// Capabilities that are added beyond the allowed ones.
+/// Describes the added capabilities that are not in `allowed`.
 fn capabilities(all: &[&Value], allowed: &[&str]) -> Option<String> {
     fn added(container: &Value) -> impl Iterator<Item = &str> {
         let list = context(container)["capabilities"]["add"].as_array();
@@ -360,8 +361,9 @@ fn baseline_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violati
     let good = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
-    let of_container = |c: &&Value| format!("{SECCOMP_OF_CONTAINER}{}", name(c));
-    let keys = std::iter::once(SECCOMP_OF_POD.to_owned()).chain(all.iter().map(of_container));
+    let of_container = |c: &&Value| format!("{SECCOMP_CONTAINER_ANNOTATION_PREFIX}{}", name(c));
+    let keys =
+        std::iter::once(SECCOMP_POD_ANNOTATION.to_owned()).chain(all.iter().map(of_container));
     let bad = keys.filter_map(|key| {
         let value = pod["metadata"]["annotations"][&key].as_str().filter(|value| !good(value))?;
         Some(format!("{key}={value:?}"))
@@ -382,7 +384,7 @@ fn unconfined(pod: &Value, all: &[&Value]) -> Option<String> {
 
 fn sysctls(pod: &Value, _: &[&Value], minor: Minor) -> Option<Violation> {
     let list = spec_context(pod)["sysctls"].as_array().into_iter().flatten();
-    let names = list.map(name).filter(|n| !allows(&SYSCTLS, n, minor));
+    let names = list.map(name).filter(|n| !allows(&SAFE_SYSCTLS, n, minor));
     let names: Vec<&str> = names.collect();
     (!names.is_empty()).then(|| ("forbidden sysctls", names.join(", ")))
 }
@@ -429,7 +431,8 @@ fn restricted_volumes(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> 
         let mut keys = volume.as_object().into_iter().flatten().map(|(key, _)| key.as_str());
         keys.find(|key| *key != "name").unwrap_or("unknown")
     }
-    let bad: Vec<&Value> = volumes(pod).filter(|v| !VOLUMES.contains(&kind(v))).collect();
+    let bad: Vec<&Value> =
+        volumes(pod).filter(|v| !ALLOWED_VOLUME_TYPES.contains(&kind(v))).collect();
     let names: Vec<&str> = bad.iter().map(|v| name(v)).collect();
     let kinds = unique(bad.iter().map(|v| kind(v)).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
@@ -440,23 +443,29 @@ fn restricted_volumes(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> 
 }
 
 fn run_as_non_root(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
-    const WHAT: &str = "runAsNonRoot != true";
+    const FORBIDDEN_REASON: &str = "runAsNonRoot != true";
     let own = &spec_context(pod)["runAsNonRoot"];
     let setting = |c: &Value| context(c)["runAsNonRoot"].clone();
     let wrong = names_where(all, |c| setting(c) == false);
     if !wrong.is_empty() {
         let who = containers(&wrong);
-        return Some((WHAT, format!("{who} must not set securityContext.runAsNonRoot=false")));
+        return Some((
+            FORBIDDEN_REASON,
+            format!("{who} must not set securityContext.runAsNonRoot=false"),
+        ));
     }
     let unset = names_where(all, |c| setting(c).is_null());
     if unset.is_empty() || *own == true {
         return None;
     }
     if *own == false {
-        return Some((WHAT, "pod must not set securityContext.runAsNonRoot=false".into()));
+        return Some((
+            FORBIDDEN_REASON,
+            "pod must not set securityContext.runAsNonRoot=false".into(),
+        ));
     }
     let who = containers(&unset);
-    Some((WHAT, format!("pod or {who} must set securityContext.runAsNonRoot=true")))
+    Some((FORBIDDEN_REASON, format!("pod or {who} must set securityContext.runAsNonRoot=true")))
 }
 
 fn run_as_user(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
@@ -573,7 +582,7 @@ mod tests {
 
     #[test]
     fn versions_before_1_19_check_seccomp_annotations() {
-        let pod = json!({"metadata": {"annotations": {SECCOMP_OF_POD: "unconfined"}},
+        let pod = json!({"metadata": {"annotations": {SECCOMP_POD_ANNOTATION: "unconfined"}},
             "spec": {"securityContext": {"seccompProfile": {"type": "Unconfined"}}}});
         assert_eq!(
             describe_as_of(18, Level::Baseline, pod.clone()),

@@ -10,16 +10,18 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::lifecycle::namespace_key;
 use crate::admission::PluginContext;
-use checks::{LATEST, Level, Minor, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD, violations};
+use checks::{
+    LATEST, Level, Minor, SECCOMP_CONTAINER_ANNOTATION_PREFIX, SECCOMP_POD_ANNOTATION, violations,
+};
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Scope, View};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
 
-const PREFIX: &str = "pod-security.kubernetes.io/";
+const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 /// Workload resources, each with the JSON pointer of its pod template.
-const TEMPLATES: [(&str, &str); 8] = [
+const POD_TEMPLATE_PATHS: [(&str, &str); 8] = [
     ("daemonsets", "/spec/template"),
     ("deployments", "/spec/template"),
     ("jobs", "/spec/template"),
@@ -72,8 +74,9 @@ impl Plugin for PodSecurity {
             None => (Some(&a.object), enforced.violation(&a.object)),
         };
         if a.cx.audit.is_enabled() {
-            let note =
-                |key: &str, text: String| a.cx.audit.annotate(&format!("{PREFIX}{key}"), &text);
+            let note = |key: &str, text: String| {
+                a.cx.audit.annotate(&format!("{LABEL_PREFIX}{key}"), &text)
+            };
             if template(a).is_none() {
                 note("enforce-policy", enforced.to_string());
             }
@@ -93,20 +96,20 @@ impl Plugin for PodSecurity {
 /// The JSON pointer of the pod template, if the object is a workload.
 fn template(a: &Attributes<'_>) -> Option<&'static str> {
     let built_in = matches!(a.kind.group.as_str(), "" | "apps" | "batch");
-    let found = TEMPLATES.iter().find(|(plural, _)| *plural == a.kind.plural);
+    let found = POD_TEMPLATE_PATHS.iter().find(|(plural, _)| *plural == a.kind.plural);
     found.filter(|_| built_in).map(|(_, path)| *path)
 }
 
 fn namespace_labels(view: &View, namespace: &str) -> Option<Value> {
     let object = view.get(&namespace_key(namespace))?;
-    // Most namespaces have no such label, and the header has them without parsing.
-    object.header.labels.iter().any(|(key, _)| key.starts_with(PREFIX)).then(|| {
+    // Most namespaces have no such label. Checking the header's labels avoids parsing the object.
+    object.header.labels.iter().any(|(key, _)| key.starts_with(LABEL_PREFIX)).then(|| {
         let pairs = object.header.labels.iter();
         Value::Object(pairs.map(|(k, v)| (k.to_string(), v.to_string().into())).collect())
     })
 }
 
-/// A level as of a version of its checks: `baseline:v1.30`.
+/// A Pod Security level and version, such as `baseline:v1.30`.
 #[derive(Debug, PartialEq)]
 struct Policy {
     level: Level,
@@ -160,14 +163,14 @@ impl fmt::Display for Policy {
 }
 
 fn label<'a>(labels: &'a Value, name: &str) -> Option<&'a str> {
-    labels[format!("{PREFIX}{name}")].as_str()
+    labels[format!("{LABEL_PREFIX}{name}")].as_str()
 }
 
 fn version(labels: &Value, name: &str) -> Option<Minor> {
     label(labels, name).and_then(parse_version)
 }
 
-/// `latest`, or the N of `v1.N`.
+/// Parses `latest` or `v1.N` into a minor version.
 fn parse_version(text: &str) -> Option<Minor> {
     if text == "latest" {
         return Some(LATEST);
@@ -189,11 +192,11 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         let name = a["name"].as_str().unwrap_or("");
         a["name"] != b["name"]
             || a["image"] != b["image"]
-            || annotated(&format!("{SECCOMP_OF_CONTAINER}{name}"))
+            || annotated(&format!("{SECCOMP_CONTAINER_ANNOTATION_PREFIX}{name}"))
     };
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     let mut lists = lists.map(|list| (containers(new, list), containers(old, list))).into_iter();
-    annotated(SECCOMP_OF_POD)
+    annotated(SECCOMP_POD_ANNOTATION)
         || lists.any(|(new, old)| new.len() != old.len() || new.iter().zip(old).any(differs))
 }
 
@@ -262,7 +265,7 @@ fn label_errors(namespace: &Value) -> Vec<FieldError> {
             let value = label(&namespace["metadata"]["labels"], &name);
             if let Some(value) = value.filter(|value| !fits(value)) {
                 errors.push(FieldError::Invalid {
-                    path: format!("metadata.labels[{PREFIX}{name}]"),
+                    path: format!("metadata.labels[{LABEL_PREFIX}{name}]"),
                     value: value.into(),
                     detail: detail.into(),
                 });
@@ -282,7 +285,7 @@ mod tests {
     use serde_json::json;
 
     fn labels(pairs: &[(&str, &str)]) -> Value {
-        pairs.iter().map(|(k, v)| (format!("{PREFIX}{k}"), json!(v))).collect()
+        pairs.iter().map(|(k, v)| (format!("{LABEL_PREFIX}{k}"), json!(v))).collect()
     }
 
     #[test]
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_plain_numbers() {
+    fn parse_version_accepts_only_latest_and_v1_minor() {
         for (text, expected) in
             [("latest", Some(LATEST)), ("v1.0", Some(0)), ("v1.36", Some(36)), ("v1.036", None)]
         {
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn only_images_and_new_containers_matter_in_an_update() {
+    fn update_is_significant_only_if_it_changes_images_or_adds_containers() {
         let pod = json!({"spec": {"containers": [{"name": "c", "image": "a"}]}});
         let changed = |path: &str, value: Value| {
             let mut new = pod.clone();

@@ -79,7 +79,7 @@ fn names(rule: &Value) -> Vec<String> {
     list.filter_map(|n| n.as_str().map(str::to_owned)).collect()
 }
 
-/// A policy's expressions.
+/// The compiled CEL expressions of a policy.
 pub enum Expressions {
     Validating(Validating),
     Mutating(Mutating),
@@ -92,7 +92,7 @@ pub struct Policy {
     pub expressions: Expressions,
     pub bindings: Vec<Binding>,
     pub fails_open: bool,
-    /// Version and kind of the parameters.
+    /// The API version and kind from `paramKind`.
     param_kind: Option<(String, String)>,
 }
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 /// The audit annotation for bindings with the action `Audit`.
-const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
+const VALIDATION_FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// The mutating or the validating policy plugin.
 pub struct Policies {
@@ -31,7 +31,7 @@ pub struct Policies {
     cache: Mutex<Cache>,
 }
 
-/// Names and revisions of policies and bindings, and the policies compiled.
+/// The compiled policies, keyed by the names and revisions of all policies and bindings.
 type Cache = (Vec<(String, u64)>, Arc<Vec<Policy>>);
 
 /// A denied request: the policy, the binding if it is involved, and the reason.
@@ -114,7 +114,7 @@ impl Policies {
             }
         }
         if !audited.is_empty() {
-            a.cx.audit.annotate(FAILURES, &Value::from(audited).to_string());
+            a.cx.audit.annotate(VALIDATION_FAILURE_ANNOTATION, &Value::from(audited).to_string());
         }
         rejections.into_iter().next().map_or(Ok(()), |rejection| {
             let what = "ValidatingAdmissionPolicy";
@@ -209,7 +209,7 @@ impl Plugin for Policies {
     }
 }
 
-/// The request's namespace, if it is in one.
+/// Returns the Namespace object of a namespaced request.
 async fn namespace(context: &PluginContext, a: &Attributes<'_>) -> Result<Option<Value>, ApiError> {
     match a.namespace.is_empty() {
         true => Ok(None),

@@ -33,7 +33,7 @@ pub struct Hook {
     objects: Result<LabelSelector, String>,
 }
 
-/// A rule over operations and resources.
+/// A `RuleWithOperations`: the operations and resources that a webhook or policy matches.
 pub struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
@@ -62,7 +62,7 @@ impl Rule {
         }
     }
 
-    /// Whether it covers an operation on a resource of a kind.
+    /// Whether the rule matches this operation on the resource of `kind`.
     pub fn covers(&self, operation: Operation, kind: &Kind, a: &Attributes<'_>) -> bool {
         has(&self.operations, operation.as_str())
             && has(&self.groups, &kind.group)

@@ -17,7 +17,7 @@ use crate::crd::versions;
 use crate::outbound::webhook_client::CallError;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use review::{Verdict, denied, failed};
+use review::{AdmissionResponse, denied, failed};
 use rkube_api::patch::{json, managed};
 use rkube_api::registry::Kind;
 use rkube_api::schema::{self, FieldValidation};
@@ -52,7 +52,7 @@ pub struct Webhooks {
     cache: Mutex<Cache>,
 }
 
-/// Names and revisions of configurations, and their webhooks.
+/// The parsed webhooks, keyed by the names and revisions of their configurations.
 type Cache = (Vec<(String, u64)>, Arc<Vec<Hook>>);
 
 /// A matching webhook, and the kind (API version) in which it receives the request.
@@ -64,7 +64,7 @@ impl Webhooks {
         Webhooks { mutating, conditions, cache: Mutex::default() }
     }
 
-    /// All webhooks, in order. They are read again when a configuration has changed.
+    /// Returns all webhooks in call order. They are parsed again when a configuration has changed.
     fn hooks(&self, context: &PluginContext) -> Arc<Vec<Hook>> {
         let resource = match self.mutating {
             true => "mutatingwebhookconfigurations.admissionregistration.k8s.io",
@@ -129,11 +129,11 @@ impl Webhooks {
             if !a.reinvocation.is_due(&hook.id) {
                 continue;
             }
-            let verdict = match call(context, a, (hook, kind), true).await? {
-                Some(verdict) => verdict,
+            let admission_response = match call(context, a, (hook, kind), true).await? {
+                Some(admission_response) => admission_response,
                 None => continue,
             };
-            let changed = patch(context, a, hook, kind, &verdict.patch).await?;
+            let changed = patch(context, a, hook, kind, &admission_response.patch).await?;
             if changed {
                 a.reinvocation.changed();
             }
@@ -285,20 +285,20 @@ async fn call(
     a: &Attributes<'_>,
     (hook, kind): Invocation<'_, '_>,
     mutating: bool,
-) -> Result<Option<Verdict>, ApiError> {
+) -> Result<Option<AdmissionResponse>, ApiError> {
     if a.dry_run && !hook.dry_run_safe {
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(ApiError::bad_request(why));
     }
     match try_call(context, a, (hook, kind), mutating).await {
-        Ok(verdict) => {
-            a.cx.warn(verdict.warnings.iter().cloned());
-            for (key, value) in &verdict.annotations {
+        Ok(admission_response) => {
+            a.cx.warn(admission_response.warnings.iter().cloned());
+            for (key, value) in &admission_response.annotations {
                 a.cx.audit.annotate(&format!("{}/{key}", hook.name), value);
             }
-            match verdict.allowed {
-                true => Ok(Some(verdict)),
-                false => Err(denied(&hook.name, &verdict.status)),
+            match admission_response.allowed {
+                true => Ok(Some(admission_response)),
+                false => Err(denied(&hook.name, &admission_response.status)),
             }
         }
         Err(why) if hook.ignores_failure => {
@@ -317,7 +317,7 @@ async fn try_call(
     a: &Attributes<'_>,
     (hook, kind): Invocation<'_, '_>,
     mutating: bool,
-) -> Result<Verdict, String> {
+) -> Result<AdmissionResponse, String> {
     let known = hook.versions.iter().find(|v| matches!(v.as_str(), "v1" | "v1beta1"));
     let version =
         known.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
@@ -327,7 +327,7 @@ async fn try_call(
     let target = hook.target.as_ref().map_err(calling)?;
     let response =
         context.webhooks.call(target, &body, hook.timeout).await.map_err(|e| calling(&e))?;
-    review::verdict(&uid, version, &response, mutating)
+    review::parse_response(&uid, version, &response, mutating)
         .map_err(|why| format!("received invalid webhook response: {why}"))
 }
 

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 
 /// A webhook's response.
 #[derive(Debug, PartialEq)]
-pub struct Verdict {
+pub struct AdmissionResponse {
     pub allowed: bool,
     /// The `Status` that explains a denial.
     pub status: Value,
-    /// A JSON patch, empty for none.
+    /// The JSON patch, or empty if there is none.
     pub patch: Vec<u8>,
     /// Warnings for the client.
     pub warnings: Vec<String>,
@@ -75,12 +75,12 @@ pub fn request(
 /// # Errors
 ///
 /// Upstream's message for an invalid response.
-pub fn verdict(
+pub fn parse_response(
     uid: &str,
     version: &str,
     review: &Value,
     mutating: bool,
-) -> Result<Verdict, String> {
+) -> Result<AdmissionResponse, String> {
     let response = &review["response"];
     if !response.is_object() {
         return Err("webhook response was absent".into());
@@ -104,7 +104,7 @@ pub fn verdict(
     }
     let warnings = response["warnings"].as_array().into_iter().flatten();
     let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
-    Ok(Verdict {
+    Ok(AdmissionResponse {
         allowed: response["allowed"].as_bool().unwrap_or(false),
         status: response["status"].clone(),
         patch: if mutating { patch } else { Vec::new() },
@@ -165,7 +165,7 @@ mod tests {
     fn invalid_responses_are_rejected() {
         let review = |response: Value| json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         let fine = review(json!({"uid": "u", "allowed": true, "warnings": ["w"]}));
-        let read = verdict("u", "v1", &fine, true).unwrap();
+        let read = parse_response("u", "v1", &fine, true).unwrap();
         assert!(read.allowed && read.warnings == ["w"]);
         for (response, mutating, wanted) in [
             (json!({"uid": "x", "allowed": true}), true, "expected response.uid=\"u\", got \"x\""),
@@ -185,10 +185,10 @@ mod tests {
                 "validating webhook may not return response.patch",
             ),
         ] {
-            assert_eq!(verdict("u", "v1", &review(response), mutating).unwrap_err(), wanted);
+            assert_eq!(parse_response("u", "v1", &review(response), mutating).unwrap_err(), wanted);
         }
         assert_eq!(
-            verdict("u", "v1", &json!({}), true).unwrap_err(),
+            parse_response("u", "v1", &json!({}), true).unwrap_err(),
             "webhook response was absent"
         );
     }

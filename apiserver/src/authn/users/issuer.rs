@@ -19,7 +19,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One entry of the configuration's `jwt`.
+/// An OIDC issuer: one entry of `jwt` in the `AuthenticationConfiguration`.
 pub struct Issuer {
     url: String,
     discovery: Target,

@@ -9,8 +9,8 @@ use ring::signature::{
 use rkube_transport::crypto::verify_es512;
 use serde_json::Value;
 
-/// Seconds by which an issuer's clock may be ahead, as upstream.
-const LEEWAY: f64 = 300.0;
+/// How far an issuer's clock may be ahead, as in upstream.
+const CLOCK_SKEW_SECONDS: f64 = 300.0;
 
 /// A parsed token that is not verified yet.
 pub struct Jwt<'a> {
@@ -26,7 +26,7 @@ pub enum Algorithm {
     Rsa(&'static RsaParameters),
     /// The curve's name and the verification algorithm.
     Ecdsa(&'static str, &'static EcdsaVerificationAlgorithm),
-    /// ECDSA on P-521, which ring lacks.
+    /// ECDSA on P-521, which `ring` does not support.
     Es512,
 }
 
@@ -66,7 +66,10 @@ impl<'a> Jwt<'a> {
         let end = self.claims["exp"].as_f64().ok_or("the token has no expiry")?;
         require(now < end, "the token has expired")?;
         let start = self.claims.get("nbf").map_or(Some(now), Value::as_f64);
-        require(start.is_some_and(|start| start <= now + LEEWAY), "the token is not valid yet")
+        require(
+            start.is_some_and(|start| start <= now + CLOCK_SKEW_SECONDS),
+            "the token is not valid yet",
+        )
     }
 
     /// Whether the signature verifies with one of these JWKs.
@@ -106,7 +109,7 @@ impl<'a> Jwt<'a> {
 mod tests {
     use super::*;
 
-    /// Signed by `openssl dgst`, one token for each algorithm.
+    /// The tokens were signed with `openssl dgst`, one for each algorithm.
     #[test]
     fn openssl_signatures_are_verified() {
         let samples: Value = serde_json::from_str(include_str!("signed.json")).unwrap();

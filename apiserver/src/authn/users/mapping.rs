@@ -162,8 +162,8 @@ impl Rule {
         match self {
             Rule::Equals { claim, value } if input[claim] == *value => Ok(()),
             Rule::Equals { claim, value } => Err(format!("the claim {claim} is not {value:?}")),
-            Rule::Holds { condition, denial: refusal } => {
-                require(condition.evaluate(input)? == true, refusal)
+            Rule::Holds { condition, denial: denial_message } => {
+                require(condition.evaluate(input)? == true, denial_message)
             }
         }
     }
@@ -188,7 +188,7 @@ impl Source {
         }
     }
 
-    /// The prefix and the value.
+    /// Returns the prefix and the value that this source yields for the claims.
     fn read(&self, claims: &Value) -> Result<(&str, Value), String> {
         match self {
             Source::Nothing => Ok(("", "".into())),

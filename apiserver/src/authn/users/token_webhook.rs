@@ -20,12 +20,12 @@ const MAX_CONCURRENT_CALLS: usize = 64;
 const MAX_CACHED: usize = 4096;
 
 /// The user and audiences that the webhook returned, or its reason for rejecting the token.
-type Verdict = Result<(Identity, Vec<String>), String>;
+type ReviewResult = Result<(Identity, Vec<String>), String>;
 
 /// A cached review, shared by all requests with the same token. Empty until the webhook responds.
 struct CacheEntry {
     created: Instant,
-    verdict: OnceCell<Verdict>,
+    result: OnceCell<ReviewResult>,
 }
 
 /// The token webhook and its cache of reviews.
@@ -54,7 +54,7 @@ impl TokenWebhook {
         client: &WebhookClient,
         token: &str,
         audiences: &[String],
-    ) -> Verdict {
+    ) -> ReviewResult {
         let review = json!({
             "apiVersion": format!("authentication.k8s.io/{}", self.config.version),
             "kind": "TokenReview", "metadata": {}, "spec": {"token": token, "audiences": audiences},
@@ -62,13 +62,13 @@ impl TokenWebhook {
         // The webhook's error is logged, and it may quote the token.
         let hide = |why: String| why.replace(token, "[token]");
         let entry = self.cache_entry(Sha256::digest(review.to_string()).into());
-        let pending = entry.verdict.get_or_try_init(|| self.call(client, &review));
+        let pending = entry.result.get_or_try_init(|| self.call(client, &review));
         let result = tokio::time::timeout(CALL_TIMEOUT, pending).await;
         match result
             .unwrap_or_else(|_| Err("timed out waiting for a response".into()))
             .map_err(hide)
         {
-            Ok(verdict) => verdict.clone().map_err(hide),
+            Ok(outcome) => outcome.clone().map_err(hide),
             Err(why) => {
                 tracing::warn!(why, "failed to call the token webhook");
                 Err(why)
@@ -85,24 +85,26 @@ impl TokenWebhook {
         if cache.len() >= MAX_CACHED {
             // Evict invalid tokens first, so that a flood of them does not evict real users.
             let all = std::mem::take(&mut *cache).into_iter();
-            let good = all.filter(|(_, q)| is_fresh(q) && matches!(q.verdict.get(), Some(Ok(_))));
+            let good = all.filter(|(_, q)| is_fresh(q) && matches!(q.result.get(), Some(Ok(_))));
             *cache = good.take(MAX_CACHED / 2).collect();
         }
-        let entry = Arc::new(CacheEntry { created: Instant::now(), verdict: OnceCell::new() });
+        let entry = Arc::new(CacheEntry { created: Instant::now(), result: OnceCell::new() });
         cache.insert(digest, Arc::clone(&entry));
         entry
     }
 
-    async fn call(&self, client: &WebhookClient, review: &Value) -> Result<Verdict, String> {
+    async fn call(&self, client: &WebhookClient, review: &Value) -> Result<ReviewResult, String> {
         let _call = self.calls.acquire().await;
         let response =
             client.call(&self.target, review, CALL_TIMEOUT).await.map_err(|e| e.to_string())?;
         let status = TokenReviewStatus::deserialize(&response["status"]);
-        status.map(verdict).map_err(|error| format!("invalid status in the response: {error}"))
+        status
+            .map(review_result)
+            .map_err(|error| format!("invalid status in the response: {error}"))
     }
 }
 
-fn verdict(status: TokenReviewStatus) -> Verdict {
+fn review_result(status: TokenReviewStatus) -> ReviewResult {
     if status.authenticated != Some(true) {
         return Err(status
             .error

@@ -14,15 +14,15 @@ pub const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 /// PATHS VERBS` and `GROUPS RESOURCES [NAMES] VERBS` are rules (`core` is the core group). Under a binding, `to KIND
 /// NAME` is a subject.
 const TABLE: &str = include_str!("defaults.tbl");
-const CONTROLLER: &str = "system:controller:";
+const CONTROLLER_ROLE_PREFIX: &str = "system:controller:";
 
-/// How deep the table's aggregated roles are nested: view, edit, admin.
-const DEPTH: usize = 3;
+/// The nesting depth of the aggregated roles in the table: `view`, `edit`, `admin`.
+const AGGREGATION_DEPTH: usize = 3;
 
 /// All default objects, with aggregated roles already resolved.
 pub fn objects() -> Vec<Value> {
     let mut objects = listed();
-    for _ in 0..DEPTH {
+    for _ in 0..AGGREGATION_DEPTH {
         let mut roles: Vec<Value> =
             objects.iter().filter(|object| object["kind"] == "ClusterRole").cloned().collect();
         roles.sort_by(|a, b| metadata_str(a, "name").cmp(metadata_str(b, "name")));
@@ -58,7 +58,7 @@ fn listed() -> Vec<Value> {
 fn head(words: &[&str]) -> Vec<Value> {
     match *words {
         ["controller", name] => {
-            let role = format!("{CONTROLLER}{name}");
+            let role = format!("{CONTROLLER_ROLE_PREFIX}{name}");
             let mut binding = bare("ClusterRoleBinding", &role);
             bind(&mut binding, "ClusterRole", &role);
             detail(&mut binding, &["to", "ServiceAccount", &format!("kube-system/{name}")]);
@@ -164,7 +164,7 @@ mod tests {
     use rkube_api::meta::metadata_str;
 
     /// The namespaced resources that the `view` role cannot read. `pods` is the `rkube.dev` resource.
-    const HIDDEN: [&str; 7] = [
+    const HIDDEN_FROM_VIEW: [&str; 7] = [
         "podtemplates",
         "secrets",
         "leases",
@@ -191,7 +191,7 @@ mod tests {
             .map(|kind| kind.plural.as_str())
             .collect();
         assert_eq!(
-            unseen, HIDDEN,
+            unseen, HIDDEN_FROM_VIEW,
             "add new ones to defaults.tbl or to HIDDEN, as upstream has them"
         );
     }

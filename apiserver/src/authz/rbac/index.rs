@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// A parsed RoleBinding or ClusterRoleBinding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Binding {
-    /// `ClusterRoleBinding "x" of ClusterRole "y"`
+    /// For example `ClusterRoleBinding "x" of ClusterRole "y"`.
     description: String,
     role: RoleRef,
     subjects: Vec<(Subject, String)>,
@@ -43,18 +43,18 @@ enum Parsed {
 
 type ParsedObjects = HashMap<Key, (u64, Arc<Parsed>)>;
 /// A binding and the index of the matching subject in it.
-type Held = (Arc<Parsed>, usize);
+type BoundSubject = (Arc<Parsed>, usize);
 
 /// The rules of all subjects at one state of the roles and bindings.
 #[derive(Default)]
 pub struct Index {
     marks: [Mark; 4],
     objects: ParsedObjects,
-    /// By namespace (empty: the whole cluster) and subject.
-    bindings: HashMap<String, HashMap<Subject, Vec<Held>>>,
+    /// The bindings by namespace (empty for cluster-wide ones) and subject.
+    bindings: HashMap<String, HashMap<Subject, Vec<BoundSubject>>>,
 }
 
-/// Keeps the index of the latest state.
+/// Caches the index of the latest state.
 #[derive(Default)]
 pub struct IndexCache {
     latest: Mutex<Arc<Index>>,
@@ -94,7 +94,7 @@ impl Index {
         }
     }
 
-    /// The rules of a role that a binding in a namespace refers to.
+    /// Returns the rules of the role that a binding in `namespace` refers to.
     fn role(&self, namespace: &str, role: &RoleRef) -> Result<&Arc<[Rule]>, ApiError> {
         let (resource, namespace, word) = match role.kind.as_str() {
             "Role" => (RESOURCES[0], namespace, "role"),
@@ -128,7 +128,7 @@ impl Index {
         let places = std::iter::once("").chain(Some(namespace).filter(|n| !n.is_empty()));
         places.flat_map(move |place| {
             let here = self.bindings.get(place);
-            let held: Vec<&Held> =
+            let held: Vec<&BoundSubject> =
                 subjects.iter().filter_map(|subject| here?.get(subject)).flatten().collect();
             held.into_iter().filter_map(move |(parsed, at)| match &**parsed {
                 Parsed::Binding(binding) => {
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_worded_as_upstream() {
+    fn decision_reasons_match_upstream() {
         let yes =
             r#"RBAC: allowed by ClusterRoleBinding "jane" of ClusterRole "pods" to User "jane""#;
         assert_eq!(authorize_get("jane", "", "a", "pods").unwrap(), yes);

@@ -11,7 +11,7 @@ pub mod rule;
 pub use index::{Index, IndexCache};
 pub use rule::Rule;
 
-/// The resources of roles and bindings in the store.
+/// The store resources of roles and bindings.
 pub const RESOURCES: [&str; 4] = [
     "roles.rbac.authorization.k8s.io",
     "clusterroles.rbac.authorization.k8s.io",

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 /// A `PolicyRule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// `get`, …, or `*`
+    /// Verbs such as `get`, or `*`.
     pub verbs: Vec<String>,
-    /// Groups, or `*`.
+    /// API groups, or `*`.
     pub groups: Vec<String>,
     /// `pods`, `pods/log`, `*/scale`, or `*`.
     pub resources: Vec<String>,
@@ -55,7 +55,7 @@ impl Rule {
         }
     }
 
-    /// The rules of a role.
+    /// Parses the rules of a Role or ClusterRole.
     pub fn parse_all(role: &Value) -> Vec<Self> {
         role["rules"].as_array().into_iter().flatten().map(Rule::parse).collect()
     }
@@ -76,7 +76,7 @@ impl Rule {
         rule
     }
 
-    /// Whether it allows a request.
+    /// Whether the rule allows a request.
     pub fn allows(&self, request: &Attributes<'_>) -> bool {
         if !(has(&self.verbs, "*") || has(&self.verbs, request.verb)) {
             return false;
@@ -152,7 +152,7 @@ impl Rule {
     }
 }
 
-/// A list as Go's `%q` writes it.
+/// Formats a list like Go's `%q`.
 pub fn quoted(list: &[String]) -> String {
     let words: Vec<String> = list.iter().map(|w| format!("{w:?}")).collect();
     format!("[{}]", words.join(" "))

@@ -1,8 +1,8 @@
 //! Probes the servers behind APIServices and updates their `Available` conditions. Runs on the leader.
 
-use super::local::LOCAL;
+use super::local::LOCAL_AVAILABLE_MESSAGE;
 use crate::aggregation::fetch;
-use crate::aggregation::remote::{RESOURCE, Remote, STORED, is_available, remotes};
+use crate::aggregation::remote::{RESOURCE, Remote, STORE_RESOURCE, is_available, remotes};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::outbound::dial;
@@ -29,7 +29,7 @@ pub async fn run(api: &Arc<Core>, term: u64) {
         let view = api.storage.view();
         let watch = |resource: &str| api.storage.watch(Scope::all(resource), view.revision()).ok();
         let sources: Option<Vec<Watch>> =
-            [STORED, "services", SLICES].map(watch).into_iter().collect();
+            [STORE_RESOURCE, "services", SLICES].map(watch).into_iter().collect();
         match sources {
             Some(mut watches) => follow(api, term, &mut watches).await,
             None => tokio::time::sleep(RETRY_DELAY).await,
@@ -72,7 +72,7 @@ async fn follow(api: &Arc<Core>, term: u64, watches: &mut [Watch]) {
 fn concerns(event: &Event, known: &[Remote]) -> bool {
     let (key, labels) = (&event.object.key, &event.object.header.labels);
     let service = match &*key.resource {
-        STORED => return true,
+        STORE_RESOURCE => return true,
         SLICES => labels.iter().find(|(k, _)| &**k == "kubernetes.io/service-name"),
         _ => None,
     };
@@ -82,12 +82,12 @@ fn concerns(event: &Event, known: &[Remote]) -> bool {
 
 /// Updates all conditions and returns the delay until the next probe, if one is needed.
 async fn reconcile(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> {
-    let all = Scope::all(STORED);
+    let all = Scope::all(STORE_RESOURCE);
     let objects: Vec<_> = api.storage.view().range(&all, None).collect();
     let mut delay = None;
     for object in objects {
         let condition = match Remote::read(&object) {
-            None => Condition::available("Local", LOCAL),
+            None => Condition::available("Local", LOCAL_AVAILABLE_MESSAGE),
             Some(remote) => {
                 let condition = probe(api, &remote).await;
                 let own =

@@ -2,8 +2,8 @@
 //!
 //! The managed APIServices have a label. An APIService without it is never touched, whatever its name.
 
-use super::local::{self, MANAGED};
-use crate::aggregation::remote::{RESOURCE, STORED};
+use super::local::{self, AUTOMANAGED_LABEL};
+use crate::aggregation::remote::{RESOURCE, STORE_RESOURCE};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::crd::served::DEFINITIONS;
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const GROUP_PRIORITY: i64 = 1000;
 const VERSION_PRIORITY: i64 = 100;
 /// The label value of the APIServices that this module manages.
-const ALWAYS: &str = "true";
+const MANAGED_CONTINUOUSLY: &str = "true";
 
 /// Runs for the leader's term.
 pub(super) async fn run(api: &Arc<Core>, term: u64) {
@@ -34,7 +34,8 @@ pub(super) async fn run(api: &Arc<Core>, term: u64) {
             tracing::warn!(%error, "failed to sync the APIServices of custom resources");
         }
         let watch = |resource: &str| api.storage.watch(Scope::all(resource), view.revision());
-        let (Ok(mut definitions), Ok(mut services)) = (watch(DEFINITIONS), watch(STORED)) else {
+        let (Ok(mut definitions), Ok(mut services)) = (watch(DEFINITIONS), watch(STORE_RESOURCE))
+        else {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
@@ -65,7 +66,7 @@ fn steps(served: &BTreeSet<(String, String)>, existing: Vec<Arc<Object>>) -> Vec
         let (version, group) = object.key.name.split_once('.').unwrap_or(("", ""));
         let name = (group.to_owned(), version.to_owned());
         let wanted = missing.remove(&name);
-        if value["metadata"]["labels"][MANAGED] != ALWAYS {
+        if value["metadata"]["labels"][AUTOMANAGED_LABEL] != MANAGED_CONTINUOUSLY {
             continue;
         }
         if !wanted {
@@ -86,7 +87,7 @@ async fn reconcile(api: &Arc<Core>, term: u64, view: &View) -> Result<(), ApiErr
     let snapshot = api.served.refresh(&api.storage);
     let custom = snapshot.registry.kinds.iter().filter(|kind| kind.custom.is_some());
     let served = custom.map(|kind| (kind.group.clone(), kind.version.clone())).collect();
-    for step in steps(&served, view.range(&Scope::all(STORED), None).collect()) {
+    for step in steps(&served, view.range(&Scope::all(STORE_RESOURCE), None).collect()) {
         match execute(api, term, step).await {
             Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict) => {}
             done => done?,
@@ -102,7 +103,7 @@ async fn execute(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiError>
         Step::Create(group, version) => {
             let key = object::key_of(kind, "", &format!("{version}.{group}"));
             let spec = spec(&group, &version);
-            let object = local::object(&spec, ALWAYS, now);
+            let object = local::object(&spec, MANAGED_CONTINUOUSLY, now);
             let put =
                 Write::Put(key.clone(), object::encode(kind, &object, now, api.config.event_ttl)?);
             (Precondition::Absent(key), put)
@@ -142,19 +143,24 @@ mod tests {
     use serde_json::json;
 
     fn service(group: &str, version: &str, label: &str, minimum: i64) -> Arc<Object> {
-        let value = json!({"metadata": {"labels": {MANAGED: label}},
+        let value = json!({"metadata": {"labels": {AUTOMANAGED_LABEL: label}},
             "spec": local::spec(group, version, minimum, VERSION_PRIORITY)});
         let new = NewObject::encode(&value, Header::default()).unwrap();
-        Arc::new(Object::place(Key::new(STORED, "", &format!("{version}.{group}")), &new, 1, 1))
+        Arc::new(Object::place(
+            Key::new(STORE_RESOURCE, "", &format!("{version}.{group}")),
+            &new,
+            1,
+            1,
+        ))
     }
 
     #[test]
     fn only_labelled_api_services_are_managed() {
         let served = ["a.io", "b.io", "c.io"].map(|group| (group.to_owned(), "v1".to_owned()));
         let existing = vec![
-            service("a.io", "v1", ALWAYS, 7),
+            service("a.io", "v1", MANAGED_CONTINUOUSLY, 7),
             service("b.io", "v1", "", 7),
-            service("d.io", "v1", ALWAYS, GROUP_PRIORITY),
+            service("d.io", "v1", MANAGED_CONTINUOUSLY, GROUP_PRIORITY),
             service("e.io", "v1", "onstart", 7),
         ];
         let actions: Vec<String> = steps(&served.into(), existing)

@@ -35,13 +35,13 @@ const PRIORITIES: [(&str, i64); 19] = [
     ("flowcontrol.apiserver.k8s.io", 16100),
 ];
 /// The label that marks the APIServices that this server manages, and how it manages them.
-pub(super) const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+pub(super) const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// The label value for an APIService that is created at startup if missing and not reconciled afterwards.
-const AT_START: &str = "onstart";
+const MANAGED_ON_START: &str = "onstart";
 /// The message of the `Available` condition of a local APIService.
-pub const LOCAL: &str = "Local APIServices are always available";
+pub const LOCAL_AVAILABLE_MESSAGE: &str = "Local APIServices are always available";
 /// The priority of a group that is not in `PRIORITIES`.
-const OTHERS: i64 = 1000;
+const DEFAULT_GROUP_PRIORITY: i64 = 1000;
 
 /// The priority of a version within its group.
 fn version_priority(group: &str, version: &str) -> i64 {
@@ -66,10 +66,12 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     for (group, version) in versions.into_iter().filter(|(group, _)| has_one(group)) {
         let key = object::key_of(kind, "", &format!("{version}.{group}"));
         if view.get(&key).is_none() {
-            let minimum =
-                PRIORITIES.iter().find(|(name, _)| *name == group).map_or(OTHERS, |p| p.1);
+            let minimum = PRIORITIES
+                .iter()
+                .find(|(name, _)| *name == group)
+                .map_or(DEFAULT_GROUP_PRIORITY, |p| p.1);
             let spec = spec(group, version, minimum, version_priority(group, version));
-            let object = object(&spec, AT_START, now);
+            let object = object(&spec, MANAGED_ON_START, now);
             writes.push(Write::Put(
                 key.clone(),
                 object::encode(kind, &object, now, api.config.event_ttl)?,
@@ -101,9 +103,9 @@ pub(super) fn object(spec: &Value, managed: &str, now: Timestamp) -> Value {
     json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": format!("{}.{}", text("version"), text("group")), "uid": ids::uuid(),
-            "creationTimestamp": time, "labels": {MANAGED: managed}},
+            "creationTimestamp": time, "labels": {AUTOMANAGED_LABEL: managed}},
         "spec": spec,
         "status": {"conditions": [{"type": "Available", "status": "True", "reason": "Local",
-            "message": LOCAL, "lastTransitionTime": time}]},
+            "message": LOCAL_AVAILABLE_MESSAGE, "lastTransitionTime": time}]},
     })
 }

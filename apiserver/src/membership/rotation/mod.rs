@@ -50,13 +50,13 @@ pub struct Step {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
-    /// How many steps were taken.
+    /// The number of rotation steps taken so far.
     pub generation: u64,
-    /// None unless the CA is being rotated.
+    /// The stage of the CA rotation, if one is in progress.
     pub ca: Option<Stage>,
     /// The hash of the signing CA, as in join tokens.
     pub ca_hash: String,
-    /// None unless the token key is being rotated.
+    /// The stage of the service account key rotation, if one is in progress.
     pub token_key: Option<Stage>,
     /// The names of the members that lack the newest generation.
     pub members_behind: Vec<String>,
@@ -131,7 +131,7 @@ async fn advance(api: &Core, step: &Step) -> Result<u64, ApiError> {
     }
 }
 
-/// The generation after this one.
+/// Advances the rotation of `which` by one step and returns the next generation of keys.
 fn next(mut keys: SharedKeys, which: SharedKey, now: Timestamp) -> Result<SharedKeys, PkiError> {
     let old = keys.ca();
     let rotation = &mut keys.rotation;
@@ -142,7 +142,7 @@ fn next(mut keys: SharedKeys, which: SharedKey, now: Timestamp) -> Result<Shared
             shared_keys::step(signs, &mut rotation.token_key, pki::make_token_key, now)?;
         }
         SharedKey::Ca => {
-            // Clients choose between CAs by their names.
+            // Clients select a CA by its name, so each generation needs a different one.
             let make = || pki::make_ca(&format!("rkube-ca-{}", rotation.generation), now.into());
             let mut signs = old.clone();
             shared_keys::step(&mut signs, &mut rotation.ca, make, now)?;

@@ -27,7 +27,7 @@ pub fn records() -> Scope {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) generation: u64,
-    /// Nonce and sealed keys; empty in a member's record.
+    /// The nonce and the encrypted keys. Empty in a per-member record.
     sealed: String,
 }
 

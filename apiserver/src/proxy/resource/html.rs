@@ -20,7 +20,7 @@ const MAX_TAG_BYTES: usize = 1024 * 1024;
 /// How much input is processed at a time. Compressed input may expand a thousandfold.
 const CHUNK_BYTES: usize = 4096;
 /// An unfinished tag of this length is parsed again only when it has doubled.
-const LONG_TAG: usize = 256;
+const LONG_TAG_BYTES: usize = 256;
 
 /// The attributes that are links, by tag.
 const LINKS: [(&str, &[&str]); 25] = [
@@ -51,7 +51,7 @@ const LINKS: [(&str, &[&str]); 25] = [
     ("video", &["poster", "src"]),
 ];
 
-/// How a page is compressed.
+/// The content encoding of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coding {
     Plain,
@@ -131,7 +131,7 @@ impl Rewriter {
 
     fn feed(&mut self, plain: &[u8]) -> Result<(), BoxError> {
         self.held.extend_from_slice(plain);
-        if self.begun > LONG_TAG && self.held.len() < self.begun {
+        if self.begun > LONG_TAG_BYTES && self.held.len() < self.begun {
             return Ok(());
         }
         let held = std::mem::take(&mut self.held);
@@ -191,7 +191,7 @@ impl Rewriter {
     }
 }
 
-/// The stream of a page with its links rewritten.
+/// Rewrites the links in a streamed HTML page.
 pub fn rewrite(
     pieces: impl Stream<Item = Result<Bytes, BoxError>> + Send + Unpin + 'static,
     links: Links,
@@ -243,7 +243,7 @@ mod tests {
         <p href=\"/not-a-link\"><textarea><a href=/x></textarea><a href=\"/p/three\"><a b";
 
     #[test]
-    fn links_of_tags_are_rewritten_and_nothing_else() {
+    fn only_links_in_tag_attributes_are_rewritten() {
         for size in [1, 7, 4096] {
             let page = rewritten(PAGE.as_bytes(), size, Coding::Plain).unwrap();
             assert_eq!(String::from_utf8(page).unwrap(), REWRITTEN, "{size}");

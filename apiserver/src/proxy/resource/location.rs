@@ -35,7 +35,7 @@ pub enum Location {
 struct Target<'a> {
     tls: bool,
     name: &'a str,
-    /// Empty if none is named.
+    /// The port, or empty if the request specifies none.
     port: &'a str,
 }
 

@@ -156,7 +156,7 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String), Str
 async fn handshake(stream: Stream) -> Result<Sender, String> {
     let (sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    // Ends when the sender and the body are dropped.
+    // The connection task ends when the sender and the body are dropped.
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "proxied connection closed with an error");

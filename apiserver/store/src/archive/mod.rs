@@ -1,13 +1,13 @@
-//! Old versions of objects in sled, for exact reads beyond the watch history.
+//! Stores old versions of objects in sled, for exact reads beyond the watch history.
 //!
-//! A thread of its own writes them asynchronously, so no acknowledgement waits for it. They are
-//! only a cache: sled's flush is no durable sync, so if there is a gap to the log's revisions the
-//! archive is deleted and started over. It is opened some seconds after the first change.
+//! A dedicated thread writes them asynchronously, so no acknowledgement waits for it. The archive is only a cache:
+//! sled's flush is not a durable sync, so if there is a gap between its revisions and the log's, the archive is deleted
+//! and recreated. It is opened a few seconds after the first change.
 //!
-//! `c` + revision + resource holds the [record](crate::archive::undo) that ends with that revision, encrypted, with
-//! its database key as associated data. So writes go to the end of the database and removals to its
-//! beginning. `m` holds C and L, `k` a check of the encryption key. Invariant: every change with a revision
-//! in C+1..=L is in a record.
+//! The key `c` + revision + resource holds the [record](crate::archive::undo) that ends with that revision, encrypted
+//! with its database key as associated data. Writes therefore go to the end of the database and removals to its
+//! beginning. `m` holds the revisions C (`complete_since`) and L (`last`), and `k` a check value of the encryption key.
+//! Invariant: every change with a revision in C+1..=L is in a record.
 
 pub mod undo;
 pub mod view_cache;
@@ -15,7 +15,7 @@ pub mod view_cache;
 use crate::cipher::Cipher;
 use crate::codec::Reader;
 use crate::config::StoreConfig;
-use crate::error::{StoreError, caught};
+use crate::error::{StoreError, catch_panic};
 use crate::event::Event;
 use crate::files::Dirs;
 use crate::metrics::{Metrics, add};
@@ -31,22 +31,22 @@ use tokio::sync::oneshot;
 use undo::Undo;
 
 /// Maximum bytes of events that wait to be written. Further events are skipped, and the archive starts over after them.
-const PENDING_BYTES: usize = 8 << 20;
+const MAX_PENDING_BYTES: usize = 8 << 20;
 /// Events are written in batches: after this many bytes or this time.
-const WRITE_BYTES: usize = 2 << 20;
-const WRITE_AFTER: Duration = Duration::from_secs(1);
-/// After a write the thread pauses for this many times as long, so that the archive does not take
-/// the CPU from current requests.
+const WRITE_BATCH_BYTES: usize = 2 << 20;
+const WRITE_DELAY: Duration = Duration::from_secs(1);
+/// After a write, the thread pauses for this multiple of the write's duration, so that the archive does not take CPU
+/// from requests.
 const PAUSE_FACTOR: u32 = 3;
-/// Opening is delayed so that it does not slow down the start.
-const OPEN_AFTER: Duration = Duration::from_secs(3);
+/// Opening is delayed so that it does not slow down startup.
+const OPEN_DELAY: Duration = Duration::from_secs(3);
 /// How long the thread pauses after events were skipped.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(5);
 /// How often `on_idle` is called when there are no events.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
-/// The archive's directory in `history/`, named by its format. Whatever else is there is removed.
+/// The archive's directory in `history/`, named after its format version. All other entries there are removed.
 const DIR: &str = "3";
-/// Bytes of an event beside its objects.
+/// The size of an event in bytes, excluding its objects.
 const EVENT_OVERHEAD: usize = 512;
 
 enum Task {
@@ -56,14 +56,14 @@ enum Task {
     Close,
 }
 
-/// The writing end; dropping it writes what is pending and ends the thread.
+/// The archive's writer. Dropping it flushes pending events and stops the thread.
 pub(crate) struct Archive {
     tasks: Sender<Task>,
     pending: Arc<Mutex<Pending>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Events that wait to be written, and their bytes.
+/// The events queued for writing, and their total size.
 #[derive(Default)]
 struct Pending {
     events: Vec<Arc<Event>>,
@@ -72,7 +72,7 @@ struct Pending {
     overflowed: bool,
 }
 
-/// The reading end.
+/// The archive's reader.
 #[derive(Clone)]
 pub(crate) struct ArchiveReader {
     tasks: Sender<Task>,
@@ -80,18 +80,18 @@ pub(crate) struct ArchiveReader {
     cipher: Arc<Cipher>,
 }
 
-/// Opened by the thread, closed when the archive starts over.
+/// The database, which the thread opens. It is closed when the archive is recreated.
 type Database = Arc<RwLock<Option<sled::Db>>>;
 
-/// With its first database sled allocates 22 MB of histograms that it never uses. They take no memory
-/// if they come from pages that are still fresh, so this is to be called before the log is read.
+/// Triggers sled's one-time allocation of 22 MB of unused histograms. They use no resident memory if they come from
+/// untouched pages, so call this before the log is read.
 pub(crate) fn allocate_early() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| drop(sled::Config::new().temporary(true).flush_every_ms(None).open()));
 }
 
 impl Archive {
-    /// Starts the thread, which also calls `on_idle` now and then.
+    /// Starts the thread, which also calls `on_idle` periodically.
     pub(crate) fn start(
         config: &StoreConfig,
         cipher: Arc<Cipher>,
@@ -109,13 +109,13 @@ impl Archive {
             cipher: cipher.clone(),
             pending: pending.clone(),
             span: Span::default(),
-            paused_until: Instant::now() + OPEN_AFTER,
+            paused_until: Instant::now() + OPEN_DELAY,
         };
         let thread = std::thread::Builder::new()
             .name("store-archive".into())
             .spawn(move || {
                 worker.remove_other_formats();
-                while let Err(error) = caught("store-archive", || {
+                while let Err(error) = catch_panic("store-archive", || {
                     worker.run(&received, &on_idle);
                     Ok(())
                 }) {
@@ -133,7 +133,7 @@ impl Archive {
     pub(crate) fn enqueue(&mut self, revisions: &[Vec<Arc<Event>>], metrics: &Metrics) {
         let mut pending = self.pending.lock();
         let before = pending.bytes;
-        if before > PENDING_BYTES {
+        if before > MAX_PENDING_BYTES {
             pending.overflowed = true;
             let skipped = revisions.iter().map(Vec::len).sum::<usize>();
             return add(&metrics.archive_skipped, skipped as u64);
@@ -141,10 +141,10 @@ impl Archive {
         let events = revisions.iter().flatten();
         pending.bytes += events.clone().map(|event| event_bytes(event)).sum::<usize>();
         pending.events.extend(events.cloned());
-        let enough = (before..pending.bytes).contains(&WRITE_BYTES);
+        let enough = (before..pending.bytes).contains(&WRITE_BATCH_BYTES);
         drop(pending);
         if before == 0 || enough {
-            // If the thread is gone there is just no archive.
+            // If the thread has exited, the store runs without an archive.
             let _ = self.tasks.send(Task::Events);
         }
     }
@@ -164,8 +164,8 @@ fn event_bytes(event: &Event) -> usize {
 }
 
 impl ArchiveReader {
-    /// The state of one resource at a revision, from the view at a later one; None if some of it
-    /// is not kept.
+    /// Reconstructs one resource at a revision from a view at a later one. Returns `None` if the archive lacks some of
+    /// the changes.
     pub(crate) async fn root_at(
         &self,
         view: &View,
@@ -201,7 +201,7 @@ fn read_root(
     let mut undo = Undo::new(&view.0, resource, revision);
     for record in database.range(record_key(revision + 1, "")..record_key(span.last + 1, "")) {
         let (place, sealed) = record?;
-        if place.get(RESOURCE_AT..) == Some(resource.as_bytes())
+        if place.get(RESOURCE_OFFSET..) == Some(resource.as_bytes())
             && cipher.open(&sealed, &place).and_then(|block| undo.add(&block)).is_none()
         {
             return Ok(None);
@@ -211,7 +211,7 @@ fn read_root(
     Ok((revision >= read_span(database)?.complete_since).then(|| undo.finish()))
 }
 
-/// What the archive covers: changes after `complete_since` up to `last`.
+/// The range that the archive covers: changes after `complete_since` up to `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Span {
     complete_since: u64,
@@ -226,7 +226,7 @@ fn read_span(database: &sled::Db) -> sled::Result<Span> {
 }
 
 /// The offset of the resource in a [`record_key`].
-const RESOURCE_AT: usize = 1 + size_of::<u64>();
+const RESOURCE_OFFSET: usize = 1 + size_of::<u64>();
 
 fn record_key(last: u64, resource: &str) -> Vec<u8> {
     [b"c", &last.to_be_bytes()[..], resource.as_bytes()].concat()
@@ -249,9 +249,11 @@ impl Worker {
         loop {
             let pause = self.paused_until.saturating_duration_since(Instant::now());
             let bytes = self.pending.lock().bytes;
-            let wait = if bytes == 0 { IDLE_INTERVAL } else { pause.max(WRITE_AFTER) };
+            let wait = if bytes == 0 { IDLE_INTERVAL } else { pause.max(WRITE_DELAY) };
             let written = match tasks.recv_timeout(wait) {
-                Ok(Task::Events) if pause.is_zero() && self.pending.lock().bytes >= WRITE_BYTES => {
+                Ok(Task::Events)
+                    if pause.is_zero() && self.pending.lock().bytes >= WRITE_BATCH_BYTES =>
+                {
                     self.write()
                 }
                 Ok(Task::Events) => Ok(()),
@@ -277,13 +279,13 @@ impl Worker {
         let written = self.write();
         let database = self.database.write().take();
         if let (Ok(()), Some(database)) = (written, database) {
-            // At worst the next start finds a gap and starts over.
+            // If the flush fails, the next start at worst finds a gap and recreates the archive.
             let _ = database.flush();
         }
     }
 
-    /// Writes what is pending, then pauses. Events before a gap are dropped, since the next write
-    /// would start over anyway.
+    /// Writes pending events, then pauses. Events before a gap are dropped, since the next write would recreate the
+    /// archive anyway.
     fn write(&mut self) -> sled::Result<()> {
         let begun = Instant::now();
         let Pending { events, overflowed, .. } = std::mem::take(&mut *self.pending.lock());
@@ -338,7 +340,7 @@ impl Worker {
         if let Some(database) = &*self.database.read() {
             return Ok(database.clone());
         }
-        // sled would bring back the directory of a store that was removed.
+        // sled would recreate the directory of a deleted store.
         std::fs::metadata(&self.store_dir)?;
         let database = self.open_database().or_else(|error| {
             tracing::warn!(%error, "failed to open the revision archive, recreating it");

@@ -1,8 +1,8 @@
-//! The archive's records: what undoes a run of changes to one resource.
+//! The archive's undo records, each of which reverts a series of changes to one resource.
 //!
-//! A record is an LZ4 block of changes, the oldest first, each with its revision, its namespace and name,
-//! and the object that was there before. One record for many changes is what keeps the archive cheap: objects
-//! of one resource are alike, and sled and the cipher are called once for all.
+//! A record is an LZ4 block of changes, oldest first, each with its revision, namespace, name and previous object.
+//! Grouping many changes in one record keeps the archive cheap: objects of one resource are similar, and sled and the
+//! cipher are called once per record.
 
 use crate::archive::view_cache::set_object;
 use crate::codec::{Interner, Reader, put_bytes, put_u64, write_object};
@@ -13,18 +13,19 @@ use lz4_flex::block;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// A record ends with the revision that fills it. sled reads and writes sixteen at a time.
+/// The target size of a record, which ends with the revision that fills it. sled reads and writes sixteen records at a
+/// time.
 const RECORD_BYTES: usize = 32 << 10;
 
 /// A compressed block of changes to one resource.
 pub(crate) struct Record {
     pub(crate) resource: Arc<str>,
-    /// The revision of its last change; no other record of the resource has a change of it.
+    /// The revision of the last change. No other record of the resource contains a change at this revision.
     pub(crate) last: u64,
     pub(crate) block: Vec<u8>,
 }
 
-/// The records of events in ascending order of their revisions.
+/// Builds the records for events that are sorted by ascending revision.
 pub(crate) fn records(events: &[Arc<Event>]) -> Vec<Record> {
     let mut by_resource = BTreeMap::<&Arc<str>, Vec<&Event>>::new();
     for event in events {
@@ -68,7 +69,7 @@ impl<'a> Undo<'a> {
         Self { root, resource, undone: HashSet::new(), names: Interner::default() }
     }
 
-    /// Takes the resource's next record, the oldest first; None if it can't be read.
+    /// Adds the resource's next record, oldest first. Returns `None` if the record cannot be decoded.
     pub(crate) fn add(&mut self, block: &[u8]) -> Option<()> {
         let changes = block::decompress_size_prepended(block).ok()?;
         let mut reader = Reader::new(&changes);

@@ -1,8 +1,8 @@
 //! Views of old revisions, for exact reads and for the later pages of a list.
 //!
-//! A recent revision is reconstructed from the current state by undoing the events of the watch
-//! history, which have the previous objects; older ones come from the archive. Views are cached for
-//! a while, so a long list pays once.
+//! A recent revision is reconstructed from the current state by undoing the events of the watch history, which carry
+//! the previous objects. Older revisions come from the archive. Views are cached for a while, so a paginated list
+//! reconstructs its view only once.
 
 use crate::archive::ArchiveReader;
 use crate::driver::shared::Shared;
@@ -34,7 +34,7 @@ struct CachedView {
 }
 
 impl ViewCache {
-    /// The state of one resource at a revision.
+    /// Returns a view of one resource at a revision.
     pub(crate) async fn view_at(
         &self,
         shared: &Shared,
@@ -44,7 +44,7 @@ impl ViewCache {
     ) -> Result<View, ViewError> {
         let view = shared.view.read().clone();
         if revision > view.revision() {
-            return Err(ViewError::Future { asked: revision, current: view.revision() });
+            return Err(ViewError::Future { requested: revision, current: view.revision() });
         }
         if revision == view.revision() {
             return Ok(view);
@@ -66,7 +66,7 @@ impl ViewCache {
         };
         let Some(root) = found else {
             let oldest = shared.history.complete_since();
-            return Err(Compacted { asked: revision, oldest }.into());
+            return Err(Compacted { requested: revision, oldest }.into());
         };
         let view = View(Arc::new(root));
         self.insert(resource, view.clone());
@@ -93,7 +93,7 @@ impl ViewCache {
         views.push_back(CachedView { resource, view, used });
     }
 
-    /// Drops views that were not used for long.
+    /// Drops views that have been unused for [`MAX_UNUSED`].
     pub(crate) fn expire(&self) {
         self.views.lock().retain(|cached| cached.used.elapsed() < MAX_UNUSED);
     }
@@ -109,7 +109,7 @@ fn undo_events(current: &Root, events: &[Arc<Event>], revision: u64) -> Root {
     root
 }
 
-/// Sets what is at a key: this object, or none.
+/// Sets the object at a key, or removes it if `object` is `None`.
 pub(crate) fn set_object(root: &mut Root, key: &Key, object: Option<Arc<crate::object::Object>>) {
     match object {
         Some(object) => drop(root.put(object)),

@@ -15,37 +15,37 @@ use std::path::Path;
 pub(crate) trait Disk: Send + Sync {
     /// Creates the directory and its parents.
     fn create_dir(&self, dir: &Path) -> Result<()>;
-    /// The names of the files in a directory, in no order.
+    /// Lists the file names in a directory, in unspecified order.
     fn list(&self, dir: &Path) -> Result<Vec<String>>;
-    /// Opens a file that exists to read and write.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>>;
     /// Creates or truncates a file and allocates `bytes` zeros for it.
     fn create(&self, path: &Path, bytes: u64) -> Result<Box<dyn DiskFile>>;
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
     fn remove(&self, path: &Path) -> Result<()>;
-    /// Makes the names in the directory durable.
+    /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> Result<()>;
 }
 
-/// An open file. What is written lasts only after [`DiskFile::sync`].
+/// An open file. Writes are durable only after [`DiskFile::sync`].
 pub(crate) trait DiskFile: Send {
     fn len(&self) -> Result<u64>;
-    /// All bytes from `offset` on.
+    /// Reads all bytes from `offset` to the end.
     fn read(&self, offset: u64) -> Result<Vec<u8>>;
-    /// Exactly `buffer.len()` bytes at `offset`.
+    /// Reads exactly `buffer.len()` bytes at `offset`.
     fn read_exact(&self, buffer: &mut [u8], offset: u64) -> Result<()>;
     fn write(&self, bytes: &[u8], offset: u64) -> Result<()>;
-    /// Makes content and length durable. After an error nothing may be assumed of the file and
-    /// the call must not be repeated.
+    /// Makes content and length durable. After an error the file's state is undefined, and the call must not be
+    /// retried.
     fn sync(&self) -> Result<()>;
 }
 
-/// Makes the names in the directory durable.
+/// Makes the directory's entries durable.
 pub(crate) fn sync_dir(disk: &dyn Disk, dir: &Path) -> std::result::Result<(), StoreError> {
     disk.sync_dir(dir).map_err(|source| StoreError::io("sync directory", dir, source))
 }
 
-/// Writes a file so that a crash leaves the old one or the new one; the new one after [`sync_dir`].
+/// Replaces a file atomically: a crash leaves the old file or the new one. The new one is durable after [`sync_dir`].
 pub(crate) fn replace(
     disk: &dyn Disk,
     path: &Path,

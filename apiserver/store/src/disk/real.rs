@@ -1,4 +1,4 @@
-//! The real disk.
+//! The implementation of the disk traits on the host's file system.
 
 use super::{Disk, DiskFile};
 use nix::errno::Errno;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The delay between two attempts to open a directory.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The file system of this machine. Files are readable by their owner alone: they hold Secrets.
+/// The host's file system. Files are readable only by their owner, because they contain Secrets.
 pub(crate) struct RealDisk;
 
 impl Disk for RealDisk {
@@ -52,7 +52,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Waits while there are no file descriptors: a failed sync is fatal, a failed open need not be.
+/// Opens a directory, retrying while file descriptors are exhausted: a failed sync is fatal, but a failed open need not
+/// be.
 fn open_dir(dir: &Path) -> Result<File> {
     loop {
         match File::open(dir) {
@@ -65,7 +66,7 @@ fn open_dir(dir: &Path) -> Result<File> {
     }
 }
 
-/// True if there are too many open files to open another.
+/// True if the error means that file descriptors are exhausted.
 pub(crate) fn is_short_of_descriptors(error: &io::Error) -> bool {
     let short = [Errno::EMFILE, Errno::ENFILE].map(|errno| errno as i32);
     error.raw_os_error().is_some_and(|code| short.contains(&code))

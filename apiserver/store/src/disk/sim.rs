@@ -1,9 +1,8 @@
-//! A disk in memory that can lose what was not synced, tear writes, fail and fill up.
+//! An in-memory disk that can lose unsynced data, tear writes, fail and fill up.
 //!
-//! Each file has what is durable and the writes since its last sync; each directory has the
-//! names that are durable and the changes since its last sync. A power loss keeps what is durable
-//! and, of the rest, what a [`Chance`] keeps: whole writes, or single sectors of them, in any
-//! order. Contents are shared between copies of a disk until they change.
+//! Each file has its durable content and the writes since its last sync. Each directory has its durable entries and the
+//! changes since its last sync. A power loss preserves the durable data and a random part of the rest: whole writes, or
+//! single sectors of them, in any order. File contents are copy-on-write between copies of a disk.
 
 use super::{Disk, DiskFile};
 use parking_lot::Mutex;
@@ -14,7 +13,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,19 +34,19 @@ struct Inner {
     files: BTreeMap<u64, SimFile>,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
-    /// Since the directory's last sync.
+    /// Changes since their directory's last sync.
     dir_changes: Vec<DirChange>,
     next: u64,
-    /// Operations that change something, so far.
+    /// The number of mutating operations so far.
     operations: u64,
-    /// Reads so far.
+    /// The number of reads so far.
     reads: u64,
     fault: Option<(u64, Fault)>,
     failing_read: Option<u64>,
     crashed: bool,
     /// The maximum total size of all files.
     capacity: Option<u64>,
-    /// The disk before each sync, if they are kept.
+    /// A copy of the disk before each sync, if recording is enabled.
     before_syncs: Option<Vec<SimDisk>>,
 }
 
@@ -55,14 +54,13 @@ struct Inner {
 struct SimFile {
     content: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
-    /// Allocated since the last sync: as many zeros.
+    /// The number of zero bytes allocated since the last sync.
     allocated: usize,
-    /// Since the last sync: offset and bytes.
+    /// The offset and data of each write since the last sync.
     pending: Vec<(usize, Arc<[u8]>)>,
 }
 
-/// A change of a directory: the file that a name has from now on, or none. A rename is one
-/// change of two names.
+/// A directory change: the file that each name now refers to, if any. A rename is one change of two names.
 #[derive(Clone)]
 struct DirChange(Vec<(PathBuf, Option<u64>)>);
 
@@ -82,7 +80,7 @@ impl SimDisk {
     }
 
     /// Cancels the pending fault.
-    pub(crate) fn no_fault(&self) {
+    pub(crate) fn cancel_fault(&self) {
         self.0.lock().fault = None;
     }
 
@@ -166,13 +164,13 @@ impl SimDisk {
     }
 
     #[cfg(test)]
-    /// Keeps the disk as it is before each sync from now on.
+    /// Starts recording a copy of the disk before each sync.
     pub(crate) fn record(&self) {
         self.0.lock().before_syncs = Some(Vec::new());
     }
 
     #[cfg(test)]
-    /// The disks kept so far: independent ones, with all that was not synced.
+    /// Returns the recorded disks: independent copies that include their unsynced data.
     pub(crate) fn recorded(&self) -> Vec<Self> {
         self.0.lock().before_syncs.clone().unwrap_or_default()
     }
@@ -199,7 +197,7 @@ impl SimDisk {
         inner.names.iter().map(|(path, number)| (path.clone(), content(number))).collect()
     }
 
-    /// An independent disk with what is seen on this one.
+    /// Returns an independent disk with the currently visible contents of this one.
     #[cfg(test)]
     pub(crate) fn copy(&self) -> Self {
         self.after_loss(|_| true)
@@ -280,7 +278,7 @@ impl Inner {
                 // A disk writes whole sectors, wherever a write begins.
                 let mut at = 0;
                 while at < bytes.len() {
-                    let end = bytes.len().min(at + SECTOR - (offset + at) % SECTOR);
+                    let end = bytes.len().min(at + SECTOR_BYTES - (offset + at) % SECTOR_BYTES);
                     parts.push(Unsynced::Sector(*number, offset + at, bytes[at..end].into()));
                     at = end;
                 }
@@ -331,9 +329,9 @@ impl SimFile {
                 0 => {}
                 1 => apply(&mut self.durable, &bytes, offset),
                 _ => {
-                    for (place, sector) in bytes.chunks(SECTOR).enumerate() {
+                    for (place, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
                         if random.random_bool(0.5) {
-                            apply(&mut self.durable, sector, offset + place * SECTOR);
+                            apply(&mut self.durable, sector, offset + place * SECTOR_BYTES);
                         }
                     }
                 }

@@ -5,7 +5,7 @@ use crate::core::ExportedState;
 use crate::error::StoreError;
 use crate::member::{MemberChange, Transport};
 use crate::state::State;
-use crate::wal::Room;
+use crate::wal::FreeSpace;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -16,7 +16,7 @@ pub(crate) enum Caller {
     Read(oneshot::Sender<Result<u64, StoreError>>),
 }
 
-/// A waiting proposal; the permit bounds the bytes of all of them.
+/// A pending proposal. The permit bounds the total size of pending proposals.
 pub(crate) struct Proposer {
     pub(crate) reply: oneshot::Sender<Result<Outcome, StoreError>>,
     pub(crate) permit: OwnedSemaphorePermit,
@@ -43,9 +43,9 @@ pub(crate) enum Input {
     Connect(Box<dyn Transport>),
     Persisted {
         number: u64,
-        room: Room,
+        space: FreeSpace,
     },
-    Prepared(Result<Room, StoreError>),
+    Prepared(Result<FreeSpace, StoreError>),
     /// A write is waiting for free disk space.
     LogFull,
     LogFailed(StoreError),

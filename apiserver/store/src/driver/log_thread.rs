@@ -1,12 +1,13 @@
-//! The thread that writes and syncs the log, one write after the other.
+//! The thread that writes and syncs the log, one write at a time.
 //!
-//! If the disk is full, proposals are rejected before they come here, but entries from another leader can't be. They
-//! wait for free space and are not acknowledged before, so a member may close without them. The queue is unbounded, or
-//! a full disk would block the driver; the core limits how much may wait, see [`crate::core::Core::step`].
+//! If the disk is full, proposals are rejected before they reach this thread, but entries from another leader cannot
+//! be. They wait for free space and are not acknowledged until written, so a member may close without them. The queue
+//! is unbounded, because a full disk would otherwise block the driver; the core limits how much is queued, see
+//! [`crate::core::Core::step`].
 
 use crate::driver::input::Input;
 use crate::driver::shared::Shared;
-use crate::error::{StoreError, caught};
+use crate::error::{StoreError, catch_panic};
 use crate::metrics::add;
 use crate::wal::{LogWrite, Wal};
 use std::collections::VecDeque;
@@ -24,12 +25,12 @@ pub(crate) enum LogTask {
     Append(Box<LogWrite>),
     /// Create the next file.
     Prepare,
-    /// Remove the files that only have entries up to this index, where a snapshot is.
+    /// Remove the files whose entries are all covered by the snapshot at this index.
     Compact(u64),
     Close,
 }
 
-/// The driver's end.
+/// The driver's handle to the log thread.
 pub(crate) struct LogThread {
     tasks: Sender<LogTask>,
     thread: Option<JoinHandle<Result<(), StoreError>>>,
@@ -47,9 +48,9 @@ impl LogThread {
         let thread = std::thread::Builder::new()
             .name("store-log".into())
             .spawn(move || {
-                let ended = caught("store-log", || worker.run(received));
+                let ended = catch_panic("store-log", || worker.run(received));
                 if let Err(error) = &ended {
-                    // The driver stops the store; it may be gone already.
+                    // The driver stops the store, unless it has already exited.
                     let _ = failures.send(Input::LogFailed(error.clone()));
                 }
                 ended
@@ -63,7 +64,7 @@ impl LogThread {
         let _ = self.tasks.send(task);
     }
 
-    /// Ends the thread and the log cleanly.
+    /// Stops the thread and closes the log cleanly.
     pub(crate) fn close(&mut self) -> Result<(), StoreError> {
         self.send(LogTask::Close);
         match self.thread.take().map(JoinHandle::join) {
@@ -134,7 +135,7 @@ impl Worker {
         let bytes = self.wal.append(write)?;
         add(&self.shared.metrics.log_bytes, bytes);
         self.shared.metrics.synced(begun.elapsed());
-        self.report(Input::Persisted { number: write.number, room: self.wal.room() });
+        self.report(Input::Persisted { number: write.number, space: self.wal.free_space() });
         if self.wal.wants_spare() {
             return self.prepare();
         }
@@ -142,7 +143,7 @@ impl Worker {
     }
 
     fn prepare(&mut self) -> Result<(), StoreError> {
-        let prepared = self.wal.prepare().map(|()| self.wal.room());
+        let prepared = self.wal.prepare().map(|()| self.wal.free_space());
         let fatal = prepared.as_ref().err().filter(|error| !error.is_disk_full()).cloned();
         self.report(Input::Prepared(prepared));
         fatal.map_or(Ok(()), Err)
@@ -156,7 +157,7 @@ impl Worker {
     }
 
     fn report(&self, input: Input) {
-        // The driver may be gone.
+        // The driver may have exited.
         let _ = self.inputs.send(input);
     }
 }

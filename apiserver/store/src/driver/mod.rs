@@ -1,12 +1,11 @@
-//! The thread that owns a member: it takes inputs, passes writes to the log, sends and responds.
+//! The thread that drives a member: it handles inputs, passes writes to the log, and sends messages and responses.
 //!
-//! It never syncs itself: while the log thread syncs one write, the next proposals are batched into
-//! one entry. The thread is a runtime in which the links with other members run too, so that a
-//! frame wakes no other thread on its way from or to Raft, and no user's request delays a
-//! heartbeat.
+//! It never syncs: while the log thread syncs one write, the next proposals are batched into one entry. The thread's
+//! runtime also runs the links with other members, so that a frame wakes no other thread on its way from or to Raft,
+//! and no user request delays a heartbeat.
 //!
-//! States: running; closing (no new proposals; a leader hands over, pending writes are finished);
-//! finished. After a fatal error it stops at once, and every later call returns the reason.
+//! States: running; closing (no new proposals; a leader transfers its leadership, pending writes are finished);
+//! finished. After a fatal error it stops immediately, and every later call returns the error.
 
 pub mod input;
 pub mod log_thread;
@@ -19,7 +18,7 @@ use crate::command::Outcome;
 use crate::config::StoreConfig;
 use crate::core::ExportedState;
 use crate::disk::Disk;
-use crate::error::{StoreError, caught};
+use crate::error::{StoreError, catch_panic};
 use crate::files::Dirs;
 use crate::lock::DirLock;
 use crate::member::{Identity, TICK, Transport};
@@ -29,7 +28,7 @@ use crate::snapshot::{self, Snapshot};
 use crate::status::Status;
 use crate::upkeep::{LogBytes, may_end};
 use crate::view::View;
-use crate::wal::{LogWrite, Room};
+use crate::wal::{FreeSpace, LogWrite};
 use input::{Caller, Input, Proposer};
 use log_thread::{LogTask, LogThread};
 use receive_thread::ReceiveThread;
@@ -44,7 +43,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior};
 
 /// Maximum number of inputs taken from the channel at once.
-const INPUTS: usize = 1024;
+const MAX_INPUT_BATCH: usize = 1024;
 
 /// The state of the thread that owns a member.
 pub(crate) struct Driver {
@@ -69,7 +68,7 @@ pub(crate) struct Driver {
     pub(crate) drained: Vec<oneshot::Sender<()>>,
     /// Held until the driver is dropped.
     pub(crate) _lock: DirLock,
-    /// Dropped last: once the channel is closed, the directory is free.
+    /// Dropped last, so a closed channel means that the directory is unlocked.
     pub(crate) inputs: UnboundedReceiver<Input>,
 }
 
@@ -82,8 +81,8 @@ pub(crate) struct Closing {
 
 fn ticking(period: Duration) -> Interval {
     let mut clock = tokio::time::interval(period);
-    // After a pause of the process there must be one tick, not a burst: that would look as if
-    // the other members had been silent for long.
+    // After the process was paused there must be one tick, not a burst, which would look like a long silence from the
+    // other members.
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
     clock
 }
@@ -99,13 +98,13 @@ impl Driver {
     /// Runs until the store is shut down or fails.
     pub(crate) async fn run(mut self) {
         let _guard = PanicGuard(self.shared.clone());
-        let mut inputs = Vec::with_capacity(INPUTS);
+        let mut inputs = Vec::with_capacity(MAX_INPUT_BATCH);
         let mut clock = ticking(TICK);
         loop {
             // A single member needs ticks only to check whether a full disk has free space again.
             let ticks = !self.replica.core().is_single_member() || self.replica.is_disk_full();
             tokio::select! {
-                _ = self.inputs.recv_many(&mut inputs, INPUTS) => {}
+                _ = self.inputs.recv_many(&mut inputs, MAX_INPUT_BATCH) => {}
                 _ = clock.tick(), if ticks => {
                     self.tick();
                     self.replica.tick_length = *self.shared.tick.lock();
@@ -131,7 +130,7 @@ impl Driver {
         }
         self.run_effects()?;
         if !self.replica.has_pending_writes() {
-            // The receiver may be gone.
+            // The receiver may have been dropped.
             for reply in self.drained.drain(..) {
                 let _ = reply.send(());
             }
@@ -157,9 +156,9 @@ impl Driver {
                 self.transport = Some(transport);
                 self.publish_members();
             }
-            Input::Persisted { number, room } => {
+            Input::Persisted { number, space: free_space } => {
                 self.log_full = false;
-                self.replica.persisted(number, room);
+                self.replica.persisted(number, free_space);
             }
             Input::Prepared(prepared) => self.log_prepared(prepared)?,
             Input::LogFull => {
@@ -172,7 +171,7 @@ impl Driver {
                 self.replica.received(transfer, number, result);
             }
             Input::Export(reply) => {
-                // The receiver may be gone.
+                // The receiver may have been dropped.
                 let _ = reply.send(self.replica.core().export());
             }
             Input::Removed => return Err(StoreError::Removed),
@@ -196,8 +195,9 @@ impl Driver {
         }
     }
 
-    /// The log thread also prepares files ahead; a full disk is no error then.
-    fn log_prepared(&mut self, prepared: Result<Room, StoreError>) -> Result<(), StoreError> {
+    /// Handles the result of preallocating a log file. The log thread also does that ahead of need, so a full disk is
+    /// not an error here.
+    fn log_prepared(&mut self, prepared: Result<FreeSpace, StoreError>) -> Result<(), StoreError> {
         match prepared {
             Err(error) if !error.is_disk_full() => Err(error),
             prepared => {
@@ -231,7 +231,7 @@ impl Driver {
                     }
                     add(&self.shared.metrics.batches, batches);
                     add(&self.shared.metrics.applied, items);
-                    // Before callers get their response, so that the status is at least as new.
+                    // Update the status before callers get their responses, so that it is at least as recent.
                     self.update_status();
                 }
                 Effect::Members => self.publish_members(),
@@ -258,7 +258,7 @@ impl Driver {
                     WriteOutcome::MembersChanged => Err(StoreError::Unknown),
                 });
                 if !matches!(result, Ok(Outcome::Applied { .. })) {
-                    add(&self.shared.metrics.refused, 1);
+                    add(&self.shared.metrics.rejected, 1);
                 }
                 let _ = reply.send(result);
                 drop(permit);
@@ -281,7 +281,7 @@ impl Driver {
         self.shared.revision.send_replace(revision);
     }
 
-    /// Ends watches: this member has no events between its old state and the snapshot's.
+    /// Ends watches, because this member lacks the events between its old state and the snapshot's.
     fn snapshot_installed(&mut self) {
         self.publish_view();
         let state = self.replica.state();
@@ -316,7 +316,7 @@ impl Driver {
         let inputs = self.own_inputs.clone();
         let work = move || {
             let index = snapshot.state.applied_index;
-            let taken = caught("store-snapshot", || {
+            let taken = catch_panic("store-snapshot", || {
                 snapshot::save(&*disk, &dir, &cipher, &snapshot)?;
                 snapshot::remove_older(&*disk, &dir, index)
             });
@@ -333,7 +333,7 @@ impl Driver {
     /// by the same amount again.
     fn snapshot_taken(&mut self, taken: Result<u64, StoreError>) -> Result<(), StoreError> {
         if let Some(thread) = self.snapshot.take() {
-            // It does not block: the thread ends right after it has sent its result.
+            // This does not block: the thread exits right after sending its result.
             let _ = thread.join();
         }
         self.log_bytes.end(&taken);
@@ -419,7 +419,7 @@ impl Driver {
     }
 }
 
-/// Reports a panic of the thread, so that no caller waits for ever.
+/// Reports a panic of the thread, so that no caller waits forever.
 struct PanicGuard(Arc<Shared>);
 
 impl Drop for PanicGuard {

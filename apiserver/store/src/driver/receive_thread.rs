@@ -3,7 +3,7 @@
 use crate::cipher::Cipher;
 use crate::disk::Disk;
 use crate::driver::input::Input;
-use crate::error::{StoreError, caught};
+use crate::error::{StoreError, catch_panic};
 use crate::member::Identity;
 use crate::snapshot::stream::Receiver;
 use crate::state::State;
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use tokio::sync::mpsc::UnboundedSender;
 
-/// Started with the first snapshot.
+/// A handle to the thread, which is started when the first snapshot arrives.
 pub(crate) struct ReceiveThread {
-    place: Place,
+    place: Destination,
     inputs: UnboundedSender<Input>,
     chunks: Option<Sender<Received>>,
 }
 
 /// Where snapshots are stored, and for which member.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct Destination {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) identity: Identity,
@@ -30,7 +30,7 @@ pub(crate) struct Place {
 }
 
 impl ReceiveThread {
-    pub(crate) fn new(place: Place, inputs: UnboundedSender<Input>) -> Self {
+    pub(crate) fn new(place: Destination, inputs: UnboundedSender<Input>) -> Self {
         Self { place, inputs, chunks: None }
     }
 
@@ -40,8 +40,7 @@ impl ReceiveThread {
             self.start();
         }
         if let Some(chunks) = &self.chunks {
-            // If the thread is gone nothing is reported, and the transfer gets stuck and is
-            // dropped.
+            // If the thread has exited, nothing is reported, so the transfer stalls and is dropped.
             let _ = chunks.send(received);
         }
     }
@@ -53,7 +52,7 @@ impl ReceiveThread {
         let work = move || {
             for chunk in received {
                 let (transfer, number) = (chunk.transfer, chunk.number);
-                let result = caught("store-receive", || worker.write(chunk));
+                let result = catch_panic("store-receive", || worker.write(chunk));
                 let _ = inputs.send(Input::Received { transfer, number, result });
             }
         };
@@ -68,7 +67,7 @@ impl ReceiveThread {
 
 /// Writes chunks in order; the first one starts a new snapshot.
 pub(crate) struct Receiving {
-    pub(crate) place: Place,
+    pub(crate) place: Destination,
     pub(crate) receiver: Option<Receiver>,
 }
 
@@ -76,8 +75,8 @@ impl Receiving {
     /// Writes a chunk; returns the state once all of it is durable.
     pub(crate) fn write(&mut self, chunk: Received) -> Result<Option<State>, StoreError> {
         if chunk.number == 1 {
-            let Place { disk, dir, identity, cipher } = self.place.clone();
-            // Dropped first, since that removes its file: the new one may have the same name.
+            let Destination { disk, dir, identity, cipher } = self.place.clone();
+            // Drop the old receiver first, because that removes its file and the new file may have the same name.
             self.receiver = None;
             self.receiver = Some(Receiver::begin(disk, &dir, identity, cipher));
         }

@@ -1,4 +1,4 @@
-//! What the store's handle and its threads share.
+//! State shared between the store's handle and its threads.
 
 use crate::error::StoreError;
 use crate::member::{Leadership, Member};
@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Written by the driver thread, read by all.
+/// Written by the driver thread and read by all threads.
 pub(crate) struct Shared {
     pub(crate) view: RwLock<View>,
     pub(crate) history: Arc<History>,
@@ -58,7 +58,7 @@ impl Shared {
         }
     }
 
-    /// Records why the store stops. The first reason counts.
+    /// Records the error that stops the store. Only the first error is kept.
     pub(crate) fn fail(&self, error: StoreError) {
         tracing::error!(%error, "store failed and has stopped");
         let _ = self.failure.set(error);
@@ -66,7 +66,7 @@ impl Shared {
         self.failed.notify_waiters();
     }
 
-    /// Why it stopped, as an error for callers.
+    /// Returns the error that stopped the store, if any.
     pub(crate) fn failure(&self) -> Option<StoreError> {
         self.failure.get().map(|cause| StoreError::Failed(Arc::new(cause.clone())))
     }
@@ -75,7 +75,7 @@ impl Shared {
     pub(crate) async fn failed(&self) -> StoreError {
         loop {
             let mut notified = std::pin::pin!(self.failed.notified());
-            // From here on a notification is not missed.
+            // Register before checking, so that no notification is missed.
             notified.as_mut().enable();
             if let Some(failure) = self.failure() {
                 return failure;

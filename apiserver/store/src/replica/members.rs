@@ -1,12 +1,12 @@
 //! Automatic membership changes: a member publishes its own info, and a leader promotes learners and hands over before
 //! it stops or is removed.
 
-use super::{CAUGHT_UP, Replica};
+use super::{MAX_PROMOTION_LAG, Replica};
 use crate::codec::change_item;
 use crate::member::MemberChange;
 use bytes::Bytes;
 
-/// How long a member that is about to be removed takes no new writes.
+/// How long a member that is about to be removed rejects new writes.
 const DRAIN_TICKS: u64 = 100;
 
 impl<T> Replica<T> {
@@ -21,7 +21,7 @@ impl<T> Replica<T> {
         !self.pending_writes.is_empty()
     }
 
-    /// Proposes this member's info if the log has another.
+    /// Proposes this member's info if it differs from the info in the log.
     pub(super) fn publish_member_info(&mut self) {
         let own = self.config.identity.member_id;
         let known = self.core.state().roster.info(own);
@@ -43,7 +43,7 @@ impl<T> Replica<T> {
                 && progress.active
                 // Raft counts a new member as active before it has responded.
                 && progress.matched > 0
-                && progress.matched + CAUGHT_UP >= self.core.last_index()
+                && progress.matched + MAX_PROMOTION_LAG >= self.core.last_index()
         });
         if let Some(ready) = ready {
             self.propose_own(&MemberChange::Promote(ready.id));

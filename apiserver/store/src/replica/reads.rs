@@ -1,7 +1,7 @@
 //! Linearizable reads, batched into one ReadIndex request at a time.
 //!
-//! A request's context is never used again, and a leader ignores one that it has seen: Raft may
-//! confirm an older request when a context comes back (etcd 20418, and raft-rs as of 0.7).
+//! A request's context is never reused, and a leader ignores a context that it has already seen: Raft may confirm an
+//! older request when a context is repeated (etcd 20418, and raft-rs as of 0.7).
 
 use super::{Effect, Replica};
 use crate::core::HEARTBEAT_TICKS;
@@ -9,12 +9,12 @@ use raft::eraftpb::Message;
 use std::collections::BTreeMap;
 
 /// A request without a response is retried after this time.
-const READ_TICKS: u64 = 2 * HEARTBEAT_TICKS as u64;
+const READ_RETRY_TICKS: u64 = 2 * HEARTBEAT_TICKS as u64;
 
-/// The callers that want to read, each with the tick at which it came.
+/// The pending readers, each with the tick at which it arrived.
 pub(super) struct Reads<T> {
     nonce: u64,
-    /// How many requests were sent: the number of the last one.
+    /// The number of requests sent, which is also the sequence number of the last one.
     sent: u64,
     queued: Vec<(T, u64)>,
     in_flight: Option<Request<T>>,
@@ -116,7 +116,7 @@ impl<T> Reads<T> {
 }
 
 impl SeenRequests {
-    /// False if this request was seen before, or a later one of its member.
+    /// False if this request, or a later one from the same member, was already seen.
     fn is_new(&mut self, term: u64, message: &Message) -> bool {
         let context = message.get_entries().first().map_or(&[][..], |entry| &entry.data);
         let (parts, rest) = context.as_chunks();
@@ -138,7 +138,8 @@ impl SeenRequests {
 impl<T> Replica<T> {
     /// Sends one ReadIndex request for all queued reads, unless one is in flight.
     pub(super) fn send_read_index(&mut self) {
-        let deadline = self.reads.in_flight.as_ref().map(|request| request.sent_at + READ_TICKS);
+        let deadline =
+            self.reads.in_flight.as_ref().map(|request| request.sent_at + READ_RETRY_TICKS);
         if deadline.is_some_and(|deadline| self.now >= deadline) {
             self.reads.retry();
         }
@@ -155,7 +156,7 @@ impl<T> Replica<T> {
         self.reads.in_flight = Some(Request { context, sent_at: self.now, callers });
     }
 
-    /// Another member's ReadIndex request; a duplicate is dropped.
+    /// Handles another member's ReadIndex request. A duplicate is dropped.
     pub(super) fn handle_read_index(&mut self, message: Message) {
         if self.reads.seen.is_new(self.core.term(), &message) {
             self.core.step(message);

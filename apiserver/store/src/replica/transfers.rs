@@ -100,7 +100,7 @@ impl<T> Replica<T> {
         }
     }
 
-    /// A chunk was written; the last one comes with the complete state.
+    /// Handles the result of writing a chunk. The result of the last chunk carries the complete state.
     pub(crate) fn received(
         &mut self,
         transfer: u64,

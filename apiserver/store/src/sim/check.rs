@@ -18,7 +18,7 @@ pub(super) fn json(number: u64, filler: u64) -> String {
     format!(r#"{{"metadata":{{"n":{number},"f":"{filler}"}}}}"#)
 }
 
-/// The number in an object.
+/// Returns the operation number stored in an object.
 pub(super) fn number(object: &Object) -> u64 {
     let json = object.json();
     let text = std::str::from_utf8(&json).unwrap_or_default();
@@ -39,12 +39,12 @@ pub(super) enum KnownOutcome {
     /// There was no response, or the outcome is unknown.
     Unknown,
     Applied,
-    Refused,
-    /// It must never be applied.
+    Rejected,
+    /// The write must never be applied.
     Failed,
 }
 
-/// A write.
+/// A write issued by a client.
 #[derive(Debug)]
 pub(super) struct Operation {
     pub(super) command: Command,
@@ -60,7 +60,7 @@ pub(super) struct Operation {
 pub(super) struct Checker {
     /// The changes of each revision from 1 on.
     history: Vec<Vec<Change>>,
-    /// Each key's values, with the revision they are from.
+    /// Each key's values, with the revision at which each was written.
     versions: BTreeMap<Key, Vec<(u64, Option<u64>)>>,
     pub(super) operations: Vec<Operation>,
     /// Deletions that have not been acknowledged to a caller yet.
@@ -70,7 +70,7 @@ pub(super) struct Checker {
     /// The state's hash at each index.
     hashes: BTreeMap<u64, u64>,
     leaders: BTreeMap<u64, u64>,
-    /// By voter and term.
+    /// The votes cast, by voter and term.
     votes: BTreeMap<(u64, u64), u64>,
     /// The newest term of a write in a leader's scope.
     fence: u64,
@@ -111,7 +111,9 @@ impl Checker {
         let mut changes = Vec::with_capacity(events.len());
         for event in events {
             if event.revision != revision || event.object.revision != revision {
-                return Err(format!("an event of revision {revision} says another"));
+                return Err(format!(
+                    "an event of revision {revision} carries a different revision"
+                ));
             }
             let value = (event.kind == EventKind::Put).then(|| number(&event.object));
             let before = self.at(&event.object.key, revision - 1);
@@ -148,10 +150,10 @@ impl Checker {
     /// Checks that the operation appears only at this revision, and that the state before justifies its changes.
     fn attribute(&mut self, number: u64, revision: u64, changes: &[Change]) -> Checked {
         let Some(operation) = self.operations.get(number as usize) else {
-            return Err(format!("nobody asked for {number} at revision {revision}"));
+            return Err(format!("no client requested operation {number} at revision {revision}"));
         };
         if let Some(before) = operation.revision {
-            return Err(format!("operation {number} stands at {before} and {revision}"));
+            return Err(format!("operation {number} was applied at both {before} and {revision}"));
         }
         if !matches!(operation.known, KnownOutcome::Unknown) {
             return Err(format!("{number} was {:?}, yet is at {revision}", operation.known));
@@ -182,7 +184,8 @@ impl Checker {
         Ok(())
     }
 
-    /// A controller in a leader scope counts before it creates: one too many is a late write.
+    /// Counts a controller's children. A controller in a leader scope counts before it creates, so an extra child
+    /// indicates a stale write.
     fn count_child(&mut self, key: &Key, value: Option<u64>) -> Checked {
         if &*key.resource != "children" {
             return Ok(());
@@ -261,27 +264,27 @@ impl Checker {
     pub(super) fn rejected(&mut self, number: usize, place: usize) -> Checked {
         let operation = &self.operations[number];
         if let Some(revision) = operation.revision {
-            return Err(format!("{number} was refused and stands at {revision}"));
+            return Err(format!("{number} was rejected but applied at {revision}"));
         }
         let precondition = &operation.command.preconditions[place];
         let mut window = operation.floor..=self.head();
         if !window.any(|at| !self.holds(precondition, at)) {
-            return Err(format!("{number} was refused though {precondition:?} held all along"));
+            return Err(format!("{number} was rejected although {precondition:?} held all along"));
         }
-        self.operations[number].known = KnownOutcome::Refused;
+        self.operations[number].known = KnownOutcome::Rejected;
         Ok(())
     }
 
     /// Checks a response that a write was not applied and never will be.
     pub(super) fn failed(&mut self, number: usize) -> Checked {
         if let Some(revision) = self.operations[number].revision {
-            return Err(format!("{number} failed, they said, and stands at {revision}"));
+            return Err(format!("{number} was reported as failed but applied at {revision}"));
         }
         self.operations[number].known = KnownOutcome::Failed;
         Ok(())
     }
 
-    /// A reader saw these keys at a revision.
+    /// Checks the values that a reader saw at a revision.
     pub(super) fn read(
         &mut self,
         floor: u64,
@@ -303,7 +306,7 @@ impl Checker {
         Ok(())
     }
 
-    /// What a scope's watcher gets between two revisions.
+    /// Returns the events that a watcher of the scope must receive between two revisions.
     pub(super) fn events(&self, scope: &Scope, after: u64, until: u64) -> Vec<(u64, Change)> {
         let mut events = Vec::new();
         for revision in after + 1..=until.min(self.head()) {
@@ -314,7 +317,7 @@ impl Checker {
         events
     }
 
-    /// The same state at the same index.
+    /// Checks that all members have the same state at the same index.
     pub(super) fn state(&mut self, index: u64, hash: u64) -> Checked {
         match *self.hashes.entry(index).or_insert(hash) == hash {
             true => Ok(()),
@@ -322,7 +325,7 @@ impl Checker {
         }
     }
 
-    /// One leader in a term.
+    /// Checks that a term has only one leader.
     pub(super) fn leads(&mut self, term: u64, id: u64) -> Checked {
         match *self.leaders.entry(term).or_insert(id) {
             other if other != id => Err(format!("{other:x} and {id:x} lead in term {term}")),
@@ -330,7 +333,7 @@ impl Checker {
         }
     }
 
-    /// One vote in a term, whatever happens to the voter.
+    /// Checks that a member votes only once per term, even across restarts.
     pub(super) fn votes(&mut self, id: u64, term: u64, to: u64) -> Checked {
         match *self.votes.entry((id, term)).or_insert(to) {
             other if other != to => {
@@ -362,7 +365,7 @@ impl Checker {
             };
             let requested = self.operations.iter().filter(requested).count();
             if open.len() > requested + self.perhaps.get(key).copied().unwrap_or(0) {
-                return Err(format!("{} was deleted more often than asked for", key.name));
+                return Err(format!("{} was deleted more often than requested", key.name));
             }
         }
         let missing = |o: &&Operation| {
@@ -377,7 +380,7 @@ impl Checker {
     }
 }
 
-/// The key, if the command does no more than delete one.
+/// Returns the key if the command only deletes one key.
 fn deleted(command: &Command) -> Option<&Key> {
     match command.writes.as_slice() {
         [Write::Delete(key)] => Some(key),

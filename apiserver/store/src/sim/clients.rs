@@ -5,7 +5,7 @@ use super::check::{json, number};
 use super::member::Process;
 use super::plan::{MS, SECOND};
 use super::{Input, SimEvent, World};
-use crate::codec::{ITEM_HEAD, write_command};
+use crate::codec::{ITEM_HEADER_BYTES, write_command};
 use crate::command::{Command, Outcome, Precondition, Write};
 use crate::error::StoreError;
 use crate::member::MemberChange;
@@ -20,14 +20,14 @@ use std::sync::Arc;
 pub(super) enum Request {
     /// An item with its request id.
     Write(Vec<u8>),
-    /// Linearizable.
+    /// A linearizable read.
     Read(Vec<Key>),
     /// A read of the member's local state.
     Stale(Vec<Key>),
     Change(MemberChange),
 }
 
-/// A key's revision and value as seen.
+/// The revision and value that a reader saw for each key.
 pub(super) type Seen = Vec<(Key, Option<(u64, u64)>)>;
 
 /// The response to a request.
@@ -40,13 +40,13 @@ pub(super) enum Response {
     ConnectionLost,
 }
 
-/// A request under way.
+/// A request in flight.
 pub(super) struct Call {
     origin: Origin,
     /// The member and boot that received the request.
     at: Option<(u64, u64)>,
     keys: Vec<Key>,
-    /// What was published when it was sent.
+    /// The newest published revision when the request was sent.
     floor: u64,
     stale: bool,
     /// The write had already been applied when it was retried.
@@ -72,22 +72,21 @@ enum Origin {
     Client(usize),
     /// A controller, by member and parent.
     Controller(u64, u64),
-    /// A write of the leader's scope.
+    /// A write in a leader scope.
     Lease(usize),
     Operator,
 }
 
-/// One client.
 #[derive(Default)]
 pub(super) struct Client {
     pending: Option<Pending>,
     /// The only member that this client sends to, in the last phase of a run.
     pub(super) probe: Option<u64>,
-    /// What a probe has got so far: a write, a read.
-    pub(super) got: (bool, bool),
+    /// Whether a probe has completed a write, and whether it has completed a read.
+    pub(super) completed: (bool, bool),
 }
 
-/// What a client waits for.
+/// A client's pending operation.
 struct Pending {
     token: u64,
     request: Request,
@@ -98,7 +97,7 @@ struct Pending {
     unsure: bool,
 }
 
-/// What the controllers wait for, by member and parent.
+/// The controllers' pending creates, by member and parent.
 #[derive(Default)]
 pub(super) struct Controllers {
     creating: BTreeMap<(u64, u64), Creating>,
@@ -114,7 +113,7 @@ struct Creating {
 }
 
 pub(super) fn item(command: &Command) -> Vec<u8> {
-    let mut item = Vec::with_capacity(ITEM_HEAD + 256);
+    let mut item = Vec::with_capacity(ITEM_HEADER_BYTES + 256);
     write_command(&mut item, command);
     item
 }
@@ -162,7 +161,7 @@ impl World {
             0..35 => {}
             35..50 => command.preconditions.push(Precondition::Absent(key)),
             50..70 => {
-                // What some client may have seen lately.
+                // Pick a version that a client may have seen recently.
                 let back = self.random.below(3);
                 let at = self.check.at(&key, self.check.head().saturating_sub(back));
                 let revision = at.map_or(1, |(revision, _)| revision);
@@ -208,7 +207,7 @@ impl World {
         if self.quiet || self.clients[client].pending.is_some() {
             return;
         }
-        let wanted = match (probe, self.clients[client].got) {
+        let wanted = match (probe, self.clients[client].completed) {
             (Some(_), (true, true)) => return,
             (Some(_), (false, _)) => 0,
             (Some(_), _) => 60,
@@ -247,12 +246,12 @@ impl World {
         let call = Call { origin: Origin::Client(client), at: None, keys, floor, stale, applied };
         self.calls.insert(token, call);
         let wait = self.random.around(self.plan.client);
-        self.at(wait, SimEvent::Ask { to, token, request });
+        self.at(wait, SimEvent::Request { to, token, request });
         let timeout = self.random.around(self.plan.client_timeout);
         self.at(timeout, SimEvent::Timeout { token });
     }
 
-    /// A request arrives at a machine.
+    /// Handles a request that arrives at a machine.
     pub(super) fn receive_request(&mut self, to: u64, token: u64, request: Request) {
         let boot = self.machines.get(&to).and_then(|m| m.process.as_ref()).map(|p| p.boot);
         let Some(boot) = boot else {
@@ -266,7 +265,7 @@ impl World {
         self.input(to, boot, Input::Call { token, request });
     }
 
-    /// A response leaves a member.
+    /// Sends a member's response to the caller.
     pub(super) fn reply(&mut self, token: u64, response: Response) {
         let controller = self
             .calls
@@ -306,7 +305,7 @@ impl World {
         self.outcome_unknown(client, token, true);
     }
 
-    /// The client does not know the outcome of this attempt.
+    /// Handles an attempt whose outcome the client does not know.
     fn outcome_unknown(&mut self, client: usize, token: u64, taken: bool) {
         self.calls.remove(&token);
         let Some(pending) = self.clients[client].pending.as_mut().filter(|d| d.token == token)
@@ -368,7 +367,7 @@ impl World {
                     self.count("response from memory");
                 }
                 self.outcome(operation, &outcome);
-                self.clients[client].got.0 |= matches!(outcome, Outcome::Applied { .. });
+                self.clients[client].completed.0 |= matches!(outcome, Outcome::Applied { .. });
             }
             (Response::Written(Err(error)), Some(operation)) => {
                 self.count(match &error {
@@ -386,7 +385,7 @@ impl World {
                 let floor = if call.stale { 0 } else { call.floor };
                 let checked = self.check.read(floor, revision, &seen);
                 self.expect(call.at.map_or(0, |(id, _)| id), checked);
-                self.clients[client].got.1 |= !call.stale;
+                self.clients[client].completed.1 |= !call.stale;
             }
             (Response::Read(Err(_)), None) => self.count("failed read"),
             _ => self.fail(0, "a response to something else"),
@@ -402,7 +401,7 @@ impl World {
                 let found = objects.first().and_then(|o| o.as_ref()).map(|o| o.revision);
                 self.check.acknowledged(operation, *revision, found == Some(*revision))
             }
-            Outcome::Refused { precondition, .. } => self.check.rejected(operation, *precondition),
+            Outcome::Rejected { precondition, .. } => self.check.rejected(operation, *precondition),
             Outcome::Fenced { .. } => {
                 self.count("fenced write");
                 self.check.failed(operation)
@@ -413,7 +412,7 @@ impl World {
 
     // Controllers.
 
-    /// A controller looks at the state of its member and creates what is missing.
+    /// Runs a controller, which reads its member's state and creates missing objects.
     pub(super) fn control(&mut self, id: u64, p: &mut Process) {
         let wait = self.random.around(60 * MS);
         self.at(wait, SimEvent::Input { to: id, boot: p.boot, input: Input::Control });
@@ -497,7 +496,7 @@ impl World {
                 self.count("created child");
                 self.outcome(operation, outcome);
             }
-            // Whether it was applied shows later, so nothing else may be created meanwhile.
+            // The outcome is known only later, so nothing else may be created meanwhile.
             Response::Written(Err(_)) => creating.again = true,
             _ => {
                 self.controllers.creating.remove(&place);
@@ -512,7 +511,7 @@ impl World {
         self.tokens += 1;
         let token = self.tokens;
         self.calls.insert(token, Call::of(Origin::Operator));
-        self.at(MS, SimEvent::Ask { to, token, request: Request::Change(change) });
+        self.at(MS, SimEvent::Request { to, token, request: Request::Change(change) });
         self.operator.token = token;
         self.at(10 * SECOND, SimEvent::Timeout { token });
     }

@@ -1,4 +1,4 @@
-//! Fault injection, by the run's plan.
+//! Injects faults according to the run's plan.
 
 use super::plan::{Fault, MS, SECOND, TICK};
 use super::{Input, SimEvent, World};
@@ -7,10 +7,10 @@ use crate::disk::sim::Fault as DiskFault;
 /// The end of a fault, or its next step.
 #[derive(Clone, Copy)]
 pub(super) enum Repair {
-    /// Frames pass again in this direction.
+    /// Restores the link in this direction.
     Link(u64, u64),
     /// The disk has free space again.
-    Room(u64),
+    DiskSpace(u64),
     Clock(u64),
     /// Not a repair: the process dies, with a power loss if true.
     Death(u64, bool),
@@ -53,7 +53,7 @@ impl World {
         let working = self.working();
         let Some(mut id) = self.random.pick(&working) else { return false };
         if self.random.permille(400) {
-            // Faults of the leader matter most.
+            // Often target the leader, whose faults matter most.
             id = self.leader().filter(|id| working.contains(id)).unwrap_or(id);
         }
         self.note(id, "fault", fault as u64, 0);
@@ -255,7 +255,7 @@ impl World {
     // Disks and clocks.
 
     fn bad_disk(&mut self, fault: Fault, id: u64) {
-        let (soon, room) = (self.random.between(1, 12), self.random.between(400, 1100));
+        let (soon, limit_permille) = (self.random.between(1, 12), self.random.between(400, 1100));
         let lasts = self.random.between(SECOND, 8 * SECOND);
         let until = self.now + lasts;
         let Some(machine) = self.machines.get_mut(&id) else { return };
@@ -263,8 +263,8 @@ impl World {
             Fault::Eio => machine.disk.fail_at(machine.disk.operations() + soon, DiskFault::Io),
             Fault::Full => {
                 // Other processes immediately take most of the space that is freed during the fault.
-                machine.disk.limit(Some(machine.disk.used() * room / 1000));
-                self.at(lasts, SimEvent::Repair(Repair::Room(id)));
+                machine.disk.limit(Some(machine.disk.used() * limit_permille / 1000));
+                self.at(lasts, SimEvent::Repair(Repair::DiskSpace(id)));
             }
             _ => machine.slow_until = until,
         }
@@ -323,14 +323,14 @@ impl World {
         may
     }
 
-    // The end of faults.
+    // Repairs.
 
     pub(super) fn repair(&mut self, repair: Repair) {
         match repair {
             Repair::Link(from, to) => self.net.cut(from, to, false),
             Repair::Death(id, power) if self.healed.is_none() => self.kill(id, power),
             Repair::Death(..) => {}
-            Repair::Room(id) => {
+            Repair::DiskSpace(id) => {
                 if let Some(machine) = self.machines.get_mut(&id) {
                     machine.disk.limit(None);
                 }

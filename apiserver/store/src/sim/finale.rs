@@ -4,10 +4,10 @@
 use super::plan::{MS, SECOND, TICK};
 use super::{SimEvent, World};
 
-/// How long the healed cluster may take until each member serves.
-const SERVES_WITHIN: u64 = 10 * SECOND;
+/// How long the healed cluster may take until every member serves requests.
+const RECOVERY_TIMEOUT: u64 = 10 * SECOND;
 /// How long the members may take to converge after the last request.
-const SETTLES_WITHIN: u64 = 5 * SECOND;
+const CONVERGENCE_TIMEOUT: u64 = 5 * SECOND;
 
 impl World {
     /// Ends all faults and restarts stopped members.
@@ -22,7 +22,7 @@ impl World {
             let Some(machine) = self.machines.get_mut(&id) else { continue };
             (machine.slow_until, machine.tick) = (0, TICK);
             machine.disk.limit(None);
-            machine.disk.no_fault();
+            machine.disk.cancel_fault();
             let down = machine.process.is_none() && !machine.gone && !machine.damaged;
             self.resume(id);
             let wait = self.random.below(500 * MS);
@@ -35,18 +35,18 @@ impl World {
                 self.add_client(Some(member.id));
             }
         }
-        self.at(SERVES_WITHIN, SimEvent::StopRequests);
+        self.at(RECOVERY_TIMEOUT, SimEvent::StopRequests);
     }
 
     /// Checks that every member has served a request, and stops all clients.
     pub(super) fn stop_requests(&mut self) {
         self.quiet = true;
-        self.at(SETTLES_WITHIN, SimEvent::End);
+        self.at(CONVERGENCE_TIMEOUT, SimEvent::End);
         let members = self.members();
         let listed = |id| members.iter().any(|member| member.id == id);
         for machine in self.machines.values() {
             let id = machine.id;
-            if !listed(id) && machine.process.is_some() && !self.operator.is_coming(id) {
+            if !listed(id) && machine.process.is_some() && !self.operator.is_joining(id) {
                 self.fail(id, "it was removed and is there yet");
             }
             if listed(id) && !machine.works() && !machine.damaged {
@@ -58,8 +58,8 @@ impl World {
         }
         for client in &self.clients {
             let Some(id) = client.probe.filter(|id| listed(*id)) else { continue };
-            if client.got != (true, true) {
-                let (write, read) = client.got;
+            if client.completed != (true, true) {
+                let (write, read) = client.completed;
                 self.fail(id, &format!("healed, it served a write: {write}, a read: {read}"));
             }
         }
@@ -80,7 +80,7 @@ impl World {
             self.bounded(member.id);
         }
         let Some((_, index, _, hash)) = states.first().copied() else {
-            self.fail(0, "nobody is there");
+            self.fail(0, "no member is running");
         };
         for (id, applied, revision, state) in states {
             if (applied, state) != (index, hash) || revision != head {
@@ -92,7 +92,7 @@ impl World {
         self.note(0, "end", index, hash);
     }
 
-    /// Checks that disk usage and queues are within what content and settings explain.
+    /// Checks that disk usage and queue lengths are within the bounds that the data and the settings imply.
     fn bounded(&self, id: u64) {
         let Some(machine) = self.machines.get(&id) else { return };
         let Some(process) = &machine.process else { return };
@@ -108,7 +108,7 @@ impl World {
         }
         let waiting = process.replica.backlog();
         if waiting > 64 {
-            self.fail(id, &format!("{waiting} things wait in it though nobody asks"));
+            self.fail(id, &format!("{waiting} items are pending although there are no requests"));
         }
     }
 }

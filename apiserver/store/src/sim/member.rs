@@ -1,5 +1,5 @@
-//! A simulated machine and its process, in place of `store.rs`, `driver.rs` and the threads of a
-//! real member. All access to files is here.
+//! A simulated machine and its process, which replace `store.rs`, the driver and the threads of a real member. All of
+//! the simulation's file access is here.
 
 use super::plan::{Plan, TICK};
 use crate::cipher::{Cipher, KeySource};
@@ -8,7 +8,7 @@ use crate::core::{Core, ExportedState};
 use crate::disk::Disk as _;
 use crate::disk::sim::{Fault, SimDisk};
 use crate::driver::log_thread::LogTask;
-use crate::driver::receive_thread::{Place, Receiving};
+use crate::driver::receive_thread::{Destination, Receiving};
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::member::{Identity, MemberInfo};
@@ -17,7 +17,7 @@ use crate::snapshot::{self, Snapshot};
 use crate::state::State;
 use crate::transfer::Received;
 use crate::upkeep::{LogBytes, may_end, written_bytes};
-use crate::wal::{LogWrite, Room, Wal};
+use crate::wal::{FreeSpace, LogWrite, Wal};
 use crate::watch::history::History;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::{BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 const DIR: &str = "/store";
 
-/// A machine with its disk; the process comes and goes.
+/// A machine with its disk, which outlives restarts of the process.
 pub(super) struct Machine {
     pub(super) id: u64,
     pub(super) bootstrap: Bootstrap,
@@ -37,7 +37,7 @@ pub(super) struct Machine {
     pub(super) boot: u64,
     /// Inputs that wait while the process is paused.
     pub(super) paused: Option<VecDeque<super::Input>>,
-    /// It was removed and has noticed.
+    /// The member has observed its own removal.
     pub(super) gone: bool,
     /// Its files are damaged, so it cannot restart.
     pub(super) damaged: bool,
@@ -45,7 +45,7 @@ pub(super) struct Machine {
     pub(super) flipped: bool,
     /// The last process closed its log.
     pub(super) closed: bool,
-    /// What the last process had applied and so had on disk.
+    /// The last index that the previous process applied, and therefore had on disk.
     pub(super) applied: u64,
     pub(super) tick: u64,
     pub(super) slow_until: u64,
@@ -70,12 +70,12 @@ impl Machine {
         }
     }
 
-    /// A process runs and is not paused.
+    /// True if a process is running and not paused.
     pub(super) fn works(&self) -> bool {
         self.process.is_some() && self.paused.is_none()
     }
 
-    /// The log's and the snapshots' files.
+    /// Lists the log and snapshot files.
     pub(super) fn files(&self) -> Vec<PathBuf> {
         let dirs = Dirs::of(Path::new(DIR));
         let mut files = Vec::new();
@@ -91,7 +91,7 @@ impl Machine {
 /// One process of the store.
 pub(super) struct Process {
     pub(super) boot: u64,
-    /// When it was restarted, 0 for a member's first.
+    /// When the process was restarted, or 0 for a member's first process.
     pub(super) begun: u64,
     pub(super) replica: Replica<u64>,
     identity: Identity,
@@ -108,13 +108,13 @@ pub(super) struct Process {
     pub(super) snapshot: Option<Snapshot>,
     /// The last published revision.
     pub(super) revision: u64,
-    /// For how many ticks it has been closing.
+    /// The number of ticks since the process began closing.
     pub(super) closing: Option<u32>,
     /// The members that have sent a frame, and can therefore be responded to.
     pub(super) known: BTreeSet<u64>,
 }
 
-/// The last entry and the term.
+/// The last entry and the term that are on disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Durable {
     pub(super) index: u64,
@@ -130,8 +130,8 @@ pub(super) struct Log {
 
 /// A report of the log's thread.
 pub(super) enum LogReport {
-    Persisted { number: u64, room: Room },
-    Prepared(Result<Room, StoreError>),
+    Persisted { number: u64, space: FreeSpace },
+    Prepared(Result<FreeSpace, StoreError>),
 }
 
 fn open_files(machine: &Machine, seed: u64, plan: &Plan) -> Result<Opened, StoreError> {
@@ -179,9 +179,9 @@ pub(super) fn open(
         info: info(machine.id),
         entry_bytes: plan.entry_bytes,
         snapshot_bytes_per_tick: plan.bytes_per_tick,
-        room: opened.wal.room(),
+        space: opened.wal.free_space(),
     };
-    // From some start on each process is one of the next release: a rolling upgrade.
+    // From boot `plan.upgrade` on, every process runs the next release, which simulates a rolling upgrade.
     let release = ENTRY_VERSION + u8::from(boot >= plan.upgrade);
     let core = Core::new(opened.core)?.with_keep_bytes(plan.keep_bytes).with_entry_version(release);
     let durable = Durable { index: core.last_index(), term: core.term() };
@@ -190,7 +190,7 @@ pub(super) fn open(
         replica.core_mut().campaign()?;
     }
     let history = History::new(plan.history_bytes, Duration::from_secs(20), revision);
-    let place = Place {
+    let place = Destination {
         disk: Arc::new(machine.disk.clone()),
         dir: Dirs::of(Path::new(DIR)).snap,
         identity,
@@ -222,7 +222,7 @@ pub(super) fn info(id: u64) -> MemberInfo {
 }
 
 impl Process {
-    /// Takes the state for a snapshot if one is due; true if so.
+    /// Captures the state for a snapshot and returns true if one is due.
     pub(super) fn begin_snapshot(&mut self, every: u64) -> bool {
         let due = self.log_bytes.is_due(every, self.replica.state().root.bytes);
         if !due || self.snapshot.is_some() || self.closing.is_some() {
@@ -279,7 +279,7 @@ impl Process {
         }
     }
 
-    /// Writes the next chunk of a snapshot that comes in.
+    /// Writes the next chunk of an incoming snapshot.
     pub(super) fn receive(&mut self) -> Option<(u64, u64, Result<Option<State>, StoreError>)> {
         let chunk = self.chunks.pop_front()?;
         let (transfer, number) = (chunk.transfer, chunk.number);
@@ -302,7 +302,7 @@ impl Log {
             LogTask::Append(write) => {
                 wal.append(&write)?;
                 let mut reports =
-                    vec![LogReport::Persisted { number: write.number, room: wal.room() }];
+                    vec![LogReport::Persisted { number: write.number, space: wal.free_space() }];
                 if wal.wants_spare() {
                     reports.extend(prepare(wal)?);
                 }
@@ -334,7 +334,7 @@ impl Log {
 }
 
 fn prepare(wal: &mut Wal) -> Result<Option<LogReport>, StoreError> {
-    let prepared = wal.prepare().map(|()| wal.room());
+    let prepared = wal.prepare().map(|()| wal.free_space());
     match prepared {
         Err(error) if !error.is_disk_full() => Err(error),
         prepared => Ok(Some(LogReport::Prepared(prepared))),

@@ -43,11 +43,11 @@ use watchers::Watcher;
 /// The settings of a run besides its seed.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Members that vote: 3 or 5.
+    /// The number of voters: 3 or 5.
     pub members: usize,
-    /// Simulated seconds in which things go wrong.
+    /// The simulated seconds during which faults are injected.
     pub seconds: u64,
-    /// Clients that read and write, one operation at a time each.
+    /// The number of clients. Each runs one read or write at a time.
     pub clients: usize,
     /// Print everything that happens.
     pub log: bool,
@@ -62,9 +62,8 @@ impl Default for Options {
 /// The statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Which run it was.
     pub seed: u64,
-    /// The time that passed in it.
+    /// The simulated time that elapsed.
     pub simulated: Duration,
     /// A hash of everything that happened: the same for the same seed.
     pub trace: u64,
@@ -76,7 +75,7 @@ pub struct Report {
     pub reads: u64,
     /// Terms with a leader.
     pub terms: u64,
-    /// Faults.
+    /// Faults injected.
     pub faults: u64,
     /// How often each fault, and each event that a set of runs should see, has happened.
     pub counts: BTreeMap<&'static str, u64>,
@@ -127,7 +126,7 @@ enum Input {
 
 /// An event of the simulation.
 enum SimEvent {
-    /// For this process alone, unless the boot is 0.
+    /// An input for the process with this boot number, or for any process of the member if the number is 0.
     Input {
         to: u64,
         boot: u64,
@@ -146,7 +145,7 @@ enum SimEvent {
         power: bool,
     },
     Resume(u64),
-    Ask {
+    Request {
         to: u64,
         token: u64,
         request: Request,
@@ -192,12 +191,12 @@ struct World {
     tokens: u64,
     watchers: Vec<Watcher>,
     operator: Operator,
-    /// Contexts of reads that were sent, none of which may come twice.
+    /// The ReadIndex contexts sent so far, which must be unique.
     contexts: BTreeSet<Vec<u8>>,
     base: Instant,
     /// The member that is being stopped to have a bit flipped.
     flip_next: Option<u64>,
-    /// Members that crash in their next write; true with a power loss.
+    /// Members that crash during their next write. The value is true for a power loss.
     dying: BTreeMap<u64, bool>,
     healed: Option<u64>,
     quiet: bool,
@@ -293,7 +292,7 @@ impl World {
             SimEvent::Boot(id) => self.boot(id),
             SimEvent::Die { id, boot, power } => self.die(id, boot, power),
             SimEvent::Resume(id) => self.resume(id),
-            SimEvent::Ask { to, token, request } => self.receive_request(to, token, request),
+            SimEvent::Request { to, token, request } => self.receive_request(to, token, request),
             SimEvent::Response { token, response } => self.responded(token, response),
             SimEvent::Timeout { token } => self.timed_out(token),
             SimEvent::Act(client) => self.act(client),

@@ -19,7 +19,7 @@ struct Link {
     epoch: u64,
     /// The connection is down until this time.
     down_until: u64,
-    /// Until then everything takes `extra` longer.
+    /// Until this time, every frame is delayed by `extra`.
     slow_until: u64,
     extra: u64,
     /// When the last frame arrives.
@@ -64,7 +64,7 @@ impl Net {
         !self.link(from, to).cut
     }
 
-    /// The connection between two breaks, in both directions.
+    /// Breaks the connection between two members, in both directions.
     pub(super) fn break_link(&mut self, a: u64, b: u64, until: u64) {
         for (from, to) in [(a, b), (b, a)] {
             let link = self.link(from, to);

@@ -27,7 +27,7 @@ enum Step {
     Idle,
     Removing(u64),
     Adding(u64),
-    /// Until the member votes.
+    /// Waiting for the member to become a voter.
     Joining(u64),
 }
 
@@ -39,8 +39,8 @@ impl Operator {
         }
     }
 
-    /// The member may not be listed yet.
-    pub(super) fn is_coming(&self, id: u64) -> bool {
+    /// True if the member is being added, so it may not be in the member list yet.
+    pub(super) fn is_joining(&self, id: u64) -> bool {
         matches!(self.step, Step::Adding(other) | Step::Joining(other) if other == id)
     }
 

@@ -3,7 +3,7 @@
 
 use super::random::Random;
 
-/// Milliseconds in the simulation's unit of time.
+/// One millisecond in the simulation's time unit, microseconds.
 pub(super) const MS: u64 = 1000;
 pub(super) const SECOND: u64 = 1000 * MS;
 /// The tick length of an accurate clock.
@@ -62,14 +62,13 @@ pub(super) const FAULTS: [(Fault, &str, u64); 21] = [
 /// The parameters of a run. Times are in microseconds.
 pub(super) struct Plan {
     pub(super) faults: Vec<(Fault, &'static str, u64)>,
-    /// Injected first, as soon as possible: two for each seed, so that eleven seeds have all
-    /// faults.
+    /// Faults that are injected first, as soon as possible. Each seed has two, so that eleven seeds cover all faults.
     pub(super) first: Vec<(Fault, &'static str)>,
-    /// Processes from this one on are of the next release.
+    /// The boot number from which processes run the next release.
     pub(super) upgrade: u64,
     /// Mean time between two faults.
     pub(super) fault_interval: u64,
-    /// Per thousand Raft frames, like the two below; 0 for links like TCP.
+    /// Dropped Raft frames per thousand. The next two fields use the same unit. All are 0 for TCP-like links.
     pub(super) drop: u64,
     pub(super) duplicate: u64,
     pub(super) reorder: u64,

@@ -1,6 +1,6 @@
 //! The only source of randomness in a run.
 
-/// Numbers that follow from a seed.
+/// A seeded pseudorandom number generator.
 pub(super) struct Random(u64);
 
 impl Random {
@@ -14,12 +14,12 @@ impl Random {
         crate::splitmix::next(&mut self.0)
     }
 
-    /// In `0..n`; 0 if n is.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub(super) fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }
 
-    /// In `low..=high`.
+    /// Returns a number in `low..=high`.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
@@ -35,7 +35,7 @@ impl Random {
         from.get(place).copied()
     }
 
-    /// A time around `mean`: mostly less, seldom up to eight times as much.
+    /// Returns a duration around `mean`: usually less, and rarely up to eight times as much.
     pub(super) fn around(&mut self, mean: u64) -> u64 {
         let spread = if self.permille(30) { 8 * mean } else { mean };
         mean / 2 + self.below(spread + 1)

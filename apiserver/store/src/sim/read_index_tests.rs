@@ -6,7 +6,7 @@ use crate::frame::Frame;
 use crate::member::{Identity, MemberInfo};
 use crate::replica::{Effect, Replica, ReplicaConfig};
 use crate::state::State;
-use crate::wal::Room;
+use crate::wal::FreeSpace;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, HardState, Message, MessageType};
 use raft::storage::MemStorage;
@@ -39,12 +39,12 @@ fn settle<N: Node>(
 }
 
 /// Unmodified raft-rs.
-struct Plain {
+struct PlainRaft {
     raw: RawNode<MemStorage>,
     reads: Vec<(Vec<u8>, u64)>,
 }
 
-impl Plain {
+impl PlainRaft {
     fn new(id: u64) -> Self {
         let config = Config {
             id,
@@ -78,7 +78,7 @@ impl Plain {
     }
 }
 
-impl Node for Plain {
+impl Node for PlainRaft {
     fn take(&mut self, message: Message) -> Vec<Message> {
         let _ = self.raw.step(message);
         self.drain()
@@ -96,7 +96,7 @@ fn touches(message: &Message, id: u64) -> bool {
 
 #[test]
 fn raft_confirms_a_stale_read_when_a_context_is_reused() {
-    let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, Plain::new(id))).into();
+    let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, PlainRaft::new(id))).into();
     let first = nodes.get_mut(&1).unwrap();
     first.raw.campaign().unwrap();
     let sent = first.drain();
@@ -151,13 +151,13 @@ fn raft_confirms_a_stale_read_when_a_context_is_reused() {
     assert!(*index < committed, "the read at {index} misses entry {committed}");
 }
 
-/// A member on a disk that is always quick.
-struct Quick {
+/// A member whose disk writes complete immediately.
+struct FastDiskMember {
     replica: Replica<u64>,
     reads: BTreeSet<u64>,
 }
 
-impl Quick {
+impl FastDiskMember {
     fn new(id: u64) -> Self {
         let identity = Identity { cluster_id: 7, member_id: id };
         let core = Core::new(CoreConfig {
@@ -175,7 +175,7 @@ impl Quick {
             info: MemberInfo { name: format!("m{id}"), ..MemberInfo::default() },
             entry_bytes: 1 << 20,
             snapshot_bytes_per_tick: 1 << 20,
-            room: room(),
+            space: ample_space(),
         };
         Self { replica: Replica::new(core.unwrap(), config), reads: BTreeSet::new() }
     }
@@ -189,7 +189,7 @@ impl Quick {
                     // Other frames do not matter here, except that they have a recipient.
                     _ => assert_ne!(to, 0),
                 },
-                Effect::Write(write) => self.replica.persisted(write.number, room()),
+                Effect::Write(write) => self.replica.persisted(write.number, ample_space()),
                 Effect::Read(caller, Ok(())) => drop(self.reads.insert(caller)),
                 _ => {}
             }
@@ -198,11 +198,11 @@ impl Quick {
     }
 }
 
-fn room() -> Room {
-    Room { current: 1 << 30, spare: true }
+fn ample_space() -> FreeSpace {
+    FreeSpace { current: 1 << 30, spare: true }
 }
 
-impl Node for Quick {
+impl Node for FastDiskMember {
     fn take(&mut self, message: Message) -> Vec<Message> {
         let frame: Bytes = Frame::Raft(message.clone()).encode();
         self.replica.receive_frame(message.from, &frame);
@@ -212,7 +212,7 @@ impl Node for Quick {
 
 #[test]
 fn a_member_does_not_confirm_a_stale_read() {
-    let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, Quick::new(id))).into();
+    let mut nodes: BTreeMap<_, _> = VOTERS.map(|id| (id, FastDiskMember::new(id))).into();
     let first = nodes.get_mut(&1).unwrap();
     first.replica.core_mut().campaign().unwrap();
     let sent = first.drain();

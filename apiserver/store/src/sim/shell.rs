@@ -45,7 +45,7 @@ impl World {
         let core = process.replica.core();
         let checked = self.check.remembers(id, core.term(), core.vote());
         let flipped = machine.flipped;
-        // The first start is no restart.
+        // The first start does not count as a restart.
         let begun = if machine.boot == 0 { 0 } else { self.now };
         process.begun = begun;
         if let Some(machine) = self.machines.get_mut(&id) {
@@ -63,7 +63,7 @@ impl World {
         self.process(id, VecDeque::new());
     }
 
-    /// Retries after an error of the disk. Damage is a bug unless a bit was flipped.
+    /// Handles a failure to open the store. Disk errors are retried, and corruption is a bug unless a bit was flipped.
     fn not_opened(&mut self, id: u64, error: &StoreError) {
         self.note(id, "not opened", 0, 0);
         let flipped = self.machines.get(&id).is_some_and(|m| m.flipped);
@@ -191,7 +191,7 @@ impl World {
         self.at(wait, SimEvent::Boot(id));
     }
 
-    /// An error that is final: the process ends and is started again.
+    /// Handles a fatal error: the process exits and is restarted.
     fn died(&mut self, id: u64, process: Process, error: &StoreError) {
         let disk = matches!(error, StoreError::Io { .. } | StoreError::DiskFull { .. });
         if !disk {
@@ -316,12 +316,12 @@ impl World {
         let reports = p.log.work()?;
         for report in reports {
             match report {
-                LogReport::Persisted { number, room } => {
-                    self.note(id, "persisted", number, room.current);
+                LogReport::Persisted { number, space: free_space } => {
+                    self.note(id, "persisted", number, free_space.current);
                     while let Some((_, after)) = p.writing.pop_front_if(|(n, _)| *n <= number) {
                         p.durable = after;
                     }
-                    p.replica.persisted(number, room);
+                    p.replica.persisted(number, free_space);
                 }
                 LogReport::Prepared(prepared) => {
                     if prepared.is_err() {
@@ -339,7 +339,7 @@ impl World {
 
     fn begin_snapshot(&mut self, id: u64, p: &mut Process) {
         if p.begin_snapshot(self.plan.snapshot_every) {
-            // It is large and takes its time.
+            // A snapshot is large, so it takes longer than a log write.
             let wait = self.disk_time(id) * self.random.between(1, 40);
             let most = wait.min(8 * SECOND);
             self.at(most, SimEvent::Input { to: id, boot: p.boot, input: Input::Snapshot });
@@ -412,7 +412,7 @@ impl World {
         if tasks > 64 {
             self.count("long queue of the log");
         }
-        // Neither queue is bounded itself; whatever fills them has to be.
+        // Neither queue has its own bound, so their producers must be bounded.
         if waiting > 3000 || tasks > 1000 {
             self.fail(id, &format!("{waiting} things and {tasks} tasks of the log wait in it"));
         }
@@ -519,7 +519,7 @@ impl World {
     fn check_message(&mut self, id: u64, p: &Process, message: &Message) {
         if p.promises_unpersisted(message) {
             let durable = p.durable;
-            self.fail(id, &format!("its disk has {durable:?}, and yet it says {message:?}"));
+            self.fail(id, &format!("its disk has {durable:?}, but it sent {message:?}"));
         }
         match message.get_msg_type() {
             // Skip requests that Raft forwards for another member after losing the leadership: the receiver ignores

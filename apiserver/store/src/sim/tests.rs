@@ -4,8 +4,8 @@ use super::plan::FAULTS;
 use super::{Options, Report, run};
 use std::collections::BTreeMap;
 
-/// What the default runs together must have seen, beside every fault.
-const SEEN: [&str; 26] = [
+/// The events that the default runs must cover together, in addition to every fault.
+const REQUIRED_EVENTS: [&str; 26] = [
     "response from memory",
     "bit flip found",
     "client timeout",
@@ -62,7 +62,7 @@ fn clusters_keep_their_promises() {
     if reports.len() == 1 {
         return;
     }
-    let wanted = FAULTS.iter().map(|(_, name, _)| *name).chain(SEEN);
+    let wanted = FAULTS.iter().map(|(_, name, _)| *name).chain(REQUIRED_EVENTS);
     let missing: Vec<_> = wanted.filter(|what| !counts.contains_key(what)).collect();
     assert!(missing.is_empty(), "no run has seen {missing:?}");
     let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
@@ -72,7 +72,7 @@ fn clusters_keep_their_promises() {
 }
 
 #[test]
-fn a_seed_replays_bit_by_bit() {
+fn same_seed_gives_an_identical_run() {
     let options = Options { seconds: 8, ..Options::default() };
     let (first, second) = (run(7, &options), run(7, &options));
     assert_eq!((first.trace, first.events), (second.trace, second.events));

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Notes kept for the report of a failure.
-const KEPT: usize = 4000;
-/// Notes that a failure prints.
-const PRINTED: usize = 120;
+/// The number of events retained for a failure report.
+const MAX_RETAINED_EVENTS: usize = 4000;
+/// The number of events that a failure prints.
+const MAX_PRINTED_EVENTS: usize = 120;
 
-/// One thing that happened. `who` is a member, or 0.
+/// A traced event. `who` is a member id, or 0.
 #[derive(Clone, Copy)]
-struct Note {
+struct TraceEvent {
     at: u64,
     who: u64,
     what: &'static str,
@@ -17,7 +17,7 @@ struct Note {
     b: u64,
 }
 
-impl std::fmt::Display for Note {
+impl std::fmt::Display for TraceEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (seconds, micros) = (self.at / 1_000_000, self.at % 1_000_000);
         write!(f, "{seconds:3}.{micros:06} {:>6x} {} ", self.who & 0xff_ffff, self.what)?;
@@ -30,24 +30,24 @@ pub(super) struct Trace {
     pub(super) hash: u64,
     pub(super) events: u64,
     pub(super) counts: BTreeMap<&'static str, u64>,
-    notes: VecDeque<Note>,
+    notes: VecDeque<TraceEvent>,
     verbose: bool,
 }
 
 impl Trace {
     pub(super) fn new(verbose: bool) -> Self {
-        let (counts, notes) = (BTreeMap::new(), VecDeque::with_capacity(KEPT));
+        let (counts, notes) = (BTreeMap::new(), VecDeque::with_capacity(MAX_RETAINED_EVENTS));
         Self { hash: 0, events: 0, counts, notes, verbose }
     }
 
-    /// Notes what happened; it counts for the hash.
+    /// Records an event and adds it to the hash.
     pub(super) fn note(&mut self, at: u64, who: u64, what: &'static str, a: u64, b: u64) {
-        let note = Note { at, who, what, a, b };
+        let note = TraceEvent { at, who, what, a, b };
         for part in [at, who, what.len() as u64, u64::from(what.as_bytes()[0]), a, b] {
             self.hash = (self.hash.rotate_left(23) ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         }
         self.events += 1;
-        if self.notes.len() == KEPT {
+        if self.notes.len() == MAX_RETAINED_EVENTS {
             self.notes.pop_front();
         }
         self.notes.push_back(note);
@@ -61,10 +61,12 @@ impl Trace {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// The last notes about these members; about all if there are none.
+    /// Formats the most recent events of these members, or of all members if the list is empty.
     pub(super) fn last(&self, who: &[u64]) -> String {
-        let is_relevant = |note: &&Note| who.is_empty() || note.who == 0 || who.contains(&note.who);
-        let mut last: Vec<_> = self.notes.iter().rev().filter(is_relevant).take(PRINTED).collect();
+        let is_relevant =
+            |note: &&TraceEvent| who.is_empty() || note.who == 0 || who.contains(&note.who);
+        let mut last: Vec<_> =
+            self.notes.iter().rev().filter(is_relevant).take(MAX_PRINTED_EVENTS).collect();
         last.reverse();
         last.iter().map(|note| format!("{note}\n")).collect()
     }

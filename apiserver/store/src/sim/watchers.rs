@@ -1,4 +1,4 @@
-//! Watchers: each watches a scope at some member, moves to another one now and then, and must get
+//! Simulated watchers. Each watches a scope on one member, occasionally moves to another member, and must receive
 //! exactly the history since its start.
 
 use super::check::{Change, number};
@@ -11,14 +11,13 @@ use crate::object::{Key, Scope};
 use crate::watch::Watch;
 use std::sync::Arc;
 
-/// One watcher.
 pub(super) struct Watcher {
     scope: Scope,
-    /// Everything in scope up to there was delivered.
+    /// All events in scope up to this revision have been delivered.
     at: u64,
     /// The revision of the last bookmark.
     bookmark: u64,
-    /// Where it is: member and boot.
+    /// The member and boot number that the watcher is connected to.
     on: Option<(u64, u64)>,
     watch: Option<Watch>,
     /// Mean time between two polls.
@@ -107,14 +106,14 @@ impl World {
         watcher.bookmark = bookmark;
         let boundary = self.check.head();
         if early_ahead {
-            self.fail(id, &format!("a bookmark says {early} before {got:?}"));
+            self.fail(id, &format!("a bookmark reports {early} before {got:?}"));
         }
         if !same {
             self.fail(id, &format!("a watch from {after} got {got:?}, not {expected:?}"));
         }
         // More events may be pending after the batch, in which case the bookmark does not advance.
         if (ahead && bookmark > until) || back || bookmark > boundary {
-            self.fail(id, &format!("a bookmark says {bookmark} after {until}, head {boundary}"));
+            self.fail(id, &format!("a bookmark reports {bookmark} after {until}, head {boundary}"));
         }
         if !got.is_empty() {
             self.note(id, "watched", until, got.len() as u64);

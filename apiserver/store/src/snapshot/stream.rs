@@ -91,7 +91,7 @@ struct PartFile {
 }
 
 impl Receiver {
-    /// The file is created with the first record.
+    /// Starts receiving. The file is created when the first record arrives.
     pub(crate) fn begin(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -145,7 +145,7 @@ impl Receiver {
         read.map_err(|reason| self.damaged(&reason))?;
         if record.kind == KIND_HEAD {
             self.check_head()?;
-            // The stream has no member's id; the file has this one's.
+            // The stream carries no member id, so write this member's id into the file.
             payload[..8].copy_from_slice(&self.identity.member_id.to_le_bytes());
         }
         let mut sealed = Vec::with_capacity(payload.len() + 128);
@@ -222,7 +222,7 @@ impl Receiver {
 impl Drop for Receiver {
     fn drop(&mut self) {
         if let Some(part) = self.part.take() {
-            // If this fails the next start removes it.
+            // If this fails, the next start removes the file.
             let _ = self.disk.remove(&part.path);
         }
     }

@@ -25,12 +25,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 const DIR: &str = "/store";
-const SEGMENT: u64 = 24 << 10;
-/// With up to `ALL_UP_TO` unsynced parts all subsets are tried, and with more, `SAMPLE` of them.
-const ALL_UP_TO: usize = 12;
-const SAMPLE: u64 = 256;
+const SEGMENT_BYTES: u64 = 24 << 10;
+/// All subsets are tried for up to `MAX_EXHAUSTIVE_PARTS` unsynced parts, and `SAMPLED_SUBSETS` subsets for more.
+const MAX_EXHAUSTIVE_PARTS: usize = 12;
+const SAMPLED_SUBSETS: u64 = 256;
 
-/// A log's last entry and the state there.
+/// A log's last entry and the state after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Outcome {
     index: u64,
@@ -47,7 +47,7 @@ struct Step {
 struct Run {
     disk: SimDisk,
     opened: Option<Opened>,
-    /// The terms of the entries 2.. that are acknowledged.
+    /// The terms of the acknowledged entries, starting at index 2.
     terms: Vec<u64>,
     hard_state: HardState,
     steps: Vec<Step>,
@@ -58,7 +58,7 @@ fn open(disk: &SimDisk) -> Result<Opened, StoreError> {
         dir: Path::new(DIR),
         bootstrap: Bootstrap::NewCluster,
         nonce: 7,
-        segment_bytes: SEGMENT,
+        segment_bytes: SEGMENT_BYTES,
         remember: 1 << 40,
         key: source(7),
     };
@@ -88,7 +88,7 @@ fn apply(state: &mut State, entry: &Entry) {
     }
 }
 
-/// The state after the entries 2.. of these terms.
+/// Returns the state after entries with these terms, starting at index 2.
 fn state(terms: &[u64]) -> State {
     let mut state = State { applied_index: 1, applied_term: 1, ..State::default() };
     for (place, term) in terms.iter().enumerate() {
@@ -272,7 +272,7 @@ fn settle(opened: &Opened) -> Outcome {
 }
 
 #[test]
-fn every_image_of_a_power_loss_opens_with_what_was_acknowledged() {
+fn acknowledged_entries_survive_every_power_loss_image() {
     let run = recorded_run();
     let mut recorded = run.disk.recorded();
     recorded.push(run.disk.copy());
@@ -282,16 +282,16 @@ fn every_image_of_a_power_loss_opens_with_what_was_acknowledged() {
         let step = run.steps.iter().rfind(|step| step.from_image <= number).unwrap();
         let parts = disk.unsynced();
         most = most.max(parts);
-        let subsets = match parts <= ALL_UP_TO {
+        let subsets = match parts <= MAX_EXHAUSTIVE_PARTS {
             true => 1 << parts,
-            false => SAMPLE,
+            false => SAMPLED_SUBSETS,
         };
-        sampled += usize::from(parts > ALL_UP_TO);
+        sampled += usize::from(parts > MAX_EXHAUSTIVE_PARTS);
         for subset in 0..subsets {
             let what = format!("sync {number}, {parts} parts, subset {subset}");
             // A sample includes the empty subset, the full one, and random ones.
             let density = [0.0, 1.0, 0.1, 0.5, 0.9][(subset as usize).min(2 + subset as usize % 3)];
-            let image = disk.after_loss(|part| match parts <= ALL_UP_TO {
+            let image = disk.after_loss(|part| match parts <= MAX_EXHAUSTIVE_PARTS {
                 true => subset >> part & 1 == 1,
                 false => random.random_bool(density),
             });

@@ -87,7 +87,7 @@ fn found(opened: &Opened) -> (u64, u64, Vec<u64>) {
 fn every_flipped_byte_is_rejected_or_harmless() {
     let disk = image();
     let expected = found(&open(&disk.copy(), 20 << 10).unwrap());
-    let (mut refused, mut harmless) = (0, 0);
+    let (mut rejected, mut harmless) = (0, 0);
     for (path, content) in disk.all() {
         let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         for byte in 0..=used {
@@ -102,17 +102,17 @@ fn every_flipped_byte_is_rejected_or_harmless() {
                     StoreError::Corrupt { .. }
                     | StoreError::NewerFormat { .. }
                     | StoreError::Key { .. },
-                ) => refused += 1,
+                ) => rejected += 1,
                 Err(other) => panic!("{path:?} byte {byte}: {other}"),
             }
         }
     }
     // Only flips in the end mark, and of a letter's case in the key file, are harmless.
-    assert!(refused > 3000 && harmless < 80, "{refused} refused, {harmless} harmless");
+    assert!(rejected > 3000 && harmless < 80, "{rejected} rejected, {harmless} harmless");
 }
 
 #[test]
-fn a_read_that_fails_is_an_error_and_changes_nothing() {
+fn failed_read_returns_an_error_and_modifies_no_file() {
     let disk = image();
     let before = disk.all();
     let count = {
@@ -137,16 +137,16 @@ fn a_read_that_fails_is_an_error_and_changes_nothing() {
 
 #[test]
 fn a_misdirected_write_is_detected() {
-    const SEGMENT: usize = 20 << 10;
+    const SEGMENT_BYTES: usize = 20 << 10;
     let disk = SimDisk::default();
-    let mut opened = open(&disk, SEGMENT as u64).unwrap();
+    let mut opened = open(&disk, SEGMENT_BYTES as u64).unwrap();
     let (mut places, mut id, mut end) = (Vec::new(), 1, 0);
     for index in 2..=40 {
         let commands: Vec<_> = (0..3).map(|n| lease(index * 3 + n)).collect();
         let entries = vec![entry(index, &commands)];
         let write = LogWrite { entries, ..LogWrite::default() };
         let written = opened.wal.append(&write).unwrap() as usize;
-        let offset = SEGMENT - opened.wal.room().current as usize;
+        let offset = SEGMENT_BYTES - opened.wal.free_space().current as usize;
         id += u64::from(offset < end);
         end = offset;
         places.push((id, offset - written, offset));
@@ -168,12 +168,12 @@ fn a_misdirected_write_is_detected() {
 }
 
 #[test]
-fn a_full_disk_still_takes_what_an_election_needs() {
+fn full_disk_still_accepts_the_writes_of_an_election() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, 40 << 10).unwrap();
     disk.limit(Some(disk.used()));
     let mut index = 2;
-    while opened.wal.room().fits(600) {
+    while opened.wal.free_space().fits(600) {
         opened.wal.append(&one(index)).unwrap();
         index += 1;
     }
@@ -209,29 +209,29 @@ fn a_full_disk_still_takes_what_an_election_needs() {
     assert_eq!(last, index + 199);
 }
 
-/// 40 nodes that renew their leases every 10 s for 30 days make 10 million updates; here are
-/// 300 000 of them, with the bounds that must hold for any number.
+/// 40 nodes that renew their leases every 10 s for 30 days make 10 million updates. This test runs 300 000 of them and
+/// checks bounds that must hold for any number.
 #[test]
-fn a_month_of_leases_takes_no_more_space_than_a_day() {
+fn disk_usage_stays_bounded_under_lease_renewals() {
     const BATCHES: u64 = 1000;
-    const BATCH: u64 = 300;
-    const SEGMENT: u64 = 512 << 10;
-    const SNAPSHOT_EVERY: u64 = 2 << 20;
+    const BATCH_SIZE: u64 = 300;
+    const SEGMENT_BYTES: u64 = 512 << 10;
+    const SNAPSHOT_THRESHOLD_BYTES: u64 = 2 << 20;
     let begun = Instant::now();
     let disk = SimDisk::default();
-    let mut opened = open(&disk, SEGMENT).unwrap();
+    let mut opened = open(&disk, SEGMENT_BYTES).unwrap();
     let mut state = State::default();
     let (mut since, mut snapshots, mut written, mut most) = (0, 0, 0, 0);
     let mut early = 0;
     for batch in 0..BATCHES {
-        let commands: Vec<_> = (0..BATCH).map(|n| lease(batch * BATCH + n)).collect();
+        let commands: Vec<_> = (0..BATCH_SIZE).map(|n| lease(batch * BATCH_SIZE + n)).collect();
         let index = batch + 2;
         let entries = vec![entry(index, &commands)];
         let bytes = opened.wal.append(&LogWrite { entries, ..LogWrite::default() }).unwrap();
         state.begin_entry(index, 1, 1024);
         commands.into_iter().for_each(|command| drop(state.apply(command, index - 1)));
         (since, written) = (since + bytes, written + bytes);
-        if since >= SNAPSHOT_EVERY {
+        if since >= SNAPSHOT_THRESHOLD_BYTES {
             save(&disk, &opened, &state).unwrap();
             snapshot::remove_older(&disk, &dirs().snap, index).unwrap();
             opened.wal.compact(index).unwrap();
@@ -246,7 +246,7 @@ fn a_month_of_leases_takes_no_more_space_than_a_day() {
     println!(
         "{} updates, {} MiB of log, {snapshots} snapshots, at most {} KiB on disk ({} KiB after a \
          third), {} objects, {remembered} requests remembered, {:?}",
-        BATCHES * BATCH,
+        BATCHES * BATCH_SIZE,
         written >> 20,
         most >> 10,
         early >> 10,
@@ -254,18 +254,18 @@ fn a_month_of_leases_takes_no_more_space_than_a_day() {
         begun.elapsed()
     );
     assert_eq!(state.root.clone().into_objects().count(), 40);
-    assert!(remembered as u64 <= (1 << 16) + BATCH);
-    // The log since the last snapshot, the files at both ends, two snapshots.
-    assert!(most <= SNAPSHOT_EVERY + 3 * SEGMENT + 2 * (4 << 20), "{most}");
-    assert!(most <= early + SEGMENT, "{early} then {most}");
+    assert!(remembered as u64 <= (1 << 16) + BATCH_SIZE);
+    // The bound covers the log since the last snapshot, the log files at both ends, and two snapshots.
+    assert!(most <= SNAPSHOT_THRESHOLD_BYTES + 3 * SEGMENT_BYTES + 2 * (4 << 20), "{most}");
+    assert!(most <= early + SEGMENT_BYTES, "{early} then {most}");
     drop(opened);
-    let again = open(&disk, SEGMENT).unwrap();
+    let again = open(&disk, SEGMENT_BYTES).unwrap();
     let last = again.core.entries.back().map_or(again.snapshot_index, |entry| entry.index);
     assert_eq!(last, BATCHES + 1);
 }
 
 #[test]
-fn a_new_key_loses_nothing_wherever_the_power_fails() {
+fn key_rotation_survives_a_power_loss_at_any_point() {
     let (disk, key) = (image(), Path::new(DIR).join("key"));
     let (expected, old) = (found(&open(&disk.copy(), 20 << 10).unwrap()), disk.content(&key));
     source(8).add(&disk, Path::new(DIR)).unwrap();
@@ -277,7 +277,7 @@ fn a_new_key_loses_nothing_wherever_the_power_fails() {
     for moment in moments {
         for kept in 0..16 {
             let disk = moment.after_loss(|part| kept >> (part % 4) & 1 == 1);
-            // The second time without the former key.
+            // The second iteration runs without the previous key.
             for _ in 0..2 {
                 assert_eq!(found(&open(&disk, 20 << 10).unwrap()), expected);
                 assert_eq!(disk.content(&key), format!("{}\n", "08".repeat(32)).into_bytes());

@@ -110,7 +110,7 @@ async fn a_followers_log_waits_for_free_space() {
         let entries = vec![entry];
         log.send(LogTask::Append(Box::new(LogWrite { number, entries, ..LogWrite::default() })));
     }
-    let (mut persisted, mut refused, mut full) = (0, 0, 0);
+    let (mut persisted, mut failed_prepares, mut full) = (0, 0, 0);
     while persisted < 6 {
         match reports.recv().await.unwrap() {
             Input::Persisted { number, .. } => {
@@ -118,9 +118,13 @@ async fn a_followers_log_waits_for_free_space() {
                 persisted = number;
             }
             // The log thread's first attempts to create its next file fail.
-            Input::Prepared(Err(StoreError::DiskFull { .. })) => refused += 1,
+            Input::Prepared(Err(StoreError::DiskFull { .. })) => failed_prepares += 1,
             Input::LogFull => {
-                assert_eq!((persisted, refused), (3, 2), "as many as one file holds");
+                assert_eq!(
+                    (persisted, failed_prepares),
+                    (3, 2),
+                    "only the writes that fit into one file are persisted"
+                );
                 full += 1;
                 disk.limit(None);
             }
@@ -129,7 +133,7 @@ async fn a_followers_log_waits_for_free_space() {
             _ => panic!("unexpected input"),
         }
     }
-    assert_eq!((full, refused), (1, 2), "the full disk is reported once");
+    assert_eq!((full, failed_prepares), (1, 2), "the full disk is reported once");
     log.close().unwrap();
 }
 

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 const DIR: &str = "/store";
-const SEGMENT: u64 = 40 << 10;
+const SEGMENT_BYTES: u64 = 40 << 10;
 const JOINER: Identity = Identity { cluster_id: 0xc1, member_id: 5 };
 
 fn config(bootstrap: Bootstrap) -> OpenConfig<'static> {
@@ -30,7 +30,7 @@ fn config(bootstrap: Bootstrap) -> OpenConfig<'static> {
         dir: Path::new(DIR),
         bootstrap,
         nonce: 7,
-        segment_bytes: SEGMENT,
+        segment_bytes: SEGMENT_BYTES,
         remember: 1 << 40,
         key: source(7),
     }
@@ -185,7 +185,7 @@ fn a_joining_member_continues_after_its_first_snapshot() {
     assert_eq!(opened.core.conf_state.voters, [1, 5]);
 }
 
-/// A member with entries 2..=30 of term 2, and a snapshot from another one beside its log.
+/// Creates a member with entries up to 30 in term 2, which has received a snapshot but has not reset its log yet.
 fn behind(index: u64, term: u64) -> (SimDisk, Identity) {
     let disk = SimDisk::default();
     let mut opened = open(&disk, Bootstrap::Join(JOINER)).unwrap();
@@ -239,7 +239,7 @@ fn a_gap_between_snapshot_and_log_is_rejected() {
     disk.remove(&newest).unwrap();
     let error = open(&disk, Bootstrap::Existing).err().unwrap();
     assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
-    // An older one does not help.
+    // An older snapshot does not help.
     let older = snapshot_at(10, 2, JOINER);
     let cipher = source(7).find(&disk, Path::new(DIR)).unwrap().cipher.unwrap();
     snapshot::save(&disk, &snap_dir(), &cipher, &older).unwrap();
@@ -248,7 +248,7 @@ fn a_gap_between_snapshot_and_log_is_rejected() {
 }
 
 #[test]
-fn two_snapshots_in_a_row_and_an_older_one_are_safe() {
+fn newest_snapshot_survives_the_late_arrival_of_an_older_one() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, Bootstrap::Join(JOINER)).unwrap();
     for (index, term) in [(20, 2), (35, 3)] {
@@ -268,7 +268,7 @@ fn two_snapshots_in_a_row_and_an_older_one_are_safe() {
 }
 
 #[test]
-fn a_damaged_stream_leaves_nothing() {
+fn corrupt_snapshot_stream_leaves_no_file() {
     let disk = SimDisk::default();
     let opened = open(&disk, Bootstrap::Join(JOINER)).unwrap();
     let sent = snapshot_at(700, 3, JOINER);
@@ -308,7 +308,7 @@ fn a_damaged_stream_leaves_nothing() {
 }
 
 #[test]
-fn a_fault_or_a_full_disk_while_receiving_leaves_nothing_that_counts() {
+fn disk_failure_while_receiving_leaves_no_partial_snapshot() {
     let fresh = || {
         let disk = SimDisk::default();
         let cipher = open(&disk, Bootstrap::Join(JOINER)).unwrap().cipher;
@@ -360,7 +360,7 @@ fn a_wrong_or_missing_key_is_rejected_and_nothing_is_changed() {
         assert!(matches!(&error, StoreError::Key { file, .. } if *file == key), "{error}");
         assert!(changed.all() == before, "{error}");
     }
-    // The key may be kept elsewhere; then that file counts.
+    // A key file outside the directory is used if one is configured.
     disk.rename(&key, Path::new("/keys/store")).unwrap();
     let elsewhere = |path: &str| OpenConfig {
         key: KeySource { file: Some(path.into()), ..source(9) },
@@ -386,7 +386,7 @@ fn files_below(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
 #[tokio::test]
 async fn no_file_has_a_secret_in_plaintext() {
     const TEXT: &str = "correct horse battery staple";
-    // Its base64.
+    // `TEXT` in base64.
     const BASE64: &str = "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5IHN0YXBsZQ";
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("history")).unwrap();

@@ -17,7 +17,7 @@ use crate::replica::{Effect, Replica, ReplicaConfig};
 use crate::state::State;
 use crate::status::Status;
 use crate::store::Store;
-use crate::wal::Room;
+use crate::wal::FreeSpace;
 use net::Net;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use std::collections::VecDeque;
@@ -84,7 +84,7 @@ fn ignores_other_inputs(core: &mut Core, last: u64) {
 }
 
 #[test]
-fn what_waits_for_a_full_disk_is_bounded_by_its_bytes() {
+fn write_queue_on_a_full_disk_is_bounded_by_bytes() {
     let mut core = follower();
     let mut last_write = 0;
     for index in 1..=200 {
@@ -104,7 +104,7 @@ fn what_waits_for_a_full_disk_is_bounded_by_its_bytes() {
 }
 
 #[test]
-fn what_waits_for_a_full_disk_is_bounded_by_its_number() {
+fn write_queue_on_a_full_disk_is_bounded_by_count() {
     let mut core = follower();
     let writes = (1..=5000).map(|index| {
         core.step(append(index, 1));
@@ -130,7 +130,7 @@ fn reads(replica: &mut Replica<u8>) -> Vec<(u8, Result<(), StoreError>)> {
 }
 
 #[test]
-fn a_read_does_not_wait_for_a_full_disk_for_ever() {
+fn read_on_a_full_disk_does_not_wait_forever() {
     let core = follower();
     let config = ReplicaConfig {
         identity: Identity { cluster_id: 1, member_id: FOLLOWER },
@@ -138,7 +138,7 @@ fn a_read_does_not_wait_for_a_full_disk_for_ever() {
         info: MemberInfo::default(),
         entry_bytes: MIB,
         snapshot_bytes_per_tick: MIB,
-        room: Room { current: 0, spare: false },
+        space: FreeSpace { current: 0, spare: false },
     };
     let mut replica = Replica::new(core, config);
     receive(&mut replica, append(1, MIB));
@@ -235,7 +235,7 @@ async fn cluster() -> Cluster {
         three(&net, dir.path(), &SimDisk::default()).await;
     disk.limit(Some(disk.used()));
     let mut revision = 0;
-    // Two files of its log hold some sixty of them.
+    // Two log files hold about sixty of these writes.
     for n in 0..300 {
         revision = put(&leader, n).await;
     }
@@ -329,12 +329,12 @@ async fn a_single_member_on_a_full_disk_serves_reads_and_recovers() {
     assert!(store.status().disk_full && !*store.rejects_clients().borrow());
     assert_eq!(in_time("a read", store.read_barrier()).await.unwrap(), last);
     disk.limit(None);
-    let set_room = async {
+    let recovered = async {
         while store.status().disk_full {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    in_time("recovery without a write", set_room).await;
+    in_time("recovery without a write", recovered).await;
     assert_eq!(put(&store, 1).await, last + 1);
 }
 

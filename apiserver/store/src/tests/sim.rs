@@ -1,8 +1,7 @@
-//! A member over a simulated disk: seeded schedules of proposals, snapshots, crashes and faults.
+//! Tests of one member on a simulated disk, with seeded schedules of proposals, snapshots, crashes and faults.
 //!
-//! The reference is the state machine itself, fed with the same commands in the same order. What
-//! a restarted member has must be the reference after some whole batch, none of it before the
-//! last acknowledged one.
+//! The reference is the state machine itself, given the same commands in the same order. A restarted member's state
+//! must equal the reference after some complete batch that is not older than the last acknowledged one.
 
 use crate::cipher::Cipher;
 use crate::cipher::tests::source;
@@ -28,12 +27,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const DIR: &str = "/store";
-const SEGMENT: u64 = 40 << 10;
+const SEGMENT_BYTES: u64 = 40 << 10;
 const NONCE: u64 = 7;
 /// The maximum number of consecutive starts that a test interrupts, plus the successful one.
-const STARTS: usize = 13;
+const MAX_STARTS: usize = 13;
 
-/// A member's synchronous shell.
+/// A member with a synchronous driver.
 struct Member {
     replica: Replica<usize>,
     wal: Wal,
@@ -49,7 +48,7 @@ impl Member {
             dir: Path::new(DIR),
             bootstrap: Bootstrap::NewCluster,
             nonce: NONCE,
-            segment_bytes: SEGMENT,
+            segment_bytes: SEGMENT_BYTES,
             remember: 1 << 40,
             key: source(7),
         };
@@ -58,9 +57,9 @@ impl Member {
             identity: core.identity,
             nonce: NONCE,
             info: MemberInfo::default(),
-            entry_bytes: SEGMENT as usize / 2,
+            entry_bytes: SEGMENT_BYTES as usize / 2,
             snapshot_bytes_per_tick: usize::MAX,
-            room: wal.room(),
+            space: wal.free_space(),
         };
         let replica = Replica::new(Core::new(core)?, config);
         let mut member = Self { replica, wal, disk: disk.clone(), cipher };
@@ -78,11 +77,11 @@ impl Member {
             match effect {
                 Effect::Write(write) => {
                     self.wal.append(&write)?;
-                    self.replica.persisted(write.number, self.wal.room());
+                    self.replica.persisted(write.number, self.wal.free_space());
                 }
                 Effect::Prepare => match self.wal.prepare() {
                     Err(error) if !error.is_disk_full() => return Err(error),
-                    prepared => self.replica.prepared(prepared.map(|()| self.wal.room())),
+                    prepared => self.replica.prepared(prepared.map(|()| self.wal.free_space())),
                 },
                 Effect::Written(caller, result) => responses.push((caller, result)),
                 Effect::Publish { .. } | Effect::Members => {}
@@ -130,7 +129,7 @@ impl Member {
 /// The states that recovery may find.
 struct Reference {
     state: State,
-    /// The state after each batch proposed since `acknowledged`, and that one itself.
+    /// The state after the last acknowledged batch and after each batch proposed since.
     batches: Vec<State>,
 }
 
@@ -143,7 +142,7 @@ impl Reference {
 
     fn propose(&mut self, commands: &[Command]) {
         for command in commands {
-            // Nothing is forgotten here, so it does not matter what the sender knew.
+            // No request id expires here, so the value of `since` does not matter.
             self.state.apply(command.clone(), 0);
         }
         self.batches.push(self.state.clone());
@@ -163,14 +162,14 @@ impl Reference {
         let same = |state: &State| {
             (state.hash, state.root.revision) == (found.hash, found.root.revision)
                 && objects(state) == objects(found)
-                // Commands that change nothing are remembered all the same.
+                // Commands that change nothing are remembered too.
                 && outcomes(state) == outcomes(found)
         };
         // A member that campaigns before it knows that its log is committed publishes its info again, and so may each
         // start that a crash interrupted.
         let republished = |state: &State| {
             std::iter::successors(Some(state.clone()), |last| Some(publish_info(last.clone())))
-                .take(STARTS)
+                .take(MAX_STARTS)
         };
         let Some(state) = self.batches.iter().flat_map(republished).find(same) else {
             let allowed: Vec<_> = self.batches.iter().map(|s| s.root.revision).collect();
@@ -246,7 +245,7 @@ fn random_batch(random: &mut StdRng) -> Vec<Command> {
     (0..random.random_range(1..5)).map(|_| random_command(random)).collect()
 }
 
-/// Works until an error or for this many batches.
+/// Runs this many batches, or until an error.
 fn work(
     member: &mut Member,
     reference: &mut Reference,
@@ -268,8 +267,8 @@ fn work(
     Ok(())
 }
 
-/// Opens, works and closes a few times; an injected fault may end it anywhere.
-fn live(disk: &SimDisk, reference: &mut Reference, seed: u64) -> Result<(), StoreError> {
+/// Opens, uses and closes the store a few times. An injected fault may interrupt it at any point.
+fn run_lifecycles(disk: &SimDisk, reference: &mut Reference, seed: u64) -> Result<(), StoreError> {
     let mut random = StdRng::seed_from_u64(seed);
     for life in 0..3 {
         let mut member = Member::open(disk)?;
@@ -283,17 +282,17 @@ fn live(disk: &SimDisk, reference: &mut Reference, seed: u64) -> Result<(), Stor
 }
 
 #[test]
-fn no_crash_loses_what_was_acknowledged() {
+fn acknowledged_writes_survive_a_crash_at_any_point() {
     let mut images = 0;
     for seed in 0..2 {
         let disk = SimDisk::default();
-        live(&disk, &mut Reference::new(), seed).unwrap();
+        run_lifecycles(&disk, &mut Reference::new(), seed).unwrap();
         for operation in 1..=disk.operations() {
             for loss in [None, Some(1), Some(2), Some(3)] {
                 let disk = SimDisk::default();
                 let mut reference = Reference::new();
                 disk.fail_at(operation, Fault::Crash);
-                live(&disk, &mut reference, seed).unwrap_err();
+                run_lifecycles(&disk, &mut reference, seed).unwrap_err();
                 match loss {
                     None => disk.restart(),
                     Some(loss) => disk.power_loss(seed * 1000 + operation * 10 + loss),
@@ -311,14 +310,14 @@ fn no_crash_loses_what_was_acknowledged() {
 }
 
 #[test]
-fn an_error_of_the_disk_ends_the_member_and_loses_nothing() {
+fn io_error_stops_the_member_without_data_loss() {
     let disk = SimDisk::default();
-    live(&disk, &mut Reference::new(), 9).unwrap();
+    run_lifecycles(&disk, &mut Reference::new(), 9).unwrap();
     for operation in 1..=disk.operations() {
         let disk = SimDisk::default();
         let mut reference = Reference::new();
         disk.fail_at(operation, Fault::Io);
-        let error = live(&disk, &mut reference, 9).unwrap_err();
+        let error = run_lifecycles(&disk, &mut reference, 9).unwrap_err();
         assert!(matches!(error, StoreError::Io { .. }), "{error}");
         disk.power_loss(operation);
         let member = Member::open(&disk).unwrap_or_else(|e| panic!("operation {operation}: {e}"));
@@ -327,7 +326,7 @@ fn an_error_of_the_disk_ends_the_member_and_loses_nothing() {
 }
 
 #[test]
-fn many_crashes_in_a_row_lose_nothing() {
+fn repeated_crashes_lose_no_acknowledged_write() {
     for seed in 0..30 {
         let mut random = StdRng::seed_from_u64(seed);
         let disk = SimDisk::default();
@@ -336,7 +335,7 @@ fn many_crashes_in_a_row_lose_nothing() {
             let operation = disk.operations() + random.random_range(1..60);
             disk.fail_at(operation, Fault::Crash);
             let what = format!("seed {seed}, crash {crash}");
-            // Opening may crash as well; then the next one tries.
+            // Opening may crash too, in which case the next iteration retries.
             if let Ok(mut member) = Member::open(&disk) {
                 reference.recover(member.replica.state(), &what);
                 let _ = work(&mut member, &mut reference, &mut random, 20);
@@ -370,7 +369,7 @@ fn a_full_disk_rejects_writes_and_recovers() {
             }
         }
     }
-    assert!(rejected > 20, "{rejected} refused");
+    assert!(rejected > 20, "{rejected} rejected");
     assert_eq!(member.replica.state().hash, reference.state.hash);
     assert!(member.snapshot().is_err(), "there is no space for a snapshot either");
     disk.limit(None);
@@ -385,7 +384,7 @@ fn a_full_disk_rejects_writes_and_recovers() {
 fn the_same_seed_gives_the_same_bytes() {
     let run = |seed| {
         let disk = SimDisk::default();
-        live(&disk, &mut Reference::new(), seed).unwrap();
+        run_lifecycles(&disk, &mut Reference::new(), seed).unwrap();
         let files = |dir: PathBuf| {
             let mut names = disk.list(&dir).unwrap();
             names.sort();
@@ -439,7 +438,7 @@ fn a_flipped_bit_is_rejected_or_harmless() {
             }
         }
     }
-    assert!(rejected > 100, "{rejected} refused");
+    assert!(rejected > 100, "{rejected} rejected");
 }
 
 #[test]

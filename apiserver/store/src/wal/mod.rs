@@ -1,19 +1,18 @@
 //! The write-ahead log: Raft's entries, hard state and conf state in preallocated files.
 //!
-//! A write is one `write` and one `sync`, however many entries it has. Each file starts with a
-//! head: its member, the entry that it continues from, and the hard state there, so that older
-//! files can be removed once a snapshot has their entries. The next file is created ahead of time;
-//! its head says where the full one ends. A snapshot from another member may replace the whole log:
-//! then a new file starts after it, with a head of another kind. Invariants: all files but the last
-//! are durable to their end; after the last record there are only zeros; what [`Wal::append`] has
-//! returned from survives power loss.
+//! A write is one `write` and one `sync`, however many entries it has. Each file starts with a head record: the
+//! member's identity, the entry that the file continues from, and the hard state there, so that older files can be
+//! removed once a snapshot covers their entries. The next file is created ahead of time; its head records where the
+//! previous file ends. A snapshot from another member may replace the whole log: then a new file starts after it, with
+//! a head of another kind. Invariants: all files but the last are durable to their end; only zeros follow the last
+//! record; a write survives a power loss once [`Wal::append`] has returned.
 
 pub(crate) mod record;
 mod recover;
 
 pub(crate) use recover::{LogConfig, Recovered, identity, is_same_member, scan};
 
-use crate::cipher::{Cipher, SEAL};
+use crate::cipher::{Cipher, SEAL_BYTES};
 use crate::codec::{put_bytes, put_u64};
 use crate::disk::{Disk, DiskFile, is_short_of_descriptors, sync_dir};
 use crate::error::StoreError;
@@ -35,9 +34,9 @@ const KIND_RESET: u8 = 6;
 
 /// Space reserved in a file for everything but proposals: hard states, conf states, a leader's first entry. On a full
 /// disk these may use it up.
-const RESERVE: u64 = 16 << 10;
-/// Bytes that an entry takes beside its data, at most.
-const ENTRY_OVERHEAD: u64 = (ENVELOPE + SEAL + 56) as u64;
+const RESERVED_BYTES: u64 = 16 << 10;
+/// The maximum size of an entry in bytes, excluding its data.
+const ENTRY_OVERHEAD: u64 = (ENVELOPE + SEAL_BYTES + 56) as u64;
 
 /// What one `Ready` of Raft needs on disk before its messages may be sent.
 #[derive(Clone, Debug, Default)]
@@ -60,26 +59,26 @@ pub(crate) struct Reset {
     pub(crate) conf_state: ConfState,
 }
 
-/// A place in the log: the entry that was written last.
+/// The index and term of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Position {
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
-/// How much the log can take without a new file.
+/// The space that the log can use without creating a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     /// Bytes left in the current file.
     pub(crate) current: u64,
-    /// The next file is there already.
+    /// The next file is already allocated.
     pub(crate) spare: bool,
 }
 
-impl Room {
+impl FreeSpace {
     /// True if an entry with this much data certainly fits.
     pub(crate) fn fits(self, data_bytes: usize) -> bool {
-        self.spare || data_bytes as u64 + ENTRY_OVERHEAD + RESERVE <= self.current
+        self.spare || data_bytes as u64 + ENTRY_OVERHEAD + RESERVED_BYTES <= self.current
     }
 }
 
@@ -89,7 +88,7 @@ pub(crate) struct Wal {
     dir: PathBuf,
     /// Size of new files.
     segment_bytes: u64,
-    /// Size of the current one.
+    /// Size of the current file.
     current_bytes: u64,
     identity: Identity,
     cipher: Arc<Cipher>,
@@ -97,7 +96,7 @@ pub(crate) struct Wal {
     full: VecDeque<FullSegment>,
     id: u64,
     file: Box<dyn DiskFile>,
-    /// End of the last record; what lies before it is durable.
+    /// The end of the last record. Everything before it is durable.
     offset: u64,
     /// Where the file before this one ends.
     previous_end: u64,
@@ -119,9 +118,9 @@ struct FullSegment {
 }
 
 impl Wal {
-    /// Writes and syncs; on return all of it survives a power loss. Returns the bytes written.
-    /// After [`StoreError::DiskFull`] the same write may be tried again; any other error
-    /// is final, the log must not be used any more.
+    /// Writes and syncs, so that the data survives a power loss, and returns the bytes written. After
+    /// [`StoreError::DiskFull`] the same write may be retried. Any other error is fatal, and the log must not be used
+    /// again.
     pub(crate) fn append(&mut self, write: &LogWrite) -> Result<u64, StoreError> {
         if let Some(reset) = &write.reset {
             self.reset(reset)?;
@@ -131,7 +130,7 @@ impl Wal {
         loop {
             let (now, later) = entries.split_at(self.count_fitting(entries));
             let last = later.is_empty();
-            self.ensure_room(now)?;
+            self.ensure_space(now)?;
             let hard_state = write.hard_state.as_ref().filter(|_| last);
             written += self.append_batch(now, hard_state)?;
             if last {
@@ -153,12 +152,12 @@ impl Wal {
         Ok(())
     }
 
-    fn ensure_room(&mut self, entries: &[Entry]) -> Result<(), StoreError> {
+    fn ensure_space(&mut self, entries: &[Entry]) -> Result<(), StoreError> {
         if self.offset == 0 || self.offset + batch_bytes(entries) <= self.current_bytes {
             return Ok(());
         }
         match self.roll() {
-            // Without a next file this is what the reserve is for.
+            // If the next file cannot be created, the write may use the reserved space.
             Err(StoreError::DiskFull { .. })
                 if self.offset + min_bytes(entries) <= self.current_bytes =>
             {
@@ -170,7 +169,7 @@ impl Wal {
 
     /// How many of the entries fit into one file: at least one.
     fn count_fitting(&self, entries: &[Entry]) -> usize {
-        let mut bytes = RESERVE;
+        let mut bytes = RESERVED_BYTES;
         let more = |entry: &&Entry| {
             bytes += entry_bytes(entry);
             bytes <= self.segment_bytes
@@ -278,8 +277,8 @@ impl Wal {
         self.spare.is_none() && self.offset > self.current_bytes / 2
     }
 
-    pub(crate) fn room(&self) -> Room {
-        Room {
+    pub(crate) fn free_space(&self) -> FreeSpace {
+        FreeSpace {
             current: self.current_bytes.saturating_sub(self.offset),
             spare: self.spare.is_some(),
         }
@@ -299,7 +298,7 @@ impl Wal {
 
     /// Writes an end mark, so that damage to the last record is not mistaken for a torn write.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
-        if self.offset == 0 || self.offset + RESERVE > self.current_bytes {
+        if self.offset == 0 || self.offset + RESERVED_BYTES > self.current_bytes {
             return Ok(());
         }
         let mut buffer = Vec::with_capacity(ENVELOPE);
@@ -314,10 +313,10 @@ fn entry_bytes(entry: &Entry) -> u64 {
 
 fn batch_bytes(entries: &[Entry]) -> u64 {
     // Hard state, conf state and a file's head fit into half of the reserve.
-    entries.iter().map(entry_bytes).sum::<u64>() + RESERVE / 2
+    entries.iter().map(entry_bytes).sum::<u64>() + RESERVED_BYTES / 2
 }
 
-/// What a write without a file's head takes at most.
+/// The maximum size of a write that does not include a file's head.
 fn min_bytes(entries: &[Entry]) -> u64 {
     entries.iter().map(entry_bytes).sum::<u64>() + ENTRY_OVERHEAD
 }
@@ -354,7 +353,7 @@ fn create_segment(
             let _ = disk.remove(&path);
             StoreError::DiskFull { dir: dir.to_owned() }
         }
-        // Like a full disk, this passes once other files are closed.
+        // Treated like a full disk: the error clears once other files are closed.
         _ if is_short_of_descriptors(&source) => {
             tracing::warn!(%source, "failed to open a new Raft log file");
             let _ = disk.remove(&path);

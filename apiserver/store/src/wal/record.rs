@@ -1,19 +1,19 @@
-//! The envelope of every record in log and snapshot.
+//! The envelope of every record in the log and in snapshots.
 //!
 //! ```text
 //! 0  magic   "rk"
-//! 2  version of the record's form
+//! 2  version of the record format
 //! 3  kind
 //! 4  flags   1: the payload is encrypted, with bytes 0..24 as associated data
 //! 8  length  of the payload
 //! 12 durable how many bytes of this file were durable when the record was written
 //! 16 file    the file's number
-//! 24 crc     CRC-32 of bytes 0..24 and the payload as it lies there
+//! 24 crc     CRC-32 of bytes 0..24 and the payload as stored
 //! 28 payload
 //! ```
 //!
-//! `durable` tells a torn write from damage: a bad record may be dropped if no later record of the
-//! file says that it had been durable. The checksum can be checked without the key.
+//! `durable` distinguishes a torn write from corruption: an invalid record may be dropped if no later record of the
+//! file shows that it was durable. The checksum can be verified without the key.
 
 use crate::cipher::Cipher;
 use crate::codec::Reader;
@@ -26,11 +26,11 @@ pub(crate) const VERSION: u8 = 2;
 /// Length of the envelope in front of the payload.
 pub(crate) const ENVELOPE: usize = 28;
 const MAGIC: [u8; 2] = *b"rk";
-const LENGTH_AT: usize = 8;
-const CRC_AT: usize = 24;
-const SEALED: u32 = 1;
+const LENGTH_OFFSET: usize = 8;
+const CRC_OFFSET: usize = 24;
+const FLAG_SEALED: u32 = 1;
 
-/// A record whose checksum is right.
+/// A record with a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) version: u8,
@@ -52,7 +52,7 @@ pub(crate) enum RecordError {
 }
 
 impl RecordError {
-    /// The error of a file that must have a record there.
+    /// Converts this error to a [`StoreError`], for a file that must have a record at this offset.
     pub(crate) fn at(self, file: &Path, offset: u64) -> StoreError {
         let file = file.to_owned();
         match self {
@@ -65,7 +65,7 @@ impl RecordError {
 /// Why an intact record can't be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OpenError {
-    /// It is encrypted and there is no key.
+    /// The record is encrypted and there is no key.
     NoKey,
     /// The key is wrong, or both the record and its checksum were changed.
     Forged,
@@ -105,7 +105,7 @@ pub(crate) fn write_record(
     fill: impl FnOnce(&mut Vec<u8>),
 ) {
     let start = out.len();
-    let flags = if cipher.is_some() { SEALED } else { 0 };
+    let flags = if cipher.is_some() { FLAG_SEALED } else { 0 };
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&[VERSION, kind]);
     out.extend_from_slice(&flags.to_le_bytes());
@@ -114,13 +114,13 @@ pub(crate) fn write_record(
     out.extend_from_slice(&file.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     let set_length = |out: &mut [u8], length: usize| {
-        let place = start + LENGTH_AT;
+        let place = start + LENGTH_OFFSET;
         out[place..place + 4].copy_from_slice(&(length as u32).to_le_bytes());
     };
     match cipher {
         Some(cipher) => cipher.seal(out, fill, |before, length| {
             set_length(before, length);
-            before[start..start + CRC_AT].to_vec()
+            before[start..start + CRC_OFFSET].to_vec()
         }),
         None => {
             fill(out);
@@ -128,14 +128,14 @@ pub(crate) fn write_record(
             set_length(out, length);
         }
     }
-    let crc = checksum(&out[start..start + CRC_AT], &out[start + ENVELOPE..]);
-    out[start + CRC_AT..start + ENVELOPE].copy_from_slice(&crc.to_le_bytes());
+    let crc = checksum(&out[start..start + CRC_OFFSET], &out[start + ENVELOPE..]);
+    out[start + CRC_OFFSET..start + ENVELOPE].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// The length of the whole record that starts with these [`ENVELOPE`] bytes; the checksum is not
 /// checked.
 pub(crate) fn record_length(envelope: &[u8]) -> u64 {
-    let length = envelope.get(LENGTH_AT..).and_then(|rest| Reader::new(rest).u32().ok());
+    let length = envelope.get(LENGTH_OFFSET..).and_then(|rest| Reader::new(rest).u32().ok());
     ENVELOPE as u64 + u64::from(length.unwrap_or(0))
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn record_length(envelope: &[u8]) -> u64 {
 pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
     let short = |_| RecordError::Invalid("the record is truncated");
     let mut reader = Reader::new(bytes);
-    let head = reader.take(CRC_AT).map_err(short)?;
+    let head = reader.take(CRC_OFFSET).map_err(short)?;
     let crc = reader.u32().map_err(short)?;
     if head[..2] != MAGIC {
         return Err(RecordError::Invalid("there is no record"));
@@ -158,10 +158,10 @@ pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordErr
         return Err(RecordError::Invalid("the checksum is wrong"));
     }
     let (version, kind) = (head[2], head[3]);
-    if version > VERSION || flags & !SEALED != 0 {
+    if version > VERSION || flags & !FLAG_SEALED != 0 {
         return Err(RecordError::Newer(version));
     }
-    let sealed = flags & SEALED != 0;
+    let sealed = flags & FLAG_SEALED != 0;
     let record = Record { version, kind, durable, file, sealed, head, payload };
     Ok((record, ENVELOPE + payload.len()))
 }
@@ -192,7 +192,7 @@ fn find_magic(bytes: &[u8]) -> Option<usize> {
             at += block.len();
             continue;
         }
-        // One byte further than the block, for a magic across its end.
+        // Include one byte beyond the block, in case the magic spans the boundary.
         let end = bytes.len().min(at + block.len() + 1);
         if let Some(found) = bytes[at..end].windows(2).position(|pair| pair == MAGIC) {
             return Some(at + found);
@@ -204,7 +204,7 @@ fn find_magic(bytes: &[u8]) -> Option<usize> {
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// True if there is nothing but zeros.
+/// True if all bytes are zero.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(ZEROS.len()).all(|block| *block == ZEROS[..block.len()])
 }
@@ -216,13 +216,13 @@ fn checksum(head: &[u8], payload: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Makes the record at the beginning of `bytes` one of the next version, whole otherwise.
+/// Rewrites the record at the start of `bytes` as an otherwise valid record of the next version.
 #[cfg(test)]
 pub(crate) fn make_newer(bytes: &mut [u8]) {
     let length = read_record(bytes).unwrap().1;
     bytes[2] = VERSION + 1;
-    let crc = checksum(&bytes[..CRC_AT], &bytes[ENVELOPE..length]);
-    bytes[CRC_AT..ENVELOPE].copy_from_slice(&crc.to_le_bytes());
+    let crc = checksum(&bytes[..CRC_OFFSET], &bytes[ENVELOPE..length]);
+    bytes[CRC_OFFSET..ENVELOPE].copy_from_slice(&crc.to_le_bytes());
 }
 
 #[cfg(test)]
@@ -232,7 +232,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
 
     #[test]
-    fn every_flipped_bit_is_seen() {
+    fn every_bit_flip_is_detected() {
         let disk = SimDisk::default();
         let cipher = source(1).create(&disk, Path::new("/")).unwrap();
         for cipher in [None, Some(&*cipher)] {
@@ -284,8 +284,8 @@ mod tests {
         let mut bytes = Vec::<u8>::new();
         write_record(&mut bytes, Some(&cipher), 3, (7, 0), |out| out.push(1));
         bytes[16] = 8;
-        let crc = checksum(&bytes[..CRC_AT], &bytes[ENVELOPE..]);
-        bytes[CRC_AT..ENVELOPE].copy_from_slice(&crc.to_le_bytes());
+        let crc = checksum(&bytes[..CRC_OFFSET], &bytes[ENVELOPE..]);
+        bytes[CRC_OFFSET..ENVELOPE].copy_from_slice(&crc.to_le_bytes());
         let (record, _) = read_record(&bytes).unwrap();
         assert_eq!(record.open(Some(&cipher)), Err(OpenError::Forged));
     }

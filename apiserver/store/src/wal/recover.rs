@@ -9,7 +9,7 @@ use super::{
     FullSegment, KIND_CLOSED, KIND_CONF_STATE, KIND_ENTRY, KIND_HARD_STATE, KIND_RESET,
     KIND_SEGMENT, Position, Wal, create_segment, segment_path,
 };
-use crate::cipher::{self, Cipher, SEAL};
+use crate::cipher::{self, Cipher, SEAL_BYTES};
 use crate::codec::{CodecError, Reader};
 use crate::disk::{Disk, DiskFile, sync_dir};
 use crate::error::StoreError;
@@ -21,21 +21,21 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// What was read from the log.
+/// The contents recovered from the log.
 #[derive(Clone, Default)]
 pub(crate) struct Recovered {
-    /// None if the log is new. Version 1 knew no clusters: their id is 0.
+    /// `None` if the log is new. Version 1 had no cluster ids, so its cluster id is 0.
     pub(crate) identity: Option<Identity>,
     pub(crate) hard_state: HardState,
     pub(crate) conf_state: ConfState,
     /// The position before the first entry; the term is 0 if it is unknown. None if the log does not record it, which
     /// happens in version 1 if there are no entries either.
     pub(crate) base: Option<Position>,
-    /// Without gaps.
+    /// Contiguous entries.
     pub(crate) entries: VecDeque<Entry>,
 }
 
-/// A log that was read and not changed yet.
+/// A log that has been read but not yet modified.
 pub(crate) struct ScannedLog {
     segments: Vec<Segment>,
     /// Files at the end in which nothing became durable, oldest first.
@@ -48,7 +48,7 @@ pub(crate) struct ScannedLog {
     pub(crate) recovered: Recovered,
 }
 
-/// How to open a log or create one.
+/// The settings for opening or creating a log.
 pub(crate) struct LogConfig<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) identity: Identity,
@@ -56,7 +56,7 @@ pub(crate) struct LogConfig<'a> {
     pub(crate) segment_bytes: u64,
 }
 
-/// A file as it was found.
+/// A log file as found on disk.
 struct Segment {
     id: u64,
     file: Box<dyn DiskFile>,
@@ -86,14 +86,13 @@ pub(crate) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, 
     Ok(None)
 }
 
-/// No head is longer.
-const MAX_HEAD_BYTES: usize = ENVELOPE + SEAL + 128;
+const MAX_HEAD_BYTES: usize = ENVELOPE + SEAL_BYTES + 128;
 
 /// Reads the log. An encrypted one needs its key.
 pub(crate) fn scan(
     disk: &dyn Disk,
     dir: &Path,
-    key: &cipher::Found,
+    key: &cipher::KeyFile,
 ) -> Result<ScannedLog, StoreError> {
     let mut segments = open_segments(disk, dir)?;
     let unused = split_unused(&mut segments);
@@ -196,8 +195,8 @@ fn open_segment(disk: &dyn Disk, dir: &Path, id: u64) -> Result<Segment, StoreEr
     Ok(Segment { id, file, bytes })
 }
 
-/// Takes out the files at the end in which nothing became durable: prepared ones, and one whose
-/// very first write was torn.
+/// Splits off the trailing files in which nothing became durable: preallocated files, and a file whose first write was
+/// torn.
 fn split_unused(segments: &mut Vec<Segment>) -> Vec<u64> {
     let unused = |segment: &Segment| {
         is_zero(&segment.bytes)
@@ -233,14 +232,14 @@ fn cut_torn_tail(segment: &Segment, dir: &Path, offset: u64) -> Result<(), Store
 
 /// Detects records that a faulty disk has written to the wrong place.
 #[derive(Default)]
-struct Place {
+struct PlacementCheck {
     /// Offset of the write that the last record belongs to.
     write: u32,
-    /// The last entry in it.
+    /// The last entry of that write.
     entry: Option<u64>,
 }
 
-impl Place {
+impl PlacementCheck {
     /// True if the record may be at offset `at`: it states the offset of its write, and only the
     /// first one of a file is a head.
     fn fits(&mut self, record: &Record<'_>, at: usize) -> bool {
@@ -260,7 +259,7 @@ impl Place {
 
 struct Scanner<'a> {
     dir: &'a Path,
-    key: &'a cipher::Found,
+    key: &'a cipher::KeyFile,
     recovered: Recovered,
     full: VecDeque<FullSegment>,
     /// The format version of the last head that was read.
@@ -272,14 +271,13 @@ impl Scanner<'_> {
         self.recovered.last()
     }
 
-    /// Reads one file and returns where its records end. `previous` is the file before it and
-    /// where that one's records end.
+    /// Reads one file and returns where its records end. `previous` is the preceding file and the end of its records.
     fn segment(
         &mut self,
         segment: &Segment,
         previous: Option<(u64, u64)>,
     ) -> Result<u64, StoreError> {
-        let (mut at, mut place) = (0, Place::default());
+        let (mut at, mut place) = (0, PlacementCheck::default());
         loop {
             let (record, length) = match read_record(&segment.bytes[at..]) {
                 Ok(found) => found,

@@ -1,13 +1,12 @@
-//! The shared history of events. Watchers are cursors into it and have no queues of their own.
+//! The shared history of events. Watchers are cursors into it and have no separate queues.
 //!
-//! Each resource has a ring of batches, one for each revision, so a revision is delivered
-//! completely or not at all. Limits on bytes and age apply to all resources together. A cursor that
-//! is older than the last event dropped from its resource has missed something, so its watch must
-//! end. Invariants: an event is in its ring before `revision` reaches its revision, and watchers
-//! are woken after that.
+//! Each resource has a ring of batches, one for each revision, so a revision is delivered completely or not at all.
+//! Limits on bytes and age apply to all resources together. A cursor that is older than the last event dropped from its
+//! resource has missed events, so its watch must end. Invariants: an event is in its ring before `revision` reaches its
+//! revision, and watchers are woken after that.
 //!
-//! A topic that is watched lists its own batches too. So an event costs what its watchers cost,
-//! however many others there are: each node of a cluster watches its own pods and its own Node.
+//! A watched topic also lists its own batches. The cost of an event thus depends only on the watchers that it concerns,
+//! which matters because each node of a cluster watches its own pods and its own Node.
 
 use crate::error::WatchError;
 use crate::event::Event;
@@ -20,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch as signal;
 
-/// Bytes that an event holds beside its objects' JSON: the structs, keys and headers.
+/// The size of an event in bytes, excluding its objects' JSON: the structs, keys and headers.
 const EVENT_OVERHEAD: usize = 512;
 
 /// The history of one store.
@@ -34,7 +33,7 @@ pub(crate) struct History {
     base: AtomicU64,
 }
 
-/// What is kept over all resources, oldest first.
+/// The retained batches of all resources, oldest first.
 struct Kept {
     batches: VecDeque<KeptBatch>,
     bytes: usize,
@@ -55,7 +54,7 @@ pub(crate) struct Ring {
     topics: RwLock<HashMap<Topic, Arc<TopicState>>>,
 }
 
-/// What the watchers of one topic share.
+/// The state shared by the watchers of one topic.
 pub(crate) struct TopicState {
     /// The newest revision of an event of this topic that was dropped.
     dropped: AtomicU64,
@@ -107,7 +106,7 @@ impl History {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// Every event of every resource after this revision is still here.
+    /// All events of all resources after this revision are still retained.
     pub(crate) fn complete_since(&self) -> u64 {
         self.kept.lock().dropped
     }
@@ -148,8 +147,8 @@ impl History {
         kept.batches.push_back(KeptBatch { revision, bytes, at: now, rings });
     }
 
-    /// Starts over at `revision`, for want of the events before it. Watchers that are behind it are
-    /// woken and find that they have lagged.
+    /// Restarts the history at `revision`, because the events before it are unavailable. Watchers that are behind it
+    /// are woken and find that they have lagged.
     pub(crate) fn restart(&self, revision: u64) {
         let mut kept = self.kept.lock();
         *kept = Kept { batches: VecDeque::new(), bytes: 0, dropped: revision };
@@ -209,8 +208,8 @@ impl History {
         }
     }
 
-    /// The events of one resource after `revision` and not after `until`, to walk back from the
-    /// state at `until`; None if some are gone.
+    /// Returns the events of one resource in `(revision, until]`, for undoing from the state at `until`. Returns `None`
+    /// if some have been dropped.
     pub(crate) fn between(
         &self,
         resource: &Arc<str>,
@@ -244,7 +243,7 @@ fn by_resource(events: Vec<Arc<Event>>) -> Vec<(Arc<str>, Vec<Arc<Event>>)> {
     groups
 }
 
-/// What a cursor reads from the history.
+/// The result of a cursor's read from the history.
 pub(crate) enum HistoryRead {
     /// Events of whole revisions; there are no others up to `to`.
     Events { events: Vec<Arc<Event>>, to: u64 },

@@ -7,9 +7,9 @@ use std::sync::Arc;
 /// The events that a watcher selects.
 #[derive(Clone, Debug)]
 pub struct Interest {
-    /// Changes of these keys.
+    /// The keys to watch.
     pub scope: Scope,
-    /// Only of objects that are indexed under this term before or after the change.
+    /// Restricts the watch to objects that are indexed under this term before or after the change.
     pub term: Option<String>,
 }
 
@@ -26,7 +26,7 @@ impl Interest {
     }
 }
 
-/// A part of a resource: watchers of the same one are woken together.
+/// A subset of a resource. Watchers of the same topic are woken together.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Topic {
     Keys { namespace: Option<Arc<str>>, name: Option<Arc<str>> },

@@ -11,7 +11,7 @@ use interest::Interest;
 use std::sync::Arc;
 use tokio::sync::watch as signal;
 
-/// About how many events a batch has; a revision is never split.
+/// The approximate number of events in a batch. A revision is never split.
 const BATCH_EVENTS: usize = 256;
 
 /// A cursor into the history of one scope. It has no buffer, so an idle watcher costs nothing; one
@@ -22,7 +22,7 @@ pub struct Watch {
     interest: Interest,
     /// Everything in scope up to this revision has been delivered.
     at: u64,
-    /// None only while the watch is dropped.
+    /// `None` only while the watch is being dropped.
     topic: Option<Arc<TopicState>>,
     signal: signal::Receiver<u64>,
 }

@@ -19,7 +19,7 @@ fn open(dir: &Path) -> Store {
     Store::open(StoreConfig { info: named("old"), ..config(dir) }).unwrap()
 }
 
-/// A directory with a member of forty objects that has also deleted some, and taken a snapshot.
+/// Creates a member that has written forty objects, deleted some, and taken a snapshot.
 async fn member(dir: &Path) -> Store {
     let small = StoreConfig { snapshot_every_bytes: 20_000, info: named("old"), ..config(dir) };
     let store = Store::open(small).unwrap();
@@ -90,7 +90,7 @@ async fn check_new_cluster(
     assert_eq!(next, revision + REVISIONS_SKIPPED + 1);
     apply(store, delete(&pod("x", "new"))).await;
     assert!(store.watch(Scope::all("pods"), revision).is_err(), "watches must start over");
-    let again = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "again") };
+    let again = Command { request_id: REQUEST_ID, ..put(&pod("x", "p1"), "again") };
     let Outcome::Applied { revision: applied, .. } = store.propose(again).await.unwrap() else {
         panic!("not applied");
     };
@@ -100,13 +100,13 @@ async fn check_new_cluster(
     assert_eq!(members[0].role, Role::Voter);
 }
 
-const REQUEST: u128 = 77;
+const REQUEST_ID: u128 = 77;
 
 #[tokio::test]
 async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
-    let known = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "known") };
+    let known = Command { request_id: REQUEST_ID, ..put(&pod("x", "p1"), "known") };
     apply(&store, known).await;
     let file = temp.path().join("backup");
     let info = write_snapshot(&store, &file).await;
@@ -244,7 +244,7 @@ async fn recovery_rejects_running_missing_and_damaged_members() {
 /// Creates a member that has added another member, which never responded.
 async fn survivor(dir: &Path) -> (Vec<(Key, String, u64)>, LogEnd) {
     let store = member(dir).await;
-    let known = Command { request_id: REQUEST, ..put(&pod("x", "p1"), "known") };
+    let known = Command { request_id: REQUEST_ID, ..put(&pod("x", "p1"), "known") };
     apply(&store, known).await;
     store.change_members(MemberChange::Add { id: 9, info: named("gone") }).await.unwrap();
     let (status, identity) = (store.status(), store.identity());

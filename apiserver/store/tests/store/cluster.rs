@@ -1,5 +1,4 @@
-//! Several members in one process, with their own threads and directories, over channels in the
-//! place of a network.
+//! Tests of several members in one process, each with its own threads and directory, connected by channels.
 
 #[path = "common/net.rs"]
 mod net;
@@ -46,8 +45,8 @@ async fn join(net: &Net, first: &Store, dir: &Path, name: &str, id: u64) -> Stor
     store
 }
 
-/// Three members that vote; the first one leads.
-async fn three(net: &Net, dir: &Path) -> [Store; 3] {
+/// Starts three voters, of which the first is the leader.
+async fn three_voters(net: &Net, dir: &Path) -> [Store; 3] {
     let first = Store::open(named(&dir.join("1"), "a", Bootstrap::NewCluster)).unwrap();
     net.connect(&first);
     apply(&first, put(&pod("x", "before"), "1")).await;
@@ -59,13 +58,13 @@ async fn three(net: &Net, dir: &Path) -> [Store; 3] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_member_serves_and_reads_its_own_writes() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
-    let stores = three(&net, dir.path()).await;
+    let stores = three_voters(&net, dir.path()).await;
     for (number, store) in stores.iter().enumerate() {
         let key = pod("x", &format!("own-{number}"));
         apply(store, create(&key, "1")).await;
         assert_eq!(value_of(&store.view().get(&key).unwrap()), "1");
         let rejected = store.propose(create(&key, "2")).await.unwrap();
-        assert!(matches!(rejected, Outcome::Refused { precondition: 0, .. }));
+        assert!(matches!(rejected, Outcome::Rejected { precondition: 0, .. }));
     }
     for store in &stores {
         store.read_barrier().await.unwrap();
@@ -80,9 +79,9 @@ async fn any_member_serves_and_reads_its_own_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_member_takes_over_from_a_dead_one() {
+async fn new_leader_is_elected_when_the_leader_dies() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
-    let [first, second, third] = three(&net, dir.path()).await;
+    let [first, second, third] = three_voters(&net, dir.path()).await;
     let dead = first.identity().member_id;
     lose(&net, dead, &[&second, &third]);
     let begun = Instant::now();
@@ -107,9 +106,9 @@ async fn another_member_takes_over_from_a_dead_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clean_stop_hands_the_leadership_over() {
+async fn graceful_shutdown_transfers_leadership() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
-    let [first, second, third] = three(&net, dir.path()).await;
+    let [first, second, third] = three_voters(&net, dir.path()).await;
     let term = first.leadership().borrow().term;
     first.shutdown().await.unwrap();
     let begun = Instant::now();
@@ -125,7 +124,7 @@ async fn a_clean_stop_hands_the_leadership_over() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_stops_and_cannot_rejoin() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
-    let [first, second, third] = three(&net, dir.path()).await;
+    let [first, second, third] = three_voters(&net, dir.path()).await;
     second.change_members(MemberChange::Remove(3)).await.unwrap();
     assert!(
         matches!(third.failed().await, StoreError::Failed(cause) if matches!(*cause, StoreError::Removed))
@@ -134,7 +133,7 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     eventually("the first knows", || first.was_removed(3) && first.members().len() == 2).await;
     let again = MemberChange::Add { id: 3, info: MemberInfo::default() };
     assert!(matches!(first.change_members(again).await, Err(StoreError::Members(_))));
-    // The leader can be removed as well: it hands over first.
+    // The leader can be removed too: it transfers its leadership first.
     let leader = first.identity().member_id;
     second.change_members(MemberChange::Remove(leader)).await.unwrap();
     eventually("the old leader stops", || first.failure().is_some()).await;
@@ -148,7 +147,7 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_an_old_term_are_rejected() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
-    let [first, second, third] = three(&net, dir.path()).await;
+    let [first, second, third] = three_voters(&net, dir.path()).await;
     let term = first.leadership().borrow().term;
     let fenced = |key: &str, term| Command { term: Some(term), ..put(&pod("x", key), "1") };
     apply(&first, fenced("mine", term)).await;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command as Process, Stdio};
 
 const ROUNDS: usize = 12;
-const CHILD: &str = "RKUBE_STORE_KILL_TEST_DIR";
+const CHILD_DIR_ENV: &str = "RKUBE_STORE_KILL_TEST_DIR";
 const WRITERS: usize = 8;
 
 /// Prints `key value revision` for each write once it is acknowledged.
@@ -41,13 +41,13 @@ async fn write_until_killed(dir: &Path) {
 fn spawn(dir: &Path) -> Child {
     let mut child = Process::new(std::env::current_exe().unwrap());
     child.args(["--exact", "kill::killed_writers_lose_nothing", "--nocapture"]);
-    child.env(CHILD, dir).stdout(Stdio::piped());
+    child.env(CHILD_DIR_ENV, dir).stdout(Stdio::piped());
     child.spawn().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_writers_lose_nothing() {
-    if let Some(dir) = std::env::var_os(CHILD) {
+    if let Some(dir) = std::env::var_os(CHILD_DIR_ENV) {
         return write_until_killed(Path::new(&dir)).await;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -71,7 +71,7 @@ async fn killed_writers_lose_nothing() {
                 }
             }
             if seen == 20 + round * 17 {
-                // SIGKILL; what the pipe still holds was acknowledged too and is read on.
+                // Sends SIGKILL. The output left in the pipe was acknowledged too, so it is still read.
                 child.kill().unwrap();
             }
         }

@@ -1,8 +1,8 @@
-//! The store from outside, with real files, threads and processes.
+//! Integration tests of the store's public API, with real files, threads and processes.
 
 mod admin;
 mod cluster;
 mod common;
+mod guarantees;
 mod kill;
-mod promises;
 mod watch;

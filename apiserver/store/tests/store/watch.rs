@@ -1,4 +1,4 @@
-//! Watchers under load: each stream, replayed, is the state.
+//! Tests of watchers under load: replaying each event stream must reproduce the state.
 
 use crate::common::{apply, config, delete, pod, put};
 use rkube_store::{EventKind, Interest, Outcome, Scope, Store, StoreConfig, Watch};
@@ -62,7 +62,7 @@ async fn write(store: &Store, writer: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_stream_replays_to_the_state() {
+async fn replaying_any_watch_stream_reproduces_the_state() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig { archive: false, ..config(dir.path()) }).unwrap();
     let writers: Vec<_> = (0..WRITERS)
@@ -97,7 +97,7 @@ async fn every_stream_replays_to_the_state() {
     for writer in writers {
         writer.await.unwrap();
     }
-    // A past revision read later is what a list at that revision was.
+    // A later read of a past revision must equal a list taken at that revision.
     for revision in [1, last / 2, last - 1] {
         let past = store.view_at(revision, "pods").await.unwrap();
         let watch = store.watch(Scope::all("pods"), revision).unwrap();
@@ -134,12 +134,12 @@ async fn a_term_watch_tracks_its_objects_and_survives_unrelated_events() {
 
     apply(&store, put(&mine, "a")).await;
     noise().await;
-    assert!(watch.try_batch().is_err(), "one of its own was dropped");
+    assert!(watch.try_batch().is_err(), "an event in the watch's scope was dropped");
     store.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn snapshots_get_rarer_as_the_state_grows() {
+async fn snapshot_frequency_decreases_as_the_state_grows() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig { snapshot_every_bytes: 1, ..config(dir.path()) }).unwrap();
     let mut snapshots = std::collections::BTreeSet::new();

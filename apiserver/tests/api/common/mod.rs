@@ -273,7 +273,7 @@ impl Events {
         }
     }
 
-    /// Type and name of the next event.
+    /// Returns the type and the object name of the next event.
     pub async fn step(&mut self) -> (String, String) {
         let event = self.next().await.expect("an event");
         let text = |v: &Value| v.as_str().unwrap_or("").to_owned();

@@ -18,18 +18,17 @@ impl Stored for Meta {
         &mut self.metadata
     }
 
-    /// Graph walkers read names, owners and finalizers, never annotations.
+    /// Drops annotations; metadata consumers read only names, owners and finalizers.
     fn trim(&mut self) {
         self.metadata.annotations = None;
     }
 }
 
-/// Metadata of one kind's objects, whatever else their store holds.
+/// Read access to the metadata of one kind's objects, from a typed or a metadata-only store.
 pub trait MetaSource: Send + Sync {
-    /// The metadata of one object.
     fn get(&self, key: &ObjectKey) -> Option<ObjectMeta>;
 
-    /// The metadata of the objects under a term.
+    /// The metadata of the objects with this index value.
     fn by_index(&self, index: Index, value: &str) -> Vec<ObjectMeta>;
 
     /// Calls `handler` with an object's metadata before and after each change, starting with the existing objects. See

@@ -41,13 +41,13 @@ pub enum Index {
     Owner,
     /// The namespace of an object that has no controller reference.
     Uncontrolled,
-    /// The `spec.nodeName` of a pod or of a volume's attachment.
+    /// The `spec.nodeName` of a pod or VolumeAttachment.
     Node,
     /// A volume's claim (`namespace/name`, empty if unclaimed), or the claims that a pod uses.
     Claim,
     /// A CSI volume's unique name as nodes report it, or the PersistentVolume name of an attachment.
     Volume,
-    /// An endpoint slice's service (its label `kubernetes.io/service-name`).
+    /// The `kubernetes.io/service-name` label of an EndpointSlice.
     Service,
     /// Terminal or terminating pods, under the empty term.
     Ending,
@@ -59,12 +59,12 @@ pub trait Stored: Clone + Send + Sync + 'static {
 
     fn object_meta_mut(&mut self) -> &mut ObjectMeta;
 
-    /// Index terms beyond those that follow from metadata.
+    /// Index values in addition to those derived from metadata.
     fn terms(&self) -> Vec<(Index, String)> {
         Vec::new()
     }
 
-    /// Drops what no component reads, before the object is kept.
+    /// Drops the fields that no component reads, before the object is stored.
     fn trim(&mut self) {}
 
     /// Decodes an object in its trimmed form, skipping most of what `trim` would drop.
@@ -72,8 +72,8 @@ pub trait Stored: Clone + Send + Sync + 'static {
     where
         Self: DeserializeOwned,
     {
-        const UNREAD: Omit = Omit::Within(&[("metadata", Omit::MANAGERS)]);
-        let mut object: Self = UNREAD.decode(source)?;
+        const UNUSED_FIELDS: Omit = Omit::Within(&[("metadata", Omit::MANAGED_FIELDS)]);
+        let mut object: Self = UNUSED_FIELDS.decode(source)?;
         object.trim();
         Ok(object)
     }
@@ -88,7 +88,7 @@ pub struct Caches {
 struct Shared {
     client: Option<kube::Client>,
     tasks: Tasks,
-    /// By type and field selector.
+    /// The typed stores, keyed by type and field selector.
     typed: Mutex<HashMap<(TypeId, String), Box<dyn Any + Send + Sync>>>,
     sources: Mutex<HashMap<(String, String), Source>>,
     stop: CancellationToken,

@@ -23,8 +23,8 @@ pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
     node.into_iter().chain(claims).chain(ending).collect()
 }
 
-/// The bulk of what [`trim_spec`] drops.
-const UNREAD: Omit = {
+/// Most of the fields that [`trim_spec`] drops.
+const UNUSED_FIELDS: Omit = {
     use Omit::{All, Item, Within};
     const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
     // Omits the whole projected volume, because the token volume's name differs in each pod.
@@ -44,7 +44,7 @@ pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error
         status: Option<PodStatus>,
     }
     fn metadata<'de, D: Deserializer<'de>>(source: D) -> Result<ObjectMeta, D::Error> {
-        Omit::MANAGERS.decode(source)
+        Omit::MANAGED_FIELDS.decode(source)
     }
     fn spec<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Spec>, D::Error> {
         source.deserialize_any(SharedSpec)
@@ -78,7 +78,7 @@ impl<'de> Visitor<'de> for SharedSpec {
             }
             serde_json::to_writer(&mut text, &name).map_err(A::Error::custom)?;
             text.push(b':');
-            fields.next_value_seed(UNREAD.of(&name).copy_to(&mut text))?;
+            fields.next_value_seed(UNUSED_FIELDS.of(&name).copy_to(&mut text))?;
             text.push(b',');
         }
         text.pop_if(|last| *last == b',');
@@ -106,7 +106,8 @@ fn trim_status(pod: &mut Pod) {
     }
 }
 
-/// Drops what only nodes read: a volume's struct alone takes 3 KiB, and every pod has one for its token.
+/// Drops the fields that only the kubelet reads. A `Volume` struct alone takes 3 KiB, and every pod has one for its
+/// token.
 fn trim_spec(spec: &mut PodSpec) {
     if let Some(volumes) = &mut spec.volumes {
         volumes.retain(|v| {
@@ -131,9 +132,10 @@ fn trim_spec(spec: &mut PodSpec) {
 
 /// Drops a running pod's intermediate startup conditions, and its container statuses if all are unremarkable.
 fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
-    const STEPS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
+    const STARTUP_CONDITIONS: [&str; 3] =
+        ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|condition| !STEPS.contains(&condition.type_.as_str()));
+        conditions.retain(|condition| !STARTUP_CONDITIONS.contains(&condition.type_.as_str()));
     }
     status.container_statuses.take_if(|all| all.iter().all(|one| runs_as_specified(one, spec)));
 }
@@ -141,11 +143,11 @@ fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
 /// Whether a container is running, has never restarted, and has the resources it requests.
 fn runs_as_specified(status: &ContainerStatus, spec: &PodSpec) -> bool {
     let container = spec.containers.iter().find(|container| container.name == status.name);
-    let asked = container.and_then(|container| container.resources.as_ref()?.requests.as_ref());
+    let requested = container.and_then(|container| container.resources.as_ref()?.requests.as_ref());
     let used = status.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     status.restart_count == 0
         && status.state.as_ref().is_some_and(|state| state.running.is_some())
-        && status.allocated_resources.iter().chain(used).all(|has| Some(has) == asked)
+        && status.allocated_resources.iter().chain(used).all(|has| Some(has) == requested)
 }
 
 #[cfg(test)]
@@ -155,7 +157,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn pods_are_kept_without_what_only_nodes_read() {
+    fn cached_pods_omit_kubelet_only_fields() {
         let container = |more: bool| {
             let mut container = json!({
                 "name": "c", "image": "i", "ports": [{"containerPort": 80}],
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_read_as_they_would_be_trimmed_and_share_their_spec() {
+    fn replicas_are_decoded_trimmed_and_share_their_spec() {
         let replica = |name: &str, more: serde_json::Value| {
             let token = json!({"name": format!("token-{name}"), "projected": {"sources": []}});
             let mut pod = json!({
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_found_by_their_node_and_once_they_end() {
+    fn pods_are_indexed_by_node_and_when_terminal_or_terminating() {
         let pods = crate::Store::<Pod>::default();
         let apply = |name: &str, phase: &str, deleted: Option<&str>| {
             let pod = json!({"metadata": {"name": name, "deletionTimestamp": deleted},

@@ -21,15 +21,15 @@ pub(super) enum Omit {
 impl Omit {
     const NOTHING: Omit = Omit::Within(&[]);
     /// Omits `managedFields`, which no cache keeps.
-    pub(super) const MANAGERS: Omit = Omit::Within(&[("managedFields", Omit::All)]);
+    pub(super) const MANAGED_FIELDS: Omit = Omit::Within(&[("managedFields", Omit::All)]);
 
-    /// What is left out of a field.
+    /// What to omit from `field`.
     pub(super) fn of(self, field: &str) -> Omit {
         let Omit::Within(fields) = self else { return Omit::All };
         fields.iter().find(|(name, _)| *name == field).map_or(Omit::NOTHING, |(_, omit)| *omit)
     }
 
-    /// Decodes the rest.
+    /// Decodes a value without the omitted parts.
     pub(super) fn decode<'de, T: DeserializeOwned, D: Deserializer<'de>>(
         self,
         source: D,
@@ -39,7 +39,7 @@ impl Omit {
         decode(&json).map_err(D::Error::custom)
     }
 
-    /// Appends the JSON of the rest.
+    /// Appends a value to `json` without the omitted parts.
     pub(super) fn copy_to<'de>(self, json: &mut Vec<u8>) -> impl DeserializeSeed<'de, Value = ()> {
         Copier { omit: self, json }
     }

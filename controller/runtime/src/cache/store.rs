@@ -20,7 +20,7 @@ use tokio::sync::watch;
 /// until the response to a write that raced with the deletion arrives.
 const MAX_TOMBSTONES: usize = 4096;
 
-/// All objects of one kind; clones are the same store.
+/// A cache of all objects of one kind. Clones share the same store.
 pub struct Store<K> {
     shared: Arc<Shared<K>>,
 }
@@ -31,14 +31,13 @@ impl<K> Clone for Store<K> {
     }
 }
 
-/// What happened to one object.
+/// The addition, update or deletion of one object.
 #[derive(Clone, Debug)]
 pub struct Change<K> {
-    /// The object's key.
     pub key: ObjectKey,
-    /// Before; none for a new object.
+    /// The previous state; `None` for a new object.
     pub old: Option<Arc<K>>,
-    /// After; none for a deleted object.
+    /// The current state; `None` for a deleted object.
     pub new: Option<Arc<K>>,
 }
 
@@ -72,7 +71,7 @@ struct State<K> {
 }
 
 impl<K> Default for Store<K> {
-    /// An empty store that nothing feeds yet and that is not synced.
+    /// An empty, unsynced store without a watch.
     fn default() -> Self {
         let state = State {
             objects: Slab::new(),
@@ -91,7 +90,6 @@ impl<K> Default for Store<K> {
 }
 
 impl<K: Stored> Store<K> {
-    /// The object of this key.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
         self.shared.state.read().get(key).cloned()
     }
@@ -101,7 +99,7 @@ impl<K: Stored> Store<K> {
         self.get(&ObjectKey::new(namespace, name))
     }
 
-    /// Every object, in no order.
+    /// All objects, unordered.
     pub fn list(&self) -> Vec<Arc<K>> {
         self.shared.state.read().objects.iter().map(|(_, object)| object.clone()).collect()
     }
@@ -116,7 +114,7 @@ impl<K: Stored> Store<K> {
         self.shared.state.read().range(namespace, prefix).map(|(key, _)| key.name.clone()).collect()
     }
 
-    /// The objects under a term of an index, in no order.
+    /// The objects with this index value, unordered.
     pub fn by_index(&self, index: Index, value: &str) -> Vec<Arc<K>> {
         let state = self.shared.state.read();
         let object = |place: &usize| state.objects[*place].clone();
@@ -127,23 +125,21 @@ impl<K: Stored> Store<K> {
         places.map_or_else(Vec::new, |places| places.iter().map(object).collect())
     }
 
-    /// The terms of an index under which there are objects, in no order; not for [`Index::Namespace`].
+    /// The values of an index that have objects, unordered. Not supported for [`Index::Namespace`].
     pub fn terms(&self, index: Index) -> Vec<String> {
         let state = self.shared.state.read();
         state.index.get(&index).into_iter().flat_map(HashMap::keys).cloned().collect()
     }
 
-    /// The objects of a namespace, in no order.
+    /// The objects in a namespace, unordered.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
         self.by_index(Index::Namespace, namespace)
     }
 
-    /// How many objects there are.
     pub fn len(&self) -> usize {
         self.shared.state.read().objects.len()
     }
 
-    /// Whether there are no objects.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -305,7 +301,7 @@ fn newer(new: &ObjectMeta, old: &ObjectMeta) -> bool {
     }
 }
 
-/// Every index term of an object.
+/// All index values of an object.
 fn terms<K: Stored>(object: &K) -> Vec<(Index, String)> {
     let meta = object.object_meta();
     let mut terms = object.terms();
@@ -380,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_follow_the_object() {
+    fn indexes_are_updated_when_an_object_changes() {
         let store = Store::default();
         store.apply(pod("a", "1", 1, None));
         store.apply(pod("b", "2", 2, Some("n1")));
@@ -394,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_deletes_what_it_lacks_and_handlers_see_it() {
+    fn full_list_deletes_missing_objects_and_notifies_handlers() {
         let store = Store::default();
         store.apply(pod("a", "1", 1, None));
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -411,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_by_their_beginning_within_one_namespace() {
+    fn names_are_found_by_prefix_within_a_namespace() {
         let store = Store::default();
         for (namespace, name) in [("a", "w"), ("a", "web-1"), ("a", "web-2"), ("ab", "web-3")] {
             let mut pod = pod(name, name, 1, None);
@@ -423,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_store_is_freed_though_its_handler_held_it() {
+    fn closed_store_is_freed_even_if_its_handler_references_it() {
         let store = Store::<Pod>::default();
         let (held, watched) = (store.clone(), Arc::downgrade(&store.shared));
         store.on_change(move |_| held.is_synced());

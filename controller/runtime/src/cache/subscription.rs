@@ -35,14 +35,14 @@ impl<K: Stored> Subscription<K> {
         let waiting = Waiting { order: VecDeque::new(), old: HashMap::new() };
         let pending = Arc::new(Pending { queue: Mutex::new(waiting), wake: Notify::new() });
         let weak = Arc::downgrade(&pending);
-        store.on_change(move |change| note(&weak, change));
+        store.on_change(move |change| enqueue(&weak, change));
         Subscription { store: store.clone(), pending }
     }
 
-    /// Waits for the next change. Dropping the future loses nothing.
+    /// Waits for the next change. Cancel-safe.
     pub async fn next(&mut self) -> Delta<K> {
         loop {
-            // A wake-up that comes before the wait is kept by `Notify`.
+            // `Notify` stores a notification that arrives before the wait.
             if let Some(delta) = self.try_next() {
                 return delta;
             }
@@ -67,8 +67,8 @@ impl<K: Stored> Subscription<K> {
     }
 }
 
-/// Remembers a change until it is read; false once the reader is gone.
-fn note<K>(pending: &Weak<Pending<K>>, change: &Change<K>) -> bool {
+/// Queues a change until it is read. Returns false if the subscription has been dropped.
+fn enqueue<K>(pending: &Weak<Pending<K>>, change: &Change<K>) -> bool {
     let Some(pending) = pending.upgrade() else { return false };
     let mut waiting = pending.queue.lock();
     if !waiting.old.contains_key(&change.key) {

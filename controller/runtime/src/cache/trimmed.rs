@@ -6,7 +6,7 @@ use kube::Resource;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use std::{borrow::Cow, sync::Arc};
 
-/// An object without what no component reads.
+/// An object without the fields that no component reads.
 #[derive(Clone, Debug)]
 pub(crate) struct Trimmed<K>(pub Arc<K>);
 

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::fmt::Debug;
 
-/// Never ends. `resource` names the kind in logs.
+/// Applies the events of `objects` to `store` indefinitely. `resource` names the kind in logs.
 pub(super) async fn feed<K>(
     store: Store<K>,
     mut objects: ListWatch<Trimmed<K>>,

@@ -20,7 +20,7 @@ fn with_claims(replicas: i32, when_deleted: &str, when_scaled: &str) -> Stateful
 }
 
 #[test]
-fn claims_come_before_their_pod_and_stay_for_the_next() {
+fn claims_are_created_before_the_pod_and_reused_by_its_replacement() {
     let mut world = World::new(with_claims(1, "Retain", "Retain"));
     let first = ["revision 1 is nginx:1", "status", "create web-0 of nginx:1 with data-web-0"];
     assert_eq!(world.sync(), first);
@@ -49,7 +49,7 @@ fn claim_owners_follow_the_retention_policy() {
         let expected: Vec<_> =
             ["status"].into_iter().chain(taken).chain(["delete web-1"]).collect();
         assert_eq!(world.sync(), expected, "{deleted} {scaled}");
-        // Scaled up again before the pod has ended: the claim stays.
+        // Scaling up again before the pod has terminated keeps the claim.
         world.edit(|set| set.spec.replicas = Some(2));
         let back = taken.map(|_| format!("data-web-1 belongs to [{kept}]"));
         let expected: Vec<_> = ["status".to_owned()].into_iter().chain(back).collect();

@@ -25,7 +25,7 @@ fn names<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> String {
     pods.into_iter().map(|pod| name(&pod.metadata)).collect::<Vec<_>>().join(" ")
 }
 
-/// An action in a few words.
+/// Summarizes an action.
 fn describe(action: &Action) -> String {
     match action {
         Action::Adopt(pod) => format!("adopt {}", name(&pod.metadata)),
@@ -97,7 +97,7 @@ impl World {
     }
 }
 
-/// A world in which all of a set's pods are there.
+/// A world in which all pods of the StatefulSet exist.
 fn settled(set: StatefulSet) -> World {
     let mut world = World::new(set);
     world.settle();

@@ -25,7 +25,7 @@ fn pods_are_created_in_order_and_deleted_in_reverse() {
 }
 
 #[test]
-fn the_status_counts_and_names_revisions() {
+fn status_reports_replica_counts_and_revisions() {
     let mut world = settled(stateful_set(2));
     let status = |world: &World| json!(world.set().status);
     let first = world.revisions.now.keys().next().unwrap().clone();
@@ -82,7 +82,7 @@ fn terminal_pods_are_recreated() {
 }
 
 #[test]
-fn a_pod_must_be_ready_for_long_enough() {
+fn pod_must_be_ready_for_min_ready_seconds() {
     let mut set = stateful_set(2);
     set.spec.min_ready_seconds = Some(10);
     let mut world = World::new(set);

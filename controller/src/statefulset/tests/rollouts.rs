@@ -21,7 +21,7 @@ fn rolling_update_starts_at_highest_ordinal() {
 }
 
 #[test]
-fn the_partition_keeps_the_lower_ones_as_they_are() {
+fn ordinals_below_the_partition_are_not_updated() {
     let mut set = stateful_set(3);
     set.spec.ordinals = from_value(json!({"start": 5})).unwrap();
     let mut world = settled(set);
@@ -70,7 +70,7 @@ fn rolling_update_replaces_up_to_max_unavailable() {
 }
 
 #[test]
-fn a_corrected_template_ends_a_rollout_that_is_stuck() {
+fn corrected_template_unblocks_a_stuck_rollout() {
     for (set, fix) in
         [(stateful_set(3), "nginx:3"), (parallel(3), "nginx:3"), (stateful_set(3), "nginx:1")]
     {
@@ -102,7 +102,7 @@ fn broken_first_template_is_replaced() {
 }
 
 #[test]
-fn a_pod_that_fails_for_a_moment_does_not_upset_the_order() {
+fn briefly_unready_pod_does_not_change_the_update_order() {
     let mut world = settled(stateful_set(3));
     world.report("web-1", "Running", false);
     world.set_image("nginx:2");

@@ -25,7 +25,7 @@ impl Dice {
     }
 }
 
-/// A node with the containers of the pods that it runs, by the pods' uids.
+/// A node and the containers of its pods, keyed by pod uid.
 #[derive(Default)]
 struct Node {
     runs: BTreeMap<String, String>,
@@ -67,7 +67,7 @@ impl Cluster {
         Cluster { world, nodes, dice, ordered, max_unavailable, lowest, claims }
     }
 
-    /// One of the many things that may happen next.
+    /// Performs one random step.
     fn step(&mut self) {
         match self.dice.roll(20) {
             0 => self.edit(),
@@ -97,7 +97,7 @@ impl Cluster {
         self.world.edit(|set| {
             set.spec.replicas = i32::try_from(replicas).ok();
             let spec = set.spec.template.spec.as_mut().unwrap();
-            // Images that never become ready are among them.
+            // Some images never become ready.
             spec.containers[0].image = Some(if image < 2 { "broken" } else { "good" }.into());
             spec.priority = i32::try_from(image).ok();
         });

@@ -18,7 +18,7 @@ use rkube_runtime::{Plan, Pod, Reconcile, Store, Stored};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The objects of a kind, and the cache that a controller has of them.
+/// The objects of a kind, and the controller's cache of them.
 pub struct Objects<K> {
     pub now: BTreeMap<String, K>,
     pending: VecDeque<(K, bool)>,
@@ -32,7 +32,7 @@ impl<K: Stored> Objects<K> {
         Objects { now, pending, cache: Store::default(), version: 0 }
     }
 
-    /// Creates or changes an object; its uid stays.
+    /// Creates or updates an object. An update preserves the uid.
     pub fn put(&mut self, mut object: K) -> K {
         self.version += 1;
         let (version, key) = (self.version, name(object.object_meta()).to_owned());
@@ -112,7 +112,6 @@ impl World {
         self.sets.put(set);
     }
 
-    /// Changes a pod.
     pub fn change(&mut self, pod: &str, change: impl FnOnce(&mut Pod)) {
         let mut now = self.pods.now[pod].clone();
         change(&mut now);

@@ -11,7 +11,7 @@ use clap::builder::StyledStr;
 use serde_json::json;
 
 /// Completion needs only metadata: no specs, and no Secret data.
-const METADATA: &str =
+const ACCEPT_METADATA: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// A completion candidate.
@@ -82,7 +82,7 @@ async fn kinds(ctx: &Context) -> Vec<String> {
 async fn names(ctx: &Context, kind: &str, everywhere: bool) -> Result<Vec<String>> {
     let namespace = ctx.namespace().await?;
     let path = ctx.resource(kind).await?.collection((!everywhere).then_some(&namespace));
-    let objects = ctx.http().await?.get_as(&path, METADATA).await?;
+    let objects = ctx.http().await?.get_as(&path, ACCEPT_METADATA).await?;
     Ok(list(&objects["items"]).iter().map(|o| text(&o["metadata"]["name"]).into()).collect())
 }
 

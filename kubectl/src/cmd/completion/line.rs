@@ -8,9 +8,9 @@ use clap::{Arg, Command};
 pub struct Line<'a> {
     /// The innermost subcommand.
     pub command: &'a Command,
-    /// `["rollout", "status"]`, aliases resolved.
+    /// The subcommand path with aliases resolved, such as `["rollout", "status"]`.
     pub verbs: Vec<&'a str>,
-    /// The finished arguments.
+    /// The positional arguments before the word at the cursor.
     pub args: Vec<&'a str>,
     flags: Vec<(&'a Arg, &'a str)>,
     /// The flag whose value is being typed.
@@ -64,7 +64,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// The known flags in `--name`, `--name=value` or `-itnvalue`, and the value in the word itself.
+    /// Returns the known flags in `--name`, `--name=value` or `-itnvalue`, each with its inline value.
     fn flags_in(&self, word: &'a str) -> Vec<(&'a Arg, Option<&'a str>)> {
         let known = || self.command.get_arguments();
         if let Some(long) = word.strip_prefix("--") {

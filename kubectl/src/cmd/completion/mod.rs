@@ -1,4 +1,4 @@
-//! `completion` and `options`, and `__complete`, which the shells' scripts call at each Tab.
+//! `completion`, `options`, and `__complete`, which the shell completion scripts call on each Tab.
 
 mod candidates;
 mod line;
@@ -64,9 +64,9 @@ pub async fn complete(words: &[OsString], io: &Io) {
     let mut found = Vec::new();
     if let Some(mut flags) = line.global_flags() {
         flags.request_timeout.get_or_insert_with(|| REQUEST_TIMEOUT.into());
-        // Warnings would land in the line that is being typed.
-        let (unseen, ..) = Io::memory("");
-        let ctx = Context::new(flags, unseen);
+        // Discard warnings, which would corrupt the line that is being typed.
+        let (silent_io, ..) = Io::memory("");
+        let ctx = Context::new(flags, silent_io);
         for source in &wanted {
             found.extend(candidates::of(&ctx, &line, source).await.unwrap_or_default());
         }

@@ -3,10 +3,12 @@
 use super::line::Line;
 use clap::Arg;
 
-const ROLLED_OUT: &[&str] = &["daemonset", "deployment", "statefulset"];
-const SCALED: &[&str] = &["deployment", "replicaset", "replicationcontroller", "statefulset"];
-const EXPOSED: &[&str] = &["deployment", "pod", "replicaset", "replicationcontroller", "service"];
-const WITH_PODS: &[&str] = &[
+const ROLLOUT_KINDS: &[&str] = &["daemonset", "deployment", "statefulset"];
+const SCALABLE_KINDS: &[&str] =
+    &["deployment", "replicaset", "replicationcontroller", "statefulset"];
+const EXPOSABLE_KINDS: &[&str] =
+    &["deployment", "pod", "replicaset", "replicationcontroller", "service"];
+const KINDS_WITH_PODS: &[&str] = &[
     "daemonsets/",
     "deployments/",
     "jobs/",
@@ -16,7 +18,7 @@ const WITH_PODS: &[&str] = &[
     "services/",
     "statefulsets/",
 ];
-const FORMATS: &[&str] =
+const OUTPUT_FORMATS: &[&str] =
     &["custom-columns=", "go-template=", "json", "jsonpath=", "name", "wide", "yaml"];
 
 /// A source of candidates. `before` and `after` are added around each candidate.
@@ -26,7 +28,7 @@ pub enum Wanted<'a> {
     Flags,
     /// The values that clap knows for the open flag.
     Values,
-    /// Left to the shell.
+    /// File names, which the shell completes.
     Files,
     Words(&'static [&'static str]),
     /// The names in a section of the kubeconfig.
@@ -75,21 +77,23 @@ fn value<'a>(line: &Line<'a>, flag: &Arg) -> Option<Wanted<'a>> {
         (_, "container") | (["set", _], "containers") | (["debug"], "target") => {
             containers(line, "")?
         }
-        (["events"], "for") => slashed(line).unwrap_or(Kinds { before: "", after: "/" }),
+        (["events"], "for") => names_after_slash(line).unwrap_or(Kinds { before: "", after: "/" }),
         (["create", "job"], "from") => Names { kind: "cronjobs", before: "cronjob/", after: "" },
         (_, "dry-run") => Words(&["client", "none", "server"]),
-        (_, "output") if flag.get_value_names().is_some_and(|n| n == ["FORMAT"]) => Words(FORMATS),
+        (_, "output") if flag.get_value_names().is_some_and(|n| n == ["FORMAT"]) => {
+            Words(OUTPUT_FORMATS)
+        }
         _ if !flag.get_possible_values().is_empty() => Values,
         _ => Files,
     })
 }
 
 fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
-    // The last of `pods,services`.
+    // Complete only the last item of a list such as `pods,services`.
     let listed = line.partial.trim_end_matches(|c| c != ',');
     let any_kind = Kinds { before: listed, after: "" };
     let one = match (&line.verbs[..], &line.args[..]) {
-        (["logs" | "exec" | "attach" | "port-forward"], []) => return pod(line, WITH_PODS),
+        (["logs" | "exec" | "attach" | "port-forward"], []) => return pod(line, KINDS_WITH_PODS),
         (["debug"], []) => return pod(line, &["nodes/", "pods/"]),
         (["cp"], _) if line.partial.contains(':') => None,
         (["cp"], _) if line.partial.contains('/') => Some(Files),
@@ -99,9 +103,9 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         (["get" | "describe" | "delete" | "edit" | "patch" | "label" | "annotate"], _)
         | (["wait" | "why"] | ["set", _], _)
         | (["apply", "edit-last-applied" | "view-last-applied"], _) => objects(line, any_kind),
-        (["rollout", _], _) => objects(line, Words(ROLLED_OUT)),
-        (["scale" | "autoscale"], _) => objects(line, Words(SCALED)),
-        (["expose"], _) => objects(line, Words(EXPOSED)),
+        (["rollout", _], _) => objects(line, Words(ROLLOUT_KINDS)),
+        (["scale" | "autoscale"], _) => objects(line, Words(SCALABLE_KINDS)),
+        (["expose"], _) => objects(line, Words(EXPOSABLE_KINDS)),
         (["taint"], _) => objects(line, Words(&["node"])),
         (["explain"], []) | (["auth", "can-i"], [_]) => Some(any_kind),
         (["cordon" | "uncordon" | "drain"], _) | (["top", "node"], []) => Some(names("nodes")),
@@ -124,30 +128,30 @@ fn names(kind: &str) -> Wanted<'_> {
     Names { kind, before: "", after: "" }
 }
 
-/// The names after `KIND/`.
-fn slashed<'a>(line: &Line<'a>) -> Option<Wanted<'a>> {
+/// Completes the name after `KIND/`.
+fn names_after_slash<'a>(line: &Line<'a>) -> Option<Wanted<'a>> {
     let (kind, _) = line.partial.split_once('/')?;
     Some(Names { kind, before: &line.partial[..=kind.len()], after: "" })
 }
 
-/// `KIND NAME…` or `KIND/NAME…`, which don't mix.
+/// Completes `KIND NAME…` or `KIND/NAME…`; the two forms cannot be mixed.
 fn objects<'a>(line: &Line<'a>, kinds: Wanted<'a>) -> Option<Wanted<'a>> {
     match line.args.first() {
         _ if line.partial.contains('=') => None,
-        None => slashed(line).or(Some(kinds)),
+        None => names_after_slash(line).or(Some(kinds)),
         Some(first) if first.contains('/') => {
-            slashed(line).or(Some(Kinds { before: "", after: "/" }))
+            names_after_slash(line).or(Some(Kinds { before: "", after: "/" }))
         }
         Some(kind) => Some(names(kind)),
     }
 }
 
-/// `POD` or `KIND/NAME`.
+/// Completes `POD` or `KIND/NAME`.
 fn pod<'a>(line: &Line<'a>, kinds: &'static [&'static str]) -> Vec<Wanted<'a>> {
-    slashed(line).map_or_else(|| vec![names("pods"), Words(kinds)], |names| vec![names])
+    names_after_slash(line).map_or_else(|| vec![names("pods"), Words(kinds)], |names| vec![names])
 }
 
-/// The containers of the first object that the line names.
+/// Completes the containers of the first object on the line.
 fn containers<'a>(line: &Line<'a>, after: &'a str) -> Option<Wanted<'a>> {
     let first = *line.args.first()?;
     let (kind, name) = match first.split_once('/') {

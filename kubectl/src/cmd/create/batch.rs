@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_names_come_from_images() {
+    fn container_name_is_derived_from_the_image() {
         for (image, name) in
             [("nginx", "nginx"), ("r.io:5000/a/web_x:1.2", "web-x"), ("b@sha256:00", "b")]
         {

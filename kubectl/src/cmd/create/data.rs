@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
-/// The key of a registry's credentials.
+/// The Secret key that holds registry credentials.
 const DOCKER_CONFIG: &str = ".dockerconfigjson";
 
 /// Appends a hash of the contents to the object's name, if `append` is set.
@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_from_flags() {
+    fn data_flags_read_literals_and_files_and_reject_bad_keys() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("app.conf");
         std::fs::write(&file, "x=1\n# no\n").unwrap();
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn key_pairs_are_pem() {
+    fn tls_pair_must_be_a_pem_certificate_and_key() {
         let block = |kind: &str| format!("-----BEGIN {kind}-----\nAA==\n-----END {kind}-----\n");
         let (cert, key) = (block("CERTIFICATE"), block("EC PRIVATE KEY"));
         let check = |cert: &str, key: &str| {

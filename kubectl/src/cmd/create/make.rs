@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::resource::{self, Info};
 use serde_json::Value;
 
-/// The flags of what is made by flags.
+/// The flags shared by commands that generate an object from flags.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct CreateFlags {
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub async fn send(
         let response = ctx.http().await?.post(&path, &created).await;
         created = response.map_err(|e| resource::no_such_type(e, &info.resource))?;
     }
-    // A generated name is known only now.
+    // With `generateName`, the name is known only from the response.
     info.name = rkube_api::meta::metadata_str(&created, "name").to_owned();
     change.report(ctx, &info, &created, "created")
 }

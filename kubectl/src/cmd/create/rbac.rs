@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const RBAC: &str = "rbac.authorization.k8s.io/v1";
-/// The verbs that the API itself has or that RBAC knows.
+const RBAC_API_VERSION: &str = "rbac.authorization.k8s.io/v1";
+/// The standard API verbs and the special verbs of RBAC.
 const KNOWN_VERBS: [&str; 15] = [
     "*",
     "get",
@@ -117,14 +117,13 @@ pub async fn role(ctx: &Context, args: &RoleArgs) -> Result<()> {
         return Err(Error::msg("at least one resource must be specified"));
     }
     let rules = resource_rules(ctx, &verbs, args).await?;
-    let object = json!({"apiVersion": RBAC, "kind": "Role", "metadata": {"name": args.name}, "rules": rules});
+    let object = json!({"apiVersion": RBAC_API_VERSION, "kind": "Role", "metadata": {"name": args.name}, "rules": rules});
     create_from_flags(ctx, &args.flags, "role", object).await
 }
 
 pub async fn cluster_role(ctx: &Context, args: &ClusterRoleArgs) -> Result<()> {
     let role = &args.role;
-    let mut object =
-        json!({"apiVersion": RBAC, "kind": "ClusterRole", "metadata": {"name": role.name}});
+    let mut object = json!({"apiVersion": RBAC_API_VERSION, "kind": "ClusterRole", "metadata": {"name": role.name}});
     if !args.aggregation_rule.is_empty() {
         if [&role.verb, &role.resource, &role.resource_name, &args.non_resource_url]
             .iter()
@@ -160,7 +159,7 @@ pub async fn cluster_role(ctx: &Context, args: &ClusterRoleArgs) -> Result<()> {
     create_from_flags(ctx, &role.flags, "clusterrole", object).await
 }
 
-/// The verbs, each once; `*` stands for all.
+/// Deduplicates the verbs and warns about unknown ones. `*` replaces all others.
 fn verbs(ctx: &Context, given: &[String]) -> Result<Vec<String>> {
     let mut verbs: Vec<String> = Vec::new();
     for verb in given.iter().map(|v| v.trim()) {
@@ -188,7 +187,7 @@ fn without_prefix(e: Error) -> Error {
     }
 }
 
-/// One rule for each API group, in the order of their names.
+/// Builds one rule for each API group, sorted by group name.
 async fn resource_rules(ctx: &Context, verbs: &[String], args: &RoleArgs) -> Result<Vec<Value>> {
     let mut by_group: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for typed in args.resource.iter().filter(|r| !r.is_empty()) {
@@ -243,7 +242,7 @@ fn binding(kind: &str, args: &BindingArgs, role_kind: &str, role: &str) -> Resul
     for account in &args.serviceaccount {
         subjects.push(service_account_subject(account)?);
     }
-    let mut object = json!({"apiVersion": RBAC, "kind": kind, "metadata": {"name": args.name},
+    let mut object = json!({"apiVersion": RBAC_API_VERSION, "kind": kind, "metadata": {"name": args.name},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": role_kind, "name": role}});
     if !subjects.is_empty() {
         object["subjects"] = subjects.into();

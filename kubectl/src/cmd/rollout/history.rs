@@ -12,7 +12,7 @@ use crate::resource::Info;
 use serde_json::Value;
 
 /// The annotation with the user's reason for a change.
-const CAUSE: &str = "kubernetes.io/change-cause";
+const CHANGE_CAUSE_ANNOTATION: &str = "kubernetes.io/change-cause";
 
 /// One entry of a workload's history.
 #[derive(Clone, Debug)]
@@ -27,11 +27,11 @@ pub struct Revision {
 
 impl Revision {
     fn cause(&self) -> &str {
-        text(&self.source["metadata"]["annotations"][CAUSE])
+        text(&self.source["metadata"]["annotations"][CHANGE_CAUSE_ANNOTATION])
     }
 }
 
-/// The history of a workload, oldest first. None if its kind keeps none.
+/// The revisions of a workload, oldest first. `None` if its kind has no rollout history.
 pub async fn of(ctx: &Context, info: &Info) -> Result<Option<Vec<Revision>>> {
     let mut all = match (info.resource.group.as_str(), info.resource.kind.as_str()) {
         ("apps", "Deployment") => {
@@ -134,7 +134,7 @@ fn table(all: &[Revision]) -> String {
 fn template(ctx: &Context, info: &Info, entry: &Revision) -> String {
     let mut template = entry.template.clone();
     if info.resource.kind == "Deployment" && !entry.cause().is_empty() {
-        template["metadata"]["annotations"][CAUSE] = entry.cause().into();
+        template["metadata"]["annotations"][CHANGE_CAUSE_ANNOTATION] = entry.cause().into();
     }
     let mut page = Page::new(ctx.now());
     pod::template(&mut page, &template);
@@ -147,7 +147,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn histories_are_of_one_owner() {
+    fn history_excludes_revisions_of_other_owners() {
         let of = |revision: i64, uid: &str| {
             json!({"revision": revision, "data": {"spec": {"template": {"$patch": "replace", "spec": {"n": revision}}}},
             "metadata": {"ownerReferences": [{"controller": true, "uid": uid}]}})

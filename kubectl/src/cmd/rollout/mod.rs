@@ -10,13 +10,13 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::printers::OutputFlags;
-use crate::resource::{self, Info, SelectFlags, Wanted};
+use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The field manager of these commands.
-const MANAGER: &str = "kubectl-rollout";
-/// When a template was last restarted.
+const FIELD_MANAGER: &str = "kubectl-rollout";
+/// The pod template annotation that records the last `rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// Manage the rollout of a resource.
@@ -113,7 +113,7 @@ pub async fn run(ctx: &Context, args: &RolloutArgs) -> Result<()> {
         return Err(Error::msg(format!("revision must be a positive integer: {revision}")));
     }
     let selects = target.select.selector.is_some();
-    let wanted = Wanted {
+    let wanted = ObjectQuery {
         args: &target.resources,
         files: Some(&target.files),
         select: Some(&target.select),
@@ -190,7 +190,7 @@ async fn send_patch(
     if change.dry_run == DryRun::Client {
         json_patch::merge(&mut object, patch);
     } else {
-        let path = format!("{}{}", info.path(), change.query_text(MANAGER));
+        let path = format!("{}{}", info.path(), change.query_text(FIELD_MANAGER));
         object = ctx.http().await?.patch(&path, PatchType::Strategic, patch).await?;
     }
     change.report(ctx, info, &object, done)
@@ -223,7 +223,7 @@ async fn pause(ctx: &Context, info: &Info, change: &ChangeFlags, paused: bool) -
     send_patch(ctx, info, change, &patch, if paused { "paused" } else { "resumed" }).await
 }
 
-/// `ReplicaSet.apps`, `Pod`
+/// The kind with its group: `ReplicaSet.apps`, or `Pod` in the core group.
 fn group_kind(info: &Info) -> String {
     match info.resource.group.as_str() {
         "" => info.resource.kind.clone(),

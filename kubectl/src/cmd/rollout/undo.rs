@@ -1,7 +1,7 @@
 //! `rollout undo`: rolls a workload back to a previous template.
 
 use super::{
-    MANAGER,
+    FIELD_MANAGER,
     history::{self, Revision},
 };
 use crate::client::PatchType;
@@ -51,7 +51,7 @@ pub async fn undo(ctx: &Context, info: &Info, to: i64, change: &ChangeFlags) -> 
         true => (PatchType::Json, deployment_patch(&info.object, back, &template)),
         false => (PatchType::Strategic, back.source["data"].clone()),
     };
-    let path = format!("{}{}", info.path(), change.query_text(MANAGER));
+    let path = format!("{}{}", info.path(), change.query_text(FIELD_MANAGER));
     let done = ctx.http().await?.patch(&path, kind, &patch).await;
     let object = done.map_err(|e| Error::msg(format!("failed restoring revision {to}: {e}")))?;
     change.report(ctx, info, &object, "rolled back")

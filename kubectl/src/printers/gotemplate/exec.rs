@@ -1,4 +1,4 @@
-//! Runs a template's nodes over an object.
+//! Executes a parsed template against an object.
 
 use super::functions::{self, show, truth};
 use super::parse::{Node, Operand, Pipeline};

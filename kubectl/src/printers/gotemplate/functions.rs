@@ -1,11 +1,11 @@
-//! The functions of templates, and how values are printed.
+//! The built-in template functions, and the formatting of values.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 use std::cmp::Ordering;
 
-const NAMES: [&str; 20] = [
+const FUNCTION_NAMES: [&str; 20] = [
     "and",
     "or",
     "not",
@@ -30,10 +30,10 @@ const NAMES: [&str; 20] = [
 
 /// Whether `name` is a supported function.
 pub fn is_known(name: &str) -> bool {
-    NAMES.contains(&name)
+    FUNCTION_NAMES.contains(&name)
 }
 
-/// Calls a function.
+/// Calls a template function by name.
 pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
     let need = |n: usize| match arguments.len() < n {
         true => Err(format!(
@@ -103,7 +103,7 @@ pub fn truth(value: &Value) -> bool {
     }
 }
 
-/// A value as Go's `%v` prints it.
+/// Formats a value as Go's `%v` does.
 pub fn show(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".into(),

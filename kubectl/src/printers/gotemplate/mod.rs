@@ -1,6 +1,6 @@
-//! `-o go-template`: the part of Go's text/template that people use with kubectl: actions,
-//! pipelines, variables, `if`, `with`, `range`, `define`, comparison and printing functions, and
-//! kubectl's own `exists` and `base64decode`.
+//! `-o go-template`: the subset of Go's text/template that is commonly used with kubectl: actions, pipelines,
+//! variables, `if`, `with`, `range`, `define`, comparison and printing functions, and kubectl's `exists` and
+//! `base64decode`.
 
 mod exec;
 mod functions;

@@ -18,7 +18,7 @@ pub enum Node {
 /// A sequence of commands. Each gets the result of the previous one as its last argument.
 #[derive(Debug, Clone, Default)]
 pub struct Pipeline {
-    /// Variables that take the value (two in a range: key and value).
+    /// The variables that are assigned the value (two in a `range`: key and value).
     pub variables: Vec<String>,
     /// Whether this assigns to existing variables (`=`) instead of declaring them (`:=`).
     pub assigns: bool,
@@ -59,7 +59,7 @@ pub fn parse(text: &str, defined: &mut Vec<(String, Vec<Node>)>) -> Result<Vec<N
 
 enum Piece {
     Text(String),
-    /// The inside of an action, with its line.
+    /// The text between an action's delimiters, and its line number.
     Action(String, usize),
 }
 
@@ -323,7 +323,7 @@ impl Tokens<'_> {
         }
     }
 
-    /// `$x :=`, `$k, $v :=`, `$x =`
+    /// Parses a declaration or assignment: `$x :=`, `$k, $v :=` or `$x =`.
     fn declaration(&mut self) -> Pipeline {
         let before = self.rest;
         let mut variables = Vec::new();

@@ -8,7 +8,7 @@ use http::{StatusCode, request::Parts};
 use rkube_api::ingress::nginx::BasicAuth;
 
 impl Exchange<'_> {
-    /// A part of a Secret that an Ingress names. Without it, requests get 503.
+    /// Returns one part of a Secret that an Ingress references, or a 503 response if it is missing.
     pub(super) fn credentials<T>(
         &self,
         ingress: usize,
@@ -22,7 +22,7 @@ impl Exchange<'_> {
         found.ok_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
-    /// Whether a canary adds nothing to the access control of the rule's own Ingress.
+    /// Whether the canary `ingress` has the same namespace and access control as the rule's main Ingress.
     pub(super) fn has_same_access(&self, ingress: usize) -> bool {
         let table = &self.routing.table;
         let is_neighbor = table.ingresses[ingress].0 == table.ingresses[self.route.ingress].0;
@@ -41,14 +41,14 @@ impl Exchange<'_> {
         if is_in(&access.denied, self.client.ip) {
             return Err(forbidden());
         }
-        // The client's values are dropped even if the check that sets them is skipped.
+        // Drop client-supplied values even if the check that sets these headers is skipped.
         let trusted = access.basic.is_enabled.then_some(&AUTHORIZATION).into_iter();
         edits.request.extend(
             trusted.chain(&access.external.response_headers).map(|name| (name.clone(), None)),
         );
         let authenticates = !self.is_acme_challenge();
         let mut denial = None;
-        // Returns the result of all checks, once one check decides it.
+        // Returns the overall result as soon as one check determines it.
         let mut decides = |result: Step| match (result, access.satisfy_any) {
             (Ok(()), true) => Some(Ok(())),
             (Err(reply), false) => Some(Err(reply)),

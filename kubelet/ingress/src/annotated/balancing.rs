@@ -1,4 +1,4 @@
-//! The choice of a request's backend and endpoint: canaries and session affinity.
+//! Selects a request's backend and endpoint: canaries and session affinity.
 
 use super::Exchange;
 use crate::routing::Running;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 const DEFAULT_COOKIE: &str = "INGRESSCOOKIE";
 
 impl Exchange<'_> {
-    /// The rule's own route or its canary's. A client with an affinity cookie stays with its endpoint.
+    /// Chooses between the main route and the canary. A client with an affinity cookie keeps its endpoint.
     pub(super) fn choose_route(&self, headers: &HeaderMap) -> Route {
         let Some(canary) = self.rule.canary else { return self.route };
         let is_pinned = |route: &Route| {
@@ -24,7 +24,7 @@ impl Exchange<'_> {
             is_pinned(&canary)
                 || !is_pinned(&self.route) && rand::random_range(0..total) < options.weight
         });
-        // Without a ready endpoint, the canary's share returns to the main backend.
+        // If the canary has no ready endpoint, its traffic goes to the main backend.
         let is_ready =
             canary.backend.is_none_or(|at| !self.routing.running[at].upstream.endpoints.is_empty());
         if is_selected && is_ready { canary } else { self.route }

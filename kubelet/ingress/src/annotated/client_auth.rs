@@ -1,5 +1,5 @@
-//! Client certificates. The TLS handshake only proves that the client has the certificate's key. Each request
-//! verifies the chain, because one connection can carry requests for hosts with different authorities.
+//! Client certificate authentication. The TLS handshake only proves that the client has the certificate's key. The
+//! chain is verified per request, because one connection can carry requests for hosts with different CAs.
 
 use super::{Edits, Exchange, Step, redirect, reject};
 use http::{HeaderName, StatusCode};
@@ -18,7 +18,7 @@ const HEADERS: [HeaderName; 4] = [
 ];
 
 impl Exchange<'_> {
-    /// Applies the requirements of all Ingresses of the host.
+    /// Enforces the client certificate requirements of all Ingresses for the host.
     pub(super) fn check_certificate(&self, edits: &mut Edits) -> Step {
         for &ingress in &self.rule.client_auth {
             let auth = &self.routing.table.options[ingress].client_auth;
@@ -30,7 +30,7 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Returns the values of [`HEADERS`].
+    /// Verifies the client certificate and returns the values for [`HEADERS`].
     fn verify(&self, ingress: usize, auth: &ClientAuth) -> Step<[Option<String>; 4]> {
         let authorities =
             self.credentials(ingress, auth.secret.as_ref(), |c| c.authorities.as_ref())?;
@@ -85,7 +85,7 @@ impl Exchange<'_> {
     }
 }
 
-/// A name in the form of RFC 4514, in ASCII. Escaping keeps one attribute from imitating another.
+/// Formats a distinguished name per RFC 4514, in ASCII. Escaping prevents one attribute from spoofing another.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let attribute = |attribute: &AttributeTypeAndValue<'_>| {
         let oid = attribute.attr_type();

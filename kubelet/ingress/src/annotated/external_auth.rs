@@ -12,8 +12,8 @@ use rkube_api::ingress::nginx::{AuthUrl, ExternalAuth};
 use rkube_api::uri::escape;
 use std::time::Duration;
 
-/// The time that the service has for its response.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for the authentication service's response.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Exchange<'_> {
     pub(super) async fn check_externally(
@@ -30,7 +30,7 @@ impl Exchange<'_> {
             reject(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service failed")
         };
         let response =
-            tokio::time::timeout(TIMEOUT, self.subrequest(ingress, url, auth, head)).await;
+            tokio::time::timeout(AUTH_TIMEOUT, self.subrequest(ingress, url, auth, head)).await;
         let response = response.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         let all =
             |name: &HeaderName| Vec::from_iter(response.headers.get_all(name).iter().cloned());

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 const MAX_CLIENTS: usize = 200_000;
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 
-/// The state of all limits.
+/// Tracks rate and concurrency limits for all clients.
 #[derive(Default)]
 pub struct Limiter {
-    /// By a keyed hash of the Ingress and the address.
+    /// Usage by a keyed hash of the Ingress and the client address.
     clients: Mutex<HashMap<u64, Usage>>,
     hasher: RandomState,
 }
@@ -34,7 +34,7 @@ struct Usage {
 pub struct Permit(Option<(Arc<Limiter>, u64)>);
 
 impl Limiter {
-    /// None if the request exceeds a limit.
+    /// Admits a request; `None` if it exceeds a limit.
     pub fn admit(
         self: &Arc<Self>,
         ingress: &Name,
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_gets_its_burst_and_then_the_rate() {
+    fn client_is_rate_limited_after_its_burst() {
         let (limiter, start) = (Arc::new(Limiter::default()), Instant::now());
         let limits = Limits { per_second: 2, ..Limits::default() };
         let admitted = |key, millis| {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_request_frees_its_place_and_its_entry() {
+    fn finished_request_releases_its_slot_and_client_entry() {
         let (limiter, limits) =
             (Arc::new(Limiter::default()), Limits { concurrent: 1, ..Limits::default() });
         let admit = || limiter.admit(&Name::default(), [192, 0, 2, 1].into(), &limits);

@@ -1,7 +1,7 @@
-//! Requests for rules with annotations of ingress-nginx.
+//! Serves requests for rules with ingress-nginx annotations.
 //!
-//! The steps are in nginx's order: client certificate, redirects and CORS preflight, limits, access control, and
-//! then the rewrite and the choice of the endpoint. A step that ends the request returns its response as the error.
+//! The steps run in nginx's order: client certificate, redirects and CORS preflight, limits, access control, and then
+//! the rewrite and endpoint selection. A step that ends the request returns its response as the error.
 
 mod access;
 mod balancing;
@@ -35,7 +35,7 @@ const ACME_PATH: &str = "/.well-known/acme-challenge/";
 /// The result of a step: its value, or the response that ends the request.
 type Step<T = ()> = Result<T, Box<Reply>>;
 
-/// One request with its rule.
+/// A request and the rule that it matched.
 struct Exchange<'a> {
     connection: &'a ClientConnection,
     routing: &'a Routing,
@@ -51,7 +51,7 @@ struct Exchange<'a> {
 struct Edits {
     /// Request headers that the proxy sets or, without a value, removes. The client's values are always dropped.
     request: Vec<(HeaderName, Option<HeaderValue>)>,
-    /// Cookies from an authentication service, with whether a response with an error gets them too.
+    /// Cookies from the authentication service, each with a flag for whether error responses get it too.
     cookies: Vec<(HeaderValue, bool)>,
 }
 
@@ -152,8 +152,8 @@ impl Exchange<'_> {
         template.expand(&self.variables, &groups.unwrap_or_default())
     }
 
-    /// The host becomes part of URLs. With a host such as `a.example:1/public?`, an authentication service would
-    /// decide about another URL than the request's.
+    /// Validates the host, because it becomes part of URLs. With a host such as `a.example:1/public?`, the
+    /// authentication service would authorize a different URL than the requested one.
     fn check_host(&self) -> Step {
         let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(byte);
         let is_valid = self.client.host.as_bytes().iter().all(is_allowed);

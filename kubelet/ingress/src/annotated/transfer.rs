@@ -1,4 +1,4 @@
-//! The size limit for request bodies, and the timeouts between two writes to a backend or two reads from it.
+//! Enforces the request body size limit and the timeouts between successive writes to, or reads from, a backend.
 
 use super::limits::Permit;
 use super::{Step, reject};
@@ -17,17 +17,17 @@ use tokio::time::{Sleep, sleep};
 
 type Polled = Poll<Option<Result<Frame<Bytes>, AnyError>>>;
 
-/// What a request is waiting for.
+/// The phase of a proxied request.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Phase {
-    /// The backend, to read more of the body.
+    /// Waiting for the backend to read more of the body.
     #[default]
     Sending,
-    /// The client, to send more of the body.
+    /// Waiting for the client to send more of the body.
     Receiving,
-    /// The backend's response.
+    /// Waiting for the backend's response.
     Sent,
-    /// Nothing: the body exceeds the limit.
+    /// The body exceeds the size limit.
     TooLarge,
 }
 

@@ -1,4 +1,4 @@
-//! Annotations of ingress-nginx, and proxies in front of the node.
+//! Tests of ingress-nginx annotations and of trusted front proxies.
 
 use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
 use crate::table::Backend;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// An Ingress for `app.example` and the Service of its own name.
+/// An Ingress for `app.example` whose backend is the Service of the same name.
 pub fn ingress(name: &str, path: &str, annotations: &[(&str, &str)]) -> Ingress {
     let entry = |(name, value): &(&str, &str)| {
         (format!("nginx.ingress.kubernetes.io/{name}"), json!(value))
@@ -42,7 +42,7 @@ pub fn secret(keys: &[(&str, &str)]) -> Certificates {
 
 /// Makes a proxy serve these Ingresses, with these endpoints by Service.
 pub fn serve(
-    ground: &Harness,
+    harness: &Harness,
     ingresses: &[Ingress],
     services: &[(&str, SocketAddr)],
     secrets: Certificates,
@@ -55,7 +55,7 @@ pub fn serve(
         Upstream { exists: !endpoints.is_empty(), endpoints, ..Upstream::default() }
     };
     let upstreams = table.backends.iter().map(upstream).collect();
-    ground.proxy.update(Arc::new(table), upstreams, secrets);
+    harness.proxy.update(Arc::new(table), upstreams, secrets);
 }
 
 /// An application that responds with the request's URI and headers, each after `> `.
@@ -78,22 +78,22 @@ pub async fn echo() -> SocketAddr {
 
 /// A proxy with one Ingress in front of [`echo`].
 async fn proxy(path: &str, annotations: &[(&str, &str)]) -> Harness {
-    let (ground, users) =
+    let (harness, users) =
         (Harness::new(), [("auth", "\u{feff}ann:{PLAIN}secret\r\n"), ("bob", "{PLAIN}secret")]);
-    serve(&ground, &[ingress("app", path, annotations)], &[("app", echo().await)], secret(&users));
-    ground
+    serve(&harness, &[ingress("app", path, annotations)], &[("app", echo().await)], secret(&users));
+    harness
 }
 
 /// The response to a request such as `GET /`, whose further header lines end with `\r\n`.
-async fn send(ground: &Harness, request: &str, headers: &str) -> String {
+async fn send(harness: &Harness, request: &str, headers: &str) -> String {
     send_raw(
-        ground.http,
+        harness.http,
         &format!("{request} HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\n{headers}\r\n"),
     )
     .await
 }
 
-/// Checks the status, and that the response has each line or, after `!`, lacks the text.
+/// Asserts the status and that the response contains each line. A line that begins with `!` must be absent.
 #[track_caller]
 pub fn check(response: &str, status: u16, lines: &[&str]) {
     assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
@@ -121,16 +121,16 @@ async fn paths_are_rewritten_as_by_nginx() {
         ("/old/(.*)", "https://new.example/$1", "/old/a", 302, "location: https://new.example/a"),
         ("/app(.*)", "/static/$1", "/app../x", 400, "!> "),
     ] {
-        let ground = proxy(path, &[("rewrite-target", target)]).await;
-        check(&send(&ground, &format!("GET {request}"), "").await, status, &[line]);
+        let harness = proxy(path, &[("rewrite-target", target)]).await;
+        check(&send(&harness, &format!("GET {request}"), "").await, status, &[line]);
     }
-    let ground = proxy("/", &[("upstream-vhost", "inner"), ("x-forwarded-prefix", "/p")]).await;
+    let harness = proxy("/", &[("upstream-vhost", "inner"), ("x-forwarded-prefix", "/p")]).await;
     let lines = ["> host: inner", "> x-forwarded-host: app.example", "> x-forwarded-prefix: /p"];
-    check(&send(&ground, "GET /", "").await, 200, &lines);
+    check(&send(&harness, "GET /", "").await, 200, &lines);
 }
 
 #[tokio::test]
-async fn requests_are_redirected() {
+async fn redirect_annotations_redirect_requests() {
     let (force, acme) = (("force-ssl-redirect", "true"), "/.well-known/acme-challenge/t");
     let permanent = ("permanent-redirect", "https://b.example$request_uri");
     for (path, annotations, request, status, line) in [
@@ -150,14 +150,15 @@ async fn requests_are_redirected() {
             "location: https://c.example",
         ),
     ] {
-        let ground = proxy(path, annotations).await;
-        check(&send(&ground, &format!("GET {request}"), "").await, status, &[line]);
+        let harness = proxy(path, annotations).await;
+        check(&send(&harness, &format!("GET {request}"), "").await, status, &[line]);
     }
-    let (ground, mut with_tls) = (Harness::new(), ingress("app", "/", &[("ssl-redirect", "true")]));
+    let (harness, mut with_tls) =
+        (Harness::new(), ingress("app", "/", &[("ssl-redirect", "true")]));
     with_tls.spec.as_mut().unwrap().tls =
         serde_json::from_value(json!([{"hosts": ["*.example"], "secretName": "t"}])).unwrap();
-    serve(&ground, &[with_tls], &[], Certificates::default());
-    check(&send(&ground, "GET /", "").await, 308, &["location: https://app.example/"]);
+    serve(&harness, &[with_tls], &[], Certificates::default());
+    check(&send(&harness, "GET /", "").await, 308, &["location: https://app.example/"]);
 }
 
 #[tokio::test]
@@ -192,17 +193,17 @@ async fn source_ranges_and_passwords_combine() {
             &["!> authorization"],
         );
     }
-    let ground = proxy("/", &[kind, users, ("auth-realm", "a \"b\"")]).await;
-    check(&send(&ground, "GET /", ANN).await, 200, &[]);
+    let harness = proxy("/", &[kind, users, ("auth-realm", "a \"b\"")]).await;
+    check(&send(&harness, "GET /", ANN).await, 200, &[]);
     check(
-        &send(&ground, "GET /", wrong).await,
+        &send(&harness, "GET /", wrong).await,
         401,
         &[r#"www-authenticate: Basic realm="a \"b\"""#],
     );
 }
 
 #[tokio::test]
-async fn an_authentication_service_decides() {
+async fn external_auth_allows_or_denies_requests() {
     let service = application(|request: Request<Incoming>| async move {
         let header = |name: &str| request.headers()[name].to_str().unwrap();
         let seen = format!(
@@ -214,17 +215,17 @@ async fn an_authentication_service_decides() {
         let response = Response::builder().status(header("x-status")).header("x-user", seen);
         response.header("set-cookie", "s=1").body(Full::new(Bytes::new())).unwrap()
     });
-    let (ground, services) = (Harness::new(), [("auth", service.await), ("app", echo().await)]);
+    let (harness, services) = (Harness::new(), [("auth", service.await), ("app", echo().await)]);
     let protect = |url: &str, others: &[Ingress]| {
         let signin = ("auth-signin", "https://$host/start");
         let annotations = [("auth-url", url), signin, ("auth-response-headers", "X-User, X-Group")];
         let all = [&[ingress("app", "/", &annotations)], others].concat();
-        serve(&ground, &all, &services, Certificates::default());
+        serve(&harness, &all, &services, Certificates::default());
     };
     let request = async |status: u16| {
         let claims =
             "x-group: root\r\nx_user: root\r\nx-original-url: root\r\ncontent-length: 0\r\n";
-        send(&ground, "POST /a?b", &format!("x-status: {status}\r\n{claims}")).await
+        send(&harness, "POST /a?b", &format!("x-status: {status}\r\n{claims}")).await
     };
     let allowed = [
         "> x-user: /auth/check POST http://app.example/a?b",
@@ -241,7 +242,7 @@ async fn an_authentication_service_decides() {
         &["location: https://app.example/start?rd=http%3A%2F%2Fapp.example%2Fa%3Fb"],
     );
     check(&request(403).await, 403, &["!> "]);
-    check(&send_raw(ground.http, &get("app.example:1/public?", "/")).await, 400, &[]);
+    check(&send_raw(harness.http, &get("app.example:1/public?", "/")).await, 400, &[]);
     check(&request(302).await, 500, &["!> "]);
 
     protect("https://$host/auth/check", &[ingress("auth", "/auth", &[])]);
@@ -256,11 +257,11 @@ async fn an_authentication_service_decides() {
 #[tokio::test]
 async fn cors_preflights_need_no_password() {
     let cors = ("enable-cors", "true");
-    let ground = proxy("/", &[cors, BASIC[0], BASIC[1]]).await;
+    let harness = proxy("/", &[cors, BASIC[0], BASIC[1]]).await;
     let lines = ["access-control-allow-origin: *", "access-control-max-age: 1728000"];
-    check(&send(&ground, "OPTIONS /", "origin: https://a.example\r\n").await, 204, &lines);
-    check(&send(&ground, "GET /", "").await, 401, &lines);
-    let ground = proxy("/", &[cors, ("cors-allow-origin", "https://*.a.example, http://b")]).await;
+    check(&send(&harness, "OPTIONS /", "origin: https://a.example\r\n").await, 204, &lines);
+    check(&send(&harness, "GET /", "").await, 401, &lines);
+    let harness = proxy("/", &[cors, ("cors-allow-origin", "https://*.a.example, http://b")]).await;
     for (origin, is_allowed) in [
         ("https://x.a.example", true),
         ("http://b", true),
@@ -273,7 +274,7 @@ async fn cors_preflights_need_no_password() {
             "!access-control".into()
         };
         check(
-            &send(&ground, "GET /", &format!("origin: {origin}\r\n")).await,
+            &send(&harness, "GET /", &format!("origin: {origin}\r\n")).await,
             200,
             &[&line, "vary: origin"],
         );
@@ -282,22 +283,22 @@ async fn cors_preflights_need_no_password() {
 
 #[tokio::test]
 async fn sizes_rates_and_timeouts_are_limited() {
-    let ground = proxy("/", &[("proxy-body-size", "4")]).await;
+    let harness = proxy("/", &[("proxy-body-size", "4")]).await;
     for (rest, status) in [
         ("content-length: 4\r\n\r\nab", 200),
         ("content-length: 5\r\n", 413),
         ("transfer-encoding: chunked\r\n\r\n2\r\nab\r\n2\r\ncd\r\n0\r\n", 200),
         ("transfer-encoding: chunked\r\n\r\n2\r\nab\r\n3\r\ncde\r\n0\r\n", 413),
     ] {
-        check(&send(&ground, "POST /", rest).await, status, &[]);
+        check(&send(&harness, "POST /", rest).await, status, &[]);
     }
-    let ground = proxy("/", &[("limit-rpm", "1"), ("limit-burst-multiplier", "1")]).await;
+    let harness = proxy("/", &[("limit-rpm", "1"), ("limit-burst-multiplier", "1")]).await;
     for status in [200, 200, 503] {
-        check(&send(&ground, "GET /", "").await, status, &[]);
+        check(&send(&harness, "GET /", "").await, status, &[]);
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let slow = [ingress("app", "/", &[("proxy-read-timeout", "1")])];
-    serve(&ground, &slow, &[("app", listener.local_addr().unwrap())], Certificates::default());
+    serve(&harness, &slow, &[("app", listener.local_addr().unwrap())], Certificates::default());
     let stall_in_body = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
@@ -307,37 +308,37 @@ async fn sizes_rates_and_timeouts_are_limited() {
             .unwrap();
         stream
     };
-    let (response, _open) = tokio::join!(send(&ground, "GET /", ""), stall_in_body);
+    let (response, _open) = tokio::join!(send(&harness, "GET /", ""), stall_in_body);
     check(&response, 200, &["x", "!\r\n0\r\n"]);
-    check(&send(&ground, "GET /", "").await, 504, &[]);
+    check(&send(&harness, "GET /", "").await, 504, &[]);
 }
 
 #[tokio::test]
-async fn a_cookie_keeps_a_client_at_its_endpoint() {
-    let (ground, services) =
+async fn affinity_cookie_pins_client_to_endpoint() {
+    let (harness, services) =
         (Harness::new(), [("app", named("one").await), ("app", named("two").await)]);
     let sticky = [ingress("app", "/", &[("affinity", "cookie"), ("session-cookie-max-age", "60")])];
-    serve(&ground, &sticky, &services, Certificates::default());
-    let first = send(&ground, "GET /", "").await;
+    serve(&harness, &sticky, &services, Certificates::default());
+    let first = send(&harness, "GET /", "").await;
     let cookie = first.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
     let cookie = cookie.strip_suffix("; Path=/; HttpOnly; Max-Age=60").unwrap();
     let header = format!("cookie: a=b; {cookie}\r\n");
     for _ in 0..3 {
-        check(&send(&ground, "GET /", &header).await, 200, &["one", "!set-cookie"]);
+        check(&send(&harness, "GET /", &header).await, 200, &["one", "!set-cookie"]);
     }
-    serve(&ground, &sticky, &services[1..], Certificates::default());
-    let moved = send(&ground, "GET /", &header).await;
+    serve(&harness, &sticky, &services[1..], Certificates::default());
+    let moved = send(&harness, "GET /", &header).await;
     assert!(moved.ends_with("two") && moved.contains("set-cookie: INGRESSCOOKIE="), "{moved}");
 }
 
 #[tokio::test]
 async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
-    let (ground, services) =
+    let (harness, services) =
         (Harness::new(), [("app", named("main").await), ("a", named("canary").await)]);
     let with_canary = |more: &[(&str, &str)]| {
         let canary = ingress("a", "/", &[&[("canary", "true")], more].concat());
         serve(
-            &ground,
+            &harness,
             &[canary, ingress("app", "/", &BASIC)],
             &services,
             secret(&[("auth", "ann:{PLAIN}secret")]),
@@ -354,13 +355,13 @@ async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
         (&[("canary-weight", "10"), ("canary-weight-total", "10")], "", "canary"),
     ] {
         with_canary(annotations);
-        check(&send(&ground, "GET /", &format!("{ANN}{headers}")).await, 200, &[reached]);
-        check(&send(&ground, "GET /", headers).await, 401, &[]);
+        check(&send(&harness, "GET /", &format!("{ANN}{headers}")).await, 200, &[reached]);
+        check(&send(&harness, "GET /", headers).await, 401, &[]);
     }
     with_canary(&[("canary-weight", "50"), ("allowlist-source-range", "192.0.2.1")]);
     let mut statuses = BTreeSet::new();
     for _ in 0..40 {
-        statuses.insert(send(&ground, "GET /", ANN).await[9..12].to_owned());
+        statuses.insert(send(&harness, "GET /", ANN).await[9..12].to_owned());
     }
     assert_eq!(Vec::from_iter(statuses), ["200", "403"]);
 }
@@ -371,10 +372,10 @@ async fn a_trusted_proxy_reports_the_client() {
     let (app, services) = ([ingress("app", "/", &annotations)], [("app", echo().await)]);
     let settings =
         Settings { trusted_proxies: vec!["127.0.0.1/32".parse().unwrap()], ..Settings::default() };
-    let ground = Harness::with_settings(settings.clone());
-    serve(&ground, &app, &services, Certificates::default());
+    let harness = Harness::with_settings(settings.clone());
+    serve(&harness, &app, &services, Certificates::default());
     let response =
-        send(&ground, "GET /", "x-forwarded-for: 198.51.100.7\r\nx-forwarded-proto: https\r\n")
+        send(&harness, "GET /", "x-forwarded-for: 198.51.100.7\r\nx-forwarded-proto: https\r\n")
             .await;
     let lines = [
         "> x-forwarded-for: 198.51.100.7, 127.0.0.1",
@@ -383,16 +384,16 @@ async fn a_trusted_proxy_reports_the_client() {
     ];
     check(&response, 200, &lines);
 
-    let ground = Harness::with_settings(Settings { proxy_protocol: true, ..settings });
-    serve(&ground, &[ingress("app", "/", &annotations[..1])], &services, Certificates::default());
+    let harness = Harness::with_settings(Settings { proxy_protocol: true, ..settings });
+    serve(&harness, &[ingress("app", "/", &annotations[..1])], &services, Certificates::default());
     let claim = "x-forwarded-for: 198.51.100.7\r\n";
     check(
-        &send(&ground, "PROXY TCP4 198.51.100.7 127.0.0.1 9 80\r\nGET /", "").await,
+        &send(&harness, "PROXY TCP4 198.51.100.7 127.0.0.1 9 80\r\nGET /", "").await,
         200,
         &["> x-real-ip: 198.51.100.7"],
     );
-    check(&send(&ground, "PROXY TCP4 192.0.2.1 127.0.0.1 9 80\r\nGET /", claim).await, 403, &[]);
-    assert_eq!(send(&ground, "GET /", claim).await, "");
+    check(&send(&harness, "PROXY TCP4 192.0.2.1 127.0.0.1 9 80\r\nGET /", claim).await, 403, &[]);
+    assert_eq!(send(&harness, "GET /", claim).await, "");
 }
 
 #[tokio::test]
@@ -401,12 +402,12 @@ async fn a_response_may_have_many_headers() {
         "HTTP/1.1 200 OK\r\n{}content-length: 0\r\n\r\n",
         "set-cookie: a=b\r\n".repeat(500)
     );
-    let (ground, (app, _)) = (Harness::new(), raw(vec![response.leak()]).await);
-    serve(&ground, &[ingress("app", "/", &[])], &[("app", app)], Certificates::default());
-    assert_eq!(send(&ground, "GET /", "").await.matches("set-cookie").count(), 500);
+    let (harness, (app, _)) = (Harness::new(), raw(vec![response.leak()]).await);
+    serve(&harness, &[ingress("app", "/", &[])], &[("app", app)], Certificates::default());
+    assert_eq!(send(&harness, "GET /", "").await.matches("set-cookie").count(), 500);
 }
 
-/// The pause is the subject of the test: it is longer than a `TCP_USER_TIMEOUT` of 10 s allows.
+/// The application deliberately pauses for longer than a `TCP_USER_TIMEOUT` of 10 s would allow.
 #[tokio::test]
 async fn an_upload_survives_an_application_that_pauses() {
     const SIZE: usize = 32 << 20;
@@ -415,10 +416,10 @@ async fn an_upload_survives_an_application_that_pauses() {
         let size = request.into_body().collect().await.unwrap().to_bytes().len();
         Response::new(Full::new(Bytes::from(size.to_string())))
     });
-    let ground = Harness::new();
-    serve(&ground, &[ingress("app", "/", &[])], &[("app", app.await)], Certificates::default());
+    let harness = Harness::new();
+    serve(&harness, &[ingress("app", "/", &[])], &[("app", app.await)], Certificates::default());
     let (mut stream, mut response) =
-        (TcpStream::connect(ground.http).await.unwrap(), String::new());
+        (TcpStream::connect(harness.http).await.unwrap(), String::new());
     let head = format!(
         "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: {SIZE}\r\n\r\n"
     );

@@ -1,4 +1,4 @@
-//! Client certificates.
+//! Tests of client certificate authentication.
 
 use super::annotated::{check, echo, ingress, secret, serve};
 use super::harness::{Harness, get, send_raw};
@@ -36,9 +36,9 @@ fn client(name: &str, issuer: &CertifiedIssuer<'_, KeyPair>) -> Arc<ClientConfig
 }
 
 /// The response to a request for `app.example`, on a connection with this server name.
-async fn request(ground: &Harness, server: &str, client: &Arc<ClientConfig>) -> String {
+async fn request(harness: &Harness, server: &str, client: &Arc<ClientConfig>) -> String {
     let (mut stream, mut response) =
-        (connect_tls(ground.https, server, client).await.unwrap(), String::new());
+        (connect_tls(harness.https, server, client).await.unwrap(), String::new());
     let request =
         get("app.example", "/").replace("\r\n\r\n", "\r\nssl-client-subject-dn: CN=root\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -47,8 +47,8 @@ async fn request(ground: &Harness, server: &str, client: &Arc<ClientConfig>) -> 
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_authority_is_required_for_the_whole_host() {
-    let (ground, ca, services) = (Harness::new(), authority(), [("app", echo().await)]);
+async fn client_certificate_from_the_ca_is_required_for_the_whole_host() {
+    let (harness, ca, services) = (Harness::new(), authority(), [("app", echo().await)]);
     let (ann, bob, forged) =
         (client("ann", &ca), client("bob,CN=ann", &ca), client("ann", &authority()));
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
@@ -56,7 +56,7 @@ async fn a_certificate_of_the_authority_is_required_for_the_whole_host() {
     let protect = |more: &[(&str, &str)], keys: &[(&str, &str)]| {
         let other =
             ingress("other", "/other", &[&[("auth-tls-secret", "shop/secret")], more].concat());
-        serve(&ground, &[ingress("app", "/", &[]), other], &services, secret(keys));
+        serve(&harness, &[ingress("app", "/", &[]), other], &services, secret(keys));
     };
     let mode = |mode| [("auth-tls-verify-client", mode)];
     let subject = [("auth-tls-match-cn", "^CN=ann,")];
@@ -83,12 +83,12 @@ async fn a_certificate_of_the_authority_is_required_for_the_whole_host() {
         ),
     ] {
         protect(annotations, &[("ca.crt", &bundle)]);
-        check(&request(&ground, "app.example", client).await, status, &[line, "!CN=root"]);
+        check(&request(&harness, "app.example", client).await, status, &[line, "!CN=root"]);
     }
-    check(&request(&ground, "other.example", &ann).await, 421, &[]);
-    check(&send_raw(ground.http, &get("app.example", "/")).await, 308, &[]);
+    check(&request(&harness, "other.example", &ann).await, 421, &[]);
+    check(&send_raw(harness.http, &get("app.example", "/")).await, 308, &[]);
     for unusable in [&[][..], &[("ca.crt", "x")], &[("ca.crt", &bundle), ("ca.crl", "x")]] {
         protect(&[], unusable);
-        check(&request(&ground, "app.example", &ann).await, 503, &[]);
+        check(&request(&harness, "app.example", &ann).await, 503, &[]);
     }
 }

@@ -1,4 +1,4 @@
-//! Gateways and their routes, beside an Ingress.
+//! Tests of Gateways and their routes, served alongside an Ingress.
 
 use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
 use super::tls::{certificate, connect_tls};
@@ -62,9 +62,9 @@ async fn serve(table: Table, given: &[(&str, SocketAddr)], certificates: Certifi
             ..Upstream::default()
         });
     }
-    let ground = Harness::new();
-    ground.proxy.update(Arc::new(table), upstreams, certificates);
-    ground
+    let harness = Harness::new();
+    harness.proxy.update(Arc::new(table), upstreams, certificates);
+    harness
 }
 
 async fn plain(routes: &str, given: &[(&str, SocketAddr)]) -> Harness {
@@ -79,23 +79,23 @@ fn gist(response: &str) -> &str {
     }
 }
 
-async fn assert_responses(ground: &Harness, table: &[(&str, &str)]) {
+async fn assert_responses(harness: &Harness, table: &[(&str, &str)]) {
     for (url, wanted) in table {
         let (host, path) = url.split_at(url.find('/').unwrap());
-        assert_eq!(gist(&send_raw(ground.http, &get(host, path)).await), *wanted, "{url}");
+        assert_eq!(gist(&send_raw(harness.http, &get(host, path)).await), *wanted, "{url}");
     }
 }
 
-async fn by_tls(ground: &Harness, server: &str, host: &str, trust: &Arc<ClientConfig>) -> String {
-    let mut stream = connect_tls(ground.https, server, trust).await.unwrap();
+async fn by_tls(harness: &Harness, server: &str, host: &str, trust: &Arc<ClientConfig>) -> String {
+    let mut stream = connect_tls(harness.https, server, trust).await.unwrap();
     stream.write_all(get(host, "/").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    gist(&answer).to_owned()
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    gist(&response).to_owned()
 }
 
 #[tokio::test]
-async fn the_closest_listener_counts_then_hostname_then_match_then_age() {
+async fn route_precedence_is_listener_then_hostname_then_match_then_age() {
     let listeners = "
         - {name: any, port: 80, protocol: HTTP}
         - {name: own, port: 80, protocol: HTTP, hostname: '*.own'}";
@@ -107,7 +107,7 @@ async fn the_closest_listener_counts_then_hostname_then_match_then_age() {
           - {matches: [{path: {value: /x/y}}], backendRefs: [{name: long, port: 80}]}
         - hostnames: ['*.b', a.own, app.example]
           rules: [{matches: [{path: {value: /x}}], backendRefs: [{name: named, port: 80}]}]";
-    let ground = serve(table(listeners, routes), &[], Certificates::default()).await;
+    let harness = serve(table(listeners, routes), &[], Certificates::default()).await;
     let wanted = [
         ("b/", "old"),
         ("b/x/y", "long"),
@@ -118,13 +118,13 @@ async fn the_closest_listener_counts_then_hostname_then_match_then_age() {
         ("app.example/", "app"),
         ("app.example/x", "named"),
     ];
-    assert_responses(&ground, &wanted).await;
+    assert_responses(&harness, &wanted).await;
     let line = r#"{namespace="shop",ingress="httproute/r2",code="2xx"} 3"#;
-    assert!(ground.counted().contains(line), "{}", ground.counted());
+    assert!(harness.counted().contains(line), "{}", harness.counted());
 }
 
 #[tokio::test]
-async fn requests_of_a_broken_rule_fail_and_go_to_no_other() {
+async fn requests_matching_an_invalid_rule_fail_without_fallback() {
     let routes = "
         - rules:
           - {backendRefs: [{name: none, port: 80, weight: 0}, {name: web, port: 80}]}
@@ -156,18 +156,24 @@ async fn filters_change_requests_and_responses() {
               port: 80
               filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: d, value: own}]}}]
           - filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]";
-    let ground = plain(routes, &[("echo", application(http1::echo).await)]).await;
+    let harness = plain(routes, &[("echo", application(http1::echo).await)]).await;
     let request =
         "GET /api/x?y HTTP/1.1\r\nhost: h\r\nconnection: close, d\r\na: 1\r\nb: 2\r\nc: 3\r\n\r\n";
-    let answer = send_raw(ground.http, request).await;
-    assert!(answer.contains("GET /v1/x?y [a=set|b=2|b=more|d=own|host=inner|"), "{answer}");
-    assert!(answer.contains("\r\nvia: us\r\n"), "{answer}");
-    let answer = send_raw(ground.http, &get("h:80", "/x?y")).await;
-    assert!(gist(&answer) == "302" && answer.contains("location: https://h/x?y\r"), "{answer}");
+    let response = send_raw(harness.http, request).await;
+    assert!(response.contains("GET /v1/x?y [a=set|b=2|b=more|d=own|host=inner|"), "{response}");
+    assert!(response.contains("\r\nvia: us\r\n"), "{response}");
+    let response = send_raw(harness.http, &get("h:80", "/x?y")).await;
+    assert!(
+        gist(&response) == "302" && response.contains("location: https://h/x?y\r"),
+        "{response}"
+    );
     let preflight = "OPTIONS /api HTTP/1.1\r\nhost: h\r\nconnection: close\r\norigin: http://o\r\n\
         access-control-request-method: PUT\r\n\r\n";
-    let answer = send_raw(ground.http, preflight).await;
-    assert!(gist(&answer) == "204" && answer.contains("allow-origin: http://o\r"), "{answer}");
+    let response = send_raw(harness.http, preflight).await;
+    assert!(
+        gist(&response) == "204" && response.contains("allow-origin: http://o\r"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
@@ -188,16 +194,16 @@ async fn mirrors_get_copies_and_do_not_delay_the_client() {
             - {type: RequestMirror, requestMirror: {backendRef: {name: idle, port: 80}}}
             - {type: RequestMirror, requestMirror: {backendRef: {name: mute, port: 81}}}";
     let given = [("echo", application(http1::echo).await), ("mute", mute.await)];
-    let ground = plain(routes, &given).await;
+    let harness = plain(routes, &given).await;
     let head = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
     for rest in
         ["content-length: 2\r\n\r\nhi", "transfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n"]
     {
-        let answer = send_raw(ground.http, &format!("{head}{rest}")).await;
-        assert!(answer.ends_with("] hi"), "{answer}");
+        let response = send_raw(harness.http, &format!("{head}{rest}")).await;
+        assert!(response.ends_with("] hi"), "{response}");
         for _ in 0..2 {
             let copy = tokio::time::timeout(TIMEOUT, copies.recv()).await.unwrap().unwrap();
-            assert_eq!(copy.into_body().collect().await.unwrap().to_bytes(), gist(&answer));
+            assert_eq!(copy.into_body().collect().await.unwrap().to_bytes(), gist(&response));
         }
     }
 }
@@ -212,8 +218,8 @@ async fn response_must_begin_and_end_within_the_timeout() {
     let routes = "
         - {hostnames: [a], rules: [{timeouts: {request: 10ms}, backendRefs: [{name: mute, port: 80}]}]}
         - {hostnames: [b], rules: [{timeouts: {backendRequest: 2s}, backendRefs: [{name: endless, port: 80}]}]}";
-    let ground = plain(routes, &[("mute", mute), ("endless", endless.await)]).await;
-    assert_responses(&ground, &[("a/", "504"), ("b/", "5\r\nfirst\r\n")]).await;
+    let harness = plain(routes, &[("mute", mute), ("endless", endless.await)]).await;
+    assert_responses(&harness, &[("a/", "504"), ("b/", "5\r\nfirst\r\n")]).await;
 }
 
 #[tokio::test]
@@ -231,15 +237,15 @@ async fn grpc_http2_and_websockets_share_a_host() {
     let changed = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nframe";
     let given =
         [("calls", application(http2::grpc_echo).await), ("chat", raw(vec![changed]).await.0)];
-    let ground = plain(routes, &given).await;
-    let mut client = http2::client(ground.http).await;
-    let answer = client.send_request(http2::call("/p.S/M")).await.unwrap().into_body();
-    assert_eq!(answer.collect().await.unwrap().trailers().unwrap()["grpc-status"], "0");
+    let harness = plain(routes, &given).await;
+    let mut client = http2::client(harness.http).await;
+    let response = client.send_request(http2::call("/p.S/M")).await.unwrap().into_body();
+    assert_eq!(response.collect().await.unwrap().trailers().unwrap()["grpc-status"], "0");
     assert_eq!(client.send_request(http2::call("/p.T/M")).await.unwrap().status(), 503);
-    assert_responses(&ground, &[("app.example/p.S/M", "h2c")]).await;
+    assert_responses(&harness, &[("app.example/p.S/M", "h2c")]).await;
     let request = get("app.example", "/ws").replace("close", "upgrade\r\nupgrade: websocket");
-    let answer = send_raw(ground.http, &request).await;
-    assert!(gist(&answer) == "101" && answer.ends_with("frame"), "{answer}");
+    let response = send_raw(harness.http, &request).await;
+    assert!(gist(&response) == "101" && response.ends_with("frame"), "{response}");
 }
 
 #[tokio::test]
@@ -264,7 +270,7 @@ async fn one_port_serves_tls_termination_and_passthrough() {
         secrets: secrets.into(),
         ..Certificates::default()
     };
-    let ground = serve(table(listeners, routes), &[("db", behind.https)], certificates).await;
+    let harness = serve(table(listeners, routes), &[("db", behind.https)], certificates).await;
     for (server, host, trust, wanted) in [
         ("a.web", "a.web", &a.1, "web"),
         ("b.web", "a.web", &b.1, "web"),
@@ -273,7 +279,7 @@ async fn one_port_serves_tls_termination_and_passthrough() {
         ("app.example", "app.example", &app.1, "app"),
         ("db.web", "app.example", &inner.1, "behind"),
     ] {
-        assert_eq!(by_tls(&ground, server, host, trust).await, wanted, "{server} {host}");
+        assert_eq!(by_tls(&harness, server, host, trust).await, wanted, "{server} {host}");
     }
-    assert_eq!(send_raw(ground.https, &get("db.web", "/")).await, "", "no TLS at all");
+    assert_eq!(send_raw(harness.https, &get("db.web", "/")).await, "", "no TLS at all");
 }

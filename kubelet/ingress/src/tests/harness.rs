@@ -39,7 +39,7 @@ impl Harness {
     }
 
     pub fn with_settings(settings: Settings) -> Self {
-        // Free ports stand in for these.
+        // The listeners bind ephemeral ports in place of 80 and 443.
         let settings = Settings { http_port: 80, https_port: 443, ..settings };
         let metrics = Metrics::default();
         let proxy = Proxy::new(&settings, metrics.clone(), Tasks::default()).unwrap();
@@ -54,9 +54,9 @@ impl Harness {
 
     /// A proxy for an application `app.example` with these endpoints.
     pub fn with(endpoints: &[SocketAddr], app_protocol: AppProtocol) -> Self {
-        let ground = Self::new();
-        ground.configure(endpoints, app_protocol, HashMap::new());
-        ground
+        let harness = Self::new();
+        harness.configure(endpoints, app_protocol, HashMap::new());
+        harness
     }
 
     pub fn configure(
@@ -107,10 +107,10 @@ where
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = handler.clone();
+            let respond = handler.clone();
             let service = service_fn(move |request| {
-                let answer = answer(request);
-                async move { Ok::<_, Infallible>(answer.await) }
+                let response = respond(request);
+                async move { Ok::<_, Infallible>(response.await) }
             });
             tokio::spawn(async move {
                 let builder = Builder::new(TokioExecutor::new());
@@ -161,7 +161,7 @@ pub async fn send_raw(to: SocketAddr, text: &str) -> String {
     tokio::time::timeout(TIMEOUT, talk).await.expect("the connection closes")
 }
 
-/// A request's text, after which the connection is closed.
+/// A raw GET request that closes the connection.
 pub fn get(host: &str, path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")
 }

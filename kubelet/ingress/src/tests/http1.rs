@@ -1,4 +1,4 @@
-//! HTTP/1.1.
+//! Tests of HTTP/1.1 proxying.
 
 use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
 use bytes::Bytes;
@@ -25,36 +25,36 @@ pub async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
 
 #[tokio::test]
 async fn request_reaches_the_application_with_forwarding_headers() {
-    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
+    let harness = Harness::with(&[application(echo).await], AppProtocol::Plain);
     let request = "POST /a?b=c HTTP/1.1\r\nHost: App.example:80\r\nX-Forwarded-For: 1.2.3.4\r\n\
         Connection: close\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\nhello";
-    let answer = send_raw(ground.http, request).await;
-    assert!(answer.contains("HTTP/1.1 200 OK"), "{answer}");
+    let response = send_raw(harness.http, request).await;
+    assert!(response.contains("HTTP/1.1 200 OK"), "{response}");
     let wanted = "POST /a?b=c [content-length=5|host=App.example:80|x-forwarded-for=127.0.0.1|\
         x-forwarded-host=App.example:80|x-forwarded-port=80|x-forwarded-proto=http|\
         x-real-ip=127.0.0.1] hello";
-    assert!(answer.ends_with(wanted), "{answer}");
-    let counted = ground.counted();
+    assert!(response.ends_with(wanted), "{response}");
+    let counted = harness.counted();
     let line = r#"rkube_ingress_requests_total{namespace="shop",ingress="app",code="2xx"} 1"#;
     assert!(counted.contains(line), "{counted}");
 }
 
 #[tokio::test]
 async fn the_application_gets_the_path_that_was_matched() {
-    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
+    let harness = Harness::with(&[application(echo).await], AppProtocol::Plain);
     for (requested, forwarded) in [
         ("/admin/..%2fpublic?next=/a/../b", "/public?next=/a/../b"),
         ("http://app.example/admin/%2e%2e/public", "/public"),
         ("/queues/%2f/a//b", "/queues/%2f/a//b"),
     ] {
-        let response = send_raw(ground.http, &get("app.example", requested)).await;
+        let response = send_raw(harness.http, &get("app.example", requested)).await;
         assert!(response.contains(&format!("GET {forwarded} [")), "{requested}: {response}");
     }
 }
 
 #[tokio::test]
 async fn unroutable_requests_get_an_error_status() {
-    let ground = Harness::with(&[], AppProtocol::Plain);
+    let harness = Harness::with(&[], AppProtocol::Plain);
     for (request, status) in [
         (get("other.example", "/"), "404"),
         (get("app.example", "/"), "503"),
@@ -69,15 +69,15 @@ async fn unroutable_requests_get_an_error_status() {
             "405",
         ),
     ] {
-        let answer = send_raw(ground.http, &request).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{request}{answer}");
+        let response = send_raw(harness.http, &request).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{request}{response}");
     }
 }
 
 /// Request smuggling: what one side treats as a body, the other must not treat as a request.
 #[tokio::test]
 async fn requests_cannot_be_smuggled() {
-    let ground = Harness::with(&[application(echo).await], AppProtocol::Plain);
+    let harness = Harness::with(&[application(echo).await], AppProtocol::Plain);
     let hidden = "GET /hidden HTTP/1.1\r\nhost: app.example\r\n\r\n";
     let chunked = format!("{:x}\r\n{hidden}\r\n0\r\n\r\n", hidden.len());
     let head = "POST / HTTP/1.1\r\nhost: app.example\r\n";
@@ -85,11 +85,11 @@ async fn requests_cannot_be_smuggled() {
         "content-length: 4\r\ntransfer-encoding: chunked",
         "transfer-encoding: chunked\r\ncontent-length: 4",
     ] {
-        let answer = send_raw(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
-        assert_eq!(answer.matches("HTTP/1.1 200").count(), 1, "{answer}");
+        let response = send_raw(harness.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
+        assert_eq!(response.matches("HTTP/1.1 200").count(), 1, "{response}");
         assert!(
-            answer.contains("transfer-encoding=chunked") && answer.ends_with(hidden),
-            "{answer}"
+            response.contains("transfer-encoding=chunked") && response.ends_with(hidden),
+            "{response}"
         );
     }
     for lines in [
@@ -99,40 +99,40 @@ async fn requests_cannot_be_smuggled() {
         "transfer-encoding : chunked",
         "transfer-encoding: xchunked",
     ] {
-        let answer = send_raw(ground.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
+        let response = send_raw(harness.http, &format!("{head}{lines}\r\n\r\n{chunked}")).await;
         assert!(
-            answer.starts_with("HTTP/1.1 400 ") && !answer.contains("POST"),
-            "{lines}: {answer}"
+            response.starts_with("HTTP/1.1 400 ") && !response.contains("POST"),
+            "{lines}: {response}"
         );
     }
-    // A GET with a body of unknown length keeps it.
+    // A GET keeps its chunked body.
     let get = "GET / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
-    assert!(send_raw(ground.http, &format!("{get}{chunked}")).await.ends_with(hidden));
+    assert!(send_raw(harness.http, &format!("{get}{chunked}")).await.ends_with(hidden));
 }
 
 #[tokio::test]
 async fn unsent_request_is_retried_on_another_endpoint() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let ground = Harness::with(&[closed, named("alive").await], AppProtocol::Plain);
+    let harness = Harness::with(&[closed, named("alive").await], AppProtocol::Plain);
     for _ in 0..6 {
         let post = "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: 2\r\n\r\nhi";
-        assert!(send_raw(ground.http, post).await.ends_with("alive"));
+        assert!(send_raw(harness.http, post).await.ends_with("alive"));
     }
 }
 
 #[tokio::test]
 async fn only_idempotent_requests_are_retried() {
     let (silent, first_requests) = raw(vec![""; 1]).await;
-    let ground = Harness::with(&[silent], AppProtocol::Plain);
+    let harness = Harness::with(&[silent], AppProtocol::Plain);
     let post =
         "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    assert!(send_raw(ground.http, post).await.starts_with("HTTP/1.1 502 "));
+    assert!(send_raw(harness.http, post).await.starts_with("HTTP/1.1 502 "));
     assert_eq!(first_requests.await.unwrap().len(), 1);
 
     let (silent, second_requests) = raw(vec![""; 1]).await;
-    let ground = Harness::with(&[silent, named("alive").await], AppProtocol::Plain);
+    let harness = Harness::with(&[silent, named("alive").await], AppProtocol::Plain);
     for _ in 0..2 {
-        assert!(send_raw(ground.http, &get("app.example", "/")).await.ends_with("alive"));
+        assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("alive"));
     }
     assert!(second_requests.await.unwrap()[0].starts_with("GET / "));
 }
@@ -141,15 +141,15 @@ async fn only_idempotent_requests_are_retried() {
 async fn truncated_short_response_is_retried() {
     let half = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nal";
     let (dying, requests) = raw(vec![half]).await;
-    let ground = Harness::with(&[dying, named("alive").await], AppProtocol::Plain);
+    let harness = Harness::with(&[dying, named("alive").await], AppProtocol::Plain);
     for _ in 0..2 {
-        assert!(send_raw(ground.http, &get("app.example", "/")).await.ends_with("\r\n\r\nalive"));
+        assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("\r\n\r\nalive"));
     }
     assert_eq!(requests.await.unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn connections_to_endpoints_are_used_again() {
+async fn endpoint_connections_are_reused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let connections = Arc::new(AtomicUsize::new(0));
@@ -160,14 +160,14 @@ async fn connections_to_endpoints_are_used_again() {
             tokio::spawn(async move {
                 let mut bytes = [0; 4096];
                 while stream.read(&mut bytes).await.is_ok_and(|count| count > 0) {
-                    let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
-                    stream.write_all(answer).await.unwrap();
+                    let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+                    stream.write_all(response).await.unwrap();
                 }
             });
         }
     });
-    let ground = Harness::with(&[address], AppProtocol::Plain);
-    let mut client = TcpStream::connect(ground.http).await.unwrap();
+    let harness = Harness::with(&[address], AppProtocol::Plain);
+    let mut client = TcpStream::connect(harness.http).await.unwrap();
     let mut bytes = [0; 4096];
     for _ in 0..50 {
         client.write_all(b"GET / HTTP/1.1\r\nhost: app.example\r\n\r\n").await.unwrap();
@@ -179,7 +179,7 @@ async fn connections_to_endpoints_are_used_again() {
 }
 
 #[tokio::test]
-async fn a_websocket_is_passed_on_both_ways() {
+async fn websocket_is_proxied_in_both_directions() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -191,15 +191,15 @@ async fn a_websocket_is_passed_on_both_ways() {
             received.contains("upgrade: websocket") && received.contains("connection: upgrade"),
             "{received}"
         );
-        let answer = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\
+        let upgrade_response = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\
             sec-websocket-accept: x\r\n\r\nfirst";
-        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream.write_all(upgrade_response.as_bytes()).await.unwrap();
         while let Ok(count @ 1..) = stream.read(&mut bytes).await {
             stream.write_all(&bytes[..count]).await.unwrap();
         }
     });
-    let mut ground = Harness::with(&[address], AppProtocol::Plain);
-    let mut client = TcpStream::connect(ground.http).await.unwrap();
+    let mut harness = Harness::with(&[address], AppProtocol::Plain);
+    let mut client = TcpStream::connect(harness.http).await.unwrap();
     let request = "GET /ws HTTP/1.1\r\nhost: app.example\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     client.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
@@ -218,7 +218,7 @@ async fn a_websocket_is_passed_on_both_ways() {
         "{response}"
     );
     // Closing the port does not end an upgraded connection.
-    ground.ports.clear();
+    harness.ports.clear();
     client.write_all(b"hello").await.unwrap();
     let mut echoed = [0; 5];
     client.read_exact(&mut echoed).await.unwrap();
@@ -237,8 +237,8 @@ async fn responses_are_streamed_and_finish_after_the_port_closes() {
         });
         async { Response::new(http_body_util::StreamBody::new(Box::pin(parts))) }
     });
-    let mut ground = Harness::with(&[slow.await], AppProtocol::Plain);
-    let mut client = TcpStream::connect(ground.http).await.unwrap();
+    let mut harness = Harness::with(&[slow.await], AppProtocol::Plain);
+    let mut client = TcpStream::connect(harness.http).await.unwrap();
     client.write_all(get("app.example", "/").as_bytes()).await.unwrap();
     let mut response = String::new();
     for part in ["one", "two"] {
@@ -250,7 +250,7 @@ async fn responses_are_streamed_and_finish_after_the_port_closes() {
             assert_ne!(count, 0, "{response}");
             response.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
-        ground.ports.clear();
+        harness.ports.clear();
     }
     drop(step);
     let mut rest = String::new();

@@ -43,14 +43,14 @@ pub async fn grpc_echo(
 }
 
 #[tokio::test]
-async fn a_call_of_grpc_goes_through_with_its_trailers() {
-    let ground = Harness::with(&[application(grpc_echo).await], AppProtocol::Http2);
-    let client = client(ground.http).await;
+async fn grpc_call_is_proxied_with_trailers() {
+    let harness = Harness::with(&[application(grpc_echo).await], AppProtocol::Http2);
+    let client = client(harness.http).await;
     let calls = (0..100).map(|n| {
         let mut client = client.clone();
         async move {
-            let answer = client.send_request(call(&format!("/{n}"))).await.unwrap();
-            let body = answer.into_body().collect().await.unwrap();
+            let response = client.send_request(call(&format!("/{n}"))).await.unwrap();
+            let body = response.into_body().collect().await.unwrap();
             assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
             assert_eq!(body.to_bytes(), "question");
         }
@@ -59,8 +59,8 @@ async fn a_call_of_grpc_goes_through_with_its_trailers() {
 }
 
 #[tokio::test]
-async fn clients_speak_http2_to_applications_that_do_not() {
-    let ground = Harness::with(&[named("old").await], AppProtocol::Plain);
-    let answer = client(ground.http).await.send_request(call("/")).await.unwrap();
-    assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), "old");
+async fn http2_client_reaches_http1_backend() {
+    let harness = Harness::with(&[named("old").await], AppProtocol::Plain);
+    let response = client(harness.http).await.send_request(call("/")).await.unwrap();
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "old");
 }

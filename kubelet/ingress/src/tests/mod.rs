@@ -1,4 +1,4 @@
-//! The proxy with real clients and applications, all on this machine's loopback device.
+//! Tests of the proxy with real clients and backends over loopback.
 
 mod annotated;
 mod client_auth;

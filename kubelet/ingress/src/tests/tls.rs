@@ -1,4 +1,4 @@
-//! Certificates.
+//! Tests of TLS termination and certificate selection.
 
 use super::harness::{Harness, get, named};
 use crate::Certificate;
@@ -48,29 +48,29 @@ pub async fn connect_tls(
 }
 
 #[tokio::test]
-async fn each_host_has_its_certificate_and_a_new_one_ends_no_connection() {
+async fn certificate_is_selected_by_host_and_rotation_keeps_connections() {
     let app = named("app").await;
-    let ground = Harness::new();
+    let harness = Harness::new();
     let (old, trusts_old) = certificate("app.example");
     let (new, trusts_new) = certificate("app.example");
     let (wild, trusts_wild) = certificate("*.b.example");
     let show = |one: Certificate| {
         let all = [("app.example", one), ("*.b.example", wild.clone())];
         let all = all.map(|(host, certificate)| (host.to_owned(), certificate));
-        ground.configure(&[app], AppProtocol::Plain, HashMap::from(all));
+        harness.configure(&[app], AppProtocol::Plain, HashMap::from(all));
     };
     show(old);
-    let mut open = connect_tls(ground.https, "app.example", &trusts_old).await.unwrap();
-    connect_tls(ground.https, "a.b.example", &trusts_wild).await.unwrap();
-    assert!(connect_tls(ground.https, "app.example", &trusts_wild).await.is_err());
+    let mut open = connect_tls(harness.https, "app.example", &trusts_old).await.unwrap();
+    connect_tls(harness.https, "a.b.example", &trusts_wild).await.unwrap();
+    assert!(connect_tls(harness.https, "app.example", &trusts_wild).await.is_err());
     // A host without a certificate gets the untrusted fallback.
-    assert!(connect_tls(ground.https, "c.example", &trusts_old).await.is_err());
+    assert!(connect_tls(harness.https, "c.example", &trusts_old).await.is_err());
     show(new);
-    connect_tls(ground.https, "app.example", &trusts_new).await.unwrap();
+    connect_tls(harness.https, "app.example", &trusts_new).await.unwrap();
     open.write_all(get("app.example", "/").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    let _ = open.read_to_string(&mut answer).await;
-    assert!(answer.ends_with("app"), "{answer}");
+    let mut response = String::new();
+    let _ = open.read_to_string(&mut response).await;
+    assert!(response.ends_with("app"), "{response}");
 }
 
 #[test]

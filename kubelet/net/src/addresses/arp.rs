@@ -7,11 +7,11 @@ pub const ETHERTYPE: u16 = 0x0806;
 const BROADCAST: Mac = [0xff; 6];
 const ZERO_MAC: Mac = [0; 6];
 /// The hardware and protocol types (Ethernet, IPv4) and their address lengths.
-const KIND: [u8; 6] = [0, 1, 8, 0, 6, 4];
+const ETHERNET_IPV4_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
 const REPLY: [u8; 2] = [0, 2];
 /// The Ethernet header plus the ARP packet.
-const LENGTH: usize = 14 + 28;
+const FRAME_LEN: usize = 14 + 28;
 
 /// Builds a broadcast probe or announcement.
 pub fn build(from: Mac, kind: MessageKind, ip: Ipv4Addr) -> Vec<u8> {
@@ -39,7 +39,8 @@ struct Packet {
 impl Packet {
     /// Parses a frame; `None` if it is not ARP for IPv4.
     fn read(frame: &[u8]) -> Option<Self> {
-        let message = frame.get(14..LENGTH).filter(|message| message[..6] == KIND)?;
+        let message =
+            frame.get(14..FRAME_LEN).filter(|message| message[..6] == ETHERNET_IPV4_HEADER)?;
         let ip = |at: usize| Some(Ipv4Addr::from(<[u8; 4]>::try_from(&message[at..at + 4]).ok()?));
         let from = (message[8..14].try_into().ok()?, ip(14)?);
         Some(Packet { from, about: ip(24)?, is_request: message[6..8] == REQUEST })
@@ -71,7 +72,8 @@ impl Packet {
 /// Builds a frame to `to`, with the sender's addresses `of` and the target's addresses `about`.
 fn frame(to: Mac, kind: [u8; 2], of: (Mac, Ipv4Addr), about: (Mac, Ipv4Addr)) -> Vec<u8> {
     let (ethertype, own, other) = (ETHERTYPE.to_be_bytes(), of.1.octets(), about.1.octets());
-    let parts: [&[u8]; 9] = [&to, &of.0, &ethertype, &KIND, &kind, &of.0, &own, &about.0, &other];
+    let parts: [&[u8]; 9] =
+        [&to, &of.0, &ethertype, &ETHERNET_IPV4_HEADER, &kind, &of.0, &own, &about.0, &other];
     parts.concat()
 }
 
@@ -90,7 +92,7 @@ mod tests {
             let message = Message { from, kind, ip: ip.into() };
             let frame = build(from, kind, ip);
             assert_eq!(self::message(&frame), Some(message));
-            assert!((0..LENGTH).all(|end| self::message(&frame[..end]).is_none()));
+            assert!((0..FRAME_LEN).all(|end| self::message(&frame[..end]).is_none()));
         }
     }
 

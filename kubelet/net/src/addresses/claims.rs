@@ -167,8 +167,9 @@ impl Claims {
                 }
                 (claim.is_held, claim.holder, claim.last_seen) = (false, Some(from), now);
                 (claim.sent, claim.at) = (0, later);
-                let is_conflict =
-                    claim.last_announced.is_some_and(|told| now > told + CONFLICT_TIMEOUT);
+                let is_conflict = claim
+                    .last_announced
+                    .is_some_and(|announced_at| now > announced_at + CONFLICT_TIMEOUT);
                 if is_conflict {
                     claim.last_announced = None;
                 }
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_has_each_address_and_keeps_it() {
+    fn each_address_has_one_stable_holder() {
         for nodes in [1, 2, 3, 10] {
             let mut link = Link::with(nodes, 20);
             link.pass(2 * SECOND);
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_nodes_addresses_move_at_once() {
+    fn addresses_of_a_dead_node_fail_over_immediately() {
         for nodes in [2, 3, 10] {
             let mut link = Link::with(nodes, 20);
             link.pass(7 * SECOND);

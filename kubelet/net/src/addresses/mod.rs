@@ -124,7 +124,7 @@ impl Addresses {
                 }
                 let action =
                     received.message.and_then(|message| place.claims.receive(&message, now));
-                action.into_iter().map(|deed| (at, deed)).collect()
+                action.into_iter().map(|step| (at, step)).collect()
             }
             Event::Due => {
                 let all = self.places.iter_mut().enumerate();
@@ -137,8 +137,8 @@ impl Addresses {
         };
         self.sync().await?;
         let mut events = Vec::new();
-        for (at, deed) in actions {
-            match deed {
+        for (at, step) in actions {
+            match step {
                 Action::Send(word, ip) => self.places[at].socket.broadcast(word, ip),
                 Action::Report(claim_event) => events.push(claim_event),
             }
@@ -146,7 +146,7 @@ impl Addresses {
         Ok(events)
     }
 
-    /// Finds the links of the wanted addresses.
+    /// Looks up the interfaces for the desired addresses.
     async fn refresh_links(&mut self) -> Result<(), NetError> {
         self.there = None;
         let there = self.read().await?;
@@ -224,10 +224,10 @@ impl LinkState {
 
     /// Replies to a request for an address that this node holds.
     fn reply(&self, received: &Received) {
-        if let Some((wanted, answer)) = &received.request
+        if let Some((wanted, frame)) = &received.request
             && self.claims.held().any(|ip| ip == *wanted)
         {
-            self.socket.send(answer);
+            self.socket.send(frame);
         }
     }
 }

@@ -8,25 +8,25 @@ use std::net::Ipv6Addr;
 pub const ETHERTYPE: u16 = 0x86dd;
 const ICMP: u8 = 58;
 /// The hop limit of a packet that no router has forwarded.
-const UNROUTED: u8 = 255;
+const HOP_LIMIT: u8 = 255;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 /// Advertisement flags: the message is a reply; it overrides cached entries.
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 /// The type and length of the target link-layer address option.
-const DEVICE: [u8; 2] = [2, 1];
+const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
 /// A nonce option (RFC 3971), which other hosts ignore. It distinguishes a node's announcement from a kernel's reply,
 /// which is multicast as well.
 const NODE_NONCE: [u8; 8] = *b"\x0e\x01rkube\0";
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// Frame offsets of the next header, the source address, the ICMP type, the target address and the options.
-const AT_PROTOCOL: usize = 20;
-const AT_SOURCE: usize = 22;
-const AT_KIND: usize = 54;
-const AT_TARGET: usize = 62;
-const AT_OPTIONS: usize = 78;
+const NEXT_HEADER_OFFSET: usize = 20;
+const SOURCE_OFFSET: usize = 22;
+const ICMP_TYPE_OFFSET: usize = 54;
+const TARGET_OFFSET: usize = 62;
+const OPTIONS_OFFSET: usize = 78;
 
 /// A BPF filter that drops all other IPv6 packets in the kernel.
 pub const FILTER: [SockFilter; 7] = {
@@ -34,9 +34,9 @@ pub const FILTER: [SockFilter; 7] = {
     const SKIP_IF_EQUAL: u16 = 0x15;
     const PASS_BYTES: u16 = 0x06;
     [
-        SockFilter::new(LOAD_BYTE, 0, 0, AT_PROTOCOL as u32),
+        SockFilter::new(LOAD_BYTE, 0, 0, NEXT_HEADER_OFFSET as u32),
         SockFilter::new(SKIP_IF_EQUAL, 0, 4, ICMP as u32),
-        SockFilter::new(LOAD_BYTE, 0, 0, AT_KIND as u32),
+        SockFilter::new(LOAD_BYTE, 0, 0, ICMP_TYPE_OFFSET as u32),
         SockFilter::new(SKIP_IF_EQUAL, 1, 0, SOLICITATION as u32),
         SockFilter::new(SKIP_IF_EQUAL, 0, 1, ADVERTISEMENT as u32),
         SockFilter::new(PASS_BYTES, 0, 0, u32::MAX),
@@ -45,14 +45,14 @@ pub const FILTER: [SockFilter; 7] = {
 };
 
 /// The addresses of a sender or a receiver.
-type End = (Mac, Ipv6Addr);
+type HostAddresses = (Mac, Ipv6Addr);
 
 /// The solicited-node multicast group of an address.
 pub fn group_of(ip: Ipv6Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0) | ip & Ipv6Addr::from_bits(0xff_ffff)
 }
 
-fn members(group: Ipv6Addr) -> End {
+fn members(group: Ipv6Addr) -> HostAddresses {
     let [.., a, b, c, d] = group.octets();
     ([0x33, 0x33, a, b, c, d], group)
 }
@@ -73,13 +73,14 @@ pub fn build(from: Mac, kind: MessageKind, ip: Ipv6Addr) -> Vec<u8> {
 
 /// Parses a frame received on the interface `own`; `None` if it is not neighbor discovery.
 pub fn parse(frame: &[u8], own: Mac) -> Option<Received> {
-    let options = frame.get(AT_OPTIONS..)?;
-    if frame[AT_PROTOCOL..AT_SOURCE] != [ICMP, UNROUTED] {
+    let options = frame.get(OPTIONS_OFFSET..)?;
+    if frame[NEXT_HEADER_OFFSET..SOURCE_OFFSET] != [ICMP, HOP_LIMIT] {
         return None;
     }
     let address = |at: usize| Some(Ipv6Addr::from(*frame[at..].first_chunk::<16>()?));
-    let (from, source, ip) = (*frame[6..].first_chunk()?, address(AT_SOURCE)?, address(AT_TARGET)?);
-    let (kind, reply) = match frame[AT_KIND] {
+    let (from, source, ip) =
+        (*frame[6..].first_chunk()?, address(SOURCE_OFFSET)?, address(TARGET_OFFSET)?);
+    let (kind, reply) = match frame[ICMP_TYPE_OFFSET] {
         SOLICITATION if source.is_unspecified() => {
             (Some(MessageKind::Probe), Some(build(own, MessageKind::Reply, ip)))
         }
@@ -93,22 +94,22 @@ pub fn parse(frame: &[u8], own: Mac) -> Option<Received> {
         _ => return None,
     };
     let message = kind.map(|word| Message { from, kind: word, ip: ip.into() });
-    Some(Received { message, request: reply.map(|answer| (ip.into(), answer)) })
+    Some(Received { message, request: reply.map(|bytes| (ip.into(), bytes)) })
 }
 
-fn advertisement(from: End, to: End, flags: u8, options: &[u8]) -> Vec<u8> {
-    let body = [&from.1.octets()[..], &DEVICE, &from.0, options].concat();
+fn advertisement(from: HostAddresses, to: HostAddresses, flags: u8, options: &[u8]) -> Vec<u8> {
+    let body = [&from.1.octets()[..], &TARGET_MAC_OPTION, &from.0, options].concat();
     frame(from, to, [ADVERTISEMENT, flags], &body)
 }
 
-fn frame(from: End, to: End, [kind, flags]: [u8; 2], body: &[u8]) -> Vec<u8> {
+fn frame(from: HostAddresses, to: HostAddresses, [kind, flags]: [u8; 2], body: &[u8]) -> Vec<u8> {
     let mut message = [&[kind, 0, 0, 0, flags, 0, 0, 0], body].concat();
     let length = (message.len() as u16).to_be_bytes();
     let ends = [from.1.octets(), to.1.octets()].concat();
     let sum = checksum(&[&ends[..], &length, &[0, ICMP], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let ethernet = [&to.0[..], &from.0, &ETHERTYPE.to_be_bytes()].concat();
-    [&ethernet[..], &[0x60, 0, 0, 0], &length, &[ICMP, UNROUTED], &ends, &message].concat()
+    [&ethernet[..], &[0x60, 0, 0, 0], &length, &[ICMP, HOP_LIMIT], &ends, &message].concat()
 }
 
 /// The Internet checksum (RFC 1071) of an even number of bytes.
@@ -136,8 +137,8 @@ mod tests {
                 parse(&frame, OWN).unwrap().message,
                 Some(Message { from: OTHER, kind, ip: IP.into() })
             );
-            assert!((0..AT_OPTIONS).all(|end| parse(&frame[..end], OWN).is_none()));
-            frame[AT_SOURCE - 1] -= 1;
+            assert!((0..OPTIONS_OFFSET).all(|end| parse(&frame[..end], OWN).is_none()));
+            frame[SOURCE_OFFSET - 1] -= 1;
             assert_eq!(parse(&frame, OWN), None);
         }
     }

@@ -1,7 +1,7 @@
 //! DNAT for connections to an address, which lasts only as long as this process.
 
 use crate::command::{NetError, tables};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -50,7 +50,7 @@ impl Redirect {
     }
 }
 
-/// One line, so one transaction.
+/// Builds the nft script as a single line, so that it is applied as one transaction.
 fn script(table: &str, from: SocketAddr, to: SocketAddr) -> String {
     let (ip, port) = (from.ip(), from.port());
     let family = Family::of(ip).word();

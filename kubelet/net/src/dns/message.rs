@@ -5,7 +5,7 @@ use super::names::{Data, Record};
 use std::ops::Range;
 
 /// The length of the header.
-const HEADER: usize = 12;
+const HEADER_LEN: usize = 12;
 /// The UDP payload size of a client without EDNS (RFC 1035, section 2.3.4).
 const MIN_UDP_SIZE: u16 = 512;
 /// The UDP payload size that avoids fragmentation on all networks (DNS flag day 2020).
@@ -50,7 +50,6 @@ pub enum Code {
     NameError = 3,
     /// NOTIMP: the opcode is not supported.
     NotImplemented = 4,
-    /// REFUSED.
     Refused = 5,
     /// BADVERS: an unknown EDNS version. The code's upper bits are in the OPT record.
     BadVersion = 16,
@@ -94,7 +93,7 @@ impl<'a> Reader<'a> {
 
 /// A client's EDNS parameters (RFC 6891).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Extension {
+struct Edns {
     udp_size: u16,
     version: u8,
 }
@@ -112,7 +111,7 @@ pub struct Question {
     class: u16,
     /// The position of the question section in the message.
     place: Range<usize>,
-    extension: Option<Extension>,
+    extension: Option<Edns>,
 }
 
 impl Question {
@@ -156,7 +155,7 @@ impl Question {
             }));
         }
         (self.kind, self.class) = (reader.word()?, reader.word()?);
-        self.place = HEADER..reader.at;
+        self.place = HEADER_LEN..reader.at;
         for _ in 0..records {
             reader.skip_name()?;
             let (kind, udp_size) = (reader.word()?, reader.word()?);
@@ -164,7 +163,7 @@ impl Question {
             let length = reader.word()?;
             reader.take(length.into())?;
             if kind == kind::OPT {
-                self.extension = Some(Extension { udp_size, version });
+                self.extension = Some(Edns { udp_size, version });
             }
         }
         Some(self)
@@ -185,7 +184,7 @@ impl Question {
     /// The error code for a query that cannot be served, whatever its name.
     pub fn error_code(&self) -> Option<Code> {
         match self.extension {
-            Some(Extension { version: 1.., .. }) => Some(Code::BadVersion),
+            Some(Edns { version: 1.., .. }) => Some(Code::BadVersion),
             _ if ![IN, ANY_CLASS].contains(&self.class) => Some(Code::Refused),
             _ => None,
         }
@@ -200,7 +199,7 @@ impl Question {
     pub fn cache_key(&self, message: &[u8]) -> Vec<u8> {
         let mut key = message[2..].to_vec();
         // The name is followed by type and class, whose bytes may look like letters.
-        key[HEADER - 2..self.place.end - 2 - 4].make_ascii_lowercase();
+        key[HEADER_LEN - 2..self.place.end - 2 - 4].make_ascii_lowercase();
         key
     }
 
@@ -213,8 +212,8 @@ impl Question {
     }
 
     /// Whether `response` belongs to this query, which is `message`. An error response need not repeat the question.
-    pub fn is_answered_by(&self, message: &[u8], response: &[u8]) -> bool {
-        let Some(flags) = response.get(3).filter(|_| response.len() >= HEADER) else {
+    pub fn matches_response(&self, message: &[u8], response: &[u8]) -> bool {
+        let Some(flags) = response.get(3).filter(|_| response.len() >= HEADER_LEN) else {
             return false;
         };
         let is_definitive =
@@ -268,7 +267,7 @@ impl Question {
     /// Writes the queried name as a compression pointer.
     fn write_name(&self, out: &mut Vec<u8>, name: &str) {
         if name == self.name {
-            out.extend([0xc0, HEADER as u8]);
+            out.extend([0xc0, HEADER_LEN as u8]);
         } else {
             write_name(out, name);
         }

@@ -4,7 +4,7 @@ use super::message::kind;
 use crate::services::{Endpoint, EndpointPort, Name, Service, Services, Target};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The version of the specification.
+/// The version of the Kubernetes DNS specification that is implemented.
 const VERSION: &str = "1.1.0";
 
 /// The data of a record.
@@ -138,8 +138,8 @@ struct Lookup<'a> {
 }
 
 impl Lookup<'_> {
-    /// The records at a name whose labels before the Service's are `rest`; None if there is no such
-    /// name.
+    /// The records for a name under the Service, where `rest` holds the labels before the Service name; `None` if the
+    /// name does not exist.
     fn below(&self, name: &str, rest: &[&str], wanted: u16) -> Option<Vec<Record>> {
         let own = name_of(self.key, self.domain);
         match (&self.service.target, rest) {

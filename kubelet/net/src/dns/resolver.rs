@@ -29,12 +29,12 @@ pub enum Outcome {
     /// The response; `None` if the message is not a query.
     Now(Option<Vec<u8>>),
     /// Upstream servers must be queried.
-    Later(Later),
+    Later(PendingQuery),
 }
 
 /// A query that needs upstream servers.
 #[derive(Debug)]
-pub struct Later {
+pub struct PendingQuery {
     question: Question,
     /// The CNAME records that the cluster has contributed so far.
     records: Vec<Record>,
@@ -99,15 +99,20 @@ impl Resolver {
                         .flatten();
                 match known {
                     Some(cached) => Outcome::Now(Some(cached)),
-                    None => Outcome::Later(Later { question, records, forward }),
+                    None => Outcome::Later(PendingQuery { question, records, forward }),
                 }
             }
         }
     }
 
     /// Completes a query through upstream servers.
-    pub async fn resolve_upstream(&self, later: Later, message: &[u8], by: Transport) -> Vec<u8> {
-        let Later { question, mut records, forward } = later;
+    pub async fn resolve_upstream(
+        &self,
+        later: PendingQuery,
+        message: &[u8],
+        by: Transport,
+    ) -> Vec<u8> {
+        let PendingQuery { question, mut records, forward } = later;
         if forward.name == question.name && records.is_empty() {
             let response = self.upstreams.query(&question, message, by, &forward.servers).await;
             return response.unwrap_or_else(|| {
@@ -216,13 +221,13 @@ impl Resolver {
         let message = Question::build(&forward.name, wanted);
         let question = Question::read(&message).ok()?;
         for by in [Transport::Udp, Transport::Tcp] {
-            let answer = match self.upstreams.cached(&question, &message) {
-                Some(answer) => answer,
+            let bytes = match self.upstreams.cached(&question, &message) {
+                Some(cached) => cached,
                 None => self.upstreams.query(&question, &message, by, &forward.servers).await?,
             };
-            let answer = UpstreamResponse::read(&answer)?;
-            if !answer.is_truncated {
-                return Some(answer);
+            let parsed = UpstreamResponse::read(&bytes)?;
+            if !parsed.is_truncated {
+                return Some(parsed);
             }
         }
         None

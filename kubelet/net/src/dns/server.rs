@@ -1,13 +1,12 @@
-//! The server of [`super`]: UDP and TCP on port 53 of the cluster's DNS address, which every node
-//! has on its loopback device.
+//! The cluster DNS server: UDP and TCP on port 53 of the cluster DNS IP, which every node has on its loopback device.
 //!
-//! The sockets are bound to [`LISTEN_PORT`], so that a DNS server of the host can bind port 53 on all addresses.
+//! The sockets are bound to [`LISTEN_PORT`], so that a DNS server on the host can bind port 53 on all addresses.
 //! nftables rules translate the port ([`chains`]).
 
 use super::resolver::{Outcome, Resolver};
 use super::upstream::{MAX_MESSAGE, PORT, Transport, read_message, write_message};
 use crate::command::{NetError, add_address, ip_batch};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use rkube_process::listener::{ConnectionLimits, LimitedListener};
 use std::io;
@@ -89,8 +88,8 @@ pub async fn datagrams(
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         let message = &buffer[..length];
         let later = match resolver.resolve(message, Transport::Udp) {
-            Outcome::Now(Some(answer)) => {
-                let _ = socket.send_to(&answer, from).await;
+            Outcome::Now(Some(reply)) => {
+                let _ = socket.send_to(&reply, from).await;
                 continue;
             }
             Outcome::Now(None) => continue,
@@ -102,8 +101,8 @@ pub async fn datagrams(
         }
         let (message, resolver, socket) = (message.to_vec(), resolver.clone(), socket.clone());
         in_flight.spawn(async move {
-            let answer = resolver.resolve_upstream(later, &message, Transport::Udp).await;
-            let _ = socket.send_to(&answer, from).await;
+            let reply = resolver.resolve_upstream(later, &message, Transport::Udp).await;
+            let _ = socket.send_to(&reply, from).await;
         });
     }
 }
@@ -129,7 +128,7 @@ async fn connection(mut stream: TcpStream, resolver: &Resolver) -> io::Result<()
     loop {
         let message = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await??;
         let response = match resolver.resolve(&message, Transport::Tcp) {
-            Outcome::Now(Some(answer)) => answer,
+            Outcome::Now(Some(reply)) => reply,
             Outcome::Now(None) => return Ok(()),
             Outcome::Later(later) => {
                 resolver.resolve_upstream(later, &message, Transport::Tcp).await

@@ -44,56 +44,56 @@ fn query(name: &str, kind: TYPE, udp_size: Option<u16>) -> Vec<u8> {
 
 async fn response_to(resolver: &Resolver, message: &[u8], by: Transport) -> Option<Vec<u8>> {
     match resolver.resolve(message, by) {
-        Outcome::Now(answer) => answer,
+        Outcome::Now(response) => response,
         Outcome::Later(later) => Some(resolver.resolve_upstream(later, message, by).await),
     }
 }
 
 /// The response code, and the number of answer and authority records.
-fn summary(answer: &[u8]) -> (RCODE, usize, usize) {
-    let answer = Packet::parse(answer).unwrap();
-    assert!(answer.has_flags(PacketFlag::RESPONSE));
-    assert_eq!((answer.id(), answer.questions.len()), (7, 1));
-    (answer.rcode(), answer.answers.len(), answer.name_servers.len())
+fn summary(response: &[u8]) -> (RCODE, usize, usize) {
+    let response = Packet::parse(response).unwrap();
+    assert!(response.has_flags(PacketFlag::RESPONSE));
+    assert_eq!((response.id(), response.questions.len()), (7, 1));
+    (response.rcode(), response.answers.len(), response.name_servers.len())
 }
 
 #[tokio::test]
 async fn responses_have_the_right_code_and_record_counts() {
     let resolver = resolver(2);
-    let ask = async |name: &str, kind| {
-        let answer =
+    let lookup = async |name: &str, kind| {
+        let response =
             response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
-        assert!(Packet::parse(&answer).unwrap().has_flags(PacketFlag::AUTHORITATIVE_ANSWER));
-        summary(&answer)
+        assert!(Packet::parse(&response).unwrap().has_flags(PacketFlag::AUTHORITATIVE_ANSWER));
+        summary(&response)
     };
     // Names are case-insensitive. Some clients randomize the case to detect spoofing.
-    assert_eq!(ask("WEB.shop.svc.Cluster.local", TYPE::A).await, (RCODE::NoError, 1, 0));
-    assert_eq!(ask("peers.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
+    assert_eq!(lookup("WEB.shop.svc.Cluster.local", TYPE::A).await, (RCODE::NoError, 1, 0));
+    assert_eq!(lookup("peers.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
     // A name without records of the queried type gets NODATA, not NXDOMAIN.
-    assert_eq!(ask("web.shop.svc.cluster.local", TYPE::AAAA).await, (RCODE::NoError, 0, 1));
-    assert_eq!(ask("no.shop.svc.cluster.local", TYPE::A).await, (RCODE::NameError, 0, 1));
+    assert_eq!(lookup("web.shop.svc.cluster.local", TYPE::AAAA).await, (RCODE::NoError, 0, 1));
+    assert_eq!(lookup("no.shop.svc.cluster.local", TYPE::A).await, (RCODE::NameError, 0, 1));
     // A CNAME comes with the records of its target.
-    assert_eq!(ask("away.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
-    assert_eq!(ask("away.shop.svc.cluster.local", TYPE::CNAME).await, (RCODE::NoError, 1, 0));
+    assert_eq!(lookup("away.shop.svc.cluster.local", TYPE::A).await, (RCODE::NoError, 2, 0));
+    assert_eq!(lookup("away.shop.svc.cluster.local", TYPE::CNAME).await, (RCODE::NoError, 1, 0));
     let port = "_http._tcp.web.shop.svc.cluster.local";
-    assert_eq!(ask(port, TYPE::SRV).await, (RCODE::NoError, 1, 0));
-    assert_eq!(ask("dns-version.cluster.local", TYPE::TXT).await, (RCODE::NoError, 1, 0));
-    assert_eq!(ask("7.0.43.10.in-addr.arpa", TYPE::PTR).await, (RCODE::NoError, 1, 0));
+    assert_eq!(lookup(port, TYPE::SRV).await, (RCODE::NoError, 1, 0));
+    assert_eq!(lookup("dns-version.cluster.local", TYPE::TXT).await, (RCODE::NoError, 1, 0));
+    assert_eq!(lookup("7.0.43.10.in-addr.arpa", TYPE::PTR).await, (RCODE::NoError, 1, 0));
 }
 
 #[tokio::test]
 async fn records_are_readable_by_another_implementation() {
     let resolver = resolver(1);
-    let ask = async |name: &str, kind| {
-        let answer =
+    let lookup = async |name: &str, kind| {
+        let response =
             response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap();
-        let answer = Packet::parse(&answer).unwrap().answers[0].clone().into_owned();
-        assert_eq!((answer.name.to_string().to_lowercase(), answer.ttl), (name.to_owned(), 5));
-        format!("{:?}", answer.rdata)
+        let response = Packet::parse(&response).unwrap().answers[0].clone().into_owned();
+        assert_eq!((response.name.to_string().to_lowercase(), response.ttl), (name.to_owned(), 5));
+        format!("{:?}", response.rdata)
     };
-    let port = ask("_http._tcp.peers.shop.svc.cluster.local", TYPE::SRV).await;
+    let port = lookup("_http._tcp.peers.shop.svc.cluster.local", TYPE::SRV).await;
     assert!(port.contains("port: 8080") && port.contains("10-42-0-0.peers"), "{port}");
-    let name = ask("7.0.43.10.in-addr.arpa", TYPE::PTR).await;
+    let name = lookup("7.0.43.10.in-addr.arpa", TYPE::PTR).await;
     assert!(name.contains("web.shop.svc.cluster.local"), "{name}");
 }
 
@@ -102,18 +102,18 @@ async fn unknown_record_type_gets_nodata() {
     let mut question = query("web.shop.svc.cluster.local", TYPE::A, None);
     let at = question.len() - 4;
     question[at..at + 2].copy_from_slice(&300u16.to_be_bytes());
-    let answer = response_to(&resolver(0), &question, Transport::Udp).await.unwrap();
-    assert_eq!(answer[3] & 0b1111, 0);
-    assert_eq!(answer[6..10], [0, 0, 0, 1], "no answer, one authority");
+    let response = response_to(&resolver(0), &question, Transport::Udp).await.unwrap();
+    assert_eq!(response[3] & 0b1111, 0);
+    assert_eq!(response[6..10], [0, 0, 0, 1], "no answer, one authority");
 }
 
 #[tokio::test]
 async fn large_response_is_truncated_over_udp_and_complete_over_tcp() {
     let resolver = resolver(200);
-    for (size, room, at_least) in [(None, 512, 25), (Some(4096), 1232, 70)] {
+    for (size, max_size, at_least) in [(None, 512, 25), (Some(4096), 1232, 70)] {
         let question = query("peers.shop.svc.cluster.local", TYPE::A, size);
         let cut = response_to(&resolver, &question, Transport::Udp).await.unwrap();
-        assert!(cut.len() <= room);
+        assert!(cut.len() <= max_size);
         let cut = Packet::parse(&cut).unwrap();
         assert!(cut.has_flags(PacketFlag::TRUNCATION));
         // Some clients never retry over TCP.
@@ -126,26 +126,26 @@ async fn large_response_is_truncated_over_udp_and_complete_over_tcp() {
 #[tokio::test]
 async fn malformed_queries_get_an_error_or_no_response() {
     let resolver = resolver(0);
-    let ask = async |message: &[u8]| response_to(&resolver, message, Transport::Udp).await;
-    assert_eq!(ask(b"garbage").await, None);
+    let lookup = async |message: &[u8]| response_to(&resolver, message, Transport::Udp).await;
+    assert_eq!(lookup(b"garbage").await, None);
     let reply = Packet::new_reply(7).build_bytes_vec().unwrap();
-    assert_eq!(ask(&reply).await, None);
+    assert_eq!(lookup(&reply).await, None);
     let question = query("web.shop.svc.cluster.local", TYPE::A, Some(1232));
-    let code = |answer: Option<Vec<u8>>| answer.unwrap()[3] & 0b1111;
+    let code = |response: Option<Vec<u8>>| response.unwrap()[3] & 0b1111;
     for end in 12..question.len() {
-        assert_eq!(code(ask(&question[..end]).await), 1, "{end} bytes of a question");
+        assert_eq!(code(lookup(&question[..end]).await), 1, "{end} bytes of a question");
     }
     let with = |at: usize, byte: u8| {
         let mut changed = question.clone();
         changed[at] = byte;
         changed
     };
-    assert_eq!(code(ask(&with(2, 0x21)).await), 4, "a notification");
-    assert_eq!(code(ask(&with(5, 2)).await), 1, "two questions");
+    assert_eq!(code(lookup(&with(2, 0x21)).await), 4, "a notification");
+    assert_eq!(code(lookup(&with(5, 2)).await), 1, "two questions");
     let version = question.len() - 5;
-    let answer = ask(&with(version, 1)).await.unwrap();
+    let response = lookup(&with(version, 1)).await.unwrap();
     assert_eq!(
-        (answer[3] & 0b1111, answer[answer.len() - 6]),
+        (response[3] & 0b1111, response[response.len() - 6]),
         (0, 1),
         "an unknown version of EDNS"
     );
@@ -155,8 +155,8 @@ async fn malformed_queries_get_an_error_or_no_response() {
 async fn unsynced_resolver_returns_servfail() {
     let resolver = of(Services::default());
     let question = query("web.shop.svc.cluster.local", TYPE::A, None);
-    let answer = response_to(&resolver, &question, Transport::Udp).await.unwrap();
-    assert_eq!(summary(&answer), (RCODE::ServerFailure, 0, 0));
+    let response = response_to(&resolver, &question, Transport::Udp).await.unwrap();
+    assert_eq!(summary(&response), (RCODE::ServerFailure, 0, 0));
 }
 
 /// An upstream server that knows `db.corp.example` and counts the queries.
@@ -202,20 +202,20 @@ async fn positive_and_negative_upstream_responses_are_cached() {
         domains: BTreeMap::from([("corp.example".into(), servers)]),
         others: Vec::new(),
     });
-    let ask = async |name: &str| {
+    let lookup = async |name: &str| {
         let message = query(name, TYPE::A, None);
         summary(&response_to(&resolver, &message, Transport::Udp).await.unwrap())
     };
     for name in ["db.corp.example", "DB.Corp.example", "db.corp.example"] {
-        assert_eq!(ask(name).await, (RCODE::NoError, 1, 0));
+        assert_eq!(lookup(name).await, (RCODE::NoError, 1, 0));
     }
     for _ in 0..3 {
-        assert_eq!(ask("no.corp.example").await, (RCODE::NameError, 0, 1));
+        assert_eq!(lookup("no.corp.example").await, (RCODE::NameError, 0, 1));
     }
     assert_eq!(queries.load(Ordering::Relaxed), 2);
     assert_eq!(failures.load(Ordering::Relaxed), 1, "a failing server is tried last");
     // A cluster name that is a CNAME for an external one includes its address.
-    assert_eq!(ask("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
+    assert_eq!(lookup("outside.shop.svc.cluster.local").await, (RCODE::NoError, 2, 0));
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
     let files = [("a.server".into(), servers.into()), ("b.override".into(), plugins)];
     let resolver = resolver(0);
     resolver.customize(rkube_api::coredns::Custom::parse(&files.into()));
-    let ask = async |name: &str, kind| {
+    let lookup = async |name: &str, kind| {
         response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap()
     };
     for (name, ip) in [
@@ -239,19 +239,19 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
         ("db.corp.example", [192, 0, 2, 1]),
         ("db.lan", [192, 0, 2, 1]),
     ] {
-        let response = ask(name, TYPE::A).await;
+        let response = lookup(name, TYPE::A).await;
         let record = Packet::parse(&response).unwrap().answers.remove(0);
         assert_eq!(record.name.to_string(), name);
         assert_eq!(record.rdata, RData::A(Ipv4Addr::from(ip).into()), "{name}");
     }
-    assert_eq!(summary(&ask("nas.home.test", TYPE::AAAA).await), (RCODE::NoError, 0, 1));
-    assert_eq!(summary(&ask("no.home.test", TYPE::A).await).0, RCODE::ServerFailure);
-    assert_eq!(summary(&ask("no.lan", TYPE::A).await).0, RCODE::NameError);
+    assert_eq!(summary(&lookup("nas.home.test", TYPE::AAAA).await), (RCODE::NoError, 0, 1));
+    assert_eq!(summary(&lookup("no.home.test", TYPE::A).await).0, RCODE::ServerFailure);
+    assert_eq!(summary(&lookup("no.lan", TYPE::A).await).0, RCODE::NameError);
 }
 
 /// No input from clients or upstream servers causes a panic or an oversized response.
 #[test]
-fn damaged_messages_do_no_harm() {
+fn corrupted_messages_cause_no_panic_or_oversized_response() {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     let resolver = resolver(40);
@@ -259,10 +259,10 @@ fn damaged_messages_do_no_harm() {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
     for (name, kind) in names.iter().zip([TYPE::A, TYPE::SRV]) {
         let question = query(name, kind, Some(1232));
-        let Outcome::Now(Some(answer)) = resolver.resolve(&question, Transport::Udp) else {
+        let Outcome::Now(Some(response)) = resolver.resolve(&question, Transport::Udp) else {
             panic!()
         };
-        seeds.extend([question, answer]);
+        seeds.extend([question, response]);
     }
     let mut random = StdRng::seed_from_u64(53);
     for _ in 0..20_000 {
@@ -275,14 +275,14 @@ fn damaged_messages_do_no_harm() {
                 _ => message.truncate(place.max(1)),
             }
         }
-        if let Outcome::Now(Some(answer)) = resolver.resolve(&message, Transport::Udp) {
-            assert!(answer.len() <= 1232, "{message:?}");
+        if let Outcome::Now(Some(response)) = resolver.resolve(&message, Transport::Udp) {
+            assert!(response.len() <= 1232, "{message:?}");
         }
         let whole = query(names[0], TYPE::A, None);
         let question = super::message::Question::read(&whole).unwrap();
         let mut cache = super::cache::Cache::default();
         let now = std::time::Instant::now();
-        if question.is_answered_by(&whole, &message) {
+        if question.matches_response(&whole, &message) {
             cache.put(&question, &whole, &message, now);
             cache.get(&question, &whole, now);
         }

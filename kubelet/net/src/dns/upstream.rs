@@ -84,7 +84,7 @@ impl Forwarding {
 
 /// The machine's name servers, and when they were read.
 #[derive(Debug)]
-struct List {
+struct HostServers {
     servers: Arc<[SocketAddr]>,
     read: Instant,
 }
@@ -94,7 +94,7 @@ struct List {
 pub struct Upstreams {
     own: IpAddr,
     forwarding: RwLock<Forwarding>,
-    list: Mutex<Option<List>>,
+    list: Mutex<Option<HostServers>>,
     /// The server that last responded after another had failed. It is tried first.
     preferred: Mutex<Option<SocketAddr>>,
     cache: Mutex<Cache>,
@@ -131,8 +131,8 @@ impl Upstreams {
         self.cache.lock().get(question, message, Instant::now())
     }
 
-    /// Forwards a query unchanged to one server after another. SERVFAIL or REFUSED is returned only if no other server
-    /// does better. `servers` replace the configured ones unless the list is empty.
+    /// Forwards a query unchanged to each server in turn. SERVFAIL or REFUSED is returned only if no server gives a
+    /// better response. A non-empty `servers` overrides the configured servers.
     pub async fn query(
         &self,
         question: &Question,
@@ -149,7 +149,7 @@ impl Upstreams {
                 }
             };
             let response = match timeout(UPSTREAM_TIMEOUT, exchange).await {
-                Ok(Ok(answer)) => answer,
+                Ok(Ok(reply)) => reply,
                 Ok(Err(error)) => {
                     tracing::debug!(%server, %error, "failed to forward a DNS query");
                     continue;
@@ -194,7 +194,7 @@ impl Upstreams {
             Some(known) if known.read.elapsed() < RESOLV_CONF_TTL => known.servers.clone(),
             _ => {
                 let servers: Arc<[SocketAddr]> = name_servers(self.own).into();
-                *list = Some(List { servers: servers.clone(), read: Instant::now() });
+                *list = Some(HostServers { servers: servers.clone(), read: Instant::now() });
                 servers
             }
         }
@@ -234,7 +234,7 @@ async fn query_udp(server: SocketAddr, question: &Question, message: &[u8]) -> i
     loop {
         let length = socket.recv(&mut buffer).await?;
         // The port, ID and question distinguish the real response from a spoofed one.
-        if question.is_answered_by(message, &buffer[..length]) {
+        if question.matches_response(message, &buffer[..length]) {
             buffer.truncate(length);
             return Ok(buffer);
         }
@@ -245,7 +245,7 @@ async fn query_tcp(server: SocketAddr, question: &Question, message: &[u8]) -> i
     let mut stream = TcpStream::connect(server).await?;
     write_message(&mut stream, message).await?;
     let response = read_message(&mut stream).await?;
-    match question.is_answered_by(message, &response) {
+    match question.matches_response(message, &response) {
         true => Ok(response),
         false => Err(io::Error::other("the response does not match the query")),
     }
@@ -258,7 +258,7 @@ pub async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-/// Writes a message as [`read_message`] reads it.
+/// Writes a length-prefixed DNS message to a TCP stream.
 pub async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     let mut all = length.to_be_bytes().to_vec();
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_servers_are_read_as_the_resolver_does() {
+    fn resolv_conf_name_servers_are_parsed_like_libc() {
         let text = "# nameserver 9.9.9.9\nsearch x\nnameserver 192.0.2.53\nnameserver  ::1 \nnameserver x\n";
         let read: Vec<String> = servers_in(text).iter().map(IpAddr::to_string).collect();
         assert_eq!(read, ["192.0.2.53", "::1"]);

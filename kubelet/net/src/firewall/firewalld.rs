@@ -3,7 +3,7 @@
 //! Runtime changes last until firewalld reloads. A reload changes its table, which triggers reapplying them. The
 //! administrator's permanent configuration is left alone.
 
-use super::Pass;
+use super::Allow;
 use crate::command::{NetError, run, tables};
 
 /// The table's family and name.
@@ -11,13 +11,13 @@ pub const TABLE: &str = "inet firewalld";
 const COMMAND: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
 
-impl Pass {
+impl Allow {
     /// The zone member for this traffic. firewalld already allows traffic that a Service has translated.
     fn member(&self) -> Option<(&'static str, String)> {
         match self {
-            Pass::By(device, _) => Some(("interface", device.clone())),
-            Pass::Through(net) => Some(("source", net.to_string())),
-            Pass::To(_) | Pass::ByService(_) => None,
+            Allow::By(device, _) => Some(("interface", device.clone())),
+            Allow::Through(net) => Some(("source", net.to_string())),
+            Allow::To(_) | Allow::ByService(_) => None,
         }
     }
 }
@@ -27,23 +27,23 @@ async fn is_running() -> Result<bool, NetError> {
 }
 
 /// Adds these to the zone.
-pub async fn allow(wanted: &[Pass]) -> Result<(), NetError> {
+pub async fn allow(wanted: &[Allow]) -> Result<(), NetError> {
     if !is_running().await? {
         return Ok(());
     }
-    for (kind, member) in wanted.iter().filter_map(Pass::member) {
+    for (kind, member) in wanted.iter().filter_map(Allow::member) {
         run(COMMAND, &["-q", ZONE, &format!("--add-{kind}={member}")], "").await?;
     }
     Ok(())
 }
 
 /// Removes these from the zone, unless they are in the permanent configuration.
-pub async fn revoke(given: &[Pass]) -> Result<bool, NetError> {
+pub async fn revoke(given: &[Allow]) -> Result<bool, NetError> {
     let mut changed = false;
     if !is_running().await? {
         return Ok(changed);
     }
-    for (kind, member) in given.iter().filter_map(Pass::member) {
+    for (kind, member) in given.iter().filter_map(Allow::member) {
         let query = format!("--query-{kind}={member}");
         let holds =
             async |when: &[&str]| run(COMMAND, &[when, &[ZONE, &query]].concat(), "").await.is_ok();
@@ -81,7 +81,7 @@ mod tests {
         while run(COMMAND, &["--state"], "").await.is_err() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
-        let pass = [Pass::Through("10.42.0.0/16".parse().unwrap()), Pass::ByService(Family::V4)];
+        let pass = [Allow::Through("10.42.0.0/16".parse().unwrap()), Allow::ByService(Family::V4)];
         let is_trusted =
             async || run(COMMAND, &[ZONE, "--query-source=10.42.0.0/16"], "").await.is_ok();
         firewall::allow("rkube", &pass).await.unwrap();

@@ -1,33 +1,33 @@
 //! Allows traffic in the iptables filter table, which Docker and ufw use.
 
-use super::Pass;
+use super::Allow;
 use crate::command::{NetError, run};
 use ipnet::IpNet;
 use rkube_api::family::Family;
 use std::fmt::Write as _;
 
-/// The tables, each with its family.
+/// The nftables tables that iptables uses, as family and name.
 pub const TABLES: [&str; 2] = ["ip filter", "ip6 filter"];
 
-impl Pass {
+impl Allow {
     /// The rules with their chains, as `iptables-save` writes them.
     fn rules(&self) -> Vec<String> {
         match self {
-            Pass::By(device, _) => vec![
+            Allow::By(device, _) => vec![
                 format!("INPUT -i {device}"),
                 format!("FORWARD -i {device}"),
                 format!("FORWARD -o {device}"),
             ],
-            Pass::Through(net) => vec![format!("FORWARD -s {net}"), format!("FORWARD -d {net}")],
-            Pass::To(ip) => vec![format!("INPUT -d {}", IpNet::from(*ip))],
-            Pass::ByService(_) => vec!["INPUT -m conntrack --ctstate DNAT".into()],
+            Allow::Through(net) => vec![format!("FORWARD -s {net}"), format!("FORWARD -d {net}")],
+            Allow::To(ip) => vec![format!("INPUT -d {}", IpNet::from(*ip))],
+            Allow::ByService(_) => vec!["INPUT -m conntrack --ctstate DNAT".into()],
         }
     }
 }
 
 /// The `iptables-restore` script that changes the filter table in `saved` (the output of `iptables-save`) to allow
 /// `wanted`; empty if nothing has to change. `mark` is the comment that identifies our rules.
-fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
+fn plan(saved: &str, mark: &str, wanted: &[Allow]) -> String {
     let ending = format!(" -m comment --comment {mark} -j ACCEPT");
     let lines: Vec<&str> = saved.lines().collect();
     // A chain that accepts by default and has no other rules needs none of ours.
@@ -36,7 +36,7 @@ fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
         lines.iter().any(|line| line.starts_with(&format!(":{chain} DROP")))
             || lines.iter().any(|line| line.starts_with(&of_others) && !line.ends_with(&ending))
     };
-    let rules = wanted.iter().flat_map(Pass::rules);
+    let rules = wanted.iter().flat_map(Allow::rules);
     let needed = rules.filter(|rule| rule.split(' ').next().is_some_and(drops));
     let wanted: Vec<String> = needed.map(|rule| rule + &ending).collect();
     let there: Vec<&str> = lines
@@ -56,22 +56,23 @@ fn plan(saved: &str, mark: &str, wanted: &[Pass]) -> String {
 }
 
 /// See [`super::allow`].
-pub async fn allow(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+pub async fn allow(mark: &str, wanted: &[Allow]) -> Result<bool, NetError> {
     let v4 = allow_family(Family::V4, mark, wanted).await?;
     Ok(allow_family(Family::V6, mark, wanted).await? || v4)
 }
 
-async fn allow_family(family: Family, mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+async fn allow_family(family: Family, mark: &str, wanted: &[Allow]) -> Result<bool, NetError> {
     let (save, restore) = match family {
         Family::V4 => ("iptables-save", "iptables-restore"),
         Family::V6 => ("ip6tables-save", "ip6tables-restore"),
     };
-    let wanted: Vec<Pass> = wanted.iter().filter(|pass| pass.family() == family).cloned().collect();
+    let wanted: Vec<Allow> =
+        wanted.iter().filter(|pass| pass.family() == family).cloned().collect();
     let saved = match run(save, &["-t", "filter"], "").await {
         Ok(saved) => saved,
         // A machine without iptables has no Docker or ufw either.
         Err(NetError::Start { .. }) => return Ok(false),
-        // A kernel may have no IPv6.
+        // The kernel may lack IPv6 support.
         Err(_) if family == Family::V6 && wanted.is_empty() => return Ok(false),
         Err(error) => return Err(error),
     };
@@ -90,13 +91,13 @@ mod tests {
     const DOCKER: &str = "*filter\n:INPUT ACCEPT [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n\
         :DOCKER-USER - [0:0]\n-A FORWARD -j DOCKER-USER\n-A DOCKER-USER -j RETURN\nCOMMIT\n";
 
-    fn wanted() -> [Pass; 3] {
+    fn wanted() -> [Allow; 3] {
         let pods = "10.42.0.0/16".parse().unwrap();
-        [Pass::Through(pods), Pass::To([10, 43, 0, 10].into()), Pass::ByService(Family::V4)]
+        [Allow::Through(pods), Allow::To([10, 43, 0, 10].into()), Allow::ByService(Family::V4)]
     }
 
     #[test]
-    fn a_chain_that_drops_gets_our_rules_first_and_once() {
+    fn rules_are_prepended_once_to_chains_that_drop() {
         let script = plan(DOCKER, "rkube", &wanted());
         assert_eq!(
             script,

@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Traffic to allow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pass {
+pub enum Allow {
     /// Input or forwarded traffic on this interface.
     By(String, Family),
     /// Forwarded traffic from or to this range.
@@ -33,32 +33,32 @@ pub enum Pass {
     ByService(Family),
 }
 
-impl Pass {
+impl Allow {
     fn family(&self) -> Family {
         match self {
-            Pass::By(_, family) | Pass::ByService(family) => *family,
-            Pass::Through(net) => net.family(),
-            Pass::To(ip) => ip.family(),
+            Allow::By(_, family) | Allow::ByService(family) => *family,
+            Allow::Through(net) => net.family(),
+            Allow::To(ip) => ip.family(),
         }
     }
 }
 
 /// Allows this traffic. `mark` identifies the owner of the rules; its other rules are removed. Returns whether the
 /// iptables rules changed.
-pub async fn allow(mark: &str, wanted: &[Pass]) -> Result<bool, NetError> {
+pub async fn allow(mark: &str, wanted: &[Allow]) -> Result<bool, NetError> {
     let changed = iptables::allow(mark, wanted).await?;
     firewalld::allow(wanted).await?;
     Ok(changed)
 }
 
 /// Removes the rules for this traffic. Returns whether anything changed.
-pub async fn revoke(mark: &str, given: &[Pass]) -> Result<bool, NetError> {
+pub async fn revoke(mark: &str, given: &[Allow]) -> Result<bool, NetError> {
     let changed = iptables::allow(mark, &[]).await?;
     Ok(firewalld::revoke(given).await? || changed)
 }
 
 /// Keeps this traffic allowed for as long as it is polled, even if another process rewrites the firewall.
-pub async fn keep(mark: &str, wanted: &[Pass]) -> Infallible {
+pub async fn keep(mark: &str, wanted: &[Allow]) -> Infallible {
     loop {
         let Err(error) = keep_once(mark, wanted).await;
         tracing::warn!(%error, "failed to configure the host firewall, which may block cluster traffic; will retry");
@@ -66,7 +66,7 @@ pub async fn keep(mark: &str, wanted: &[Pass]) -> Infallible {
     }
 }
 
-async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> {
+async fn keep_once(mark: &str, wanted: &[Allow]) -> Result<Infallible, NetError> {
     let to_error = |source| NetError::File { path: "nftables notifications".into(), source };
     let mut notices = Notices::open().map_err(to_error)?;
     loop {
@@ -82,7 +82,7 @@ async fn keep_once(mark: &str, wanted: &[Pass]) -> Result<Infallible, NetError> 
             Notice::Missed => true,
         };
         while !notices.next().await.map_err(to_error)?.iter().any(concerns) {}
-        // Firewalls are written in many steps.
+        // Firewall tools write their rules in many steps, so wait for them to finish.
         tokio::time::sleep(SETTLE_DELAY).await;
     }
 }

@@ -13,7 +13,7 @@ mod tcp;
 mod udp;
 
 use crate::command::{NetError, nft};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::nft::{HostPortList, Protocol};
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
@@ -82,16 +82,16 @@ pub struct Loopback {
     open: Option<(Ports, JoinSet<()>)>,
 }
 
-/// The ports of our own sockets.
+/// The ports of the forwarder's listening sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ports {
-    v4: Pair,
+    v4: PortPair,
     /// None on a machine without IPv6.
-    v6: Option<Pair>,
+    v6: Option<PortPair>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Pair {
+struct PortPair {
     tcp: u16,
     udp: u16,
 }
@@ -145,16 +145,16 @@ impl Loopback {
     fn listen(&mut self) -> std::io::Result<Ports> {
         let mut listening = JoinSet::new();
         let v4 = self.listen_at(Ipv4Addr::LOCALHOST.into(), &mut listening)?;
-        // A machine may have no IPv6.
+        // The host may lack IPv6 support.
         let v6 = self.listen_at(Ipv6Addr::LOCALHOST.into(), &mut listening).ok();
         let ports = Ports { v4, v6 };
         self.open = Some((ports, listening));
         Ok(ports)
     }
 
-    fn listen_at(&self, ip: IpAddr, listening: &mut JoinSet<()>) -> std::io::Result<Pair> {
+    fn listen_at(&self, ip: IpAddr, listening: &mut JoinSet<()>) -> std::io::Result<PortPair> {
         let (tcp, udp) = (tcp::listen(ip)?, udp::listen(ip)?);
-        let pair = Pair { tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() };
+        let pair = PortPair { tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() };
         listening.spawn(tcp::serve(tcp, self.forwards.clone(), self.running.clone()));
         listening.spawn(udp::serve(udp, self.forwards.clone(), self.running.clone()));
         Ok(pair)
@@ -191,8 +191,8 @@ fn script(ports: Ports, keys: &[(Protocol, u16)], dns: Option<IpAddr>) -> String
         dns.map(|ip| format!("{} daddr {ip} return", Family::of(ip).word())).unwrap_or_default();
     let elements: Vec<String> =
         keys.iter().map(|(protocol, port)| format!("{} . {port}", protocol.name())).collect();
-    let hand = |family: &str, at: &str, pair: Pair| {
-        let Pair { tcp, udp } = pair;
+    let hand = |family: &str, at: &str, pair: PortPair| {
+        let PortPair { tcp, udp } = pair;
         let family_of_packet = if family == "ip" { "ipv4" } else { "ipv6" };
         let line = |protocol: &str, port: u16| {
             format!(
@@ -237,7 +237,8 @@ mod tests {
         let only = way(Some("127.0.0.1"), &["10.42.0.5:80"]);
         let any = way(None, &["10.42.0.6:80", "10.42.0.7:80"]);
         let ways = Forwards::from([((Protocol::Tcp, 8080), vec![only.clone(), any.clone()])]);
-        let find = |protocol, asked: &str| find(&ways, protocol, asked.parse().unwrap());
+        let find =
+            |protocol, destination: &str| find(&ways, protocol, destination.parse().unwrap());
         assert_eq!(find(Protocol::Tcp, "127.0.0.1:8080"), only.to);
         assert_eq!(find(Protocol::Tcp, "[::1]:8080"), any.to);
         assert_eq!(find(Protocol::Udp, "[::1]:8080"), []);
@@ -245,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_names_ports_and_sockets() {
-        let pair = Pair { tcp: 40001, udp: 40002 };
+    fn table_lists_forwarded_ports_and_listening_sockets() {
+        let pair = PortPair { tcp: 40001, udp: 40002 };
         let keys = [(Protocol::Tcp, 80), (Protocol::Udp, 53)];
         let text = script(Ports { v4: pair, v6: None }, &keys, None);
         assert!(text.contains("elements = { tcp . 80, udp . 53 }"), "{text}");

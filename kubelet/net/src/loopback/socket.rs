@@ -15,7 +15,7 @@ pub fn tcp(ip: IpAddr) -> Result<TcpSocket> {
     Ok(socket)
 }
 
-/// A connection to an endpoint.
+/// Connects to an endpoint.
 pub async fn connect(to: SocketAddr) -> Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     setsockopt(&socket.as_fd(), sockopt::Mark, &MARK)?;

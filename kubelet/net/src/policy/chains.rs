@@ -1,11 +1,11 @@
-//! The chains of this node's pods, and of the policies that isolate them.
+//! Builds the nftables chains for local pods and for the NetworkPolicies that isolate them.
 
 use super::kernel::{Direction, map};
 use super::known::{Known, Name};
 use super::objects::Policy;
 use super::rules;
 use super::sets::{Key, Sets, name_of};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::services::ruleset::Ruleset;
 use rkube_api::family::Family;
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,6 @@ fn add_pod(rules: &mut Ruleset, way: Direction, ip: IpAddr, isolating: &[(&Name,
     }
     let mut text = format!("ct {} {} saddr {ip} accept\n", way.other(), family.word());
     for (name, policy) in isolating {
-        // Writing to a string can't fail.
         let _ = writeln!(text, "jump {}", chain_of(way, name, policy));
     }
     text += "counter drop\n";

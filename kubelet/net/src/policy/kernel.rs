@@ -2,7 +2,7 @@
 
 use super::table::Table;
 use crate::command::{NetError, nft, tables};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
@@ -100,7 +100,6 @@ impl Direction {
 fn base(place: &LocalNode) -> String {
     let mut out = format!("table {TABLE} {{ }}\ndelete table {TABLE}\ntable {TABLE} {{\n");
     let mut line = |text: std::fmt::Arguments| {
-        // Writing to a string can't fail.
         let _ = writeln!(out, "{text}");
     };
     let families = place.families();
@@ -144,7 +143,7 @@ fn base(place: &LocalNode) -> String {
     out
 }
 
-/// The table as it is in the kernel.
+/// Tracks the table that has been applied to the kernel.
 #[derive(Debug, Default)]
 pub struct Kernel {
     /// The last written state; `None` if the kernel's state is unknown.

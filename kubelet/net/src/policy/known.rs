@@ -11,12 +11,10 @@ use std::net::IpAddr;
 /// Namespace and name.
 pub type Name = (String, String);
 
-/// Policies, namespaces and pods.
+/// The cached NetworkPolicies, namespaces and pods.
 #[derive(Debug, Default)]
 pub struct Known {
-    /// This node.
     pub place: LocalNode,
-    /// All policies.
     pub policies: BTreeMap<Name, Policy>,
     /// The labels of all namespaces.
     pub namespaces: BTreeMap<String, Labels>,

@@ -20,7 +20,7 @@ pub struct Pod {
     pub uid: String,
     pub labels: Labels,
     pub ips: Vec<IpAddr>,
-    /// Its named ports.
+    /// The named container ports.
     pub ports: Vec<(Protocol, String, u16)>,
 }
 
@@ -29,7 +29,7 @@ pub struct Pod {
 pub struct Policy {
     /// Distinguishes the policy from an earlier one with the same name.
     pub uid: String,
-    /// The pods of its namespace that it isolates.
+    /// Selects the pods in the policy's namespace that it isolates.
     pub pods: LabelSelector,
     /// The ingress rules; `None` if the policy does not apply to ingress.
     pub ingress: Option<Vec<Rule>>,
@@ -42,11 +42,11 @@ pub struct Policy {
 pub struct Rule {
     /// The allowed peers; all if `None`.
     pub peers: Option<Vec<Peer>>,
-    /// The server's ports; all of all protocols if None.
+    /// The destination ports; `None` allows all ports and protocols.
     pub ports: Option<Vec<Port>>,
 }
 
-/// The other end of a connection.
+/// A peer in the `from` or `to` list of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Peer {
     /// Pods of the cluster.
@@ -74,7 +74,6 @@ pub enum Namespaces {
 /// Ports of one protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
-    /// The transport protocol.
     pub protocol: Protocol,
     pub number: Number,
 }
@@ -133,7 +132,7 @@ impl Policy {
         });
         let types = spec.policy_types.as_deref().unwrap_or_default();
         let has_type = |way: &str| types.iter().any(|one| one == way);
-        // Without types: ingress always, egress if there are rules for it.
+        // Without `policyTypes`, ingress always applies, and egress applies if there are egress rules.
         let is_untyped = types.is_empty();
         let has_egress =
             has_type("Egress") || is_untyped && spec.egress.as_ref().is_some_and(|e| !e.is_empty());

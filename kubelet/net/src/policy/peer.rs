@@ -23,7 +23,7 @@ pub struct PodPeer {
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
     pub host_network: bool,
-    /// Its named ports.
+    /// The named container ports.
     pub ports: Vec<Port>,
 }
 

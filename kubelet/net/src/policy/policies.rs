@@ -15,9 +15,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The namespace and label by which policies select the DNS pods in clusters that have them.
-const DNS: (&str, &str, &str) = ("kube-system", "k8s-app", "kube-dns");
+const KUBE_DNS_SELECTOR: (&str, &str, &str) = ("kube-system", "k8s-app", "kube-dns");
 
-/// Policies, namespaces and pods, with the rules that they need on this node.
+/// Computes this node's rules from NetworkPolicies, namespaces and pods.
 #[derive(Debug, Default)]
 pub struct Policies {
     known: Known,
@@ -30,7 +30,7 @@ pub struct Policies {
 impl Policies {
     /// Creates an empty state for this node.
     pub fn new(place: LocalNode) -> Self {
-        let (namespace, label, value) = DNS;
+        let (namespace, label, value) = KUBE_DNS_SELECTOR;
         // Cluster DNS is not a pod here, so add a synthetic one that matches the usual manifests.
         let ports = [(Protocol::Udp, "dns"), (Protocol::Tcp, "dns-tcp")];
         let dns = Pod {
@@ -45,7 +45,6 @@ impl Policies {
         policies
     }
 
-    /// Whether nothing is restricted.
     pub fn has_no_policies(&self) -> bool {
         self.known.policies.is_empty()
     }
@@ -68,7 +67,7 @@ impl Policies {
         self.rules = None;
     }
 
-    /// A policy exists but cannot be read. Unless an earlier version is known, it isolates all pods of its
+    /// Handles a policy that cannot be decoded. Unless an earlier version is known, it isolates all pods of its
     /// namespace and allows nothing, because ignoring it would fail open.
     pub fn deny_if_unknown(&mut self, name: Name, uid: String) {
         if self.known.policies.get(&name).is_none_or(|known| known.uid != uid) {

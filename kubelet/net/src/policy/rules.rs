@@ -5,7 +5,7 @@ use super::known::Known;
 use super::objects::{Number, Peer, Port, Rule};
 use super::sets::Key;
 use super::table::part;
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::nft::Protocol;
 use ipnet::IpNet;
 use rkube_api::family::Family;
@@ -38,7 +38,6 @@ pub fn write(
         for (_, port) in
             ports.iter().filter(|(f, _)| f.is_none() || family.is_none() || f == family)
         {
-            // Writing to a string can't fail.
             let _ = writeln!(out, "{peer}{port}accept");
         }
     }
@@ -74,7 +73,7 @@ fn other_end(way: Direction, family: Family) -> String {
     format!("ct {} {} saddr", way.other(), family.word())
 }
 
-/// The conditions that the other end's address is in a set.
+/// The match conditions for a peer address in a set.
 fn in_set(set: &str, way: Direction, families: &[Family]) -> Vec<Condition> {
     let of = |family: Family| format!("{} @{} ", other_end(way, family), part(set, family));
     families.iter().map(|family| (Some(*family), of(*family))).collect()

@@ -7,12 +7,12 @@ use crate::nft::Protocol;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// What a set holds.
+/// Identifies a set by its contents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
     /// The addresses of these pods.
     Pods(Selector),
-    /// The addresses of all pods that have a port of this name, with the port.
+    /// The address and port number of each pod that has this named port.
     Port(Protocol, String),
     /// The source addresses of the Ingress proxies.
     Proxies,
@@ -38,7 +38,7 @@ pub fn name_of(set: u32) -> String {
 }
 
 impl Sets {
-    /// The number of a set, which is filled if it is new.
+    /// Returns the number of a set, creating and populating the set if it is new.
     pub fn number(&mut self, key: Key, known: &Known) -> u32 {
         if let Some(members) = self.all.get(&key) {
             return members.number;
@@ -54,7 +54,7 @@ impl Sets {
         self.all.retain(|_, members| used.contains(&members.number));
     }
 
-    /// A pod of a namespace with these labels has changed.
+    /// Updates the sets after a pod changed in a namespace with these labels.
     pub fn change_pod(
         &mut self,
         namespace: &str,
@@ -97,7 +97,7 @@ impl Sets {
         }
     }
 
-    /// The sets as the table has them.
+    /// The sets by their names in the nftables table.
     pub fn table(&self) -> BTreeMap<String, Set> {
         let set = |(key, members): (&Key, &Members)| {
             let has_ports = matches!(key, Key::Port(..));

@@ -3,7 +3,7 @@
 //! A table shares unchanged sets with its successor, and only sets that are not shared are compared. Adding a pod is
 //! therefore cheap, however many pods there are.
 
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use crate::services::ruleset::Ruleset;
 use rkube_api::family::Family;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// An address, with a port in a set of ports.
+/// A set element: an address, plus a port in named-port sets.
 pub type Element = (IpAddr, Option<u16>);
 /// The elements of a set, each with a reference count: an IP may be reused by a new pod before the old one is removed.
 pub type Elements = BTreeMap<Element, usize>;
@@ -24,7 +24,7 @@ pub struct Set {
     pub elements: Arc<Elements>,
 }
 
-/// The whole table.
+/// The contents of the NetworkPolicy table.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     /// The IP families of the node's pods. Each has separate nftables sets.
@@ -35,7 +35,7 @@ pub struct Table {
     pub rules: Arc<Ruleset>,
 }
 
-/// The name of a family's part of a set.
+/// The name of a set's nftables set for one IP family.
 pub fn part(set: &str, family: Family) -> String {
     format!("{set}-{}", family.word())
 }
@@ -95,7 +95,7 @@ impl Table {
     }
 }
 
-/// Writes a command for the elements of a family that only `with` has.
+/// Writes `command` for the elements of `family` that are in `with` but not in `without`.
 fn change(out: &mut String, command: &str, family: Family, with: &Elements, without: &Elements) {
     let differ = with.keys().filter(|e| Family::of(e.0) == family && !without.contains_key(e));
     let list = differ.map(text).collect::<Vec<_>>().join(", ");

@@ -16,7 +16,7 @@ const PORTS: [u16; 3] = [80, 81, 82];
 /// The Kubernetes and nftables names of the protocols.
 const PROTOCOLS: [(&str, &str); 2] = [("TCP", "tcp"), ("UDP", "udp")];
 
-// --- The definition, over the objects as they are in the API. ---
+// --- Reference implementation on API objects ---
 
 /// A pod: namespace, labels, address, and the name of its port 81.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,7 +120,7 @@ impl World {
     }
 }
 
-// --- The kernel, as far as our rules use it. ---
+// --- Interpreter for the generated nftables rules ---
 
 /// A connection as conntrack records it.
 struct Connection {
@@ -231,11 +231,11 @@ fn passes(table: &Table, connection: &Connection) -> bool {
     )
 }
 
-// --- Random worlds. ---
+// --- Random cluster states ---
 
-struct Chance(StdRng);
+struct Generator(StdRng);
 
-impl Chance {
+impl Generator {
     fn below(&mut self, count: usize) -> usize {
         self.0.random_range(0..count)
     }
@@ -317,7 +317,7 @@ fn place() -> LocalNode {
 }
 
 /// Applies one random change to both the model and the implementation.
-fn change(chance: &mut Chance, world: &mut World, policies: &mut Policies) {
+fn change(chance: &mut Generator, world: &mut World, policies: &mut Policies) {
     let namespace = chance.of(&NAMESPACES).to_owned();
     let name = (namespace.clone(), chance.of(&["1", "2", "3"]).to_owned());
     match chance.below(8) {
@@ -355,7 +355,7 @@ fn change(chance: &mut Chance, world: &mut World, policies: &mut Policies) {
 }
 
 fn compare(seed: u64) {
-    let mut chance = Chance(StdRng::seed_from_u64(seed));
+    let mut chance = Generator(StdRng::seed_from_u64(seed));
     let (mut world, mut policies) = (World::default(), Policies::new(place()));
     for name in NAMESPACES {
         let labels = chance.labels();
@@ -438,7 +438,7 @@ fn new_pod_adds_only_a_set_element() {
 }
 
 #[test]
-fn a_pod_that_starts_here_counts_before_the_api_knows_its_address() {
+fn policies_apply_to_local_pod_before_its_ip_is_reported() {
     let mut policies = web();
     let started = |ip: &str| BTreeMap::from([(name("x", "q"), pod(ip, &[("app", "web")]))]);
     policies.set_started(&started("10.42.0.6"));
@@ -446,7 +446,7 @@ fn a_pod_that_starts_here_counts_before_the_api_knows_its_address() {
         policies.table().rules.elements.get(&("ingress-ip", ip.to_owned())).cloned()
     };
     assert_eq!(chain(&mut policies, "10.42.0.6").unwrap(), "ingress/10.42.0.6");
-    // Its labels change in the API.
+    // The pod's labels change in the API.
     let seen = Pod { uid: "10.42.0.6".into(), ..pod("10.42.0.9", &[("app", "other")]) };
     policies.see_pod(name("x", "q"), Some(seen));
     assert_eq!(chain(&mut policies, "10.42.0.6").unwrap(), "open");
@@ -456,7 +456,7 @@ fn a_pod_that_starts_here_counts_before_the_api_knows_its_address() {
 }
 
 #[test]
-fn manifests_that_let_pods_reach_kube_dns_let_them_reach_cluster_dns() {
+fn policy_allowing_kube_dns_allows_cluster_dns() {
     let mut policies = Policies::new(place());
     policies.set_namespace("kube-system".into(), Some(BTreeMap::new()));
     let to =
@@ -470,10 +470,10 @@ fn manifests_that_let_pods_reach_kube_dns_let_them_reach_cluster_dns() {
     policies.set_policy(of, Some(rule));
     policies.see_pod(name("x", "p"), Some(pod("10.42.0.5", &[])));
     let table = policies.table();
-    let ask = |server: &str, protocol, port| {
+    let can_reach = |server: &str, protocol, port| {
         let (client, server) = ("10.42.0.5".parse().unwrap(), server.parse().unwrap());
         passes(&table, &Connection { client, server, protocol, port })
     };
-    assert!(ask("10.43.0.10", "udp", 53));
-    assert!(!ask("10.43.0.10", "tcp", 53) && !ask("10.43.0.11", "udp", 53));
+    assert!(can_reach("10.43.0.10", "udp", 53));
+    assert!(!can_reach("10.43.0.10", "tcp", 53) && !can_reach("10.43.0.11", "udp", 53));
 }

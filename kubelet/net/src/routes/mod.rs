@@ -20,7 +20,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// What the kernel does with packets for a range.
+/// The next hop of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hop {
     /// Forward them to this neighbor.
@@ -37,7 +37,7 @@ pub struct Route {
     /// The destination.
     pub to: IpNet,
     pub hop: Hop,
-    /// Through VXLAN to this node.
+    /// The remote node, if the route goes through VXLAN.
     pub tunnel_to: Option<IpAddr>,
 }
 
@@ -46,7 +46,7 @@ pub struct Route {
 enum Action {
     /// Create the VXLAN interface.
     AddTunnel,
-    /// Add or replace a route, and the tunnel's neighbour with it.
+    /// Add or replace a route and its tunnel neighbor entry.
     Replace(Route),
     /// Remove the route to this range.
     Delete(IpNet),
@@ -142,8 +142,8 @@ pub async fn to_services(services: IpNet, node_ip: IpAddr) -> Result<(), NetErro
     ip_batch(&format!("route replace {services} {}\n", service_route(node_ip).await?)).await
 }
 
-/// Like [`to_services`], for the single addresses of one family that come from further ServiceCIDRs.
-/// A route to a whole ServiceCIDR could hide a network that the node is attached to.
+/// Like [`to_services`], for individual IPs of one family from additional ServiceCIDRs. A route to a whole ServiceCIDR
+/// could shadow a network that the node is attached to.
 pub async fn to_service_addresses(
     addresses: &BTreeSet<IpAddr>,
     node_ip: IpAddr,
@@ -161,7 +161,7 @@ pub async fn to_service_addresses(
     ip_batch(&stale.chain(missing).collect::<String>()).await
 }
 
-/// The arguments of a route to Services that follow its destination.
+/// The `ip route` arguments that follow the destination in a route to Services.
 async fn service_route(node_ip: IpAddr) -> Result<String, NetError> {
     let device = match node_ip {
         IpAddr::V4(_) => None,

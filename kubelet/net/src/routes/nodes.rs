@@ -50,21 +50,19 @@ impl std::fmt::Display for Mode {
     }
 }
 
-/// What carries packets between the pods of two nodes.
+/// The transport for pod traffic between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Transport {
     /// The underlying network, without a tunnel.
     Direct,
-    /// VXLAN
     Vxlan,
-    /// WireGuard
     Wireguard,
 }
 
 /// A node's WireGuard key and endpoint; as text `KEY@ADDRESS:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WireguardEnd {
-    /// Its public key, in Base64.
+    /// The public key, in Base64.
     pub key: String,
     /// The address at which other nodes reach it.
     pub endpoint: SocketAddr,
@@ -86,10 +84,10 @@ impl std::fmt::Display for WireguardEnd {
     }
 }
 
-/// Another node.
+/// A remote node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its addresses; tunnels end at the primary one.
+    /// The node IPs; the primary one is the tunnel endpoint.
     pub node_ips: Dual<IpAddr>,
     pub pod_cidrs: Dual<IpNet>,
     /// The transport that the node requests.
@@ -98,7 +96,7 @@ pub struct Peer {
     pub wireguard: Option<WireguardEnd>,
 }
 
-/// This node.
+/// The local node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {
     /// The local address of the node's tunnels.

@@ -72,7 +72,7 @@ fn a_neighbour_is_the_next_hop_and_others_are_tunnelled() {
 }
 
 #[test]
-fn a_plan_changes_only_what_differs() {
+fn plan_changes_only_routes_that_differ() {
     let peers = [peer("10.0.0.2", "10.42.1.0/24"), peer("10.0.0.3", "10.42.2.0/24")];
     let wanted = wanted(&local(), &peers);
     let have = [
@@ -105,7 +105,7 @@ fn tunnel_is_created_with_its_first_route() {
 }
 
 #[test]
-fn a_tunnel_follows_a_node_that_moved() {
+fn tunnel_is_updated_when_node_ip_changes() {
     let have = [("10.42.2.0/24".parse().unwrap(), via("10.42.2.0"))];
     let before = wanted(&local(), &[peer("10.9.0.3", "10.42.2.0/24")]);
     assert!(plan(&before, &have, &before).is_empty());

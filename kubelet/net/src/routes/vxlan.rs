@@ -8,7 +8,7 @@ use crate::links::own_address;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv6Addr};
 
-const ID: u32 = 42;
+const VNI: u32 = 42;
 /// The UDP port: the Linux default.
 pub const PORT: u16 = 8472;
 
@@ -23,7 +23,7 @@ pub(super) enum Device {
 
 impl Device {
     pub async fn read(local: &Local) -> Self {
-        // Not /sys/class/net: a node's namespace may see another network's /sys.
+        // Avoid /sys/class/net: the mounted /sys may belong to another network namespace.
         let Ok(output) = ip_json(&["-details", "link", "show", "dev", VXLAN]).await else {
             return Device::Missing;
         };
@@ -38,7 +38,7 @@ impl Device {
     pub fn script(self, local: &Local) -> String {
         let (mtu, ip) = (local.mtu(Transport::Vxlan), local.node_ip);
         let add = format!(
-            "link add {VXLAN} mtu {mtu} address {} type vxlan id {ID} dstport {PORT} local {ip} nolearning\n",
+            "link add {VXLAN} mtu {mtu} address {} type vxlan id {VNI} dstport {PORT} local {ip} nolearning\n",
             mac(ip)
         );
         let mut out = match self {

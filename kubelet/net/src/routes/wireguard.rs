@@ -15,9 +15,9 @@ use std::time::UNIX_EPOCH;
 /// The UDP port. It differs from the default, which another WireGuard interface on the machine may use.
 pub const PORT: u16 = 51842;
 /// The keepalive interval in seconds, which keeps a NAT mapping open.
-const KEEPALIVE: u32 = 25;
+const KEEPALIVE_SECONDS: u32 = 25;
 /// Connected peers complete a handshake at least once in this many seconds.
-const SESSION: u64 = 180;
+const MAX_HANDSHAKE_AGE_SECONDS: u64 = 180;
 
 /// Configures the interface for exactly these peers, and returns its public key.
 pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetError> {
@@ -135,13 +135,13 @@ impl State {
         let mut changes: Vec<String> = gone.map(|key| format!("peer {key} remove")).collect();
         for (end, ranges) in wanted() {
             let is_right = self.peers.get(&end.key).is_some_and(|known| {
-                let is_found =
-                    known.endpoint == Some(end.endpoint) || now < known.handshake + SESSION;
+                let is_found = known.endpoint == Some(end.endpoint)
+                    || now < known.handshake + MAX_HANDSHAKE_AGE_SECONDS;
                 is_found && known.ranges == ranges.iter().collect()
             });
             if !is_right {
                 let (key, endpoint) = (&end.key, end.endpoint);
-                changes.push(format!("peer {key} endpoint {endpoint} persistent-keepalive {KEEPALIVE} allowed-ips {ranges}"));
+                changes.push(format!("peer {key} endpoint {endpoint} persistent-keepalive {KEEPALIVE_SECONDS} allowed-ips {ranges}"));
             }
         }
         changes

@@ -3,7 +3,7 @@
 use super::ruleset::Ruleset;
 use super::selection::{EndpointAddr, select_endpoints};
 use super::{Name, NodeInfo, Port, Service, Services, Target};
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 pub(super) const ADDRESSES: &str = "addresses";
 /// The verdict map from protocol and node port to a chain.
 pub(super) const NODE_PORTS: &str = "node-ports";
-/// The verdict map from protocol and port to a chain, for the Services whose load balancer this node is.
+/// The verdict map from protocol and port to a chain, for Services that use this node as their load balancer.
 pub(super) const BALANCERS: &str = "balancers";
 /// Leaves a port to the local process that listens on it.
 pub(super) const UNLESS_TAKEN: &str = "socket wildcard <= 1 return";
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_policy_keeps_to_this_node() {
+    fn local_traffic_policy_uses_only_local_endpoints() {
         let fields = json!({"clusterIP": "10.43.0.7", "nodePort": 30080, "type": "NodePort",
             "externalTrafficPolicy": "Local"});
         let rules = of(spec(fields), &[("ready", "10.42.1.5"), ("local", "10.42.0.5")]);
@@ -299,7 +299,7 @@ mod tests {
         );
     }
 
-    /// The rules for a load balancer whose status has an entry.
+    /// The rules for a LoadBalancer Service with this entry in its status.
     fn balanced(fields: Value, entry: Value) -> Ruleset {
         let mut all = services(&[(
             "web",

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The label that names a slice's Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// Namespace and name.
 pub type Name = (String, String);
@@ -45,13 +45,10 @@ pub struct NodeInfo {
 /// A port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
-    /// Empty if the Service has just one.
+    /// May be empty if the Service has only one port.
     pub name: String,
-    /// The transport protocol.
     pub protocol: Protocol,
-    /// The port at the Service's addresses.
     pub port: u16,
-    /// The port at every node's addresses.
     pub node_port: Option<u16>,
 }
 
@@ -66,7 +63,7 @@ pub enum Target {
     External(String),
 }
 
-/// A Service.
+/// The fields of a Service that the proxy and cluster DNS use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
     /// The creation timestamp.
@@ -74,7 +71,7 @@ pub struct Service {
     pub target: Target,
     /// The primary IP family.
     pub family: Family,
-    /// Its `externalIPs`.
+    /// `spec.externalIPs`.
     pub external: Vec<IpAddr>,
     /// The load balancer IPs in VIP mode, which every node translates to the Service.
     pub balancer: Vec<IpAddr>,
@@ -152,9 +149,7 @@ impl AppProtocol {
 pub struct EndpointPort {
     /// The name of the Service's port.
     pub name: String,
-    /// The transport protocol.
     pub protocol: Protocol,
-    /// The endpoints' port.
     pub port: u16,
     pub app_protocol: AppProtocol,
 }
@@ -164,7 +159,7 @@ pub struct EndpointPort {
 pub struct Slice {
     /// The IP family of the endpoints' addresses.
     pub family: Family,
-    /// It has the label `service.kubernetes.io/headless`, so it is used for DNS only.
+    /// Whether the slice has the label `service.kubernetes.io/headless` and is therefore used only for DNS.
     pub is_headless: bool,
     /// The ports of all its endpoints.
     pub ports: Vec<EndpointPort>,
@@ -175,7 +170,7 @@ pub struct Slice {
 #[derive(Debug, Default)]
 pub struct Services {
     services: BTreeMap<Name, Service>,
-    /// By Service, then by the slice's own name.
+    /// EndpointSlices by Service, then by slice name.
     slices: BTreeMap<Name, BTreeMap<String, Slice>>,
     /// The Service of each slice, because the label may have changed by the time the slice is deleted.
     owners: BTreeMap<Name, Name>,
@@ -285,10 +280,10 @@ fn name_of(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta
     Some((metadata.namespace.clone()?, metadata.name.clone()?))
 }
 
-/// The slice's name, and its Service.
+/// Returns the names of the slice and of its Service.
 fn slice_names(object: &discovery::EndpointSlice) -> Option<(String, Name)> {
     let (namespace, name) = name_of(&object.metadata)?;
-    let service = object.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
+    let service = object.metadata.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
     Some((name, (namespace, service.clone())))
 }
 
@@ -319,7 +314,7 @@ pub(crate) mod testing {
                     endpoints.iter().filter(|(_, ip)| ip.parse().map(Family::of) == Ok(family));
                 let slice = json!({
                     "metadata": {"namespace": "shop", "name": format!("{name}-{family}"),
-                        "labels": {SERVICE_NAME: name}},
+                        "labels": {SERVICE_NAME_LABEL: name}},
                     "addressType": family.name(),
                     "endpoints": endpoints.map(endpoint).collect::<Vec<_>>(),
                     "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
@@ -339,11 +334,11 @@ pub(crate) mod testing {
     }
 
     #[test]
-    fn a_slice_follows_its_label() {
+    fn slice_moves_to_the_service_in_its_label() {
         let mut services = Services::default();
         let slice = |service: &str| {
             let slice = json!({"metadata": {"namespace": "shop", "name": "web-x",
-                "labels": {SERVICE_NAME: service}}, "addressType": "IPv4", "endpoints": []});
+                "labels": {SERVICE_NAME_LABEL: service}}, "addressType": "IPv4", "endpoints": []});
             serde_json::from_value::<discovery::EndpointSlice>(slice).unwrap()
         };
         let count = |s: &Services, name: &str| s.slices(&("shop".into(), name.into())).count();

@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_takes_the_addresses_that_it_can_serve() {
+    fn node_claims_only_load_balancer_ips_it_can_serve() {
         let mut all = services(&[("local", spec(json!({})), &[("local", "10.42.0.5")][..])]);
         let mut add = |name: &str, ip: &str, spec| {
             let condition = json!({"type": CONDITION, "status": "True", "reason": OWN_ADDRESS,

@@ -9,8 +9,8 @@ use rkube_api::family::{Dual, Family};
 use std::str::FromStr;
 
 /// The label of Services that another proxy implements (KEP-2447).
-const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
-const HEADLESS: &str = "service.kubernetes.io/headless";
+const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 /// The default session affinity timeout, in seconds.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
@@ -65,7 +65,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
         affinity,
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
-        foreign_proxy: labels.is_some_and(|l| l.contains_key(PROXY_NAME)),
+        foreign_proxy: labels.is_some_and(|l| l.contains_key(PROXY_NAME_LABEL)),
     })
 }
 
@@ -98,7 +98,11 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
     };
     Some(Slice {
         family: Family::named(&object.address_type)?,
-        is_headless: object.metadata.labels.as_ref().is_some_and(|l| l.contains_key(HEADLESS)),
+        is_headless: object
+            .metadata
+            .labels
+            .as_ref()
+            .is_some_and(|l| l.contains_key(HEADLESS_LABEL)),
         ports: object.ports.iter().flatten().filter_map(port).collect(),
         endpoints: object.endpoints.iter().flatten().filter_map(endpoint).collect(),
     })

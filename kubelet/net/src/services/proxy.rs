@@ -12,13 +12,13 @@ use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, UNLESS_TAKEN};
 use super::ruleset::Ruleset;
 use crate::command::{NetError, nft, run};
 use crate::dns;
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// The tables' name.
+/// The name of the table in each IP family.
 pub const NAME: &str = "rkube-services";
 
 /// The static part of the table. Node ports are not served on loopback: see [`crate::loopback`].
@@ -29,7 +29,7 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
     let but_dns = (dns.family() == family).then(|| format!("{ip} daddr != {dns} "));
     let dns =
         if dns.family() == family { dns::server::chains(dns, "services") } else { String::new() };
-    let refuse = format!(
+    let reject_rules = format!(
         "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
         but_dns.unwrap_or_default()
     );
@@ -57,11 +57,11 @@ table {table} {{
   }}
   chain refuse-forwarded {{
     type filter hook forward priority filter;
-    {refuse}
+    {reject_rules}
   }}
   chain refuse-own {{
     type filter hook output priority filter;
-    {refuse}
+    {reject_rules}
   }}
 {dns}}}
 "
@@ -79,7 +79,7 @@ pub struct Ranges {
     pub dns: IpAddr,
 }
 
-/// The rules of this node as they are in the kernel.
+/// Tracks the Service rules that have been applied to the kernel.
 #[derive(Debug)]
 pub struct Proxy {
     ranges: Ranges,

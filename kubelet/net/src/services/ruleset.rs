@@ -3,7 +3,7 @@
 //! Only the difference is written, in one transaction: a change takes as long with ten thousand Services as with one,
 //! and no packet sees a partial change.
 
-use crate::family::Spelling;
+use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,7 +15,7 @@ pub struct Ruleset {
     pub sets: BTreeMap<String, (Family, u32)>,
     /// Chains by name, with one rule per line.
     pub chains: BTreeMap<String, String>,
-    /// Which chain a key of a verdict map leads to, by map and key.
+    /// The target chain of each verdict map element, by map and key.
     pub elements: BTreeMap<(&'static str, String), String>,
 }
 
@@ -24,7 +24,6 @@ impl Ruleset {
     pub fn script(&self, old: &Ruleset, table: &str) -> String {
         let mut out = String::new();
         let mut line = |text: std::fmt::Arguments| {
-            // Writing to a string can't fail.
             let _ = writeln!(out, "{text}");
         };
         // A set whose timeout has changed is recreated, and the chains that reference it are rewritten.
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_written() {
+    fn script_contains_only_changes() {
         let old = ruleset(10, "goto a");
         assert_eq!(old.script(&old, "ip t"), "");
         let new = ruleset(10, "drop");

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_count_if_all_endpoints_have_one_and_one_is_for_us() {
+    fn topology_hints_apply_if_all_endpoints_have_hints_and_one_matches() {
         assert_eq!(near(&[(&[], &["a"]), (&[], &["b"])]), [1]);
         assert_eq!(near(&[(&[], &["b"]), (&[], &["c"])]), [1, 2]);
         assert_eq!(near(&[(&[], &["a"]), (&[], &[])]), [1, 2]);

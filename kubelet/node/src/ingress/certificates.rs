@@ -54,7 +54,7 @@ impl Secrets {
         }
     }
 
-    /// Watches the Secrets that a table names, and no others.
+    /// Watches exactly the Secrets that the table references.
     pub fn follow(&mut self, table: &Table) {
         let for_tls =
             BTreeSet::from_iter(table.certificates.values().chain(&table.listener_certificates));

@@ -101,7 +101,7 @@ pub async fn follow(
     }
 }
 
-/// What is watched even while there is nothing to serve.
+/// The watches that run even while there is nothing to serve.
 struct Watches {
     ingresses: ListWatch<Ingress>,
     gateways: GatewayWatch,
@@ -175,12 +175,12 @@ fn publish_address(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dua
 struct Wanted {
     ingresses: BTreeMap<Name, Ingress>,
     are_listed: bool,
-    /// The objects of the Gateway API; None before they are known.
+    /// The Gateway API objects; `None` before the initial list.
     gateways: Option<Objects>,
-    /// All IngressClasses; None before they are known.
+    /// All IngressClasses; `None` before the initial list.
     classes: Option<Classes>,
-    /// Whether this node takes traffic from outside; None before that is known.
-    is_entrance: Option<bool>,
+    /// Whether this node accepts external traffic; `None` until known.
+    accepts_external_traffic: Option<bool>,
     /// The virtual IP of all Ingresses, if there is one.
     address: Option<Dual<IpAddr>>,
     /// The cached routing table, cleared on each change.
@@ -245,14 +245,14 @@ impl Wanted {
 
     fn take_here(&mut self, here: &NodeInfo) {
         let is_entrance = (!here.name.is_empty()).then_some(!here.is_excluded);
-        if std::mem::replace(&mut self.is_entrance, is_entrance) != is_entrance {
+        if std::mem::replace(&mut self.accepts_external_traffic, is_entrance) != is_entrance {
             self.table = None;
         }
     }
 
     /// The routing table; `None` until all its inputs are known.
     fn table(&mut self) -> Option<Arc<Table>> {
-        let (classes, is_entrance) = (self.classes.as_ref()?, self.is_entrance?);
+        let (classes, is_entrance) = (self.classes.as_ref()?, self.accepts_external_traffic?);
         let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
         let make = || {
             let table = Table::new(self.ingresses.values().filter(ours));

@@ -37,7 +37,7 @@ pub async fn check(
     let mut has_reported = None;
     loop {
         let known = paths.wait_for(|paths| !paths.all.is_empty()).await.map(|known| known.clone());
-        let Ok(Paths { all, are_blocked, encryption_error: fault }) = known else { return };
+        let Ok(Paths { all, are_blocked, encryption_error: tunnel_error }) = known else { return };
         // Prefer what this node last reported, which the watch may not have delivered yet.
         let is_reported = has_reported.unwrap_or(are_blocked);
         let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).collect();
@@ -65,7 +65,7 @@ pub async fn check(
                 Ok(())
             }
             Some(path) => {
-                let why = fault.unwrap_or_else(|| explain(path));
+                let why = tunnel_error.unwrap_or_else(|| explain(path));
                 tracing::error!("{why}");
                 let reported = node_status::set_blocked(client, node, Some(&why)).await;
                 reported.map(|()| has_reported = Some(true))

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt};
 use rkube_api::family::{Dual, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
-use rkube_net::firewall::{self, Pass};
+use rkube_net::firewall::{self, Allow};
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::routes::{Routes, WireguardEnd, wireguard};
@@ -65,11 +65,11 @@ pub struct NodeNetwork {
     pub ips: Dual<IpAddr>,
     pub args: PodNetworkArgs,
     pub cluster_cidr: Dual<IpNet>,
-    /// Where the container runtime may look for the pod network's configuration.
+    /// The directories in which the container runtime may look for CNI configuration.
     pub conf_dirs: Vec<PathBuf>,
     /// The directory in which the IPAM plugin keeps its leases.
     pub ipam_dir: PathBuf,
-    /// The pods that run here.
+    /// The pods on this node.
     pub pods: Arc<Pods>,
     /// This node's pod CIDRs, once the network is set up.
     pub own_range: watch::Sender<Option<Dual<IpNet>>>,
@@ -230,7 +230,7 @@ impl NodeNetwork {
         let paths = paths(&local, state);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
         match paths.encryption_error {
-            Some(fault) => bail!(fault),
+            Some(message) => bail!(message),
             None => Ok(()),
         }
     }
@@ -273,10 +273,10 @@ impl NodeNetwork {
         let mut range = self.own_range.subscribe();
         loop {
             let own = *range.borrow_and_update();
-            let mut all = Vec::from_iter(self.cluster_cidr.iter().map(Pass::Through));
-            all.push(Pass::To(cluster_dns));
-            all.extend(self.cluster_cidr.families().iter().map(Pass::ByService));
-            all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Pass::To));
+            let mut all = Vec::from_iter(self.cluster_cidr.iter().map(Allow::Through));
+            all.push(Allow::To(cluster_dns));
+            all.extend(self.cluster_cidr.families().iter().map(Allow::ByService));
+            all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Allow::To));
             tokio::select! {
                 never = firewall::keep(firewall::NODE_MARK, &all) => match never {},
                 _ = range.wait_for(|now| *now != own) => {}
@@ -285,7 +285,7 @@ impl NodeNetwork {
     }
 }
 
-/// An error without the script that failed, which is too long for a node condition.
+/// Formats an error without the failed script, which is too long for a node condition.
 fn summary(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(rkube_net::NetError::Failed { tool, message, .. }) => format!(
@@ -307,12 +307,12 @@ fn paths(local: &Local, state: &State) -> Paths {
         inner: [local.pod_cidrs, peer.pod_cidrs].map(|ranges| ranges.map(links::own_address)),
         transport: local.transport(peer),
     };
-    let fault =
+    let wireguard_error =
         state.routes.wireguard.as_ref().and_then(|key| key.as_ref().err()).map(ToString::to_string);
     Paths {
         all: others.map(path).collect(),
         are_blocked: state.are_blocked,
-        encryption_error: fault,
+        encryption_error: wireguard_error,
     }
 }
 

@@ -14,9 +14,9 @@ const ANNOTATION: &str = "rkube.dev/pod-network";
 /// The annotation's value after an automatic fallback to VXLAN.
 const FALLBACK: &str = "auto/vxlan";
 /// The Node annotation for the node's WireGuard key and endpoint.
-const WIREGUARD: &str = "rkube.dev/wireguard";
+const WIREGUARD_ANNOTATION: &str = "rkube.dev/wireguard";
 /// The Node condition that other nodes' pods are unreachable.
-const BLOCKED: &str = "PodNetworkBlocked";
+const BLOCKED_CONDITION: &str = "PodNetworkBlocked";
 
 /// The mode in a Node's annotation.
 pub fn announced(node: &Node) -> Option<String> {
@@ -25,7 +25,7 @@ pub fn announced(node: &Node) -> Option<String> {
 
 /// A Node's WireGuard key and endpoint, if it has them.
 pub fn wireguard(node: &Node) -> Option<WireguardEnd> {
-    WireguardEnd::read(node.annotations().get(WIREGUARD)?)
+    WireguardEnd::read(node.annotations().get(WIREGUARD_ANNOTATION)?)
 }
 
 /// The effective mode of a node, from its configured mode and its annotation. For other nodes only the annotation is
@@ -44,7 +44,7 @@ pub fn is_probeable(node: &Node) -> bool {
 }
 
 pub fn are_blocked(node: &Node) -> bool {
-    has_condition(node, BLOCKED)
+    has_condition(node, BLOCKED_CONDITION)
 }
 
 fn has_condition(node: &Node, kind: &str) -> bool {
@@ -82,7 +82,7 @@ pub async fn announce_wireguard(
     end: Option<&WireguardEnd>,
 ) -> kube::Result<()> {
     let end = end.map(ToString::to_string);
-    annotate(client, node, WIREGUARD, end.as_deref()).await
+    annotate(client, node, WIREGUARD_ANNOTATION, end.as_deref()).await
 }
 
 async fn set_mode(client: &Client, node: &str, word: &str) -> kube::Result<()> {
@@ -96,7 +96,7 @@ pub async fn set_blocked(client: &Client, node: &str, why: Option<&str>) -> kube
         Some(why) => ("True", "NoAnswer", why),
         None => ("False", "Answers", "pods of other nodes can be reached"),
     };
-    let condition = json!({"type": BLOCKED, "status": status, "reason": reason, "message": message,
+    let condition = json!({"type": BLOCKED_CONDITION, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": now, "lastHeartbeatTime": now});
     patch(client, node, json!({"status": {"conditions": [condition]}})).await
 }

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_not_blank_because_blkid_failed() {
+    fn blkid_failure_is_not_treated_as_a_blank_disk() {
         let after = |script: &str| {
             found_nothing(&Command::new("sh").args(["-c", script]).output().unwrap()).ok()
         };
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blank_disk_gets_a_file_system_and_keeps_it() {
+    async fn blank_disk_is_formatted_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let place = |name: &str| dir.path().join(name);
         let disk = Loop::new(&place("image"));

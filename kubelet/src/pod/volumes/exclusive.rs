@@ -12,16 +12,13 @@ use std::io;
 use std::path::Path;
 
 const DIRECTORY: &str = "exclusive";
-const IN_USE: &str =
+const IN_USE_MESSAGE: &str =
     "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
 
-/// Makes the check for other users and the creation of the marker one step.
+/// Makes checking for other pods and creating the marker atomic.
 static ACQUIRING: Mutex<()> = Mutex::new(());
 
-/// Reserves a volume for the pod if its access mode is `ReadWriteOncePod`.
-///
-/// # Errors
-/// Another pod has the volume, or an I/O error.
+/// Reserves a volume for the pod if its access mode is `ReadWriteOncePod`. Fails if another pod uses the volume.
 pub fn acquire(pod_dir: &Path, volume: &PersistentVolume) -> io::Result<()> {
     let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
     if !modes.any(|mode| mode == "ReadWriteOncePod") {
@@ -32,16 +29,13 @@ pub fn acquire(pod_dir: &Path, volume: &PersistentVolume) -> io::Result<()> {
     for entry in fs::read_dir(pod_dir.parent().unwrap_or(pod_dir))? {
         let other = entry?.path();
         if other != pod_dir && other.is_dir() && other.join(&marker).try_exists()? {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, IN_USE));
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, IN_USE_MESSAGE));
         }
     }
     fs::create_dir_all(pod_dir.join(marker))
 }
 
-/// Ends the reservations of a pod whose volumes are unmounted.
-///
-/// # Errors
-/// An I/O error.
+/// Releases the reservations of a pod whose volumes are unmounted.
 pub fn release(pod_dir: &Path) -> io::Result<()> {
     remove_dir_if_exists(&pod_dir.join(DIRECTORY))
 }

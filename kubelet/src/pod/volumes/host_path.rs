@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_checked() {
+    fn host_path_type_is_enforced() {
         let dir = tempfile::tempdir().unwrap();
         let (made, file) = (dir.path().join("a/b"), dir.path().join("f"));
         assert!(prepare(&made, "Directory").is_err());

@@ -101,7 +101,7 @@ pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result
     Ok(())
 }
 
-/// Ids of all images that pods have mounted.
+/// The IDs of all images that pods have mounted.
 pub fn in_use(pods: &Path) -> BTreeSet<String> {
     let pods = names(pods).map(|uid| pods.join(uid));
     let notes = pods.flat_map(|pod| {
@@ -124,7 +124,7 @@ fn read(home: &Path) -> Option<ImageRecord> {
     (record.version == VERSION).then_some(record)
 }
 
-/// The runtime's name for the files of one volume.
+/// The runtime's snapshot key for an image volume.
 fn key(uid: &str, volume: &str) -> String {
     format!("rkube-volume/{uid}/{volume}")
 }

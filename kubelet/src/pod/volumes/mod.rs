@@ -61,7 +61,7 @@ fn is_external(pod: &Pod, volume: &Volume) -> bool {
     volume.csi.is_some() || volume.nfs.is_some() || claim_name(&pod.metadata, volume).is_some()
 }
 
-/// The claims behind a pod's volumes.
+/// The PVCs that a pod's volumes reference.
 pub fn claims_of(pod: &Pod) -> BTreeSet<Key> {
     let namespace = pod.namespace().unwrap_or_default();
     let names = mounted::volumes(pod).filter_map(|volume| claim_name(&pod.metadata, volume));
@@ -89,10 +89,7 @@ pub struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// Creates or updates the volumes that the containers use.
-    ///
-    /// # Errors
-    /// Names the volume and what is missing.
+    /// Creates or updates the volumes that the containers use. The error names the volume and the cause.
     pub async fn prepare(&self) -> Result<(), String> {
         for volume in mounted::volumes(self.pod) {
             self.prepare_one(volume).await.map_err(|error| {
@@ -264,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_dirs_are_open_to_all_users() {
+    fn empty_dir_is_world_writable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("volumes/x");
         empty_dir(&path, &EmptyDirVolumeSource::default(), None).unwrap();

@@ -95,7 +95,7 @@ mod tests {
             "[fd00::1]:/data /pod/v -o nfsvers=4.1,hard,ro"
         );
     }
-    /// Runs a script that has to succeed.
+    /// Runs a shell script and asserts that it succeeds.
     fn sh(script: &str) {
         let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
         assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));

@@ -40,7 +40,7 @@ pub fn token_seconds(pod: &Pod) -> Option<i64> {
     tokens.map(|token| token.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS)).min()
 }
 
-/// Whether the volume's files must not reach a disk.
+/// Whether the volume's files must never be written to disk.
 pub fn is_secret(volume: &Volume) -> bool {
     let mut sources = volume.projected.iter().flat_map(|p| p.sources.iter().flatten());
     volume.secret.is_some()
@@ -174,7 +174,7 @@ fn bits(default: Option<i32>, own: Option<i32>) -> u32 {
     u32::try_from(own.or(default).unwrap_or(DEFAULT_MODE)).unwrap_or(0o644) & 0o7777
 }
 
-/// Which keys become files, and where.
+/// The mapping from keys to file paths.
 struct Items<'a> {
     list: Option<&'a [KeyToPath]>,
     mode: Option<i32>,
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_for_the_pods_user_or_group() {
+    fn token_files_are_readable_by_the_pod_user_or_group() {
         let pod = |context: serde_json::Value, own: serde_json::Value| -> Pod {
             serde_json::from_value(serde_json::json!({"spec": {"securityContext": context,
                 "containers": [{"name": "a", "securityContext": own}, {"name": "b"}]}}))
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn items_choose_and_place_keys() {
+    fn items_select_keys_and_map_them_to_paths() {
         let data = Data::from([("a".into(), b"1".to_vec()), ("b".into(), b"2".to_vec())]);
         let item = |key: &str, mode| KeyToPath {
             key: key.into(),

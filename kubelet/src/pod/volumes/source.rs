@@ -13,12 +13,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where a volume's data is on this node.
+/// The location of a volume's data on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// A directory or a file.
     Files {
-        /// Its path.
         path: PathBuf,
         /// Whether the pod's `fsGroup` is applied to the files.
         takes_group: bool,
@@ -35,12 +34,12 @@ pub enum Source {
     LocalDevice(String),
 }
 
-/// Where a pod's files of a volume are.
+/// The path of a pod's filesystem volume.
 pub fn files_path(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("volumes").join(volume)
 }
 
-/// Where a pod's device for a volume is, if it is one.
+/// The path of a pod's block volume.
 pub fn device_path(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("devices").join(volume)
 }

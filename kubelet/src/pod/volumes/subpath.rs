@@ -19,7 +19,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 /// A volume's files may be replaced between resolving a path and opening it, so it is retried.
-const ATTEMPTS: usize = 5;
+const MAX_OPEN_ATTEMPTS: usize = 5;
 
 /// Bind-mounts `sub_path` of `volume` to `target`, creating missing directories. Returns the path to mount.
 ///
@@ -75,7 +75,7 @@ fn kind(stat: &FileStat) -> SFlag {
 
 /// Opens the entry, creating the missing part of its path.
 fn find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
-    for _ in 1..ATTEMPTS {
+    for _ in 1..MAX_OPEN_ATTEMPTS {
         match try_find(volume, sub_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => return found,

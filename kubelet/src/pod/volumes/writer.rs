@@ -13,19 +13,18 @@ use std::path::{Component, Path};
 /// A file of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PayloadFile {
-    /// Its content.
     pub data: Vec<u8>,
-    /// Its permission bits.
+    /// The permission bits.
     pub mode: u32,
-    /// The user it belongs to, if not root.
+    /// The owner's UID, if not root.
     pub owner: Option<u32>,
 }
 
 /// Files by path relative to the volume.
 pub type Payload = BTreeMap<String, PayloadFile>;
 
-const DATA: &str = "..data";
-const DATA_NEW: &str = "..data_tmp";
+const DATA_LINK: &str = "..data";
+const NEW_DATA_LINK: &str = "..data_tmp";
 
 /// Makes `dir` contain exactly the files of `payload`; nothing is written if it already does.
 ///
@@ -46,13 +45,13 @@ pub fn write_atomically(dir: &Path, payload: &Payload, group: Option<u32>) -> io
     for (path, file) in payload {
         write_file(&target, path, file, group)?;
     }
-    let old = fs::read_link(dir.join(DATA)).ok();
-    match fs::remove_file(dir.join(DATA_NEW)) {
+    let old = fs::read_link(dir.join(DATA_LINK)).ok();
+    match fs::remove_file(dir.join(NEW_DATA_LINK)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    symlink(&version, dir.join(DATA_NEW))?;
-    fs::rename(dir.join(DATA_NEW), dir.join(DATA))?;
+    symlink(&version, dir.join(NEW_DATA_LINK))?;
+    fs::rename(dir.join(NEW_DATA_LINK), dir.join(DATA_LINK))?;
     link_names(dir, payload)?;
     match old {
         Some(old) => fs::remove_dir_all(dir.join(old)),
@@ -93,7 +92,7 @@ fn write_file(root: &Path, path: &str, file: &PayloadFile, group: Option<u32>) -
 }
 
 fn is_current(dir: &Path, payload: &Payload) -> io::Result<bool> {
-    let data = dir.join(DATA);
+    let data = dir.join(DATA_LINK);
     if !data.exists() {
         return Ok(false);
     }
@@ -129,7 +128,7 @@ fn link_names(dir: &Path, payload: &Payload) -> io::Result<()> {
             Ok(_) => fs::remove_dir_all(&link)?,
             Err(_) => {}
         }
-        symlink(Path::new(DATA).join(name), link)?;
+        symlink(Path::new(DATA_LINK).join(name), link)?;
     }
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_replace_each_other() {
+    fn new_payload_replaces_the_previous_one() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         write_atomically(dir, &payload(&[("a", "1"), ("sub/b", "2")]), None).unwrap();
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_stay_inside() {
+    fn paths_cannot_escape_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         for path in ["../x", "/etc/x", "a/../../x", "..data", ""] {
             let written = write_atomically(dir.path(), &payload(&[(path, "")]), None);

@@ -26,7 +26,7 @@ fn cluster(nodes: &[(&str, i64)]) -> Snapshot {
     s
 }
 
-/// The pod's node with what its claims get there, or why it has none.
+/// Schedules a pod. Returns its node and the volumes chosen for its claims, or the reason why it is unschedulable.
 fn decide(s: &mut Snapshot, pod: Value) -> Result<(String, Vec<(String, String)>), String> {
     match Planner::default().cycle(s, &[info(pod)]).remove(0) {
         Decision::Unschedulable { fit_error, .. } => Err(fit_error.message()),
@@ -46,7 +46,7 @@ fn gets(node: &str, promised: &[(&str, &str)]) -> Result<(String, Vec<(String, S
 }
 
 #[test]
-fn a_bound_claim_leads_to_its_volume() {
+fn a_bound_claim_restricts_the_pod_to_the_nodes_of_its_volume() {
     let mut s = cluster(&[("a", 0), ("b", 0), ("c", 0)]);
     set_volume(&mut s, volume_on("b", "v", "1Gi", "local"));
     set_claim(&mut s, bound("data", "1Gi", "local", "v"));
@@ -94,7 +94,7 @@ fn smallest_matching_volume_is_reserved_for_one_claim() {
 }
 
 #[test]
-fn pods_that_share_a_claim_share_what_it_was_promised() {
+fn pods_that_share_a_claim_use_the_same_assumed_volume() {
     let mut s = cluster(&[("a", 9), ("b", 9)]);
     set_claim(&mut s, claim("data", "1Gi", "local"));
     let first = decide(&mut s, using("p", &["data"]));
@@ -146,7 +146,7 @@ fn provisioning_in_progress_pins_pod_to_selected_node() {
 }
 
 #[test]
-fn a_volume_that_refers_to_the_claim_is_its_own() {
+fn a_pre_bound_volume_is_chosen_for_its_claim() {
     let mut s = cluster(&[("a", 9), ("b", 9)]);
     let mut meant = volume_on("b", "v", "5Gi", "local");
     meant["spec"]["claimRef"] = json!({"namespace": "default", "name": "data", "uid": "data-uid"});
@@ -179,7 +179,7 @@ fn csi_storage_capacity_is_respected() {
 }
 
 #[test]
-fn classes_may_be_for_some_nodes_only() {
+fn a_storage_class_can_restrict_the_nodes() {
     let mut s = cluster(&[("a", 0), ("b", 0)]);
     let here = json!([{"key": "kubernetes.io/hostname", "values": ["b"]}]);
     let allowed = json!([{"matchLabelExpressions": here}]);
@@ -224,7 +224,7 @@ fn unusable_claims_make_pod_unschedulable_on_all_nodes() {
 }
 
 #[test]
-fn a_claim_from_the_pods_own_template_is_the_pods_alone() {
+fn an_ephemeral_claim_must_be_owned_by_the_pod() {
     let mut s = cluster(&[("a", 9)]);
     let mut pod = fixture::pod("p", "100m");
     pod["spec"]["volumes"] = json!([{"name": "v", "ephemeral": {}}]);
@@ -241,7 +241,7 @@ fn a_claim_from_the_pods_own_template_is_the_pods_alone() {
 }
 
 #[test]
-fn volumes_are_chosen_as_the_binder_chooses() {
+fn volume_choice_matches_the_binder() {
     let mut s = cluster(&[("a", 0)]);
     let mut shared = volume("b", "2Gi", "disks");
     shared["spec"]["accessModes"] = json!(["ReadWriteOnce", "ReadOnlyMany"]);

@@ -26,9 +26,9 @@ pub(super) struct Storage {
     /// The current objects, by name.
     live: Mutex<HashMap<String, Value>>,
     /// The faults for the next writes.
-    notes: Mutex<Vec<WriteFault>>,
-    /// How many writes were tried.
-    tried: Mutex<usize>,
+    write_faults: Mutex<Vec<WriteFault>>,
+    /// The number of attempted writes.
+    write_attempts: Mutex<usize>,
 }
 
 impl Storage {
@@ -38,21 +38,21 @@ impl Storage {
             volumes: caches.store(),
             classes: caches.store(),
             live: Mutex::default(),
-            notes: Mutex::default(),
-            tried: Mutex::default(),
+            write_faults: Mutex::default(),
+            write_attempts: Mutex::default(),
         }
     }
 
     pub fn patch(&self, kind: &str, name: &str, body: &[u8]) -> Reply {
         let patch: Value = serde_json::from_slice(body).unwrap();
-        *self.tried.lock() += 1;
-        let mut notes = self.notes.lock();
-        let note = if notes.is_empty() { None } else { Some(notes.remove(0)) };
+        *self.write_attempts.lock() += 1;
+        let mut faults = self.write_faults.lock();
+        let fault = if faults.is_empty() { None } else { Some(faults.remove(0)) };
         let mut live = self.live.lock();
         let Some(object) = live.get_mut(name) else { return not_found() };
         assert_eq!(kind.ends_with("persistentvolumes"), object["spec"]["capacity"].is_object());
         assert_eq!(patch["metadata"]["uid"], object["metadata"]["uid"]);
-        match note {
+        match fault {
             Some(WriteFault::Lost) => return Some((503, status("ServiceUnavailable", 503))),
             Some(WriteFault::Forbidden) => return Some((403, status("Forbidden", 403))),
             _ if patch["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"] => {
@@ -62,7 +62,7 @@ impl Storage {
         }
         merge::apply(object, &patch);
         renew(object);
-        (!matches!(note, Some(WriteFault::Unseen))).then(|| (200, object.clone()))
+        (!matches!(fault, Some(WriteFault::Unseen))).then(|| (200, object.clone()))
     }
 
     /// Creates or changes an object, as another client would.
@@ -174,7 +174,7 @@ async fn pod_is_bound_once_its_volume_is_provisioned() {
     r.fake.storage.provision("data", "n");
     assert_eq!(r.bound_to("a").await, "n");
     assert_eq!(r.events(2).await, pairs(&[("Scheduled", "a"), ("Scheduled", "b")]));
-    assert_eq!(*r.fake.storage.tried.lock(), 1);
+    assert_eq!(*r.fake.storage.write_attempts.lock(), 1);
     r.end().await;
 }
 
@@ -214,11 +214,11 @@ async fn pod_is_rescheduled_if_its_volume_is_bound_to_another_claim() {
     storage.class("disks", "kubernetes.io/no-provisioner");
     storage.write("x", claim("x", "1Gi", "disks"));
     storage.write("disk", volume_on("n", "disk", "5Gi", "disks"));
-    storage.notes.lock().push(WriteFault::Lost);
+    storage.write_faults.lock().push(WriteFault::Lost);
     r.add_node("n", "4");
     r.add_node("m", "4");
     r.add_pod(using("a", &["x"]));
-    while *r.fake.storage.tried.lock() == 0 {
+    while *r.fake.storage.write_attempts.lock() == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let other = json!({"namespace": "default", "name": "other", "uid": "other"});
@@ -262,18 +262,18 @@ async fn next_leader_resumes_volume_binding() {
     r.bound_to("b").await;
     r.fake.storage.provision("data", "n");
     assert_eq!(r.bound_to("a").await, "n");
-    assert_eq!(*r.fake.storage.tried.lock(), 1, "the write is not repeated");
+    assert_eq!(*r.fake.storage.write_attempts.lock(), 1, "the write is not repeated");
     r.end().await;
 }
 
 #[tokio::test]
 async fn volume_binding_survives_lost_responses() {
     let r = start_with_claim(SchedulerConfig::default(), &["n"]);
-    *r.fake.storage.notes.lock() = vec![WriteFault::Lost, WriteFault::Unseen];
+    *r.fake.storage.write_faults.lock() = vec![WriteFault::Lost, WriteFault::Unseen];
     r.add_pod(using("a", &["data"]));
     assert_eq!(r.fake.storage.selected("data").await, "n");
     // The third write conflicts with the second, which the scheduler has not observed.
-    while *r.fake.storage.tried.lock() < 3 {
+    while *r.fake.storage.write_attempts.lock() < 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     r.fake.storage.show("data");
@@ -286,7 +286,7 @@ async fn volume_binding_survives_lost_responses() {
 #[tokio::test]
 async fn rejected_claim_write_requeues_the_pod() {
     let mut r = start_with_claim(SchedulerConfig::default(), &["n"]);
-    r.fake.storage.notes.lock().push(WriteFault::Forbidden);
+    r.fake.storage.write_faults.lock().push(WriteFault::Forbidden);
     r.add_pod(using("a", &["data"]));
     let why = r.message("FailedScheduling").await;
     assert!(why.contains("PersistentVolumeClaim default/data: Forbidden"), "{why}");

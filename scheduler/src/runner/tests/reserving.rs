@@ -105,7 +105,7 @@ async fn pod_is_retried_as_each_missing_object_appears() {
     p["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "t"}]);
     r.add_pod(p.clone());
     r.wait_for_event("p", "has not been created from its template yet").await;
-    // The fake replaces a status as a whole, so the condition has to be there first.
+    // The fake replaces the whole status, so wait until the condition is written.
     while r.fake.patches.lock().is_empty() {
         tokio::task::yield_now().await;
     }

@@ -191,12 +191,11 @@ fn finalizers<K: Resource>(object: &K, finalizer: &str, is_held: bool) -> serde_
     serde_json::json!({"metadata": {"finalizers": all, "resourceVersion": meta.resource_version}})
 }
 
-/// A reference to a secret by its name and namespace.
 fn reference(name: &str, namespace: &str) -> SecretReference {
     SecretReference { name: Some(name.to_owned()), namespace: Some(namespace.to_owned()) }
 }
 
-/// The key of the claim that a volume refers to.
+/// The `claimRef` of a volume.
 fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }

@@ -26,7 +26,7 @@ const DELETION_SECRET: [&str; 2] = [
     "volume.kubernetes.io/provisioner-deletion-secret-name",
     "volume.kubernetes.io/provisioner-deletion-secret-namespace",
 ];
-/// Parameters of a class that are not for the driver.
+/// StorageClass parameters with this prefix are not passed to the driver.
 const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
 
 pub(super) async fn run(sidecar: &Sidecar) {
@@ -84,7 +84,7 @@ pub(super) async fn run(sidecar: &Sidecar) {
     .await;
 }
 
-/// Whether a claim waits for this driver.
+/// Whether a claim is waiting for this driver to provision it.
 fn awaits_driver(claim: &PersistentVolumeClaim, driver: &str) -> bool {
     let who = [PROVISIONER, OLD_PROVISIONER].map(|key| annotation(&claim.metadata, key));
     claim.meta().deletion_timestamp.is_none()
@@ -108,7 +108,7 @@ fn is_released(volume: &PersistentVolume, driver: &str) -> bool {
         && (volume.meta().deletion_timestamp.is_none() || has_finalizer(volume, FINALIZER))
 }
 
-/// The secret that a class names for a purpose, such as `node-stage`, for one claim.
+/// Resolves, for one claim, the Secret that a StorageClass specifies for an operation such as `node-stage`.
 fn secret(
     class: &StorageClass,
     purpose: &str,
@@ -153,8 +153,8 @@ impl Sidecar {
             accessibility_requirements: self.topology(claim).await?,
             ..CreateVolumeRequest::default()
         };
-        let answer = match self.controller.clone().create_volume(request).await {
-            Ok(answer) => answer.into_inner().volume.ok_or("the driver gave no volume")?,
+        let provisioned = match self.controller.clone().create_volume(request).await {
+            Ok(response) => response.into_inner().volume.ok_or("the driver gave no volume")?,
             Err(status) => {
                 if status.code() == Code::ResourceExhausted {
                     self.clear_selected_node(claim).await?;
@@ -169,8 +169,8 @@ impl Sidecar {
         }
         let is_block = spec.volume_mode.as_deref() == Some("Block");
         let source = json!({
-            "driver": self.driver, "volumeHandle": answer.volume_id,
-            "volumeAttributes": answer.volume_context,
+            "driver": self.driver, "volumeHandle": provisioned.volume_id,
+            "volumeAttributes": provisioned.volume_context,
             "fsType": (!is_block).then_some(fs_type),
             "controllerPublishSecretRef": of("controller-publish"),
             "nodeStageSecretRef": of("node-stage"), "nodePublishSecretRef": of("node-publish"),
@@ -181,9 +181,9 @@ impl Sidecar {
             "metadata": {"name": name, "annotations": annotations, "finalizers": [FINALIZER]},
             "spec": {
                 "accessModes": spec.access_modes, "volumeMode": spec.volume_mode, "csi": source,
-                "capacity": {"storage": bytes(answer.capacity_bytes)},
+                "capacity": {"storage": bytes(provisioned.capacity_bytes)},
                 "claimRef": claim.object_ref(&()), "storageClassName": class.name_any(),
-                "mountOptions": class.mount_options, "nodeAffinity": affinity(&answer.accessible_topology),
+                "mountOptions": class.mount_options, "nodeAffinity": affinity(&provisioned.accessible_topology),
                 "persistentVolumeReclaimPolicy": class.reclaim_policy,
             },
         }))?;
@@ -289,13 +289,13 @@ impl Sidecar {
     }
 }
 
-/// A number of bytes as a quantity.
+/// Formats a byte count as a quantity.
 pub(super) fn bytes(count: i64) -> String {
     Quantity::from_i64(count).with_format(Format::BinarySi).to_string()
 }
 
-/// The nodes from which a volume can be reached.
-fn affinity(places: &[Topology]) -> Value {
+/// Builds a volume's node affinity from its accessible topology.
+fn affinity(topologies: &[Topology]) -> Value {
     let term = |place: &Topology| {
         let expressions = place
             .segments
@@ -303,6 +303,6 @@ fn affinity(places: &[Topology]) -> Value {
             .map(|(key, value)| json!({"key": key, "operator": "In", "values": [value]}));
         json!({"matchExpressions": expressions.collect::<Vec<_>>()})
     };
-    let terms: Vec<_> = places.iter().map(term).collect();
+    let terms: Vec<_> = topologies.iter().map(term).collect();
     if terms.is_empty() { Value::Null } else { json!({"required": {"nodeSelectorTerms": terms}}) }
 }

@@ -65,18 +65,18 @@ impl Sidecar {
                 capability(spec.access_modes.as_ref(), spec.volume_mode.as_ref(), fs_type)
             }),
         };
-        let answer = match self.controller.clone().controller_expand_volume(request).await {
-            Ok(answer) => answer.into_inner(),
+        let response = match self.controller.clone().controller_expand_volume(request).await {
+            Ok(response) => response.into_inner(),
             Err(status) => {
                 self.emit_event(claim, false, "VolumeResizeFailed", status.to_string()).await;
                 return Err(status.into());
             }
         };
-        let size = answer.capacity_bytes;
+        let size = response.capacity_bytes;
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         let patch = Patch::Merge(json!({"spec": {"capacity": {"storage": bytes(size)}}}));
         volumes.patch(&volume.name_any(), &params, &patch).await?;
-        if answer.node_expansion_required {
+        if response.node_expansion_required {
             let patch =
                 Patch::Merge(progress("FileSystemResizePending", "NodeResizePending", size));
             claims.patch_status(&name, &params, &patch).await?;

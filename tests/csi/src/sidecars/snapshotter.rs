@@ -200,8 +200,8 @@ impl Sidecar {
                 .filter(|(key, _)| !key.starts_with("csi.storage.k8s.io/"))
                 .collect(),
         };
-        let answer = self.controller.clone().create_snapshot(request).await?.into_inner();
-        let made = answer.snapshot.ok_or("the driver gave no snapshot")?;
+        let response = self.controller.clone().create_snapshot(request).await?.into_inner();
+        let made = response.snapshot.ok_or("the driver gave no snapshot")?;
         let created = made.creation_time.map_or(0, |at| at.seconds * 1_000_000_000);
         let status = json!({"snapshotHandle": made.snapshot_id, "readyToUse": made.ready_to_use,
             "restoreSize": made.size_bytes, "creationTime": created});

@@ -9,17 +9,17 @@ use super::{
 use crate::common::{after, spec_seconds};
 use jiff::Timestamp;
 
-/// How a job ends and why.
+/// Whether a Job succeeded or failed, and why.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Verdict {
+pub(super) struct Outcome {
     pub success: bool,
     pub reason: String,
     pub message: String,
 }
 
-impl Verdict {
+impl Outcome {
     fn of(success: bool, reason: &str, message: impl Into<String>) -> Option<Self> {
-        Some(Verdict { success, reason: reason.into(), message: message.into() })
+        Some(Outcome { success, reason: reason.into(), message: message.into() })
     }
 
     /// The interim condition, set before the Job's pods have terminated.
@@ -34,8 +34,8 @@ impl Verdict {
 }
 
 /// The first outcome that applies: an existing interim condition, then failures, then successes.
-pub(super) fn verdict(progress: &Progress<'_>, now: Timestamp) -> Option<Verdict> {
-    announced(progress)
+pub(super) fn outcome(progress: &Progress<'_>, now: Timestamp) -> Option<Outcome> {
+    by_interim_condition(progress)
         .or_else(|| by_failure_policy(progress))
         .or_else(|| by_limits(progress, now))
         .or_else(|| by_failed_indexes(progress))
@@ -51,33 +51,33 @@ pub(super) fn deadline(progress: &Progress<'_>) -> Option<Timestamp> {
     (!rests).then(|| after(start, spec_seconds(seconds)))
 }
 
-fn announced(progress: &Progress<'_>) -> Option<Verdict> {
+fn by_interim_condition(progress: &Progress<'_>) -> Option<Outcome> {
     let of = |kind, success| {
         let condition = holding(&progress.status, kind)?;
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
-        Verdict::of(success, &text(&condition.reason), text(&condition.message))
+        Outcome::of(success, &text(&condition.reason), text(&condition.message))
     };
     of("SuccessCriteriaMet", true).or_else(|| of("FailureTarget", false))
 }
 
-fn by_failure_policy(progress: &Progress<'_>) -> Option<Verdict> {
+fn by_failure_policy(progress: &Progress<'_>) -> Option<Outcome> {
     let policy = progress.spec.pod_failure_policy.as_ref()?;
     let mut failed = progress.pods.iter().filter(|p| progress.end_of(p) == Some(End::Failed));
     failed.find_map(|pod| match evaluate(Some(policy), pod) {
-        Failure::EndsJob(why) => Verdict::of(false, "PodFailurePolicy", why),
+        Failure::EndsJob(why) => Outcome::of(false, "PodFailurePolicy", why),
         _ => None,
     })
 }
 
-fn by_limits(progress: &Progress<'_>, now: Timestamp) -> Option<Verdict> {
+fn by_limits(progress: &Progress<'_>, now: Timestamp) -> Option<Outcome> {
     let limit = progress.spec.backoff_limit.unwrap_or(6);
     if progress.failed > limit || restarted_too_often(progress, limit) {
         let message = "Job has reached the specified backoff limit";
-        return Verdict::of(false, "BackoffLimitExceeded", message);
+        return Outcome::of(false, "BackoffLimitExceeded", message);
     }
     if deadline(progress).is_some_and(|at| at <= now) {
         let message = "Job was active longer than specified deadline";
-        return Verdict::of(false, "DeadlineExceeded", message);
+        return Outcome::of(false, "DeadlineExceeded", message);
     }
     None
 }
@@ -90,30 +90,30 @@ fn restarted_too_often(progress: &Progress<'_>, limit: i32) -> bool {
     policy == Some("OnFailure") && restarts >= limit.max(1)
 }
 
-fn by_failed_indexes(progress: &Progress<'_>) -> Option<Verdict> {
+fn by_failed_indexes(progress: &Progress<'_>) -> Option<Outcome> {
     let lost = progress.lost.len();
     let most = progress.spec.max_failed_indexes.and_then(|n| usize::try_from(n).ok());
     if lost > most.unwrap_or(usize::MAX) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
-        return Verdict::of(false, "MaxFailedIndexesExceeded", message);
+        return Outcome::of(false, "MaxFailedIndexesExceeded", message);
     }
     let all = lost + progress.done.len() >= progress.completions() as usize;
     if lost > 0 && all {
-        return Verdict::of(false, "FailedIndexes", "Job has failed indexes");
+        return Outcome::of(false, "FailedIndexes", "Job has failed indexes");
     }
     None
 }
 
-fn by_success_policy(progress: &Progress<'_>) -> Option<Verdict> {
+fn by_success_policy(progress: &Progress<'_>) -> Option<Outcome> {
     let policy = progress.spec.success_policy.as_ref().filter(|_| progress.is_indexed())?;
     let rule = policy::success(policy, &progress.done, progress.completions())?;
-    Verdict::of(true, "SuccessPolicy", format!("Matched rules at index {rule}"))
+    Outcome::of(true, "SuccessPolicy", format!("Matched rules at index {rule}"))
 }
 
-/// Without a number of completions one success is enough, once the other pods have ended too.
-fn by_completions(progress: &Progress<'_>) -> Option<Verdict> {
+/// If `completions` is unset, one success is enough, once all other pods have finished.
+fn by_completions(progress: &Progress<'_>) -> Option<Outcome> {
     let wanted = progress.spec.completions.unwrap_or(1);
     let reached = progress.succeeded >= wanted && progress.active.is_empty();
     let message = "Reached expected number of succeeded pods";
-    reached.then(|| Verdict::of(true, "CompletionsReached", message)).flatten()
+    reached.then(|| Outcome::of(true, "CompletionsReached", message)).flatten()
 }

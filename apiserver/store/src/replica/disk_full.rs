@@ -5,30 +5,30 @@ use super::{Effect, Replica};
 use crate::codec::request_id;
 use crate::error::StoreError;
 use crate::frame::Frame;
-use crate::wal::Room;
+use crate::wal::FreeSpace;
 use std::path::PathBuf;
 
 /// How often a full disk is tried again while there is no write that would show whether it has free space.
 const RETRY_TICKS: u64 = 10;
-/// The least time between two transfers, so that members that are all full don't pass the
+/// The minimum time between two leadership transfers, so that members whose disks are all full do not keep passing the
 /// leadership around.
-const YIELD_TICKS: u64 = 200;
+const MIN_TRANSFER_INTERVAL_TICKS: u64 = 200;
 
-/// What is known of this member's disk.
+/// The last known state of this member's disk.
 #[derive(Default)]
 pub(super) struct DiskState {
     /// The last attempt to extend the log failed for lack of space.
     full: bool,
-    /// When the leadership was last transferred because of that.
+    /// When the leadership was last transferred because the disk was full.
     yielded_at: Option<u64>,
 }
 
 impl<T> Replica<T> {
     /// The result of allocating log space, whether or not this replica requested it.
-    pub(crate) fn prepared(&mut self, prepared: Result<Room, StoreError>) {
+    pub(crate) fn prepared(&mut self, prepared: Result<FreeSpace, StoreError>) {
         let requested = std::mem::take(&mut self.preparing);
         match prepared {
-            Ok(room) => self.set_room(room),
+            Ok(space) => self.set_space(space),
             Err(error) if requested => {
                 self.log_full();
                 if !self.yield_leadership() {
@@ -47,9 +47,9 @@ impl<T> Replica<T> {
     }
 
     /// Records the log's current free space.
-    pub(super) fn set_room(&mut self, room: Room) {
-        self.config.room = room;
-        if self.disk.full && room.fits(self.config.entry_bytes) {
+    pub(super) fn set_space(&mut self, space: FreeSpace) {
+        self.config.space = space;
+        if self.disk.full && space.fits(self.config.entry_bytes) {
             self.disk.full = false;
             tracing::info!("the disk has free space for the Raft log again");
         }
@@ -73,7 +73,7 @@ impl<T> Replica<T> {
     }
 
     /// Fails waiting reads, and periodically checks whether there is free space again.
-    pub(super) fn tick_room(&mut self) {
+    pub(super) fn tick_disk_full(&mut self) {
         if !self.disk.full {
             return;
         }
@@ -90,7 +90,7 @@ impl<T> Replica<T> {
     /// Transfers the leadership; pending writes are then sent to the new leader. False if there is
     /// no successor, or a transfer was tried recently.
     fn yield_leadership(&mut self) -> bool {
-        let lately = |at| self.now - at < YIELD_TICKS;
+        let lately = |at| self.now - at < MIN_TRANSFER_INTERVAL_TICKS;
         if self.successor().is_none() || self.disk.yielded_at.is_some_and(lately) {
             return false;
         }
@@ -104,10 +104,10 @@ impl<T> Replica<T> {
         let ids: Vec<_> = items.iter().filter_map(|item| request_id(item)).collect();
         self.queue.known.retain(|id| !ids.contains(id));
         self.fail_requests(&ids, error);
-        self.broadcast(Frame::Refuse { ids, reason: None });
+        self.broadcast(Frame::Reject { ids, reason: None });
     }
 
-    /// The leader's disk is full.
+    /// Handles the leader's rejection of these requests because its disk is full.
     pub(super) fn leader_disk_full(&mut self, ids: &[u128]) {
         let dir = PathBuf::from("the leader's data directory");
         self.fail_requests(ids, &StoreError::DiskFull { dir });

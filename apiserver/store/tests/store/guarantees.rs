@@ -8,7 +8,7 @@ use rkube_store::{
 use std::time::{Duration, Instant};
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let (a, b) = (pod("x", "a"), pod("x", "b"));
@@ -82,7 +82,7 @@ async fn failed_preconditions_take_no_revision() {
     let a = pod("x", "a");
     apply(&store, create(&a, "n1")).await;
     let rejected = |outcome| match outcome {
-        Ok(Outcome::Refused { precondition, current }) => (precondition, current),
+        Ok(Outcome::Rejected { precondition, current }) => (precondition, current),
         other => panic!("{other:?}"),
     };
     let (place, current) = rejected(store.propose(create(&a, "n2")).await);
@@ -105,7 +105,7 @@ async fn failed_preconditions_take_no_revision() {
     assert!(matches!(store.propose(fenced).await, Ok(Outcome::Fenced { term: 2 })));
     let current = Command { term: Some(store.status().term), ..put(&a, "n2") };
     assert_eq!(apply(&store, current).await, 2);
-    // The same bytes again: nothing happens.
+    // Writing the same bytes again is a no-op.
     assert_eq!(apply(&store, put(&a, "n2")).await, 2);
     assert_eq!(store.view().indexed("pods", "node=n1").count(), 0);
     assert_eq!(store.view().indexed("pods", "node=n2").count(), 1);
@@ -199,7 +199,7 @@ async fn a_watch_delivers_all_events_in_order_and_whole_revisions() {
     assert!(all.try_batch().unwrap().is_empty());
     assert_eq!(all.progress(), 3);
 
-    // From the past, from now, from the future.
+    // Watch from a past, the current and a future revision.
     let mut past = store.watch(Scope::all("pods"), 2).unwrap();
     assert_eq!(past.next_batch().await.unwrap()[0].revision, 3);
     let mut now = store.watch(Scope::all("pods"), 3).unwrap();
@@ -209,7 +209,7 @@ async fn a_watch_delivers_all_events_in_order_and_whole_revisions() {
 }
 
 #[tokio::test]
-async fn a_watch_waits_and_is_woken() {
+async fn idle_watch_is_woken_by_a_write() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let a = pod("x", "a");
@@ -250,7 +250,7 @@ async fn a_watcher_that_falls_behind_gets_lagged() {
 }
 
 #[tokio::test]
-async fn the_past_can_be_read() {
+async fn past_revisions_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let (a, b) = (pod("x", "a"), pod("x", "b"));
@@ -317,12 +317,12 @@ async fn the_archive_serves_revisions_older_than_the_history() {
 }
 
 #[tokio::test]
-async fn every_archived_revision_is_what_it_was() {
+async fn archived_revisions_match_the_original_state() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig { history_bytes: 1, ..config(dir.path()) }).unwrap();
     let resources = ["pods", "podtemplates"];
     let mut views = vec![store.view()];
-    // Several changes a revision, and more bytes in some revisions than a record takes.
+    // Write several changes per revision, with some revisions larger than a record.
     for round in 0..60_usize {
         let write = |n: usize| {
             let key = Key::new(resources[n % 5 / 4], ["", "x"][n % 2], &format!("p{}", n % 13));
@@ -349,7 +349,7 @@ async fn every_archived_revision_is_what_it_was() {
 }
 
 #[tokio::test]
-async fn the_archive_does_not_bring_a_removed_directory_back() {
+async fn archive_does_not_recreate_a_removed_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (path, store) = (dir.path().to_owned(), Store::open(config(dir.path())).unwrap());
     apply(&store, put(&pod("x", "a"), "1")).await;

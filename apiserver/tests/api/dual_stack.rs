@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const V4: &str = "10.43.0.0/16";
 const V6: &str = "fd00:43::/112";
-const BOTH: &str = "10.43.0.0/16,fd00:43::/112";
+const DUAL_STACK: &str = "10.43.0.0/16,fd00:43::/112";
 
 async fn cluster(ranges: &str) -> Harness {
     Harness::with(|config| config.service_cidr = ranges.parse().unwrap()).await
@@ -18,11 +18,11 @@ fn service(name: &str, mut spec: Value) -> Value {
 }
 
 /// Formats a Service's IP families and the prefixes of its cluster IPs, or returns the validation error.
-fn outcome(answer: ApiResponse) -> String {
-    if answer.status == 422 {
-        return answer.rejected(422, "Invalid");
+fn outcome(response: ApiResponse) -> String {
+    if response.status == 422 {
+        return response.rejected(422, "Invalid");
     }
-    let spec = &answer.json()["spec"];
+    let spec = &response.json()["spec"];
     assert_eq!(spec["clusterIP"], spec["clusterIPs"][0]);
     let texts = |key: &str| spec[key].as_array().unwrap().iter().map(|one| one.as_str().unwrap());
     let addresses = texts("clusterIPs").map(|ip| &ip[..4]);
@@ -90,7 +90,7 @@ async fn a_dual_stack_cluster_honors_the_requested_ip_families() {
         (json!({"ipFamilies": ["IPv4", "IPv6"]}), "when multiple IP families are specified"),
         (json!({"ipFamilies": ["IPv6"], "clusterIP": "10.43.0.5"}), "expected an IPv6 address"),
     ];
-    check(BOTH, &cases).await;
+    check(DUAL_STACK, &cases).await;
 }
 
 async fn change(admin: &Client, spec: Value, wanted: &str) {
@@ -101,7 +101,7 @@ async fn change(admin: &Client, spec: Value, wanted: &str) {
 
 #[tokio::test]
 async fn ip_family_policy_adds_and_removes_the_secondary_ip() {
-    let h = cluster(BOTH).await;
+    let h = cluster(DUAL_STACK).await;
     let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
     let plain = service("web", json!({"clusterIP": "10.43.0.5"}));
     admin.post(SERVICES, &plain).await.expect(201);
@@ -118,7 +118,7 @@ async fn ip_family_policy_adds_and_removes_the_secondary_ip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_further_service_cidr_stays_while_a_service_uses_it() {
+async fn additional_service_cidr_is_not_deleted_while_in_use() {
     let h = Harness::with_controllers(&["service-cidr"]).await;
     let (admin, cidrs) = (h.admin(), "/apis/networking.k8s.io/v1/servicecidrs");
     let create =
@@ -141,7 +141,7 @@ async fn a_further_service_cidr_stays_while_a_service_uses_it() {
 }
 
 #[tokio::test]
-async fn a_full_range_continues_in_a_further_service_cidr() {
+async fn allocation_uses_an_additional_service_cidr_when_the_range_is_full() {
     let h = cluster("10.43.0.0/28").await;
     let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/28"]}});
     h.admin().post("/apis/networking.k8s.io/v1/servicecidrs", &more).await.expect(201);
