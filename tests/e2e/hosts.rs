@@ -150,7 +150,7 @@ fn foreign_logs(_: &Cluster) {
     shell("mkdir -p /var/log/pods/other_pod_uid");
     machine.serve(&[]);
     let first = machine.container_after("");
-    shell("grep '/var/log/pods holds files or a mount of another program' log");
+    shell("grep '/var/log/pods contains files or a mount that rkube did not create' log");
     machine.cleanup();
     shell("rmdir /var/log/pods/other_pod_uid");
     machine.serve(&["--no-log-mounts"]);

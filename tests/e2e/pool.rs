@@ -51,7 +51,7 @@ fn why(cluster: &Cluster, ns: &str, name: &str) -> String {
 
 /// Waits until a node other than `except` is reported to hold the address, and returns it.
 pub fn holder(cluster: &Cluster, ns: &str, address: &str, except: &str) -> String {
-    let words = format!("{address} is at ");
+    let words = format!("{address} is now announced by node ");
     eventually(&format!("a node has {address}"), 30, || {
         let report = why(cluster, ns, "web");
         let node = report.split(&words).nth(1)?.split_whitespace().next()?.to_owned();
@@ -71,7 +71,7 @@ fn own_addresses(cluster: &Cluster) {
     until_page("the address", "Hello from ", || page("10.99.0.200:80"));
     // The second Service uses the same port, so it cannot share the address.
     serve(cluster, ns, "other", 80, "");
-    let reason = "all addresses of ConfigMap kube-system/load-balancer are taken";
+    let reason = "all addresses of ConfigMap kube-system/load-balancer are in use";
     eventually("the second service waits", 20, || {
         why(cluster, ns, "other").contains(reason).then_some(())
     });
