@@ -10,6 +10,7 @@ pub const TESTS: &[Test] = &[
     ("a_pod_that_was_marked_unready_becomes_ready_again", marked),
     ("container_exit_during_agent_startup_is_detected", end_during_start),
     ("pod_is_deleted_despite_a_truncated_cni_result", torn_result),
+    ("pod_is_deleted_despite_a_task_of_an_exited_container", stray_task),
 ];
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -109,4 +110,37 @@ fn torn_result(cluster: &Cluster) {
         std::fs::write(file, "").expect("an empty file");
     }
     cluster.rkubectl(&["-n", ns, "delete", "pod", "p", "--grace-period=1", "--timeout=30s"]).ok();
+}
+
+/// An agent that dies during `StartContainer` can leave such a task. Here `ctr` creates it.
+fn stray_task(cluster: &Cluster) {
+    let namespace = cluster.namespace("stray-task");
+    let ns = namespace.name.as_str();
+    cluster.apply(&format!(
+        "apiVersion: v1
+kind: Pod
+metadata: {{name: p, namespace: {ns}}}
+spec:
+  nodeName: node-2
+  containers: [{{name: web, image: 'registry.rkube.local/web:1'}}]
+  initContainers:
+  - name: init
+    image: registry.rkube.local/web:1
+    command: [sh, -c, 'mkdir /tmp/once || exec sleep 1000']
+"
+    ));
+    cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", "pod/p", "--timeout=60s"]).ok();
+    let id = cluster.get(&["-n", ns, "pod", "p"], "{.status.initContainerStatuses[0].containerID}");
+    let socket = cluster.data_dir().join("nodes/node-2/agent/containerd/containerd.sock");
+    let start = ["--namespace=k8s.io", "task", "start", "--detach", "--null-io"];
+    let address = format!("--address={}", socket.display());
+    run(
+        "ctr",
+        &[&[address.as_str()], &start[..], &[id.trim_start_matches("containerd://")]].concat(),
+    )
+    .ok();
+    let uid = cluster.get(&["-n", ns, "pod", "p"], "{.metadata.uid}");
+    cluster.rkubectl(&["-n", ns, "delete", "pod", "p", "--grace-period=1", "--timeout=30s"]).ok();
+    let dir = cluster.data_dir().join("nodes/node-2/agent/pods").join(uid);
+    eventually("the pod's directory is removed", 30, || (!dir.exists()).then_some(()));
 }

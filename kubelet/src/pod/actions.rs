@@ -9,7 +9,7 @@ use super::sandbox::{host_ports, hosts_file, sandbox_config};
 use super::security::{Seccomp, join_pid_namespace, verify_non_root, with_image_user};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
-use super::{demands, lifecycle, mounted, resize, views, volumes};
+use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
@@ -108,6 +108,10 @@ impl Job {
             Action::RemoveSandbox { id } => {
                 let result = self.context.runtime.remove_sandbox(&id).await;
                 let result = result.map_err(|e| e.to_string());
+                if let Err(error) = &result {
+                    stray_task::delete(&self.context.config.container_runtime_endpoint, error)
+                        .await;
+                }
                 repair_if_failed(&id, &result).await;
                 Outcome::SandboxRemoved { id, result }
             }
@@ -625,6 +629,8 @@ impl Job {
         let removed = self.context.runtime.remove_container(&id).await;
         if let Err(error) = &removed {
             tracing::warn!(%error, "failed to remove container");
+            stray_task::delete(&self.context.config.container_runtime_endpoint, &error.to_string())
+                .await;
             delay_if_failed(&removed).await;
             return Outcome::Nothing;
         }

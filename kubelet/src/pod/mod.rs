@@ -20,6 +20,7 @@ pub mod security;
 pub mod start;
 pub mod state;
 pub mod status;
+mod stray_task;
 pub mod volumes;
 pub mod worker;
 
