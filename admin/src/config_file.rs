@@ -15,8 +15,7 @@ const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", 
 
 /// Inserts the flags from the configuration file, if `args` names one. `command` defines the environment variables.
 pub fn expand(args: Vec<OsString>, command: &clap::Command) -> Result<Vec<OsString>> {
-    let name = args.iter().find(|arg| CONFIGURABLE_SUBCOMMANDS.iter().any(|name| arg == name));
-    let subcommand = name.and_then(|name| command.find_subcommand(name));
+    let subcommand = subcommand_index(&args).and_then(|at| command.find_subcommand(&args[at]));
     expand_for(args, Path::new(""), |key| {
         let mut flags =
             subcommand.into_iter().chain([command]).flat_map(clap::Command::get_arguments);
@@ -38,14 +37,16 @@ pub fn expand_for(
     let from_file = text
         .and_then(|text| flags(&text, is_set))
         .with_context(|| format!("invalid configuration file {path}"))?;
-    let subcommand =
-        args.iter().position(|a| CONFIGURABLE_SUBCOMMANDS.iter().any(|name| a == name));
-    let Some(at) = subcommand.map(|i| i + 1) else {
+    let Some(at) = subcommand_index(&args).map(|i| i + 1) else {
         bail!("--config is supported only by {}", CONFIGURABLE_SUBCOMMANDS.join(", "));
     };
     let mut all = args;
     all.splice(at..at, from_file.into_iter().map(OsString::from));
     Ok(all)
+}
+
+fn subcommand_index(args: &[OsString]) -> Option<usize> {
+    args.iter().position(|arg| CONFIGURABLE_SUBCOMMANDS.iter().any(|name| arg == name))
 }
 
 fn config_path(args: &[OsString]) -> Option<String> {

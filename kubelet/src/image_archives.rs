@@ -1,13 +1,13 @@
 //! Imports images from archives instead of a registry. CRI has no call for that, so `ctr` is used.
 
+use crate::ctr;
 use crate::images::{is_valid, registry_and_path, repository};
 use async_compression::tokio::bufread::GzipDecoder;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
-use tokio::process::Command;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const BUFFER_BYTES: usize = 64 << 10;
@@ -19,14 +19,14 @@ pub async fn import(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Resul
     for stored in imported_names(&unpack(socket, archive).await?) {
         let usable = usable_names(stored);
         if usable.is_empty() {
-            run(socket, &["remove", "--", stored]).await?;
+            ctr::run(socket, "images", &["remove", "--", stored]).await?;
             return Err(io::Error::other(format!("{stored:?} is not a valid image name")));
         }
         for name in usable.iter().filter(|name| *name != stored) {
-            run(socket, &["tag", "--force", "--", stored, name]).await?;
+            ctr::run(socket, "images", &["tag", "--force", "--", stored, name]).await?;
         }
         if !usable.iter().any(|name| name == stored) {
-            run(socket, &["remove", "--", stored]).await?;
+            ctr::run(socket, "images", &["remove", "--", stored]).await?;
         }
         names.extend(usable);
     }
@@ -64,31 +64,11 @@ fn qualified(name: &str) -> String {
     format!("{registry}/{library}{path}{version}")
 }
 
-fn ctr(socket: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new("ctr");
-    command.arg("--address").arg(socket).args(["--namespace", "k8s.io", "images"]).args(args);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    command
-}
-
-/// Runs a subcommand of `ctr images` and returns its output.
-async fn run(socket: &Path, args: &[&str]) -> io::Result<String> {
-    let output = ctr(socket, args).output().await;
-    stdout(&output.map_err(|e| io::Error::new(e.kind(), format!("failed to run ctr: {e}")))?)
-}
-
-fn stdout(output: &Output) -> io::Result<String> {
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(io::Error::other(rkube_process::child::failure(output))),
-    }
-}
-
 /// Runs `ctr images import` and returns its output.
 async fn unpack(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<String> {
     // Without --local, containerd 2 prints progress bars with truncated names. Version 1.6 lacks the flag.
-    let has_local = run(socket, &["import", "--help"]).await?.contains("--local");
-    let mut child = ctr(socket, &["import"])
+    let has_local = ctr::run(socket, "images", &["import", "--help"]).await?.contains("--local");
+    let mut child = ctr::command(socket, "images", &["import"])
         .args(has_local.then_some("--local"))
         .arg("-")
         .stdin(Stdio::piped())
@@ -101,7 +81,7 @@ async fn unpack(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<St
     match fed {
         // `ctr` may close its input before the end of the archive.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
-        _ => stdout(&output),
+        _ => ctr::stdout(&output),
     }
 }
 

@@ -12,6 +12,7 @@ pub mod config;
 pub mod context;
 mod credentials;
 mod csi;
+mod ctr;
 mod devices;
 mod dra;
 mod eviction;

@@ -39,17 +39,10 @@ fn words(line: &str) -> Vec<String> {
 /// The first rejected word or phrase of a line, and what to write instead.
 fn rejected_word(line: &str) -> Option<(&'static str, &'static str)> {
     let line = STORED_NAMES.iter().fold(line.to_owned(), |line, name| line.replace(name, ""));
-    let words = words(&line);
-    let starts_at = |phrase: &str, start: usize| {
-        phrase.starts_with(&words[start])
-            && phrase
-                .split(' ')
-                .zip(start..)
-                .all(|(word, at)| words.get(at).is_some_and(|own| own == word))
-    };
+    let line = format!(" {} ", words(&line).join(" "));
     let mut phrases =
         REJECTED.iter().flat_map(|(forms, instead)| forms.iter().map(|form| (*form, *instead)));
-    phrases.find(|(phrase, _)| (0..words.len()).any(|start| starts_at(phrase, start)))
+    phrases.find(|(phrase, _)| line.contains(&format!(" {phrase} ")))
 }
 
 #[test]

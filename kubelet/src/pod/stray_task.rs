@@ -3,8 +3,9 @@
 //! After an interrupted `StartContainer`, containerd can report a container as exited although its task exists. It then
 //! rejects every removal of the container and its sandbox, and no CRI call deletes the task.
 
+use crate::ctr;
+use std::path::Path;
 use std::time::Duration;
-use tokio::process::Command;
 
 /// The timeout for killing and deleting the task.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -13,11 +14,10 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn delete(endpoint: &str, removal_error: &str) {
     let Some((_, rest)) = removal_error.split_once("cannot delete running task ") else { return };
     let id = rest.split(|letter: char| !letter.is_ascii_hexdigit()).next().unwrap_or_default();
-    let mut ctr = Command::new("ctr");
-    ctr.args(["--address", endpoint, "--namespace", "k8s.io", "task", "delete", "--force", id]);
-    let error = match tokio::time::timeout(DELETE_TIMEOUT, ctr.kill_on_drop(true).output()).await {
-        Ok(Ok(output)) if output.status.success() => return,
-        Ok(Ok(output)) => rkube_process::child::failure(&output),
+    let args = ["delete", "--force", id];
+    let deletion = ctr::run(Path::new(endpoint), "task", &args);
+    let error = match tokio::time::timeout(DELETE_TIMEOUT, deletion).await {
+        Ok(Ok(_)) => return,
         Ok(Err(error)) => error.to_string(),
         Err(elapsed) => elapsed.to_string(),
     };
