@@ -13,6 +13,7 @@ pub mod claims;
 pub mod coredns;
 pub mod cron;
 pub mod csi;
+pub mod docker;
 pub mod error;
 pub mod family;
 pub mod gateway;

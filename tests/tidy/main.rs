@@ -13,6 +13,20 @@ use std::process::Command;
 /// For each workspace crate, the workspace crates that it may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rkube-api", &["rkube-cel", "rkube-primitives"]),
+    (
+        "rkube-builder",
+        &[
+            "rkube-api",
+            "rkube-cri",
+            "rkube-dockerfile",
+            "rkube-process",
+            "rkube-proto",
+            "rkube-transport",
+        ],
+    ),
+    ("rkube-dockerfile", &["rkube-api"]),
+    ("rkube-compose-loader", &["rkube-api"]),
+    ("rkube-compose-planner", &["rkube-api", "rkube-compose-loader"]),
     ("rkube-cel", &["rkube-primitives"]),
     ("rkube-primitives", &[]),
     ("rkube-client", &["rkube-transport"]),
@@ -88,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "rkube-kubelet",
         &[
             "rkube-api",
+            "rkube-builder",
             "rkube-runtime",
             "rkube-cri",
             "rkube-net",
@@ -113,7 +128,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "rkube-kubectl",
-        &["rkube-api", "rkube-client", "rkube-process", "rkube-streaming", "rkube-transport"],
+        &[
+            "rkube-api",
+            "rkube-client",
+            "rkube-compose-loader",
+            "rkube-compose-planner",
+            "rkube-dockerfile",
+            "rkube-process",
+            "rkube-streaming",
+            "rkube-transport",
+        ],
     ),
 ];
 

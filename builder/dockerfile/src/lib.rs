@@ -1,0 +1,1 @@
+//! Turns a Dockerfile into build steps, without I/O.

@@ -1,0 +1,1 @@
+//! Executes builds on a node's containerd.

@@ -1,0 +1,1 @@
+//! Loads Compose files as Docker Compose does.
