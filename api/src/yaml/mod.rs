@@ -14,7 +14,9 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-use parse::{Event, Parser, Sink};
+pub use parse::{Event, Properties, Sink};
+
+use parse::Parser;
 use serde_json::{Map, Number, Value};
 use std::collections::HashMap;
 
@@ -107,6 +109,20 @@ pub fn parse_last(text: &str) -> Result<(Value, Vec<YamlError>), YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let first = parse_yaml(text, Positions::Skipped)?.into_iter().next();
     Ok(first.map_or((Value::Null, Vec::new()), |d| (d.value, d.duplicate_keys)))
+}
+
+/// Sends the events of all documents to a sink, for formats with their own scalar rules and tags. Each document is one
+/// node. The parser recurses, so the sink must reject nesting beyond [`MAX_DEPTH`].
+pub fn parse_events(text: &str, sink: &mut impl Sink) -> Result<(), YamlError> {
+    let mut read = || {
+        reject_controls(text)?;
+        let mut parser = Parser::new(text);
+        while parser.next_document()?.is_some() {
+            parser.content(sink)?;
+        }
+        Ok(())
+    };
+    read().map_err(|error| add_nbsp_hint(text, error))
 }
 
 /// Formats duplicate keys like upstream's strict decoder; None if there are none.
@@ -425,10 +441,10 @@ impl Sink for Builder {
                 self.remember(anchor, &value, at)?;
                 self.put(value, at)
             }
-            Event::List(anchor) => self.open(anchor, Parts::List(Vec::new()), at),
-            Event::Map(anchor) => {
+            Event::List(list) => self.open(list.anchor, Parts::List(Vec::new()), at),
+            Event::Map(map) => {
                 let parts = Parts::Map { map: Map::new(), key: None, merged: Vec::new() };
-                self.open(anchor, parts, at)
+                self.open(map.anchor, parts, at)
             }
             Event::End => self.close(at),
             Event::Alias(anchor) => {

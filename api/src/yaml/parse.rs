@@ -5,7 +5,7 @@ use super::{Position, YamlError, error};
 use std::collections::HashMap;
 
 /// A parser event. A document is a sequence of events.
-pub(super) enum Event {
+pub enum Event {
     Scalar {
         text: String,
         /// The scalar is unquoted and untagged, so its type is inferred from its text.
@@ -13,15 +13,22 @@ pub(super) enum Event {
         tag: Option<String>,
         anchor: Option<String>,
     },
-    List(Option<String>),
-    Map(Option<String>),
+    List(Properties),
+    Map(Properties),
     End,
     Alias(String),
 }
 
+/// The anchor and the tag of a list or map.
+#[derive(Default)]
+pub struct Properties {
+    pub anchor: Option<String>,
+    pub tag: Option<String>,
+}
+
 /// Receives a document's events with their positions. An error aborts parsing, which is how the sink limits nesting
 /// depth.
-pub(super) trait Sink {
+pub trait Sink {
     fn event(&mut self, event: Event, at: Position) -> Result<(), YamlError>;
 }
 
@@ -166,11 +173,11 @@ impl<'t> Parser<'t> {
                 let plain = bare && tag.is_none();
                 sink.event(Event::Scalar { text, plain, tag, anchor }, at)
             }
-            Token::ListStart => self.list(sink, anchor, at),
-            Token::MapStart => self.map(sink, anchor, at),
-            Token::BlockListStart if block => self.block_list(sink, anchor, at),
-            Token::BlockMapStart if block => self.block_map(sink, anchor, at),
-            Token::Item if bare_items => self.bare_list(sink, anchor, at),
+            Token::ListStart => self.list(sink, Properties { anchor, tag }, at),
+            Token::MapStart => self.map(sink, Properties { anchor, tag }, at),
+            Token::BlockListStart if block => self.block_list(sink, Properties { anchor, tag }, at),
+            Token::BlockMapStart if block => self.block_map(sink, Properties { anchor, tag }, at),
+            Token::Item if bare_items => self.bare_list(sink, Properties { anchor, tag }, at),
             _ if is_described => {
                 let plain = tag.is_none();
                 sink.event(Event::Scalar { text: String::new(), plain, tag, anchor }, at)
@@ -193,9 +200,9 @@ impl<'t> Parser<'t> {
             .ok_or_else(|| error(at, "while parsing a node, found undefined tag handle"))
     }
 
-    fn block_list(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
+    fn block_list(&mut self, sink: &mut impl Sink, properties: Properties, at: Position) -> Parsed {
         self.scanner.take()?;
-        sink.event(Event::List(anchor), at)?;
+        sink.event(Event::List(properties), at)?;
         while self.skip_if(&Token::Item)? {
             self.node_unless(sink, &[Token::Item, Token::BlockEnd], true, false)?;
         }
@@ -208,9 +215,9 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses an indentless sequence: a list at the same column as its key, which has no end token.
-    fn bare_list(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
+    fn bare_list(&mut self, sink: &mut impl Sink, properties: Properties, at: Position) -> Parsed {
         use Token::{BlockEnd, Item, Key, Value};
-        sink.event(Event::List(anchor), at)?;
+        sink.event(Event::List(properties), at)?;
         while self.skip_if(&Item)? {
             self.node_unless(sink, &[Item, Key, Value, BlockEnd], true, false)?;
         }
@@ -218,11 +225,11 @@ impl<'t> Parser<'t> {
         sink.event(Event::End, end)
     }
 
-    fn block_map(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
+    fn block_map(&mut self, sink: &mut impl Sink, properties: Properties, at: Position) -> Parsed {
         use Token::{BlockEnd, Key, Value};
         let ends = [Key, Value, BlockEnd];
         self.scanner.take()?;
-        sink.event(Event::Map(anchor), at)?;
+        sink.event(Event::Map(properties), at)?;
         while self.skip_if(&Key)? {
             self.node_unless(sink, &ends, true, true)?;
             match self.skip_if(&Value)? {
@@ -238,15 +245,15 @@ impl<'t> Parser<'t> {
         sink.event(Event::End, end)
     }
 
-    fn list(&mut self, sink: &mut impl Sink, anchor: Option<String>, began: Position) -> Parsed {
+    fn list(&mut self, sink: &mut impl Sink, properties: Properties, began: Position) -> Parsed {
         use Token::{Comma, Key, ListEnd, Value};
         self.scanner.take()?;
-        sink.event(Event::List(anchor), began)?;
+        sink.event(Event::List(properties), began)?;
         while !self.is_next(&[ListEnd])? {
             let at = self.scanner.peek()?.1;
             if self.skip_if(&Key)? {
                 // `[a: b]` is a list with a map of one key.
-                sink.event(Event::Map(None), at)?;
+                sink.event(Event::Map(Properties::default()), at)?;
                 self.node_unless(sink, &[Value, Comma, ListEnd], false, false)?;
                 self.flow_value(sink, &[Comma, ListEnd])?;
                 let end = self.scanner.peek()?.1;
@@ -260,10 +267,10 @@ impl<'t> Parser<'t> {
         sink.event(Event::End, end)
     }
 
-    fn map(&mut self, sink: &mut impl Sink, anchor: Option<String>, at: Position) -> Parsed {
+    fn map(&mut self, sink: &mut impl Sink, properties: Properties, at: Position) -> Parsed {
         use Token::{Comma, Key, MapEnd, Value};
         self.scanner.take()?;
-        sink.event(Event::Map(anchor), at)?;
+        sink.event(Event::Map(properties), at)?;
         while !self.is_next(&[MapEnd])? {
             if self.skip_if(&Key)? {
                 self.node_unless(sink, &[Value, Comma, MapEnd], false, false)?;
