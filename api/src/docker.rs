@@ -1,9 +1,13 @@
 //! Annotations that give a pod the behavior of a Docker container where the pod spec has no field for it.
 //!
 //! `rkubectl compose` writes them, admission checks them like the fields that they stand for, and the agent implements
-//! them. Each value is JSON.
+//! them. Each value is JSON. A pod's annotations are as immutable as its spec.
 
+use crate::error::FieldError;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// On a pod: [`PodNetworks`]. The pod also gets Docker's resolver address, [`RESOLVER`].
@@ -24,6 +28,16 @@ pub const RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 11);
 /// The built-in StorageClass whose volumes are plain directories without a size limit, like Docker's.
 pub const DIRECTORY_CLASS: &str = "local-directory";
 
+/// The namespace and name of the ConfigMap in which `rkube up` lists the ports that it forwards from `localhost`. It
+/// exists only in such a cluster. Each key is a [`localhost_key`], and each value the port on `localhost`.
+pub const LOCALHOST_PORTS: (&str, &str) = ("kube-public", "localhost-ports");
+
+/// The maximum length of an alias, a host name or a network's name.
+pub const MAX_NAME_BYTES: usize = 253;
+
+/// The largest user or group ID, as for `runAsUser`.
+const MAX_ID: u32 = i32::MAX as u32;
+
 /// The networks whose aliases a pod resolves, by name.
 pub type PodNetworks = BTreeMap<String, NetworkScope>;
 
@@ -43,13 +57,15 @@ pub enum NetworkScope {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct ContainerOptions {
-    /// `USER[:GROUP]`, each a number or a name from the image. It replaces the image's user.
+    /// `USER[:GROUP]`, each a number or a name from the image. It replaces the image's user, and excludes
+    /// `runAsUser` and `runAsGroup`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Supplementary groups, each a number or a name from the image.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Devices of the node.
+    /// Devices of the node. Each needs a `hostPath` volume with its path, which no container has to mount: policies that
+    /// read only fields must see that the pod has access to the node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
     /// Mount paths whose volume, if empty, receives the image's files at that path, with their owner and mode.
@@ -65,4 +81,104 @@ pub struct Device {
     pub container_path: String,
     /// Any of `r`, `w` and `m`.
     pub permissions: String,
+}
+
+/// A user or a group.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Account<'a> {
+    /// A number, which the image need not know.
+    Id(u32),
+    /// A name from the image's `/etc/passwd` or `/etc/group`.
+    Name(&'a str),
+}
+
+impl<'a> Account<'a> {
+    /// Parses a number or a name.
+    ///
+    /// # Errors
+    /// The number is out of range, or the text cannot be a name.
+    pub fn parse(text: &'a str) -> Result<Self, &'static str> {
+        let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+        if text.is_empty() || text.contains(|c: char| c == ':' || c.is_control()) {
+            Err("must be a number, or a name without ':' and control characters")
+        } else if digits.bytes().all(|byte| byte.is_ascii_digit()) {
+            let id = text.parse().ok().filter(|id| *id <= MAX_ID);
+            id.map(Account::Id).ok_or("must be between 0 and 2147483647, inclusive")
+        } else {
+            Ok(Account::Name(text))
+        }
+    }
+
+    /// Parses `USER[:GROUP]`.
+    ///
+    /// # Errors
+    /// One of the parts is invalid.
+    pub fn parse_user(text: &'a str) -> Result<(Self, Option<Self>), &'static str> {
+        match text.split_once(':') {
+            Some((user, group)) => Ok((Self::parse(user)?, Some(Self::parse(group)?))),
+            None => Ok((Self::parse(text)?, None)),
+        }
+    }
+}
+
+/// Whether `name` is valid as an alias or in [`HOST_GATEWAY`]. Unlike a DNS subdomain, it may contain capitals and
+/// underscores.
+pub fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)
+}
+
+/// The key in [`LOCALHOST_PORTS`] for a load balancer port, node port or host port, such as `8080.TCP`.
+pub fn localhost_key(port: u16, protocol: &str) -> String {
+    format!("{port}.{protocol}")
+}
+
+fn read<T: DeserializeOwned>(metadata: &ObjectMeta, key: &str) -> Result<Option<T>, String> {
+    let text = metadata.annotations.as_ref().and_then(|all| all.get(key));
+    let parsed = text.map(|text| serde_json::from_str(text)).transpose();
+    parsed.map_err(|error| format!("failed to parse the annotation {key}: {error}"))
+}
+
+/// A pod's networks; `None` without the annotation.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn networks(pod: &ObjectMeta) -> Result<Option<PodNetworks>, String> {
+    read(pod, NETWORKS)
+}
+
+/// A Service's aliases.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn network_aliases(service: &ObjectMeta) -> Result<NetworkAliases, String> {
+    read(service, NETWORK_ALIASES).map(Option::unwrap_or_default)
+}
+
+/// The names that a pod uses for its machine.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn host_gateway_names(pod: &ObjectMeta) -> Result<Vec<String>, String> {
+    read(pod, HOST_GATEWAY).map(Option::unwrap_or_default)
+}
+
+/// The options of one of a pod's containers; empty if it has none.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn container_options(pod: &ObjectMeta, container: &str) -> Result<ContainerOptions, String> {
+    let all: Option<BTreeMap<String, ContainerOptions>> = read(pod, CONTAINER_OPTIONS)?;
+    Ok(all.and_then(|mut all| all.remove(container)).unwrap_or_default())
+}
+
+/// An error for each annotation that an update of a pod adds, changes or removes.
+pub fn validate_pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
+    let differs =
+        |key: &&str| new["metadata"]["annotations"][key] != old["metadata"]["annotations"][key];
+    let forbidden = |key| FieldError::Forbidden {
+        path: format!("metadata.annotations[{key}]"),
+        detail: "may not be added, changed or removed after the pod is created".into(),
+    };
+    [NETWORKS, HOST_GATEWAY, CONTAINER_OPTIONS].into_iter().filter(differs).map(forbidden).collect()
 }

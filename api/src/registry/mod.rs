@@ -20,6 +20,7 @@ mod daemon_set;
 mod device;
 mod device_taint;
 mod disruption;
+mod docker;
 mod endpoint_slice;
 mod endpoints;
 mod event;

@@ -8,7 +8,7 @@ use super::age::age_cell;
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::{labels as shown_labels, or_none};
-use super::{Kind, Strategy, Target, metadata, names, pod};
+use super::{Kind, Strategy, Target, docker, metadata, names, pod};
 use crate::error::FieldError;
 use crate::family::Family;
 use jiff::Timestamp;
@@ -137,11 +137,13 @@ impl Strategy for ServiceRules {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = metadata::validate(object, names::dns_label);
         body(&mut errors, object);
+        docker::service(&mut errors, object);
         errors.0
     }
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = metadata::validate_update(new, old);
+        docker::service(&mut errors, new);
         if target == Target::Status {
             load_balancer_status(&mut errors, new, old);
             return errors.0;

@@ -23,7 +23,7 @@ pub(in crate::registry) use volume::one_source as validate_volume_source;
 use super::access::{carry_over, child, default_to, existing, flag, len, text};
 use super::builder::define;
 use super::field::{ErrorList, Path};
-use super::{Kind, Strategy, Target, metadata, names};
+use super::{Kind, Strategy, Target, docker, metadata, names};
 use crate::error::FieldError;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -148,6 +148,7 @@ impl Strategy for PodRules {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         validate::spec(&mut errors, &Path::root("spec"), spec, true);
         validate::pod_only(&mut errors, object);
+        docker::pod(&mut errors, &Path::root("metadata").field("annotations"), object);
         if len(spec, "ephemeralContainers") > 0 {
             let path = Path::root("spec");
             errors.forbidden(&path.field("ephemeralContainers"), "cannot be set on create");
@@ -157,6 +158,7 @@ impl Strategy for PodRules {
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = metadata::validate_update(new, old);
+        errors.0.extend(crate::docker::validate_pod_update(new, old));
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
         match target {
@@ -278,6 +280,7 @@ pub(super) fn validate_any_template(errors: &mut ErrorList, path: &Path<'_>, tem
     let meta_path = path.field("metadata");
     metadata::labels(errors, &meta_path.field("labels"), meta.get("labels"));
     metadata::annotations(errors, &meta_path.field("annotations"), meta);
+    docker::pod(errors, &meta_path.field("annotations"), template);
     let spec = template.get("spec").unwrap_or(&none);
     let spec_path = path.field("spec");
     validate::spec(errors, &spec_path, spec, false);
