@@ -7,10 +7,35 @@ pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
 
-/// containerd's event, task and snapshot services, and its task events.
+/// containerd's own services, and its task events.
 pub mod containerd {
     #![allow(clippy::all, clippy::pedantic)]
     tonic::include_proto!("containerd.services.events.v1");
+
+    /// The container service: the records from which tasks start.
+    pub mod containers {
+        tonic::include_proto!("containerd.services.containers.v1");
+    }
+
+    /// The diff service: turns snapshots into layers.
+    pub mod diff {
+        tonic::include_proto!("containerd.services.diff.v1");
+    }
+
+    /// The content service: the blobs of images.
+    pub mod content {
+        tonic::include_proto!("containerd.services.content.v1");
+    }
+
+    /// The image service: the names of images.
+    pub mod images {
+        tonic::include_proto!("containerd.services.images.v1");
+    }
+
+    /// The lease service: protects blobs and snapshots from garbage collection.
+    pub mod leases {
+        tonic::include_proto!("containerd.services.leases.v1");
+    }
 
     /// The task service: signals processes and waits for them to exit.
     pub mod tasks {

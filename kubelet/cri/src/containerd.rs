@@ -25,7 +25,7 @@ use tonic::transport::Channel;
 /// The namespace in which containerd's CRI plugin keeps its containers.
 const NAMESPACE: &str = "k8s.io";
 /// The gRPC message size limit. Listing all containers of a full node stays far below it.
-const MAX_MESSAGE_BYTES: usize = 16 << 20;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The timeout of read-only calls; a healthy runtime responds in a millisecond.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of create, start and remove calls; a longer call means that the runtime hangs.

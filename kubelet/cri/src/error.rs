@@ -8,6 +8,8 @@ use thiserror::Error;
 pub enum Code {
     /// The named sandbox, container or image does not exist.
     NotFound,
+    /// The blob, image, lease or snapshot to create exists.
+    AlreadyExists,
     /// The runtime's socket is unreachable.
     Unavailable,
     /// The call timed out.
@@ -61,6 +63,7 @@ impl CriError {
     ) -> Self {
         let code = match status.code() {
             tonic::Code::NotFound => Code::NotFound,
+            tonic::Code::AlreadyExists => Code::AlreadyExists,
             tonic::Code::Unavailable => Code::Unavailable,
             tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => Code::DeadlineExceeded,
             tonic::Code::Unimplemented => Code::Unimplemented,

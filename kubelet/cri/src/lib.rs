@@ -7,7 +7,9 @@
 mod containerd;
 mod error;
 mod fake;
+pub mod oci;
 mod socket;
+pub mod store;
 pub mod types;
 mod views;
 
@@ -21,6 +23,7 @@ pub use fake::{Call, FakeRuntime, Script};
 /// The CRI configuration messages.
 pub use rkube_proto::cri as config;
 pub use socket::channel;
+pub use store::Store;
 pub use types::*;
 
 use config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxConfig};
