@@ -7,6 +7,7 @@ use crate::selector::LabelSelector;
 use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim, Volume,
 };
+use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::BTreeMap;
 
@@ -51,6 +52,9 @@ pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
 /// On a node: the bytes that the built-in provisioner can still allocate to claims.
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 
+/// A parameter of a class of the built-in provisioner: `"true"` gives plain directories without a size limit.
+pub const LOCAL_UNLIMITED: &str = "unlimited";
+
 /// The StorageClass of the built-in provisioner.
 pub const LOCAL_CLASS: &str = "local";
 /// The default classes of k3s, and of kind and minikube.
@@ -59,6 +63,12 @@ const LOCAL_ALIASES: [&str; 2] = ["local-path", "standard"];
 /// Looks up a StorageClass. `local-path` and `standard` resolve to [`LOCAL_CLASS`] while they do not exist.
 pub fn find_class<T>(name: &str, get: impl Fn(&str) -> Option<T>) -> Option<T> {
     get(name).or_else(|| get(LOCAL_ALIASES.contains(&name).then_some(LOCAL_CLASS)?))
+}
+
+/// Whether a class provisions local volumes that neither enforce nor reserve their size.
+pub fn is_unlimited(class: &StorageClass) -> bool {
+    let parameter = class.parameters.as_ref().and_then(|all| all.get(LOCAL_UNLIMITED));
+    class.provisioner == LOCAL_PROVISIONER && parameter.is_some_and(|value| value == "true")
 }
 
 /// The name of the claim that backs a pod's volume.

@@ -25,7 +25,7 @@ pub const CONTAINER_OPTIONS: &str = "rkube.dev/container-options";
 /// The address of Docker's embedded DNS server, which some images hard-code.
 pub const RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 11);
 
-/// The built-in StorageClass whose volumes are plain directories without a size limit, like Docker's.
+/// The StorageClass whose volumes are plain directories without a size limit, like Docker's: [`directory_class`].
 pub const DIRECTORY_CLASS: &str = "local-directory";
 
 /// The namespace and name of the ConfigMap in which `rkube up` lists the ports that it forwards from `localhost`. It
@@ -181,4 +181,13 @@ pub fn validate_pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
         detail: "may not be added, changed or removed after the pod is created".into(),
     };
     [NETWORKS, HOST_GATEWAY, CONTAINER_OPTIONS].into_iter().filter(differs).map(forbidden).collect()
+}
+
+/// The manifest of [`DIRECTORY_CLASS`]. A cluster has no such class until an administrator first runs Compose on it.
+pub fn directory_class() -> Value {
+    use crate::claims::{LOCAL_PROVISIONER, LOCAL_UNLIMITED};
+    serde_json::json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+        "metadata": {"name": DIRECTORY_CLASS},
+        "provisioner": LOCAL_PROVISIONER, "parameters": {LOCAL_UNLIMITED: "true"},
+        "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Delete"})
 }

@@ -16,6 +16,7 @@ pub mod csi;
 pub mod docker;
 pub mod error;
 pub mod family;
+pub mod file_sync;
 pub mod gateway;
 pub mod host_port;
 pub mod ingress;
