@@ -1,1 +1,42 @@
-//! Loads Compose files as Docker Compose does.
+//! Loads Compose files as Docker Compose does: [`load`] gives the model that `docker compose config` prints.
+//!
+//! All input comes through [`Options`] and [`Files`]. The stages work on a tree in which every node has its file and
+//! line, and one table (`schema`) describes the keys for all of them:
+//!
+//! 1. `discover` finds the files, the variables and the project's name.
+//! 2. `assemble` parses (`yaml`), substitutes variables (`interpolate`), converts to the long syntax (`expand`) and
+//!    combines (`merge`) each file, with what it includes and extends.
+//! 3. `defaults` and `environment` add what the files leave implicit, and `check` validates the references.
+//! 4. `render` produces the JSON model.
+
+mod assemble;
+mod check;
+mod context;
+mod defaults;
+mod discover;
+mod dotenv;
+mod environment;
+mod error;
+mod expand;
+mod extends;
+mod files;
+mod interpolate;
+mod merge;
+mod paths;
+mod project;
+mod render;
+mod schema;
+mod shell;
+mod short;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod units;
+mod yaml;
+
+pub use error::{Error, Location};
+pub use files::{Disk, Files, Memory};
+pub use project::{Options, Project, load, project_name};
+
+/// Variables by name.
+type Environment = std::collections::BTreeMap<String, String>;

@@ -1,0 +1,63 @@
+//! The state that all stages of one load share: files, warnings and the limit on size.
+
+use crate::error::{Error, Location, escape_controls};
+use crate::files::Files;
+use std::collections::HashSet;
+use std::path::Path;
+
+/// The limit on all data that a load reads and produces. Aliases, variables, port ranges, `extends` and `include` can
+/// each turn a few lines into far more.
+const MAX_TOTAL_MIB: usize = 128;
+/// The size that a file counts for besides its content, which limits the number of reads.
+const FILE_OVERHEAD: usize = 16 << 10;
+
+pub struct Context<'a> {
+    pub files: &'a dyn Files,
+    pub warnings: Vec<String>,
+    working_dir: &'a Path,
+    warned: HashSet<String>,
+    used: usize,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(files: &'a dyn Files, working_dir: &'a Path) -> Self {
+        Context { files, warnings: Vec::new(), working_dir, warned: HashSet::new(), used: 0 }
+    }
+
+    /// Counts bytes against the limit.
+    pub fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.used = self.used.saturating_add(bytes);
+        if self.used > MAX_TOTAL_MIB << 20 {
+            return Err(Error::new(format!(
+                "the project expands to more than {MAX_TOTAL_MIB} MiB; \
+                 reduce its aliases, variables, port ranges or included files"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Records a warning. A repeated message is reported only for its first location.
+    pub fn warn(&mut self, at: &Location, message: impl Into<String>) {
+        let message = escape_controls(&message.into());
+        if !self.warned.contains(&message) {
+            self.warnings.push(format!("{at}: {message}"));
+            self.warned.insert(message);
+        }
+    }
+
+    /// The location of a file's first line.
+    pub fn start_of(&self, path: &Path) -> Location {
+        let relative = path.strip_prefix(self.working_dir).ok();
+        let path = relative.filter(|relative| *relative != Path::new("")).unwrap_or(path);
+        Location { file: path.to_string_lossy().into(), line: 1 }
+    }
+
+    /// Reads a file in any Unicode encoding.
+    pub fn read(&mut self, path: &Path) -> Result<String, Error> {
+        let start = self.start_of(path);
+        let bytes = self.files.read(path);
+        let bytes = bytes.map_err(|e| Error::new(format!("cannot read {}: {e}", start.file)))?;
+        self.charge(FILE_OVERHEAD + bytes.len())?;
+        rkube_api::text::decode(bytes).map_err(|error| start.on_line(error.line).error(error.why))
+    }
+}
