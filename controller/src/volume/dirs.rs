@@ -35,6 +35,16 @@ impl fmt::Display for NodeError {
 
 impl std::error::Error for NodeError {}
 
+/// The kinds of local volume.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum VolumeKind {
+    /// A directory whose size is enforced and reserved.
+    Limited,
+    /// A plain directory.
+    Unlimited,
+    Block,
+}
+
 /// Manages volume directories on nodes. Every call is idempotent.
 #[async_trait]
 pub trait VolumeDirs: Send + Sync + 'static {
@@ -44,7 +54,7 @@ pub trait VolumeDirs: Send + Sync + 'static {
         node: &str,
         volume: &str,
         bytes: i64,
-        is_block: bool,
+        kind: VolumeKind,
     ) -> Result<VolumeDir, NodeError>;
 
     /// Removes a directory with its contents.
@@ -105,12 +115,13 @@ impl VolumeDirs for Agents {
         node: &str,
         volume: &str,
         bytes: i64,
-        is_block: bool,
+        kind: VolumeKind,
     ) -> Result<VolumeDir, NodeError> {
-        // An agent without block device support rejects the field, so it is omitted for directories.
-        let body = match is_block {
-            true => json!({"bytes": bytes, "block": true}),
-            false => json!({"bytes": bytes}),
+        // An older agent rejects a field that it does not know, so only the necessary one is sent.
+        let body = match kind {
+            VolumeKind::Limited => json!({"bytes": bytes}),
+            VolumeKind::Unlimited => json!({"bytes": bytes, "unlimited": true}),
+            VolumeKind::Block => json!({"bytes": bytes, "block": true}),
         };
         let response = self.send(Method::PUT, node, volume, body.to_string().into_bytes()).await?;
         serde_json::from_slice(&response).map_err(|error| NodeError {

@@ -5,15 +5,19 @@
 //! whatever fails in between, a directory without a PersistentVolume is found and removed. An unreachable node blocks
 //! the claim's deletion, but not provisioning on another node.
 
+use super::dirs::VolumeKind;
 use crate::common::{annotation as find, name, seconds, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition},
+    core::v1::{
+        Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+        ResourceQuota,
+    },
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
     BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
-    capacity, class_of_claim, is_block, requested, volume_name,
+    capacity, class_of_claim, is_block, is_unlimited, requested, volume_name,
 };
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
@@ -36,6 +40,8 @@ pub struct View {
     pub volume: Option<Arc<PersistentVolume>>,
     /// The node that the scheduler selected for the claim.
     pub node: Option<Arc<Node>>,
+    /// The quotas of the claim's namespace.
+    pub quotas: Vec<Arc<ResourceQuota>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -86,7 +92,7 @@ fn is_ours(view: &View) -> bool {
 
 fn provision(view: &View, is_held: bool) -> Vec<Action> {
     let metadata = &view.claim.metadata;
-    if let Some(why) = unsupported(&view.claim) {
+    if let Some(why) = unsupported(&view.claim).or_else(|| exceeded_quota(view)) {
         let class = class_of_claim(&view.claim).unwrap_or("");
         let message = format!("failed to provision volume with StorageClass {class:?}: {why}");
         return vec![Action::RecordEvent(EventType::Warning, "ProvisioningFailed", message)];
@@ -142,6 +148,31 @@ fn unsupported(claim: &PersistentVolumeClaim) -> Option<String> {
         return None;
     };
     Some(why.to_owned())
+}
+
+/// The kind of volume that a claim gets. A block device always has a size.
+pub(super) fn kind_of(view: &View) -> VolumeKind {
+    match view.class.as_deref() {
+        _ if is_block(&view.claim) => VolumeKind::Block,
+        Some(class) if is_unlimited(class) => VolumeKind::Unlimited,
+        _ => VolumeKind::Limited,
+    }
+}
+
+/// Describes a quota on storage that a volume without a size limit would bypass.
+fn exceeded_quota(view: &View) -> Option<String> {
+    let class = class_of_claim(&view.claim).filter(|_| kind_of(view) == VolumeKind::Unlimited)?;
+    let of_class = format!("{class}.storageclass.storage.k8s.io/requests.storage");
+    let quota = view.quotas.iter().find(|quota| {
+        let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
+        hard.is_some_and(|hard| {
+            hard.contains_key("requests.storage") || hard.contains_key(&of_class)
+        })
+    })?;
+    Some(format!(
+        "its volumes have no size limit, but ResourceQuota {:?} limits the storage of this namespace",
+        name(&quota.metadata)
+    ))
 }
 
 /// The patch that records these nodes on the claim, with the finalizer unless the list is empty.
@@ -301,6 +332,7 @@ mod tests {
             class: serde_json::from_value(class).unwrap(),
             volume: None,
             node: None,
+            quotas: Vec::new(),
         }
     }
 
@@ -315,6 +347,22 @@ mod tests {
     fn requested_from(node: &str, chosen: Option<&str>) -> Value {
         json!({"metadata": {"finalizers": ["other", CLAIM_FINALIZER],
             "annotations": {NODE: node, SELECTED_NODE: chosen}}})
+    }
+
+    #[test]
+    fn storage_quota_excludes_volumes_without_a_size_limit() {
+        let is_provisioned = |class: Option<Value>, resource: &str| {
+            let mut view = View { node: Some(node()), ..view(requested_from("n1", Some("n1"))) };
+            view.class = class.map(|class| serde_json::from_value(class).unwrap()).or(view.class);
+            let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {resource: "9"}}});
+            view.quotas = vec![serde_json::from_value(quota).unwrap()];
+            actions(&view) == [Action::Provision(node())]
+        };
+        let unlimited = || Some(rkube_api::docker::directory_class());
+        assert!(is_provisioned(None, "requests.storage"));
+        assert!(is_provisioned(unlimited(), "pods"));
+        assert!(!is_provisioned(unlimited(), "requests.storage"));
+        assert!(!is_provisioned(unlimited(), "local.storageclass.storage.k8s.io/requests.storage"));
     }
 
     #[test]

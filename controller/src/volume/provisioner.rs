@@ -2,7 +2,7 @@
 
 use super::{
     claim_of, claims_of,
-    dirs::{Agents, VolumeDirs},
+    dirs::{Agents, VolumeDirs, VolumeKind},
     is_unclaimed,
     provision::{self, NODE, hold, is_growing, provisioned_name, requested_nodes, resize_failed},
     reclaim,
@@ -14,7 +14,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota},
     storage::v1::StorageClass,
 };
 use kube::api::DeleteParams;
@@ -42,6 +42,7 @@ pub(super) struct Provisioner {
     pub volumes: Store<PersistentVolume>,
     pub classes: Store<StorageClass>,
     pub nodes: Store<Node>,
+    pub quotas: Store<ResourceQuota>,
 }
 
 /// The controller that provisions and expands volumes.
@@ -61,11 +62,13 @@ pub(crate) async fn start(ctx: Context) {
         volumes: ctx.caches.store(),
         classes: ctx.caches.store(),
         nodes: ctx.caches.store(),
+        quotas: ctx.caches.store(),
     };
     shared.claims.wait_synced().await;
     shared.volumes.wait_synced().await;
     shared.classes.wait_synced().await;
     shared.nodes.wait_synced().await;
+    shared.quotas.wait_synced().await;
     let pods = ctx.caches.store::<Pod>();
     pods.wait_synced().await;
     let provisioning = WorkQueue::new("local_volumes", &ctx.metrics);
@@ -74,6 +77,15 @@ pub(crate) async fn start(ctx: Context) {
         .feed(&shared.claims, |change: &Change<PersistentVolumeClaim>| vec![change.key.clone()]);
     provisioning.feed(&shared.volumes, |change: &Change<PersistentVolume>| {
         change.both().filter_map(|volume| Some(claim_of(volume)?.1)).collect()
+    });
+    let claims = shared.claims.clone();
+    provisioning.feed(&shared.quotas, move |change: &Change<ResourceQuota>| {
+        let spec = |quota: &Option<Arc<ResourceQuota>>| quota.as_ref()?.spec.clone();
+        if spec(&change.old) == spec(&change.new) {
+            return Vec::new();
+        }
+        let affected = claims.in_namespace(&change.key.namespace);
+        affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
     });
     // A volume that could not be expanded while in use may have been expanded for the next pod.
     let claims = shared.claims.clone();
@@ -180,7 +192,8 @@ impl ProvisionController {
             return Err(stale_cache_error::<PersistentVolumeClaim>(&key).into());
         }
         let volume = provisioned_name(claim);
-        let dir = match self.0.dirs.put(node_name, &volume, size.value(), is_block(claim)).await {
+        let kind = provision::kind_of(view);
+        let dir = match self.0.dirs.put(node_name, &volume, size.value(), kind).await {
             Ok(dir) => dir,
             Err(failure) => {
                 let class = name(&class.metadata);
@@ -201,7 +214,7 @@ impl ProvisionController {
             Err(error) => return Err(error.into()),
         }
         let mut message = format!("Successfully provisioned volume {volume}");
-        if !dir.enforced {
+        if !dir.enforced && kind != VolumeKind::Unlimited {
             message += &format!("; node {node_name} cannot enforce its size limit");
         }
         self.0.events.event(claim, EventType::Normal, "ProvisioningSucceeded", &message);
@@ -216,7 +229,9 @@ impl ProvisionController {
         bytes: i64,
     ) -> Result<(), ActError> {
         let volume_name = name(&volume.metadata);
-        if let Err(error) = self.0.dirs.put(node, volume_name, bytes, is_block(claim)).await {
+        // The node knows whether an existing directory has a size limit.
+        let kind = if is_block(claim) { VolumeKind::Block } else { VolumeKind::Limited };
+        if let Err(error) = self.0.dirs.put(node, volume_name, bytes, kind).await {
             let message = format!(
                 "resize volume {volume_name:?} by resizer \"local.rkube.io\" failed: {error}"
             );
@@ -259,6 +274,7 @@ impl Controller for ProvisionController {
                 .and_then(|class| find_class(class, |name| self.0.classes.named("", name))),
             volume: self.0.volumes.named("", &volume),
             node: node.and_then(|node| self.0.nodes.named("", node)),
+            quotas: self.0.quotas.in_namespace(&key.namespace),
             claim,
         })
     }

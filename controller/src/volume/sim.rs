@@ -4,7 +4,7 @@
 
 use super::{
     binder::{Binder, Claims, Volumes},
-    dirs::{NodeError, VolumeDir, VolumeDirs},
+    dirs::{NodeError, VolumeDir, VolumeDirs, VolumeKind},
     provisioner::{ProvisionController, Provisioner, ReclaimController},
 };
 use crate::{
@@ -60,7 +60,7 @@ impl VolumeDirs for Disks {
         node: &str,
         volume: &str,
         _bytes: i64,
-        _is_block: bool,
+        _kind: VolumeKind,
     ) -> Result<VolumeDir, NodeError> {
         if self.loses(node) {
             return Err(no_response());
@@ -154,6 +154,7 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> In
         volumes: binder.volumes.clone(),
         classes,
         nodes,
+        quotas: caches.store(),
     };
     let mut life = Instance {
         claims: Claims(binder.clone()),

@@ -1,5 +1,5 @@
-//! The plain directory backend, which does not enforce the size. It is the fallback for hosts that support no other
-//! backend.
+//! The plain directory backend, which does not enforce the size. It serves unlimited classes, and hosts that support no
+//! other backend.
 
 use super::{Backend, CreateError, create_data_dir};
 use crate::node::machine::disk_usage;

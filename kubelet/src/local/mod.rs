@@ -1,4 +1,4 @@
-//! Local persistent volumes, each limited in size.
+//! Local persistent volumes, which are limited in size unless their class is unlimited.
 //!
 //! Each volume has a directory in `<data dir>/volumes`, which contains:
 //!
@@ -6,6 +6,7 @@
 //! - `image`: the volume's filesystem, if it has a dedicated one
 //! - `mount/data`: the directory that pods mount
 //! - `disk`: the backing file of a raw block volume
+//! - `uploads`: the state of uploads to the volume, if there were any
 //!
 //! The data directory is inside the mount, so an empty directory never replaces lost data. Volumes are created and
 //! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
@@ -149,6 +150,25 @@ impl Volumes {
         self.put_as(name, bytes, &[BackendKind::Device])
     }
 
+    /// Creates a plain directory that has no size limit and reserves no capacity. Like Docker's volumes, it is writable
+    /// only for root.
+    ///
+    /// # Errors
+    /// An operation on the host fails.
+    pub fn put_unlimited(&self, name: &str) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        let _changing = self.changing.lock();
+        let record = match Record::read(&self.dir.join(name)).map_err(VolumeError::Failed)? {
+            Some(record) => record,
+            None => self.create_with(name, |temp_dir| {
+                let created = discard(temp_dir).and_then(|()| create_data_dir_as(temp_dir, 0o755));
+                created.map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+                Ok(Record::unlimited())
+            })?,
+        };
+        self.describe(name, &record)
+    }
+
     /// A new volume uses the first of `kinds` that this host supports.
     fn put_as(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Volume, VolumeError> {
         check_name(name)?;
@@ -164,10 +184,14 @@ impl Volumes {
                 let text = format!("volume {name} already exists with a different volumeMode");
                 return Err(VolumeError::Invalid(text));
             }
-            Some(record) if record.bytes >= bytes => record,
+            Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
             Some(record) => self.grow(name, &record, bytes)?,
         };
-        let path = self.open_as(name, &record).map_err(VolumeError::Failed)?;
+        self.describe(name, &record)
+    }
+
+    fn describe(&self, name: &str, record: &Record) -> Result<Volume, VolumeError> {
+        let path = self.open_as(name, record).map_err(VolumeError::Failed)?;
         Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
     }
 
@@ -193,6 +217,14 @@ impl Volumes {
             });
         }
         self.open_as(name, &record)
+    }
+
+    /// The directory for the state of uploads to a volume. No pod can access it.
+    ///
+    /// # Errors
+    /// The name is invalid.
+    pub fn uploads_dir(&self, name: &str) -> Result<PathBuf, VolumeError> {
+        check_name(name).map(|()| self.dir.join(name).join("uploads"))
     }
 
     /// Removes a volume with all its data. A missing volume is not an error.
@@ -272,7 +304,7 @@ impl Volumes {
         let homes = names(&self.dir).filter(|name| !name.starts_with('.'));
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
-            let record = Record::read(&home).ok()??;
+            let record = Record::read(&home).ok()?.filter(|record| !record.is_unlimited())?;
             let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
             Some((record.bytes.max(image), self.backend(record.kept).used(&home)))
         });
@@ -282,8 +314,17 @@ impl Volumes {
     fn create(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Record, VolumeError> {
         let is_image = kinds.contains(&BackendKind::Image);
         self.capacity().check(name, if is_image { image::size_for(bytes) } else { bytes })?;
+        self.create_with(name, |temp_dir| self.create_in(temp_dir, bytes, kinds))
+    }
+
+    /// Lets `create` build a volume in a temporary directory, and gives the complete volume its name.
+    fn create_with(
+        &self,
+        name: &str,
+        create: impl FnOnce(&Path) -> Result<Record, String>,
+    ) -> Result<Record, VolumeError> {
         let temp_dir = self.dir.join(CREATING_DIR).join(name);
-        let made = self.create_in(&temp_dir, bytes, kinds).and_then(|record| {
+        let made = create(&temp_dir).and_then(|record| {
             let whole = record.write(&temp_dir).and_then(|()| {
                 fs::rename(&temp_dir, self.dir.join(name))?;
                 sync_directory(&self.dir)
@@ -379,9 +420,13 @@ fn data(home: &Path) -> PathBuf {
 
 /// Creates the data directory, world-writable like an emptyDir.
 fn create_data_dir(home: &Path) -> io::Result<()> {
+    create_data_dir_as(home, 0o777)
+}
+
+fn create_data_dir_as(home: &Path, mode: u32) -> io::Result<()> {
     let data = data(home);
     fs::create_dir_all(&data)?;
-    fs::set_permissions(&data, fs::Permissions::from_mode(0o777))
+    fs::set_permissions(&data, fs::Permissions::from_mode(mode))
 }
 
 /// Unmounts and removes a volume's directory.

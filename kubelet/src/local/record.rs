@@ -30,6 +30,7 @@ pub enum BackendKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     version: u32,
+    /// 0 for a plain directory that was requested without a size limit.
     pub bytes: u64,
     pub kept: BackendKind,
     /// The size to expand to once the volume is not in use.
@@ -41,6 +42,15 @@ impl Record {
     pub fn new(bytes: u64, kept: BackendKind) -> Self {
         let version = if kept == BackendKind::Device { BLOCK_VOLUME_VERSION } else { VERSION };
         Self { version, bytes, kept, wanted: None }
+    }
+
+    /// The record of a plain directory that reserves no capacity.
+    pub fn unlimited() -> Self {
+        Self::new(0, BackendKind::Directory)
+    }
+
+    pub fn is_unlimited(&self) -> bool {
+        self.bytes == 0
     }
 
     /// A copy of the record with a pending expansion.

@@ -60,6 +60,22 @@ fn data_survives_agent_restart_and_reboot() {
     });
 }
 
+#[test]
+fn unlimited_volume_is_a_plain_directory_that_reserves_nothing() {
+    with_own_mounts(|config| {
+        let volumes = Volumes::new(config);
+        let volume = volumes.put_unlimited("pvc-1").unwrap();
+        assert_eq!((volume.bytes, volume.enforced), (0, false));
+        assert_eq!(fs::metadata(&volume.path).unwrap().permissions().mode() & 0o7777, 0o755);
+        fill(&volume.path.join("large"), 2 * MIN_VOLUME_BYTES).unwrap();
+        assert_eq!(volumes.put_unlimited("pvc-1").unwrap(), volume);
+        assert_eq!(volumes.put("pvc-1", u64::MAX / 2).unwrap(), volume);
+        assert!(volumes.open("pvc-1").unwrap().join("large").exists());
+        volumes.remove("pvc-1").unwrap();
+        assert!(!volume.path.exists());
+    });
+}
+
 /// Writes `mib` MiB as an unprivileged user, because quotas do not apply to root. Returns the error output if that
 /// fails.
 fn fill_as_user(file: &Path, mib: u64) -> String {

@@ -19,6 +19,9 @@ struct VolumeRequest {
     /// Whether to provision a block volume.
     #[serde(default)]
     block: bool,
+    /// Whether to provision a plain directory without a size limit.
+    #[serde(default)]
+    unlimited: bool,
 }
 
 /// `PUT` creates or expands a volume, `DELETE` removes it.
@@ -34,6 +37,7 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
                 let volumes = &shared.context.volumes;
                 let volume = match wanted.block {
                     true => volumes.put_device(&name, wanted.bytes),
+                    false if wanted.unlimited => volumes.put_unlimited(&name),
                     false => volumes.put(&name, wanted.bytes),
                 };
                 volume.map_or_else(|error| error_response(&error), |volume| json(&volume))
