@@ -8,6 +8,7 @@ use crate::devices::Devices;
 use crate::dra::Dra;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
+use crate::keyed_locks::KeyedLocks;
 use crate::local::Volumes;
 use crate::metrics::ProbeResults;
 use crate::node::machine::boot_id;
@@ -92,6 +93,8 @@ pub struct Context {
     pub cgroups: Cgroups,
     /// Local persistent volumes.
     pub volumes: Arc<Volumes>,
+    /// Held while the agent writes files into a volume or a container.
+    pub writing: KeyedLocks,
     /// CSI drivers and their volumes.
     pub csi: Arc<Csi>,
     /// Device plugins and their devices.
@@ -139,6 +142,7 @@ impl Context {
                 _ => Cgroups::detect(),
             },
             volumes: Arc::new(Volumes::new(&config)),
+            writing: KeyedLocks::default(),
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),
             dra: Dra::new(&config, client.clone(), &boot_id()),

@@ -16,6 +16,7 @@ mod ctr;
 mod devices;
 mod dra;
 mod eviction;
+mod file_sync;
 mod files;
 mod gc;
 pub mod image_archives;
@@ -35,6 +36,7 @@ pub mod pod;
 mod pods;
 pub mod processes;
 mod recorder;
+mod rooted;
 pub mod server;
 pub mod shutdown;
 mod starts;
@@ -140,8 +142,9 @@ async fn run_node(
     ));
     let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
-    let served = server::start(context.clone(), known.clone(), shutdown.clone()).await?;
     let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);
+    let served =
+        server::start(context.clone(), known.clone(), order.clone(), shutdown.clone()).await?;
     let tokens = (stop, shutdown.clone());
     let last = shutdown::handle_stop(tokens, context.clone(), known.clone(), order.clone());
     let _last = AbortOnDropHandle::new(tokio::spawn(last));

@@ -383,6 +383,21 @@ impl Runtime for Containerd {
         Ok(response.containers.into_iter().map(Container::from).collect())
     }
 
+    async fn container_pid(&self, id: &str) -> Result<u32> {
+        let message = wire::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
+        let status =
+            call!(self.runtime, container_status, "ContainerStatus", id, QUERY_TIMEOUT, message)?;
+        let info = status.info.get("info").and_then(|text| serde_json::from_str(text).ok());
+        let pid = info.and_then(|info: serde_json::Value| info["pid"].as_u64()?.try_into().ok());
+        pid.filter(|pid| *pid > 0).ok_or_else(|| {
+            CriError::new("ContainerStatus", id, Code::NotFound, "the container is not running")
+        })
+    }
+
+    async fn writable_layer(&self, id: &str) -> Result<std::path::PathBuf> {
+        self.upper_dir(id).await
+    }
+
     async fn reopen_log(&self, id: &str) -> Result<()> {
         let message = wire::ReopenContainerLogRequest { container_id: id.to_owned() };
         call!(

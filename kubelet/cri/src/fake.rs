@@ -451,6 +451,14 @@ impl Runtime for FakeRuntime {
         Ok(self.lock().containers.values().cloned().collect())
     }
 
+    async fn container_pid(&self, id: &str) -> Result<u32> {
+        Err(CriError::new("ContainerStatus", id, Code::Other, "a fake container has no process"))
+    }
+
+    async fn writable_layer(&self, id: &str) -> Result<std::path::PathBuf> {
+        Err(CriError::new("Mounts", id, Code::Other, "a fake container has no files"))
+    }
+
     async fn reopen_log(&self, _id: &str) -> Result<()> {
         self.enter("ReopenContainerLog", None).await
     }

@@ -15,6 +15,7 @@ mod views;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub use containerd::Containerd;
@@ -81,6 +82,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn container_status(&self, id: &str) -> Result<Container>;
     /// Lists all containers, without exit codes or start and finish times.
     async fn list_containers(&self) -> Result<Vec<Container>>;
+    /// The ID of a running container's main process.
+    async fn container_pid(&self, id: &str) -> Result<u32>;
+    /// The directory of a container's writable layer. Only an overlay has one.
+    async fn writable_layer(&self, id: &str) -> Result<PathBuf>;
     /// Reopens a container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
 

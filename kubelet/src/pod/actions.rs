@@ -9,7 +9,7 @@ use super::sandbox::{host_ports, hosts_file, sandbox_config};
 use super::security::{Seccomp, join_pid_namespace, verify_non_root, with_image_user};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
-use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
+use super::{demands, layer, lifecycle, mounted, resize, stray_task, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
@@ -416,6 +416,9 @@ impl Job {
         let id = id.map_err(|e| self.start_failed(spec, "CreateContainerError", e.message))?;
         context.own(&id, &self.uid());
         event("Created", format!("Container created: {}", spec.name));
+        if let Err(why) = layer::carry_over(context, &self.uid(), &spec.name, &id).await {
+            self.container_event(spec, EventType::Warning, "FailedKeepFiles", &why);
+        }
         if let Err(error) = self.start_created(&id, spec).await {
             let mut failure = self.start_failed(spec, "RunContainerError", error.message);
             failure.container = self.inspect(&id, spec).await.map(|mut container| {
@@ -474,6 +477,9 @@ impl Job {
         let recursive = capabilities.runtime.recursive_read_only;
         for volume in views::volumes_with_sub_path(&self.pod, spec) {
             volumes::nfs::check(&volumes::source_path(&dir, volume)).await?;
+        }
+        if attempt == 0 {
+            volumes::populate::run(context, &self.pod, spec, image, &env).await?;
         }
         let mut mounts = views::mounts(&self.pod, spec, attempt, &dir, &env)?;
         for mount in &mut mounts {

@@ -8,6 +8,7 @@ pub mod demands;
 pub mod env;
 pub mod evicted;
 pub mod labels;
+pub(crate) mod layer;
 pub mod lifecycle;
 pub mod plan;
 pub mod prober;

@@ -379,6 +379,10 @@ impl Draft<'_> {
             let message = "Pod sandbox changed, it will be killed and re-created.".into();
             return Some((container, self.grace(), message));
         }
+        if self.state.is_restart_requested(container) {
+            let message = format!("Container {name} will be restarted on request");
+            return Some((container, self.grace(), message));
+        }
         if is_outdated(container, spec) {
             let message = format!("Container {name} definition changed, will be restarted");
             return Some((container, self.grace(), message));

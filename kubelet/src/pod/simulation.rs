@@ -369,6 +369,18 @@ fn second_restart_waits_ten_seconds() {
 }
 
 #[test]
+fn requested_restart_overrides_the_restart_policy_once() {
+    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "app", "image": "web:1"}]});
+    let mut state = State { pod: pod(spec), ..running() };
+    state.on_restart_request("app0");
+    assert_eq!(keys(&state, 0), [format!("stop/app0/{}", at(30).as_second())]);
+    state.on_container(exited("app", 0, 143), at(1));
+    assert_eq!(keys(&state, 1), ["pull/app"]);
+    state.on_container(exited("app", 1, 1), at(2));
+    assert_eq!(keys(&state, 2), ["sandbox/stop/s0"]);
+}
+
+#[test]
 fn dead_sandbox_is_stopped_and_recreated() {
     let mut state = running();
     state.on_container(exited("app", 0, 137), at(1));

@@ -160,6 +160,8 @@ pub struct State {
     pub round: u32,
     /// The end of the back-off of the container that triggered this round. No container starts earlier.
     pub round_due: Option<Timestamp>,
+    /// The ID of the instance that a user last requested to restart, by container name.
+    pub restart_requests: BTreeMap<String, String>,
     /// The state of the image for the next start, by container name.
     pub images: BTreeMap<String, ImageState>,
     /// The setup state of the pod's volumes and files.
@@ -244,7 +246,22 @@ impl State {
 
     /// Whether an exited instance is restarted.
     pub fn restarts_after(&self, role: Role, ended: &cri::Container) -> bool {
-        self.is_superseded(ended) || restarts::restarts_after(&self.pod, role, ended)
+        self.is_superseded(ended)
+            || self.is_restart_requested(ended)
+            || restarts::restarts_after(&self.pod, role, ended)
+    }
+
+    /// Whether a user requested a restart of this instance, which overrides the restart policy and the back-off.
+    pub fn is_restart_requested(&self, instance: &cri::Container) -> bool {
+        self.restart_requests.get(&instance.name) == Some(&instance.id)
+    }
+
+    /// Records a user's request to restart a running container.
+    pub fn on_restart_request(&mut self, id: &str) {
+        let found = self.running().find(|c| c.id == id && find(&self.pod, &c.name).is_some());
+        if let Some(name) = found.map(|instance| instance.name.clone()) {
+            self.restart_requests.insert(name, id.to_owned());
+        }
     }
 
     /// All instances that are or may be running.
@@ -487,7 +504,7 @@ impl State {
             && !super::status::is_terminal(self);
         let is_outdated = find(&self.pod, name).is_some_and(|(spec, _)| is_outdated(current, spec));
         let next = match self.backoff.get(name) {
-            _ if is_outdated => BackOff::nth(0, ended),
+            _ if is_outdated || self.is_restart_requested(current) => BackOff::nth(0, ended),
             // Exits that the previous agent process counted are reflected in the attempt number.
             None => BackOff::nth(current.attempt.saturating_add(1).min(8), ended),
             previous => BackOff::after(previous.copied(), ended, ran),

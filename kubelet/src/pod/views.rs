@@ -68,12 +68,7 @@ fn volume_mount(
         return Err(volume_mode_mismatch(&wanted.name, "Block", "volumeMounts"));
     }
     let source = source_path(pod_dir, volume);
-    let sub_path = match (&wanted.sub_path, &wanted.sub_path_expr) {
-        (Some(path), _) if !path.is_empty() => Some(path.clone()),
-        (_, Some(expression)) if !expression.is_empty() => Some(expand(expression, env)),
-        _ => None,
-    };
-    let host_path = match sub_path {
+    let host_path = match sub_path(wanted, env) {
         None => source,
         Some(path) => {
             let place = pod_dir.join("subpaths").join(&container.name).join(index.to_string());
@@ -108,6 +103,15 @@ fn volume_mount(
             && volume.nfs.is_none(),
         propagation: propagation as i32,
     })
+}
+
+/// The part of its volume that a mount selects, unless it is the whole.
+pub fn sub_path(mount: &VolumeMount, env: &Env) -> Option<String> {
+    match (&mount.sub_path, &mount.sub_path_expr) {
+        (Some(path), _) if !path.is_empty() => Some(path.clone()),
+        (_, Some(expression)) if !expression.is_empty() => Some(expand(expression, env)),
+        _ => None,
+    }
 }
 
 /// The volumes that a container mounts with a subPath, which the agent must access to resolve it.

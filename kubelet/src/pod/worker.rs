@@ -50,6 +50,8 @@ pub enum PodEvent {
     Relisted(Vec<Sandbox>, Vec<cri::Container>),
     /// An object that backs a volume has changed.
     VolumesChanged,
+    /// A user requested a restart of the container with this ID.
+    Restart(String),
     /// The pod is evicted.
     Evicted(Eviction),
     /// The node is shutting down.
@@ -355,6 +357,7 @@ impl Worker {
             PodEvent::Exited(id) => self.inspect(id),
             PodEvent::Relisted(sandboxes, containers) => self.on_relisted(sandboxes, containers),
             PodEvent::VolumesChanged => self.state.on_volumes_changed(now),
+            PodEvent::Restart(id) => self.state.on_restart_request(&id),
             PodEvent::Evicted(eviction) => self.on_evicted(eviction, now),
             PodEvent::Shutdown { grace_seconds, ended, reported } => {
                 self.state.on_shutdown(grace_seconds, now);

@@ -5,6 +5,7 @@
 //! allows it.
 
 mod access;
+mod files;
 mod images;
 mod logs;
 mod metrics;
@@ -15,6 +16,7 @@ mod volumes;
 
 use crate::KubeletError;
 use crate::context::Context;
+use crate::pod::worker::WorkerMessage;
 use crate::pods::Known;
 use crate::usage::Rates;
 use bytes::Bytes;
@@ -36,6 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::{Caller, Trust};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,12 +62,14 @@ struct Shared {
     context: Arc<Context>,
     known: Arc<Known>,
     rates: Arc<Rates>,
+    workers: mpsc::Sender<WorkerMessage>,
 }
 
 /// Starts the server if a certificate is configured.
 pub(crate) async fn start(
     context: Arc<Context>,
     known: Arc<Known>,
+    workers: mpsc::Sender<WorkerMessage>,
     shutdown: CancellationToken,
 ) -> Result<Option<Served>, KubeletError> {
     let Some(files) = tls::ReloadingTls::new(&context.config)? else { return Ok(None) };
@@ -72,7 +77,7 @@ pub(crate) async fn start(
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
-    let shared = Shared { context, known, rates: Arc::default() };
+    let shared = Shared { context, known, workers, rates: Arc::default() };
     let limited_listener = Arc::new(LimitedListener::new(
         listener,
         ConnectionLimits::share_of_descriptors(8, MAX_CONNECTIONS),
@@ -181,6 +186,12 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["dial", namespace, pod, port] => {
             let (namespace, pod, port) = (*namespace, *pod, *port);
             stream::dial(&shared, namespace, pod, port, request).await
+        }
+        ["restart", namespace, pod, container] if request.method() == Method::POST => {
+            files::restart(&shared, namespace, pod, container).await.unwrap_or_else(|error| error)
+        }
+        ["files", path @ ..] => {
+            files::serve(&shared, path, request).await.unwrap_or_else(|error| error)
         }
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["images"] if is_get => images::list(&shared).await,

@@ -154,14 +154,14 @@ fn streams(query: &Query) -> (bool, bool, bool, bool) {
     (tty, either("input", "stdin"), either("output", "stdout"), either("error", "stderr") && !tty)
 }
 
-fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, ErrorResponse> {
+pub(super) fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, ErrorResponse> {
     let found = shared.known.find(namespace, pod);
     found.ok_or_else(|| {
         text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} does not exist\n"))
     })
 }
 
-async fn running(
+pub(super) async fn running(
     shared: &Shared,
     namespace: &str,
     pod: &str,

@@ -10,7 +10,7 @@
 
 use super::mounter::run;
 use super::source::{files_path, is_mounted_for_pod};
-use crate::files::names;
+use crate::files::{names, remove_dir_if_exists};
 use crate::mounts::unmount_below;
 use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};
@@ -94,11 +94,47 @@ async fn mount_one(
 /// The runtime does not respond, or unmounting fails.
 pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
     for volume in volumes(pod_dir) {
-        unmount_below(&files_path(pod_dir, &volume))
-            .map_err(|error| format!("failed to unmount volume {volume}: {error}"))?;
-        runtime.remove_view(&key(uid, &volume)).await.map_err(|error| error.to_string())?;
+        release_one(runtime, pod_dir, uid, &volume).await?;
     }
     Ok(())
+}
+
+async fn release_one(
+    runtime: &dyn Runtime,
+    pod_dir: &Path,
+    uid: &str,
+    volume: &str,
+) -> Result<(), String> {
+    unmount_below(&files_path(pod_dir, volume))
+        .map_err(|error| format!("failed to unmount volume {volume}: {error}"))?;
+    runtime.remove_view(&key(uid, volume)).await.map_err(|error| error.to_string())
+}
+
+/// Mounts a container's image for the duration of `read`, which gets its root and runs on a blocking thread.
+///
+/// # Errors
+/// The image cannot be mounted, or `read` fails.
+pub async fn with_files<T: Send + 'static>(
+    runtime: &dyn Runtime,
+    pod_dir: &Path,
+    uid: &str,
+    container: &str,
+    image: &str,
+    read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
+    // The name of a volume has no dot.
+    let volume = format!("{container}.image");
+    let (home, root) = (home(pod_dir, &volume), files_path(pod_dir, &volume));
+    if home.exists() {
+        // An interrupted call may have mounted another image.
+        release_one(runtime, pod_dir, uid, &volume).await?;
+    }
+    let mounted = mount_one(runtime, pod_dir, uid, &volume, image).await;
+    mounted.map_err(|why| format!("failed to mount image {image:?}: {why}"))?;
+    let result = super::in_background(move || read(&root).map_err(|error| error.to_string())).await;
+    release_one(runtime, pod_dir, uid, &volume).await?;
+    remove_dir_if_exists(&home).map_err(|error| format!("{}: {error}", home.display()))?;
+    result
 }
 
 /// The IDs of all images that pods have mounted.

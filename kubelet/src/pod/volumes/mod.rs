@@ -6,12 +6,14 @@
 mod claim;
 mod disk;
 pub mod exclusive;
+mod fill;
 mod host_path;
 pub mod image;
 mod mounter;
 pub mod nfs;
 mod ownership;
 mod payload;
+pub mod populate;
 mod removal;
 mod source;
 mod subpath;

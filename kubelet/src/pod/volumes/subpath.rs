@@ -74,7 +74,7 @@ fn kind(stat: &FileStat) -> SFlag {
 }
 
 /// Opens the entry, creating the missing part of its path.
-fn find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
+pub(super) fn find(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     for _ in 1..MAX_OPEN_ATTEMPTS {
         match try_find(volume, sub_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
