@@ -1,1 +1,42 @@
 //! Turns a Compose project into Kubernetes objects, without I/O.
+//!
+//! [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed [`Model`]. The client
+//! then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply. Commands that work
+//! without the project's files read the labels and the [`Record`](labels::Record) of those objects.
+
+mod check;
+mod container;
+mod files;
+mod health;
+mod inputs;
+mod keys;
+pub mod labels;
+pub mod model;
+mod mounts;
+pub mod names;
+mod network;
+mod object;
+mod one_off;
+mod order;
+mod plan;
+mod planner;
+mod pod;
+mod ports;
+mod report;
+mod resources;
+mod security;
+mod storage;
+mod validate;
+mod workload;
+
+#[cfg(test)]
+mod tests;
+
+pub use check::{Checked, check};
+pub use inputs::{Binds, Image, Inputs};
+pub use model::Model;
+pub use one_off::{OneOff, OneOffPlan, plan_one_off};
+pub use order::dependency_order;
+pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
+pub use ports::PublishedPort;
+pub use report::{Diagnostic, Rejections};

@@ -1,0 +1,237 @@
+//! The container of a service: its image, command, environment and hooks.
+
+use crate::health::Health;
+use crate::model::{Hook, PullPolicy, Service};
+use crate::object::{compact, flag};
+use crate::planner::{Member, Needs, Planner};
+use crate::pod::Pod;
+use crate::report::Key;
+use crate::{names, resources, security};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The names of the signals 1 to 31 on Linux, without `SIG`.
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
+                       TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+
+/// The number of hexadecimal digits of the hash in the name of a Secret or ConfigMap.
+pub(crate) const CONTENT_DIGITS: usize = 10;
+
+impl Planner<'_> {
+    /// Adds a service's container to a pod, after one init container for each of its `pre_start` hooks.
+    pub fn add_containers(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) {
+        let service = member.service;
+        let (mut mounts, populate) = self.volume_mounts(member, pod, needs);
+        mounts.extend(self.file_mounts(member, pod, needs));
+
+        for ((key, hook), number) in
+            member.key.items("pre_start", &service.pre_start).into_iter().zip(1..)
+        {
+            if !hook.per_replica && service.replicas() > 1 {
+                key.warn(
+                    "the hook runs for every replica; set `per_replica: true` to confirm that",
+                );
+            }
+            let name = format!("{}-pre-start-{number}", member.object_name);
+            let service = hook_service(service, hook);
+            let step = Member {
+                service: &service,
+                image: member.image.clone(),
+                key: member.key.clone(),
+                ..*member
+            };
+            let mut container = self.container(&step, &name, &mounts, &populate, pod);
+            if let Some(image) = &hook.image {
+                container["image"] = json!(image);
+            }
+            pod.init_containers.push(container);
+        }
+
+        let mut container = self.container(member, member.object_name, &mounts, &populate, pod);
+        let health = Health::of(member);
+        container["readinessProbe"] = json!(health.as_ref().map(Health::readiness_probe));
+        container["startupProbe"] = json!(health.as_ref().and_then(Health::startup_probe));
+        container["stdin"] = json!(flag(service.stdin_open));
+        container["stdinOnce"] = json!(flag(service.stdin_open && member.is_one_off));
+        container["tty"] = json!(flag(service.tty));
+        container["lifecycle"] = compact(json!({
+            "postStart": hook_handler(member, "post_start", &service.post_start),
+            "preStop": hook_handler(member, "pre_stop", &service.pre_stop),
+            "stopSignal": stop_signal(member),
+        }));
+        pod.containers.push(compact(container));
+    }
+
+    fn container(
+        &self,
+        member: &Member,
+        name: &str,
+        mounts: &[Value],
+        populate: &[String],
+        pod: &mut Pod,
+    ) -> Value {
+        let service = member.service;
+        let image = self.inputs.images.get(member.name);
+        let (context, mut options) = security::of_container(member, pod);
+        options.populate = populate.to_vec();
+        if options != Default::default() {
+            pod.options.insert(name.into(), options);
+        }
+        pod.hashed_facts.extend(image.map(|image| image.digest.clone()));
+        let (command, args) = self.command(member);
+        let (env_from, env) = self.environment(service, pod);
+        compact(json!({
+            "name": name,
+            "image": image.map_or_else(|| self.model.image_name(member.name), |i| i.reference.clone()),
+            // The client has applied the policy to an image that it resolved.
+            "imagePullPolicy": match (image, service.pull_policy) {
+                (None, Some(PullPolicy::Always)) => "Always",
+                (None, Some(PullPolicy::Never)) => "Never",
+                _ => "IfNotPresent",
+            },
+            "command": literal(&command),
+            "args": literal(&args),
+            "workingDir": service.working_dir,
+            "envFrom": env_from,
+            "env": env,
+            "volumeMounts": mounts,
+            "resources": resources::of(member),
+            "securityContext": context,
+        }))
+    }
+
+    /// `command` and `args`. Kubernetes reads an empty list as absent, so to clear one part of the image's command
+    /// line, the other part becomes the whole `command`.
+    fn command(&self, member: &Member) -> (Vec<String>, Vec<String>) {
+        let Member { service, image, .. } = member;
+        let arguments = service.command.clone().unwrap_or_default();
+        match service.entrypoint.as_deref() {
+            None if service.command == Some(Vec::new()) => {
+                (image.entrypoint.clone().unwrap_or_default(), arguments)
+            }
+            None => (Vec::new(), arguments),
+            Some(entrypoint) if entrypoint.iter().any(|word| !word.is_empty()) => {
+                (entrypoint.to_vec(), arguments)
+            }
+            Some(_) if !arguments.is_empty() => (arguments, Vec::new()),
+            Some(_) => {
+                let command = image.cmd.clone().unwrap_or_default();
+                if command.is_empty() {
+                    let problem = "the entrypoint is empty, and no command is known from the image; set `command`";
+                    member.key.at("entrypoint").reject(problem);
+                }
+                (command, Vec::new())
+            }
+        }
+    }
+
+    /// `envFrom` and `env`. Values are in a Secret, because they often are passwords, and because Kubernetes expands
+    /// nothing that it reads from there.
+    fn environment(&self, service: &Service, pod: &mut Pod) -> (Value, Value) {
+        let set =
+            service.environment.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        let variables = BTreeMap::from_iter(set);
+        if variables.is_empty() {
+            return (Value::Null, Value::Null);
+        }
+        let hash = names::digest(json!([&pod.name, &variables]).to_string(), CONTENT_DIGITS);
+        let secret = names::suffixed(&format!("{}-env", pod.name), &hash);
+        let (data, env_from, env) = if variables.keys().all(|name| names::is_data_key(name)) {
+            (json!(variables), json!([{"secretRef": {"name": secret}}]), Value::Null)
+        } else {
+            // Some names, such as `Logging:Level`, cannot be keys of a Secret.
+            let keyed =
+                variables.iter().zip(1..).map(|(entry, n)| (format!("variable-{n}"), entry));
+            let data = keyed.clone().map(|(key, (_, value))| (key, json!(value)));
+            let env = keyed.map(|(key, (name, _))| {
+                json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}})
+            });
+            (Value::from_iter(data), Value::Null, Value::from_iter(env))
+        };
+        let body = json!({"immutable": true, "stringData": data});
+        pod.objects.push(self.object("Secret", &secret, &pod.object_metadata, body));
+        (env_from, env)
+    }
+}
+
+/// Protects words from the expansion of `$(NAME)` and `$$` in a container's `command` and `args`.
+fn literal(words: &[String]) -> Vec<String> {
+    words.iter().map(|word| word.replace('$', "$$")).collect()
+}
+
+/// The service as which a `pre_start` hook runs.
+fn hook_service(service: &Service, hook: &Hook) -> Service {
+    let mut service = service.clone();
+    service.command = hook.command.clone();
+    if hook.image.is_some() {
+        service.entrypoint = None;
+        service.user = None;
+        service.working_dir = None;
+    }
+    service.environment.extend(hook.environment.clone());
+    service.user = hook.user.clone().or(service.user);
+    service.working_dir = hook.working_dir.clone().or(service.working_dir);
+    service.privileged |= hook.privileged;
+    service
+}
+
+/// The handler for a list of hooks. A container has one for each event, so several hooks are joined in a script.
+fn hook_handler(member: &Member, name: &str, hooks: &[Hook]) -> Option<Value> {
+    for (key, hook) in member.key.items(name, hooks) {
+        check_hook(member.service, hook, &key);
+    }
+    let command = match hooks {
+        [] => return None,
+        [hook] if hook.working_dir.is_none() && hook.environment.is_empty() => {
+            hook.command.clone()?
+        }
+        _ => {
+            let script = Vec::from_iter(hooks.iter().map(hook_script)).join(" && ");
+            vec!["/bin/sh".into(), "-c".into(), script]
+        }
+    };
+    Some(json!({"exec": {"command": command}}))
+}
+
+fn check_hook(service: &Service, hook: &Hook, key: &Key) {
+    let remedy = "move the command to `pre_start`, or to the entrypoint";
+    let both_are_root =
+        [&hook.user, &service.user].iter().all(|user| security::is_root(user.as_deref()));
+    if hook.user.is_some() && hook.user != service.user {
+        if both_are_root {
+            key.at("user").warn("the hook runs as the image's user, which may not be root");
+        } else {
+            key.at("user").reject(format!("hooks run as the container's user; {remedy}"));
+        }
+    }
+    if hook.privileged && !service.privileged {
+        key.at("privileged").reject(format!("hooks have the container's privileges; {remedy}"));
+    }
+    if hook.command.as_ref().is_none_or(Vec::is_empty) {
+        key.reject("the hook has no command");
+    }
+}
+
+fn hook_script(hook: &Hook) -> String {
+    let quoted = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
+    let directory = hook.working_dir.iter().map(|path| format!("cd {}", quoted(path)));
+    let variables = hook.environment.iter().filter_map(|(name, value)| {
+        Some(format!("export {}", quoted(&format!("{name}={}", value.as_ref()?))))
+    });
+    let command = Vec::from_iter(hook.command.iter().flatten().map(quoted)).join(" ");
+    format!("({})", Vec::from_iter(directory.chain(variables).chain([command])).join(" && "))
+}
+
+/// The name of the stop signal, which Compose also accepts as a number or without `SIG`.
+fn stop_signal(member: &Member) -> Option<String> {
+    let text = member.service.stop_signal.as_ref()?.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let mut signals = SIGNALS.split(' ').zip(1..);
+    let known = signals.find(|(known, number)| *known == name || name.parse() == Ok(*number));
+    let real_time = (name.starts_with("RTMIN") || name.starts_with("RTMAX")).then_some(name);
+    let name = known.map(|(name, _): (_, u8)| name).or(real_time);
+    if name.is_none() {
+        member.key.at("stop_signal").reject(format!("unknown signal {text:?}"));
+    }
+    name.map(|name| format!("SIG{name}"))
+}

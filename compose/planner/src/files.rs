@@ -1,0 +1,138 @@
+//! Secrets and configs: single files from a Secret or a ConfigMap.
+
+use crate::container::CONTENT_DIGITS;
+use crate::model::{FileReference, FileSource};
+use crate::planner::{Member, Needs, Planner};
+use crate::pod::Pod;
+use crate::report::Key;
+use crate::security::is_root;
+use crate::{External, names};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The limit of Kubernetes for the data of a Secret or ConfigMap.
+const MAX_FILE_BYTES: usize = 1 << 20;
+
+/// The default mode of a file.
+const READABLE: u32 = 0o444;
+
+/// The differences between secrets and configs.
+struct Category<'a> {
+    /// The key in the project and in a service.
+    section: &'static str,
+    kind: &'static str,
+    /// The directory of a relative target.
+    directory: &'static str,
+    sources: &'a BTreeMap<String, FileSource>,
+    contents: &'a BTreeMap<String, Vec<u8>>,
+}
+
+impl Planner<'_> {
+    /// The mounts of a service's secrets and configs.
+    pub fn file_mounts(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) -> Vec<Value> {
+        let secrets = Category {
+            section: "secrets",
+            kind: "Secret",
+            directory: "/run/secrets/",
+            sources: &self.model.secrets,
+            contents: &self.inputs.secrets,
+        };
+        let configs = Category {
+            section: "configs",
+            kind: "ConfigMap",
+            directory: "/",
+            sources: &self.model.configs,
+            contents: &self.inputs.configs,
+        };
+        let mut mounts = Vec::new();
+        for (category, files) in
+            [(secrets, &member.service.secrets), (configs, &member.service.configs)]
+        {
+            for (key, file) in member.key.items(category.section, files) {
+                let mode = mode(member, file, &key);
+                let Some((name, data_key)) = self.file_object(&category, &file.source, pod, needs)
+                else {
+                    continue;
+                };
+                let volume = match category.kind {
+                    "Secret" => json!({"secret": {"secretName": name, "defaultMode": mode}}),
+                    _ => json!({"configMap": {"name": name, "defaultMode": mode}}),
+                };
+                let target = file.target.as_ref().unwrap_or(&file.source);
+                let directory = if target.starts_with('/') { "" } else { category.directory };
+                mounts.push(json!({
+                    "name": pod.add_volume(&file.source, volume),
+                    "mountPath": format!("{directory}{target}"),
+                    "subPath": data_key,
+                    "readOnly": true,
+                }));
+            }
+        }
+        mounts
+    }
+
+    /// Adds the object that holds a file, and returns its name and the file's key.
+    fn file_object(
+        &self,
+        category: &Category,
+        name: &str,
+        pod: &mut Pod,
+        needs: &mut Needs,
+    ) -> Option<(String, String)> {
+        let key = self.root.at(category.section).at(name);
+        let Some(source) = category.sources.get(name) else {
+            key.reject("a service uses this file, but the project does not define it");
+            return None;
+        };
+        if source.external {
+            let (name, data_key) = (names::external(&source.name), data_key(&source.name));
+            let external =
+                External { kind: category.kind, name: name.clone(), key: Some(data_key.clone()) };
+            needs.external.insert(external);
+            return Some((name, data_key));
+        }
+        let inline = source.content.as_ref().map(String::as_bytes);
+        let Some(content) = inline.or(category.contents.get(name).map(Vec::as_slice)) else {
+            key.reject("the content was not read");
+            return None;
+        };
+        if content.len() > MAX_FILE_BYTES {
+            key.reject(format!("a {} holds at most 1 MiB; use a bind mount", category.kind));
+            return None;
+        }
+        let hash = names::digest([name.as_bytes(), b"\0", content].concat(), CONTENT_DIGITS);
+        let (object_name, data_key) = (names::suffixed(name, &hash), data_key(name));
+        let (field, text) = match (category.kind, str::from_utf8(content)) {
+            ("Secret", Ok(text)) => ("stringData", text.to_owned()),
+            ("Secret", Err(_)) => ("data", STANDARD.encode(content)),
+            (_, Ok(text)) => ("data", text.to_owned()),
+            (_, Err(_)) => ("binaryData", STANDARD.encode(content)),
+        };
+        let metadata = self.metadata().with_user_labels(&source.labels, &key.at("labels"));
+        let body = json!({"immutable": true, field: {&data_key: text}});
+        pod.shared_objects.push(self.object(category.kind, &object_name, &metadata, body));
+        Some((object_name, data_key))
+    }
+}
+
+fn data_key(name: &str) -> String {
+    if names::is_data_key(name) { name.into() } else { names::hashed(name) }
+}
+
+/// Kubernetes gives these files to root. Where another user must read one, it becomes readable by all.
+fn mode(member: &Member, file: &FileReference, key: &Key) -> u32 {
+    let mode = file.mode.unwrap_or(READABLE);
+    let has_owner = !is_root(file.uid.as_deref()) || !is_root(file.gid.as_deref());
+    if has_owner {
+        key.warn("`uid` and `gid` are ignored: the file belongs to root, and every user in the container can read it");
+    }
+    let user = member.service.user.as_deref().or(member.image.user.as_deref());
+    if has_owner || !is_root(user) {
+        let executable = if mode & 0o111 == 0 { 0 } else { 0o111 };
+        mode | READABLE | executable
+    } else {
+        mode
+    }
+}

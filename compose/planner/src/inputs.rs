@@ -1,0 +1,85 @@
+//! The facts that a plan depends on besides the project. The client gathers them.
+
+use crate::PublishedPort;
+use crate::model::Protocol;
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+/// The facts that a plan depends on besides the project.
+#[derive(Clone, Debug, Default)]
+pub struct Inputs {
+    /// The services to plan, from [`Model::select`](crate::Model::select); all of them if `None`. Images and contents
+    /// are needed only for these.
+    pub services: Option<BTreeSet<String>>,
+    /// By service. Without an entry, the pod names the image as the file does, and lacks the image's health check and
+    /// volumes.
+    pub images: BTreeMap<String, Image>,
+    /// The contents of secrets that come from a file or a variable, by their key in the project.
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    /// The same for configs.
+    pub configs: BTreeMap<String, Vec<u8>>,
+    /// `--scale`, by service.
+    pub scale: BTreeMap<String, u32>,
+    pub binds: Binds,
+    /// The StorageClass of claims; by default [`DIRECTORY_CLASS`](rkube_api::docker::DIRECTORY_CLASS).
+    pub storage_class: Option<String>,
+    /// The name of a Secret in the namespace with the credentials of registries.
+    pub pull_secret: Option<String>,
+    /// The ports of each service's current [`Record`](crate::labels::Record). A port that was chosen is kept.
+    pub allocated_ports: BTreeMap<String, Vec<PublishedPort>>,
+    /// Ports that other applications use, which are never chosen.
+    pub taken_ports: BTreeSet<(u16, Protocol)>,
+}
+
+/// A resolved image.
+#[derive(Clone, Debug, Default)]
+pub struct Image {
+    /// The reference that the pod names.
+    pub reference: String,
+    /// A digest of the image. When it changes, the service is replaced.
+    pub digest: String,
+    /// The image's OCI configuration: the document with the keys `config` and `rootfs`.
+    pub config: Value,
+}
+
+/// How bind mounts reach the pods.
+#[derive(Clone, Debug, Default)]
+pub enum Binds {
+    /// Every node has the client's files, as under `rkube up`.
+    #[default]
+    AnyNode,
+    /// Only these nodes have the client's files.
+    Nodes(Vec<String>),
+    /// No node has the client's files. Sources in the project's directory, and others that the file gives as relative
+    /// paths, are uploaded into claims. The rest are paths on the node.
+    Upload {
+        /// A hash of the contents of a source, if a change should replace the pods that mount it.
+        content_hashes: BTreeMap<PathBuf, String>,
+    },
+}
+
+/// The parts of an image's configuration that the container runtime does not apply, or that an override depends on.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageConfig {
+    pub user: Option<String>,
+    pub entrypoint: Option<Vec<String>>,
+    pub cmd: Option<Vec<String>>,
+    pub shell: Option<Vec<String>>,
+    pub volumes: Option<BTreeMap<String, Value>>,
+    pub healthcheck: Option<ImageHealthCheck>,
+}
+
+/// An image's `HEALTHCHECK`. Times are in nanoseconds, and zero selects the default.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageHealthCheck {
+    pub test: Option<Vec<String>>,
+    pub interval: u64,
+    pub timeout: u64,
+    pub start_period: u64,
+    pub start_interval: u64,
+    pub retries: u32,
+}

@@ -1,0 +1,126 @@
+//! The labels and annotations of a project's objects, with which commands find their way without the project's files.
+
+use crate::PublishedPort;
+use crate::model::Dependency;
+use crate::names;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// On every object: the project's name, as [`names::label_value`] writes it.
+pub const PROJECT: &str = "compose.rkube.dev/project";
+
+/// On a service's objects and pods: the name of its workload. One-off pods do not have it.
+pub const SERVICE: &str = "compose.rkube.dev/service";
+
+/// On the pod of `compose run` and its objects: the name of the service's workload.
+pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
+
+/// On the pod of `compose run` and its objects: the name of the pod.
+pub const RUN: &str = "compose.rkube.dev/run";
+
+/// On a pod: the prefix of a label for each of its networks that only its project can join.
+pub(crate) const NETWORK: &str = "network.compose.rkube.dev/";
+/// The same for networks that other projects can join.
+pub(crate) const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
+
+/// On a pod whose egress is restricted.
+pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
+
+/// On pods that must run on one node because of their volumes, if the volumes do not hold them there.
+pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
+
+/// On a claim: [`NAMED`], [`ANONYMOUS`] or [`UPLOAD`].
+pub const VOLUME: &str = "compose.rkube.dev/volume";
+/// The claim of a top-level volume. `down -v` deletes it.
+pub const NAMED: &str = "named";
+/// The claim of an anonymous volume or an image's `VOLUME`. `down -v` deletes it.
+pub const ANONYMOUS: &str = "anonymous";
+/// The claim that holds the source of a bind mount. `down -v` keeps it.
+pub const UPLOAD: &str = "upload";
+
+/// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
+pub const NAME: &str = "compose.rkube.dev/name";
+
+/// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
+pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
+
+/// An annotation on a workload and on a one-off pod: its [`Record`].
+pub const RECORD: &str = "compose.rkube.dev/record";
+
+/// The version of the [`Record`] that this crate writes and reads.
+const RECORD_VERSION: u32 = 1;
+
+/// The label selector of all objects of a project.
+pub fn project_selector(project: &str) -> String {
+    format!("{PROJECT}={}", names::label_value(project))
+}
+
+/// The label selector of a workload's pods.
+pub fn pod_selector(workload: &str) -> String {
+    format!("{SERVICE}={workload}")
+}
+
+/// What a workload stands for.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Record {
+    version: u32,
+    /// The number of pods while the workload is not stopped.
+    pub replicas: u32,
+    /// One for each container. The service that owns the pod comes first.
+    pub services: Vec<ServiceRecord>,
+}
+
+/// A service as it was planned.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServiceRecord {
+    /// The service's name in the project.
+    pub name: String,
+    /// The name of its container in the pod.
+    pub container: String,
+    /// The file's `container_name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_name: Option<String>,
+    /// The image's name in the project.
+    pub image: String,
+    /// What must hold before the service starts. The owner of a pod also has the dependencies of the pod's other
+    /// services.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub depends_on: BTreeMap<String, Dependency>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<PublishedPort>,
+    /// See [`ServiceRecord::unhealthy_after`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unhealthy_after_seconds: Option<u64>,
+}
+
+impl ServiceRecord {
+    /// The time since its start after which a container that is not ready counts as unhealthy. `None` if the service
+    /// has no health check.
+    pub fn unhealthy_after(&self) -> Option<Duration> {
+        self.unhealthy_after_seconds.map(Duration::from_secs)
+    }
+}
+
+impl Record {
+    pub(crate) fn new(replicas: u32, services: Vec<ServiceRecord>) -> Self {
+        Record { version: RECORD_VERSION, replicas, services }
+    }
+
+    /// Parses the value of the annotation [`RECORD`].
+    ///
+    /// # Errors
+    /// The text is malformed, or a later release wrote it.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Header {
+            version: u32,
+        }
+        let failed = |error| format!("failed to parse the annotation {RECORD}: {error}");
+        match serde_json::from_str::<Header>(text).map_err(failed)?.version {
+            RECORD_VERSION => serde_json::from_str(text).map_err(failed),
+            other => Err(format!("the annotation {RECORD} has version {other}; upgrade rkubectl")),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The typed form of a loaded project. Fields have the names and the normalized shapes of `docker compose config`.
+//!
+//! Keys that `keys.tbl` rejects or ignores have no field.
+
+mod build;
+mod scalar;
+mod service;
+
+pub use build::{Build, Develop, WatchAction, WatchRule};
+pub use scalar::{Interval, Number};
+pub use service::*;
+
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A project.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Model {
+    pub name: String,
+    pub services: BTreeMap<String, Service>,
+    pub networks: BTreeMap<String, Network>,
+    pub volumes: BTreeMap<String, Volume>,
+    pub secrets: BTreeMap<String, FileSource>,
+    pub configs: BTreeMap<String, FileSource>,
+    /// The services of inactive profiles. Plans allow for them, so that activating a profile replaces no other service.
+    #[serde(skip)]
+    pub(crate) inactive: BTreeMap<String, Service>,
+}
+
+/// A top-level network.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Network {
+    /// The name that Docker would give it: `PROJECT_KEY` unless the file specifies one.
+    pub name: String,
+    pub driver: Option<String>,
+    pub external: bool,
+    pub internal: bool,
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A top-level volume.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Volume {
+    /// The name that Docker would give it: `PROJECT_KEY` unless the file specifies one.
+    pub name: String,
+    pub driver: Option<String>,
+    pub driver_opts: BTreeMap<String, String>,
+    pub external: bool,
+    pub labels: BTreeMap<String, String>,
+}
+
+impl Volume {
+    /// The value of one of the comma-separated mount options; empty for an option without a value.
+    pub fn mount_option(&self, name: &str) -> Option<&str> {
+        let options = self.driver_opts.get("o")?.split(',');
+        let mut options = options.map(|option| option.split_once('=').unwrap_or((option, "")));
+        options.find(|(key, _)| key.trim() == name).map(|(_, value)| value)
+    }
+
+    /// The directory that the volume stands for, if its options describe a bind mount.
+    pub fn bind_source(&self) -> Option<&str> {
+        self.mount_option("bind").or(self.mount_option("rbind"))?;
+        self.driver_opts.get("device").map(String::as_str)
+    }
+}
+
+/// A top-level secret or config.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct FileSource {
+    pub name: String,
+    /// An absolute path on the client.
+    pub file: Option<String>,
+    /// The name of a variable in the project's environment.
+    pub environment: Option<String>,
+    pub content: Option<String>,
+    pub external: bool,
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The source of a bind mount.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct BindSource<'a> {
+    pub service: &'a str,
+    /// An absolute path.
+    pub path: &'a str,
+    pub read_only: bool,
+    /// Whether a missing source is created as a directory. Otherwise it is an error.
+    pub create: bool,
+}
+
+impl Model {
+    /// The name of a service's image: its `image`, or the name that a build gives it.
+    pub fn image_name(&self, service: &str) -> String {
+        let image = self.services.get(service).and_then(|service| service.image.clone());
+        image.unwrap_or_else(|| format!("{}-{service}", self.name).to_ascii_lowercase())
+    }
+
+    /// The name of a volume without the project's prefix: its key, unless the file specifies a name.
+    pub(crate) fn short_name<'a>(&self, key: &'a str, name: &'a str) -> &'a str {
+        if name == format!("{}_{key}", self.name) { key } else { name }
+    }
+
+    /// The service in whose pod `service` runs: itself, unless it has `network_mode: service:NAME`.
+    pub fn pod_owner<'a>(&'a self, service: &'a str) -> &'a str {
+        let next = |name: &&'a str| match self.services.get(*name)?.network_mode() {
+            NetworkMode::Service(owner) => self.services.contains_key(owner).then_some(owner),
+            _ => None,
+        };
+        let mut chain = std::iter::successors(Some(service), next).take(self.services.len());
+        // A cycle has no owner; each of its services is then rejected as its own.
+        chain.find(|name| next(name).is_none()).unwrap_or(service)
+    }
+
+    /// The services in the pod of `owner`, which comes first.
+    pub fn pod_members<'a>(&'a self, owner: &'a str) -> Vec<&'a str> {
+        let others = self.services.keys().map(String::as_str);
+        let others = others.filter(|name| *name != owner && self.pod_owner(name) == owner);
+        std::iter::once(owner).chain(others).collect()
+    }
+
+    /// The given services, those that share their pods and, if requested, everything that these depend on.
+    pub fn select<'a>(
+        &'a self,
+        services: impl IntoIterator<Item = &'a str>,
+        with_dependencies: bool,
+    ) -> BTreeSet<String> {
+        let mut selected = BTreeSet::new();
+        let mut pending = Vec::from_iter(services);
+        while let Some(name) = pending.pop() {
+            let Some(service) = self.services.get(name) else { continue };
+            if selected.insert(name.to_owned()) {
+                pending.extend(self.pod_members(self.pod_owner(name)));
+                if with_dependencies {
+                    pending.extend(service.depends_on.keys().map(String::as_str));
+                }
+            }
+        }
+        selected
+    }
+
+    /// The active and the inactive services.
+    pub(crate) fn all_services(&self) -> impl Iterator<Item = (&String, &Service)> {
+        self.services.iter().chain(&self.inactive)
+    }
+
+    /// The bind mounts of the active services, including volumes whose options describe one.
+    pub fn bind_sources(&self) -> impl Iterator<Item = BindSource<'_>> {
+        self.all_bind_sources().filter(|source| self.services.contains_key(source.service))
+    }
+
+    pub(crate) fn all_bind_sources(&self) -> impl Iterator<Item = BindSource<'_>> {
+        self.all_services().flat_map(move |(service, definition)| {
+            definition.volumes.iter().filter_map(move |mount| {
+                let path = self.bind_source(mount)?;
+                let create =
+                    mount.bind.as_ref().is_some_and(|bind| bind.create_host_path != Some(false));
+                Some(BindSource { service, path, read_only: mount.read_only, create })
+            })
+        })
+    }
+
+    /// The path that a mount binds, if it is a bind mount.
+    pub fn bind_source<'a>(&'a self, mount: &'a Mount) -> Option<&'a str> {
+        match mount.kind {
+            MountKind::Bind => mount.source.as_deref(),
+            MountKind::Volume => self.volumes.get(mount.source.as_ref()?)?.bind_source(),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! Resolves a service's volumes, bind mounts and tmpfs mounts to the sources that Kubernetes has.
+
+use crate::model::{Mount, MountKind, Volume};
+use crate::object::{bytes, compact};
+use crate::planner::{Member, Planner};
+use crate::report::Key;
+use crate::storage::{Claim, Purpose, UPLOAD_PATH};
+use crate::{Binds, names};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The sockets of container engines, which no node has.
+const ENGINE_SOCKETS: [&str; 4] =
+    ["docker.sock", "docker.raw.sock", "podman.sock", "docker_engine"];
+
+/// The mode of every `emptyDir` in memory.
+const TMPFS_MODE: u32 = 0o1777;
+
+const TMPFS_WARNING: &str =
+    "only `size` and `ro` apply: a tmpfs belongs to root, has mode 1777 and permits execution";
+
+/// What is mounted at a path.
+#[derive(Clone)]
+pub(crate) struct Resolved {
+    pub source: Source,
+    pub sub_path: Option<String>,
+    pub read_only: bool,
+    pub propagation: Option<&'static str>,
+    /// Whether an empty volume receives the image's files.
+    pub populate: bool,
+}
+
+#[derive(Clone)]
+pub(crate) enum Source {
+    Claim(Claim),
+    /// A claim that is created and deleted with the pod.
+    Ephemeral,
+    /// A path on the node.
+    Host(String),
+    /// A tmpfs, with its size in bytes.
+    Memory(Option<i64>),
+    /// Any other source of a pod's volume.
+    Other(Value),
+}
+
+impl From<Source> for Resolved {
+    fn from(source: Source) -> Self {
+        Resolved { source, sub_path: None, read_only: false, propagation: None, populate: false }
+    }
+}
+
+impl Planner<'_> {
+    /// A service's mounts by target. Its own replace those of `volumes_from`, and both replace the image's volumes.
+    pub fn mounts(&self, member: &Member) -> BTreeMap<String, Resolved> {
+        self.mounts_below(member, &[])
+    }
+
+    /// `borrowers` are the services whose `volumes_from` lead to this one.
+    fn mounts_below(&self, member: &Member, borrowers: &[&str]) -> BTreeMap<String, Resolved> {
+        let service = member.service;
+        let mut mounts = BTreeMap::new();
+        for target in member.image.volumes.iter().flat_map(BTreeMap::keys).map(|t| clean(t)) {
+            let source = self.anonymous(member, &target);
+            mounts.insert(target, Resolved { populate: true, ..source.into() });
+        }
+        let borrowers = [borrowers, &[member.name]].concat();
+        for (key, entry) in member.key.items("volumes_from", &service.volumes_from) {
+            let (lender, mode) = entry.split_once(':').unwrap_or((entry, ""));
+            if !self.model.services.contains_key(lender) || borrowers.contains(&lender) {
+                key.reject("expected another service of the project; share a named volume instead");
+                continue;
+            }
+            for (target, mut mount) in self.mounts_below(&self.member(lender), &borrowers) {
+                if !matches!(mount.source, Source::Memory(_)) {
+                    mount.read_only |= mode == "ro";
+                    mount.populate = false;
+                    mounts.insert(target, mount);
+                }
+            }
+        }
+        if let Some(size) = service.shm_size.filter(|size| size.0 > 0) {
+            mounts.insert("/dev/shm".into(), Source::Memory(Some(size.0)).into());
+        }
+        for (key, entry) in member.key.items("tmpfs", &service.tmpfs) {
+            let (target, options) = entry.split_once(':').unwrap_or((entry, ""));
+            mounts.insert(clean(target), tmpfs(options, &key));
+        }
+        for (key, mount) in member.key.items("volumes", &service.volumes) {
+            if let Some(resolved) = self.resolve(member, mount, &key) {
+                mounts.insert(
+                    clean(&mount.target),
+                    Resolved { read_only: mount.read_only, ..resolved },
+                );
+            }
+        }
+        mounts
+    }
+
+    fn resolve(&self, member: &Member, mount: &Mount, key: &Key) -> Option<Resolved> {
+        let source = mount.source.as_deref().filter(|source| !source.is_empty());
+        let mut resolved: Resolved = match (mount.kind, source) {
+            (MountKind::Bind, Some(path)) => self.bind(member, mount, path, key),
+            (MountKind::Volume, Some(name)) => self.named(member, mount, name, key),
+            (MountKind::Volume, None) => self.anonymous(member, &clean(&mount.target)).into(),
+            (MountKind::Image, Some(image)) => {
+                Source::Other(json!({"image": {"reference": image}})).into()
+            }
+            (MountKind::Tmpfs, _) => {
+                if mount.tmpfs.mode.is_some_and(|mode| mode.0 != TMPFS_MODE) {
+                    key.at("tmpfs").at("mode").warn(TMPFS_WARNING);
+                }
+                Source::Memory(mount.tmpfs.size.map(|size| size.0)).into()
+            }
+            _ => {
+                key.reject(
+                    "expected the type `volume` or `tmpfs`, or `bind` or `image` with a source",
+                );
+                return None;
+            }
+        };
+        let is_claim = matches!(resolved.source, Source::Claim(_) | Source::Ephemeral);
+        resolved.populate =
+            is_claim && !mount.volume.nocopy && self.model.bind_source(mount).is_none();
+        if let Some(below) = mount.volume.subpath.as_ref().or(mount.image.subpath.as_ref()) {
+            let above = resolved.sub_path.map(|above| format!("{above}/")).unwrap_or_default();
+            resolved.sub_path = Some(format!("{above}{}", below.trim_start_matches('/')));
+        }
+        Some(resolved)
+    }
+
+    /// Replicas and one-off pods must not share an anonymous volume, unless `volumes_from` needs a name for it.
+    fn anonymous(&self, member: &Member, target: &str) -> Source {
+        let mut entries = self.model.all_services().flat_map(|(_, service)| &service.volumes_from);
+        let is_lent = entries.any(|entry| entry.split(':').next() == Some(member.name));
+        if member.is_one_off || !is_lent && self.replicas(self.model.pod_owner(member.name)) > 1 {
+            return Source::Ephemeral;
+        }
+        let origin = format!("{}:{target}", member.name);
+        let name = names::hashed(&origin);
+        Source::Claim(Claim { name, origin, purpose: Purpose::Anonymous { is_lent } })
+    }
+
+    fn named(&self, member: &Member, mount: &Mount, name: &str, key: &Key) -> Resolved {
+        // `compose run` can name a volume that the project does not define.
+        let undefined = Volume { name: name.into(), ..Volume::default() };
+        let volume = self.model.volumes.get(name).unwrap_or(&undefined);
+        let claim = |claim_name: String, purpose| {
+            Source::Claim(Claim { name: claim_name, origin: volume.name.clone(), purpose }).into()
+        };
+        if volume.external {
+            return claim(names::external(&volume.name), Purpose::External);
+        }
+        let definition = self.root.at("volumes").at(name);
+        if volume.driver.as_deref().is_some_and(|driver| driver != "local") {
+            definition.at("driver").reject(
+                "volume plugins need Docker; create a claim with a CSI driver, and set `external: true`",
+            );
+        } else if let Some(path) = volume.bind_source() {
+            return self.bind(member, mount, path, key);
+        } else if let Some(export) = nfs(volume, &definition) {
+            return Source::Other(export).into();
+        } else if !volume.driver_opts.is_empty() {
+            definition.at("driver_opts").reject(
+                "only bind mounts and NFS exports are supported; create a claim, and set `external: true`",
+            );
+        }
+        let short_name = self.model.short_name(name, &volume.name);
+        let claim_name = self.claim_names.get(short_name).cloned();
+        claim(claim_name.unwrap_or_else(|| names::label_value(name)), Purpose::Named(name.into()))
+    }
+
+    fn bind(&self, member: &Member, mount: &Mount, path: &str, key: &Key) -> Resolved {
+        if ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket)) {
+            key.reject(
+                "there is no Docker daemon whose socket could be mounted; \
+                 remove the mount, and replace a proxy that reads labels with an Ingress",
+            );
+        }
+        if self.is_clients(path) && matches!(self.inputs.binds, Binds::Upload { .. }) {
+            return self.upload(member, Path::new(path));
+        }
+        let propagation = match mount.bind.as_ref().and_then(|bind| bind.propagation.as_deref()) {
+            Some("shared" | "rshared") if member.service.privileged => Some("Bidirectional"),
+            Some("shared" | "rshared") => {
+                key.warn("mounts propagate only into the container; the other direction needs `privileged`");
+                Some("HostToContainer")
+            }
+            Some("slave" | "rslave") => Some("HostToContainer"),
+            _ => None,
+        };
+        Resolved { propagation, ..Source::Host(path.into()).into() }
+    }
+
+    /// Whether a path stands for files of the client, rather than for those of whichever node runs the pod.
+    fn is_clients(&self, path: &str) -> bool {
+        Path::new(path).starts_with(&self.project.directory)
+            || self.relative_binds.contains(path)
+            || !path.starts_with('/')
+    }
+
+    /// Sources that contain one another share the claim of the outermost one, so that they see the same files. If no
+    /// service writes to it, each pod has its own copy and can run on any node.
+    fn upload(&self, member: &Member, path: &Path) -> Resolved {
+        let sources =
+            Vec::from_iter(self.model.all_bind_sources().filter(|s| self.is_clients(s.path)));
+        let around = sources.iter().map(|s| Path::new(s.path)).filter(|s| path.starts_with(s));
+        let root = around.min_by_key(|source| source.components().count()).unwrap_or(path);
+        let mut inside = sources.iter().filter(|s| Path::new(s.path).starts_with(root));
+        let origin = relative(root, &self.project.directory);
+        let name = match inside.all(|source| source.read_only) {
+            true => format!("{} files {origin}", self.model.pod_owner(member.name)),
+            false => format!("files {origin}"),
+        };
+        let claim =
+            Claim { name: names::hashed(&name), origin, purpose: Purpose::Upload(root.into()) };
+        let sub_path = match relative(path, root).as_str() {
+            "." => UPLOAD_PATH.to_owned(),
+            below => format!("{UPLOAD_PATH}/{below}"),
+        };
+        Resolved { sub_path: Some(sub_path), ..Source::Claim(claim).into() }
+    }
+}
+
+/// The volume source for a tmpfs.
+pub(crate) fn memory(size: Option<i64>) -> Value {
+    let limit = size.filter(|size| *size > 0).map(bytes);
+    json!({"emptyDir": compact(json!({"medium": "Memory", "sizeLimit": limit}))})
+}
+
+fn tmpfs(options: &str, key: &Key) -> Resolved {
+    let (mut size, mut read_only) = (None, false);
+    for option in options.split(',') {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("" | "rw" | "exec", _) | ("mode", "1777" | "01777") => {}
+            ("ro", _) => read_only = true,
+            ("size", text) => {
+                size = parse_size(text);
+                if size.is_none() {
+                    key.reject(format!(
+                        "invalid size {text:?}; expected a number with `k`, `m` or `g`"
+                    ));
+                }
+            }
+            _ => key.warn(TMPFS_WARNING),
+        }
+    }
+    Resolved { read_only, ..Source::Memory(size).into() }
+}
+
+fn parse_size(text: &str) -> Option<i64> {
+    let (digits, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let power =
+        ["", "k", "m", "g", "t"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
+    digits.parse::<i64>().ok()?.checked_mul(1 << (10 * power))
+}
+
+/// The source for a volume whose options describe an NFS export.
+fn nfs(volume: &Volume, key: &Key) -> Option<Value> {
+    volume.driver_opts.get("type").filter(|kind| matches!(kind.as_str(), "nfs" | "nfs4"))?;
+    let (host, path) = volume.driver_opts.get("device")?.rsplit_once(':')?;
+    let server = volume.mount_option("addr").unwrap_or(host);
+    let is_applied = |option: &str| option.starts_with("addr=") || option == "ro" || option == "rw";
+    if volume.driver_opts.get("o").is_some_and(|options| !options.split(',').all(is_applied)) {
+        key.at("driver_opts").at("o").warn("only `addr` and `ro` apply to an NFS export");
+    }
+    let read_only = volume.mount_option("ro").map(|_| true);
+    Some(json!({"nfs": compact(json!({"server": server, "path": path, "readOnly": read_only}))}))
+}
+
+/// An absolute path in a container, without empty and `.` components.
+fn clean(target: &str) -> String {
+    let parts = target.split('/').filter(|part| !matches!(*part, "" | "."));
+    format!("/{}", Vec::from_iter(parts).join("/"))
+}
+
+/// The way from `base` to `path`, with slashes. It stays the same when the project moves to another directory.
+fn relative(path: &Path, base: &Path) -> String {
+    let common = path.components().zip(base.components()).take_while(|(a, b)| a == b).count();
+    let up = base.components().skip(common).map(|_| "..".into());
+    let down = path.components().skip(common).map(|part| part.as_os_str().to_string_lossy());
+    let parts = Vec::from_iter(up.chain(down));
+    if parts.is_empty() { ".".into() } else { parts.join("/") }
+}

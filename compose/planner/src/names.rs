@@ -1,0 +1,124 @@
+//! Names of objects. Compose allows capitals, underscores and dots; Kubernetes does not.
+
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+
+/// The maximum length of a DNS label, and of a label's value.
+const MAX_LABEL_LEN: usize = 63;
+
+/// The maximum length of a service's object name, which leaves space for the suffixes of its pods and other objects.
+pub(crate) const MAX_NAME_LEN: usize = 48;
+
+/// The number of hexadecimal digits that tell similar names apart.
+const SUFFIX_DIGITS: usize = 6;
+
+/// The namespace of a project. A name that Kubernetes rejects or reserves gets a suffix, so no two projects share one.
+pub fn namespace(project: &str) -> String {
+    let is_reserved = project == "default" || project.starts_with("kube-");
+    if is_reserved { hashed(project) } else { label_value(project) }
+}
+
+/// `name` if it is a DNS label, and otherwise a similar one that no other name maps to.
+pub fn label_value(name: &str) -> String {
+    if (1..=MAX_LABEL_LEN).contains(&name.len()) && sanitize(name) == name {
+        name.into()
+    } else {
+        hashed(name)
+    }
+}
+
+/// The name of a claim, Secret or ConfigMap that the user creates for an `external` definition.
+pub fn external(name: &str) -> String {
+    let parts = name.split('.').map(sanitize).filter(|part| !part.is_empty());
+    Vec::from_iter(parts).join(".")
+}
+
+/// The name that Docker gives a service's container; `number` counts from 1.
+pub fn container(project: &str, service: &str, number: u32) -> String {
+    format!("{project}-{service}-{number}")
+}
+
+/// Whether a Secret or ConfigMap can have this key.
+pub(crate) fn is_data_key(key: &str) -> bool {
+    rkube_api::docker::is_host_name(key) && key != "." && !key.starts_with("..")
+}
+
+/// Lowercase letters and digits, with a hyphen for everything else between them.
+fn sanitize(name: &str) -> String {
+    let words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+    let joined = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+    joined.trim_matches('-').to_ascii_lowercase()
+}
+
+/// A DNS label that starts with a letter and has at most `max_len` bytes.
+pub(crate) fn shortened(name: &str, max_len: usize) -> String {
+    let mut name = sanitize(name);
+    if !name.starts_with(|c: char| c.is_ascii_lowercase()) {
+        name.insert_str(0, "x-");
+    }
+    name.truncate(max_len);
+    name.trim_end_matches('-').to_owned()
+}
+
+/// The first `digits` hexadecimal digits of a SHA-256 hash.
+pub(crate) fn digest(bytes: impl AsRef<[u8]>, digits: usize) -> String {
+    let mut text = format!("{:x}", Sha256::digest(bytes));
+    text.truncate(digits);
+    text
+}
+
+/// A readable name that is unique to `name`.
+pub(crate) fn hashed(name: &str) -> String {
+    suffixed(name, &digest(name, SUFFIX_DIGITS))
+}
+
+/// A readable name that ends in `suffix`.
+pub(crate) fn suffixed(name: &str, suffix: &str) -> String {
+    format!("{}-{suffix}", shortened(name, MAX_NAME_LEN.saturating_sub(suffix.len() + 1)))
+}
+
+/// The name of the Service for a workload's published ports.
+pub(crate) fn published(workload: &str) -> String {
+    format!("{workload}-published")
+}
+
+/// Distinct object names. If several names would get the same one, each gets a suffix, so that none takes over the
+/// object of another.
+pub(crate) fn distinct<'a>(names: impl IntoIterator<Item = &'a str>) -> BTreeMap<&'a str, String> {
+    let plain = BTreeMap::from_iter(names.into_iter().map(|n| (n, shortened(n, MAX_NAME_LEN))));
+    let mut uses = BTreeMap::<String, usize>::new();
+    for name in plain.values().flat_map(|name| [name.clone(), published(name)]) {
+        *uses.entry(name).or_default() += 1;
+    }
+    let unique = |(name, short): (&'a str, String)| match uses[&short] {
+        1 => (name, short),
+        _ => (name, hashed(name)),
+    };
+    plain.into_iter().map(unique).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn projects_never_share_a_namespace_or_get_a_reserved_one() {
+        assert_eq!(namespace("shop"), "shop");
+        assert_eq!(namespace("2048"), "2048");
+        assert!(namespace("my_shop").starts_with("my-shop-"));
+        assert_ne!(namespace("kube-system"), "kube-system");
+        assert_ne!(namespace("default"), "default");
+        let long = "a".repeat(70);
+        assert!(namespace(&long).len() <= MAX_LABEL_LEN);
+        assert_ne!(namespace(&long), namespace(&format!("{long}b")));
+    }
+
+    #[test]
+    fn names_get_a_suffix_only_on_collision() {
+        let names = distinct(["My_App.v2", "3d", "_", "a_b", "a-b", "web", "web-published"]);
+        assert_eq!([&names["My_App.v2"], &names["3d"], &names["_"]], ["my-app-v2", "x-3d", "x"]);
+        assert!(names["a_b"].starts_with("a-b-") && names["a-b"].starts_with("a-b-"));
+        assert_ne!(names["a_b"], names["a-b"]);
+        assert_ne!(published(&names["web"]), names["web-published"]);
+    }
+}
