@@ -139,7 +139,8 @@ async fn bind(
         }
         set_scheduled(&mut new, &metadata::time(cx.now));
         if carry_metadata(binding, &mut new) {
-            let errors = kind.strategy.validate(&new);
+            let mut errors = kind.strategy.validate(&new);
+            errors.extend(rkube_api::docker::validate_pod_update(&new, old));
             if !errors.is_empty() {
                 return Err(ApiError::invalid("", "Pod", name, &errors));
             }

@@ -1,9 +1,11 @@
 //! The checks of the Pod Security Standards, with upstream's order and messages. Pure.
 //!
 //! Policies and checks are versioned by Kubernetes release (1.N), so a namespace that pins a version is not affected
-//! when a later release adds checks.
+//! when a later release adds checks. The annotations of [`rkube_api::docker`] count like the fields that they stand for.
 
+use rkube_api::docker::{Account, CONTAINER_OPTIONS, ContainerOptions};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A Pod Security Standards level, from least to most restrictive.
@@ -52,7 +54,7 @@ type Check = fn(&Value, &[&Value], Minor) -> Option<Violation>;
 
 /// The baseline checks, each with the first version that has it and the first version in which a restricted check
 /// replaces it.
-const BASELINE: [(Minor, Minor, Check); 12] = [
+const BASELINE: [(Minor, Minor, Check); 13] = [
     (0, LATEST, app_armor),
     (0, 22, |_, all, _| {
         capabilities(all, &DEFAULT_CAPABILITIES).map(|how| ("non-default capabilities", how))
@@ -70,9 +72,10 @@ const BASELINE: [(Minor, Minor, Check); 12] = [
     (0, 19, baseline_seccomp),
     (0, LATEST, sysctls),
     (0, LATEST, host_process),
+    (0, LATEST, devices),
 ];
 /// The restricted checks, each with the first version that has it.
-const RESTRICTED: [(Minor, Check); 7] = [
+const RESTRICTED: [(Minor, Check); 8] = [
     (8, privilege_escalation),
     (22, restricted_capabilities),
     (35, proc_mount),
@@ -80,6 +83,7 @@ const RESTRICTED: [(Minor, Check); 7] = [
     (0, run_as_non_root),
     (23, run_as_user),
     (19, restricted_seccomp),
+    (0, root_user),
 ];
 
 const DEFAULT_CAPABILITIES: [&str; 13] = [
@@ -497,6 +501,32 @@ fn restricted_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Viola
     Some(("seccompProfile", format!("pod or {who} {how}")))
 }
 
+/// Describes the containers whose options are `bad`. A malformed annotation is a violation too.
+fn options_where(pod: &Value, what: &str, bad: fn(&ContainerOptions) -> bool) -> Option<String> {
+    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS].as_str()?;
+    let Ok(all) = serde_json::from_str::<BTreeMap<String, ContainerOptions>>(text) else {
+        return Some(format!("annotation {CONTAINER_OPTIONS} is malformed"));
+    };
+    let names: Vec<&str> = all.iter().filter(|(_, o)| bad(o)).map(|(n, _)| n.as_str()).collect();
+    let who = offenders(false, &names)?;
+    Some(format!("{who} must not set {what} in annotation {CONTAINER_OPTIONS}"))
+}
+
+/// With fields alone, only a privileged container can open a device of the node.
+fn devices(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> {
+    let how = options_where(pod, "devices", |options| !options.devices.is_empty())?;
+    Some(("host devices", how))
+}
+
+/// Any other name of user 0 is rejected by the agent, because this level requires `runAsNonRoot`.
+fn root_user(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> {
+    let how = options_where(pod, "the user root", |options| {
+        let user = options.user.as_deref().map(Account::parse_user);
+        matches!(user, Some(Ok((Account::Id(0) | Account::Name("root"), _))))
+    })?;
+    Some(("user=root", how))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -548,6 +578,24 @@ mod tests {
             "restricted volume types (volume \"v\" uses restricted volume type \"hostPath\")"
         ));
         assert_eq!(describe(Level::Privileged, pod), "");
+    }
+
+    #[test]
+    fn container_options_count_like_fields() {
+        let reasons = |level, options: Value| {
+            let annotations = json!({CONTAINER_OPTIONS: json!({"c": options}).to_string()});
+            let pod = json!({"metadata": {"annotations": annotations}, "spec": {}});
+            Vec::from_iter(violations(level, 0, &pod).into_iter().map(|(what, _)| what))
+        };
+        let device = json!({"hostPath": "/dev/sda", "containerPath": "/d", "permissions": "r"});
+        assert_eq!(reasons(Level::Baseline, json!({"devices": [device]})), ["host devices"]);
+        assert_eq!(reasons(Level::Baseline, json!({"devices": 1})), ["host devices"]);
+        assert!(reasons(Level::Privileged, json!({"devices": [device]})).is_empty());
+        assert!(reasons(Level::Baseline, json!({"user": "root"})).is_empty());
+        assert!(reasons(Level::Restricted, json!({"user": "app:0"})).is_empty());
+        for user in ["root", "0", "00:staff"] {
+            assert_eq!(reasons(Level::Restricted, json!({"user": user})), ["user=root"]);
+        }
     }
 
     #[test]
