@@ -47,6 +47,11 @@ pub struct KubeletConfig {
     #[arg(long, env = "RKUBE_NODE_IP")]
     #[arg(value_name = "IPS", help_heading = "Node network")]
     pub node_ip: Option<Dual<IpAddr>>,
+    /// IP address for the host names in a pod's annotation rkube.dev/host-gateway; one per IP
+    /// family, comma-separated. Defaults to the node IP
+    #[arg(long, env = "RKUBE_HOST_GATEWAY_IP")]
+    #[arg(value_name = "IPS", help_heading = "Node network")]
+    pub host_gateway_ip: Option<Dual<IpAddr>>,
     /// Labels to add when the node registers, comma-separated
     #[arg(long = "node-label", env = "RKUBE_NODE_LABELS", value_delimiter = ',', value_parser = pair)]
     #[serde(with = "pairs")]
@@ -200,6 +205,7 @@ impl Default for KubeletConfig {
             container_runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             managed_runtime_cni_dir: None,
             node_ip: None,
+            host_gateway_ip: None,
             node_labels: Vec::new(),
             max_pods: 110,
             pod_max_pids: None,

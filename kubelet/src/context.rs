@@ -24,13 +24,14 @@ use kube::Client;
 use parking_lot::Mutex;
 use rkube_cri::Runtime;
 use rkube_net::PortMapping;
+use rkube_net::dns::embedded;
 use rkube_process::Tasks;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The node's per-pod network setup: host ports and network policies.
+/// The node's per-pod network setup: host ports, network policies and embedded DNS servers.
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
     /// Registers a pod's IPs and maps these host ports to it, replacing its previous ones.
@@ -39,6 +40,12 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn guard(&self, pod_uid: &str) -> Result<(), String>;
     /// Unregisters the pod and removes its host ports.
     async fn clear(&self, pod_uid: &str) -> Result<(), String>;
+    /// Starts the pod's embedded DNS server, unless it already runs in that network namespace.
+    async fn serve_dns(&self, _pod_uid: &str, _settings: embedded::Settings) -> Result<(), String> {
+        Err("this node has no pod network".into())
+    }
+    /// Stops the pod's embedded DNS server, if it has one.
+    fn stop_dns(&self, _pod_uid: &str) {}
     /// Why the network could not be set up since the agent started.
     fn setup_error(&self) -> Option<String> {
         None

@@ -244,7 +244,7 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         let mut admin =
             client::ReloadingClient::new(self.args.data.data_dir.join("admin.kubeconfig")).await?;
         let client = admin.client();
-        let at_localhost = localhost::serve(client.clone());
+        let at_localhost = localhost::serve(client.clone(), self.names.clone());
         let _localhost =
             AbortOnDropHandle::new(tokio::spawn(async move { match at_localhost.await {} }));
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));

@@ -40,6 +40,11 @@ impl Names {
         format!("rk-{}-{index}", self.id)
     }
 
+    /// A symbolic link to the network namespace of a running node.
+    pub fn netns(&self, node: &str) -> PathBuf {
+        self.node_dir(node).join("netns")
+    }
+
     /// The nftables table on the host.
     pub fn table(&self) -> String {
         format!("rkube_up_{}", self.id)

@@ -10,6 +10,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
+/// The variable for an agent's `--allowed-unsafe-sysctls`.
+const ALLOWED_SYSCTLS: &str = "RKUBE_ALLOWED_UNSAFE_SYSCTLS";
+
 /// The settings that all agents share.
 pub struct AgentSettings {
     pub server: String,
@@ -89,7 +92,16 @@ impl Node {
             .and_then(|pid| only_child(pid.as_raw()))
             .context("the node's init process exited")?;
         self.init = Some(init);
+        self.unlink_netns();
+        let link = self.names.netns(&self.name);
+        std::os::unix::fs::symlink(format!("/proc/{}/ns/net", self.init_pid), &link)
+            .with_context(|| format!("failed to create {}", link.display()))?;
         host.attach_node(self.index, self.init_pid).await
+    }
+
+    /// Removes the link to the node's network namespace, because another process may get the PID in it.
+    fn unlink_netns(&self) {
+        let _ = std::fs::remove_file(self.names.netns(&self.name));
     }
 
     fn start_agent(&mut self, settings: &AgentSettings) -> Result<()> {
@@ -105,6 +117,7 @@ impl Node {
             ("--server", settings.server.clone()),
             ("--node-name", self.name.clone()),
             ("--node-ip", self.ip.to_string()),
+            ("--host-gateway-ip", self.names.gateway().to_string()),
             ("--data-dir", dir.display().to_string()),
             ("--cgroup-root", self.names.cgroup(Some(&self.name))),
         ] {
@@ -116,7 +129,13 @@ impl Node {
         let log = self.names.log(&self.name);
         // The registry listens on the gateway's address.
         let no_proxy = no_proxy_with(&self.names.gateway().to_string());
-        let variables = [("RKUBE_TOKEN", settings.token.as_str()), ("NO_PROXY", &no_proxy)];
+        // As with Docker, the user of a local cluster may tune the network of their own containers.
+        let sysctls = std::env::var(ALLOWED_SYSCTLS).unwrap_or_else(|_| "net.*".into());
+        let variables = [
+            ("RKUBE_TOKEN", settings.token.as_str()),
+            ("NO_PROXY", &no_proxy),
+            (ALLOWED_SYSCTLS, &sysctls),
+        ];
         let agent =
             Process::start(&what, ParentDeathSignal::Nothing, &command, &variables, &log, false)?;
         self.agent = Some(agent);
@@ -140,6 +159,7 @@ impl Node {
     /// Kills the node immediately, like a power failure.
     pub async fn kill(&mut self) {
         self.start_request = StartRequest::default();
+        self.unlink_netns();
         // Killing `unshare` kills the init process, which kills all other processes of the node.
         if let Some(mut init) = self.init.take() {
             init.kill().await;
@@ -161,6 +181,7 @@ impl Node {
         let name = &self.name;
         if let Some(status) = self.init.as_mut().and_then(Process::ended) {
             (self.init, self.agent, self.init_pid) = (None, None, 0);
+            self.unlink_netns();
             let start = self.names.command(&format!("node start {name}"));
             return Some(format!("{name} died ({status}); `{start}` starts it"));
         }

@@ -176,6 +176,14 @@ fn sandbox_image(info: &BTreeMap<String, String>) -> Option<String> {
     configuration(info)["sandboxImage"].as_str().map(str::to_owned)
 }
 
+/// The path of the network namespace in a sandbox's verbose status.
+fn netns(info: &Map) -> Option<PathBuf> {
+    let info: serde_json::Value = serde_json::from_str(info.get("info")?).ok()?;
+    let namespaces = info["runtimeSpec"]["linux"]["namespaces"].as_array()?;
+    let network = namespaces.iter().find(|namespace| namespace["type"] == "network")?;
+    network["path"].as_str().map(PathBuf::from)
+}
+
 fn features(status: wire::StatusResponse, handler: &str) -> Features {
     let config = configuration(&status.info);
     let mut handlers = status.runtime_handlers.into_iter();
@@ -298,6 +306,23 @@ impl Runtime for Containerd {
             .status
             .map(Sandbox::from)
             .ok_or_else(|| missing("PodSandboxStatus", id))
+    }
+
+    async fn sandbox_netns(&self, id: &str) -> Result<PathBuf> {
+        let message =
+            wire::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: true };
+        let status = call!(
+            self.runtime,
+            pod_sandbox_status,
+            "PodSandboxStatus",
+            id,
+            QUERY_TIMEOUT,
+            message
+        )?;
+        netns(&status.info).ok_or_else(|| {
+            let message = "the runtime reports no network namespace";
+            CriError::new("PodSandboxStatus", id, Code::NotFound, message)
+        })
     }
 
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>> {

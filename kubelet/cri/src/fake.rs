@@ -379,6 +379,10 @@ impl Runtime for FakeRuntime {
         self.lock().sandboxes.get(id).cloned().ok_or_else(|| gone("PodSandboxStatus", id))
     }
 
+    async fn sandbox_netns(&self, id: &str) -> Result<std::path::PathBuf> {
+        self.sandbox_status(id).await.map(|_| format!("/netns/{id}").into())
+    }
+
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>> {
         self.enter("ListPodSandbox", None).await?;
         Ok(self.lock().sandboxes.values().cloned().collect())

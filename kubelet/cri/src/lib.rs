@@ -58,6 +58,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
     /// Returns a sandbox, including its IPs.
     async fn sandbox_status(&self, id: &str) -> Result<Sandbox>;
+    /// The path of the network namespace of a running sandbox that has one.
+    async fn sandbox_netns(&self, id: &str) -> Result<std::path::PathBuf>;
     /// Lists all sandboxes, without their IPs.
     async fn list_sandboxes(&self) -> Result<Vec<Sandbox>>;
 

@@ -23,6 +23,7 @@ pub mod links;
 pub mod listeners;
 pub mod loopback;
 mod netlink;
+pub mod netns;
 pub mod nft;
 pub mod notices;
 pub mod policy;

@@ -1,8 +1,10 @@
 //! Runs cluster DNS on this node, and applies the forwarding settings from the administrator's ConfigMaps.
 
+use crate::files::Membership;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 use rkube_api::coredns::{self, Custom};
+use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::dns::{Forwarding, Resolver, server};
 use rkube_runtime::ListWatch;
 use std::collections::BTreeMap;
@@ -10,11 +12,19 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The delay before the server is restarted after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The namespace and name of the kube-dns settings ConfigMap.
 const SETTINGS: (&str, &str) = ("kube-system", "kube-dns");
+
+/// Creates the node's resolver, which knows no Services yet.
+pub fn new(membership: &Membership) -> ClusterDns {
+    let resolver =
+        Resolver::new(membership.cluster_dns, &membership.cluster_domain, Arc::default());
+    ClusterDns { resolver: Arc::new(resolver), changes: watch::Sender::new(()) }
+}
 
 /// Serves DNS on this address forever.
 pub async fn serve(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {

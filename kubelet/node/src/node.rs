@@ -8,7 +8,7 @@ use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
 use crate::renewal::Renewal;
-use crate::{clock, external_runtime, join, pod_network, policies, servers, services};
+use crate::{clock, cluster_dns, external_runtime, join, pod_network, policies, servers, services};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures::FutureExt;
@@ -237,7 +237,8 @@ impl Node {
     ) -> Result<()> {
         let (client, membership) = (servers.client(), &joined.membership);
         let containerd = self.containerd(joined)?;
-        let pods = Arc::new(pod_network::Pods::default());
+        let dns = cluster_dns::new(membership);
+        let pods = Arc::new(pod_network::Pods::new(dns.clone()));
         let external_conf_dir =
             self.args.container_runtime_endpoint.as_ref().map(|_| cni::DEFAULT_CONF_DIR.into());
         let network = NodeNetwork {
@@ -304,7 +305,14 @@ impl Node {
                 tasks.supervise("pod-network-check", check_network),
                 tasks.supervise("policies", keep_policies),
                 tasks.supervise("firewall", keep_firewall),
-                services::follow(client.clone(), around, membership, &self.args.ingress, tasks),
+                services::follow(
+                    client.clone(),
+                    around,
+                    dns,
+                    membership,
+                    &self.args.ingress,
+                    tasks
+                ),
                 keep_runtime,
             )
         };

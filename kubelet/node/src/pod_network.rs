@@ -1,24 +1,32 @@
-//! Per-pod networking on this node: host ports, and enforcing NetworkPolicies from a pod's first packet.
+//! Per-pod networking on this node: host ports, embedded DNS servers, and enforcing NetworkPolicies from a pod's first
+//! packet.
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
 use rkube_kubelet::PodNetwork;
+use rkube_net::dns::embedded::{self, ClusterDns};
 use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
 use rkube_net::{HostPorts, NetError, PortMapping};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OnceCell, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long a new pod waits for the policies. After that its sandbox is recreated.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The network state of the pods started on this node.
-#[derive(Default)]
 pub struct Pods {
+    dns: ClusterDns,
+    /// The embedded DNS servers, by pod UID.
+    dns_servers: Mutex<BTreeMap<String, DnsServer>>,
     ports: HostPorts,
     started: Mutex<Started>,
     /// Wakes the task that syncs the policies.
@@ -26,6 +34,13 @@ pub struct Pods {
     enforced: watch::Sender<Enforced>,
     /// Why the network could not be set up since the agent started.
     pub setup_error: Mutex<Option<String>>,
+}
+
+/// A pod's embedded DNS server, which stops when this is dropped.
+struct DnsServer {
+    netns: PathBuf,
+    /// Set once, although several containers of the pod may start at the same time.
+    task: Arc<OnceCell<AbortOnDropHandle<Infallible>>>,
 }
 
 /// The pods started on this node, by UID.
@@ -44,6 +59,18 @@ struct Enforced {
 }
 
 impl Pods {
+    pub fn new(dns: ClusterDns) -> Self {
+        Pods {
+            dns,
+            dns_servers: Mutex::default(),
+            ports: HostPorts::default(),
+            started: Mutex::default(),
+            changed: Notify::new(),
+            enforced: watch::Sender::default(),
+            setup_error: Mutex::default(),
+        }
+    }
+
     /// Subscribes to the host ports of all pods.
     pub fn host_ports(&self) -> watch::Receiver<HostPortList> {
         self.ports.watch()
@@ -113,6 +140,26 @@ impl PodNetwork for Pods {
     async fn clear(&self, pod_uid: &str) -> Result<(), String> {
         self.change(|pods| drop(pods.remove(pod_uid)));
         self.ports.clear(pod_uid).await.map_err(|e| e.to_string())
+    }
+
+    async fn serve_dns(&self, pod_uid: &str, settings: embedded::Settings) -> Result<(), String> {
+        let task = {
+            let mut servers = self.dns_servers.lock();
+            let known = servers.remove(pod_uid).filter(|server| server.netns == settings.netns);
+            let task = known.map(|server| server.task).unwrap_or_default();
+            let server = DnsServer { netns: settings.netns.clone(), task: task.clone() };
+            servers.insert(pod_uid.to_owned(), server);
+            task
+        };
+        let start = || async {
+            let server = embedded::listen(self.dns.clone(), settings).await?;
+            Ok(AbortOnDropHandle::new(tokio::spawn(server)))
+        };
+        task.get_or_try_init(start).await.map(drop).map_err(|error: NetError| error.to_string())
+    }
+
+    fn stop_dns(&self, pod_uid: &str) {
+        self.dns_servers.lock().remove(pod_uid);
     }
 
     fn setup_error(&self) -> Option<String> {

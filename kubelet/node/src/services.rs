@@ -15,14 +15,13 @@ use kube::{Api, Client};
 use parking_lot::RwLock;
 use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
-use rkube_net::dns;
+use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::nft::HostPortList;
 use rkube_net::services::{NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -57,36 +56,27 @@ impl NodeState {
 pub async fn follow(
     client: Client,
     state: NodeState,
+    ClusterDns { resolver, changes }: ClusterDns,
     membership: &Membership,
     ingress_args: &IngressArgs,
     tasks: &Tasks,
 ) {
-    let services = Arc::new(RwLock::new(Services::default()));
-    let address = membership.cluster_dns;
-    let resolver = dns::Resolver::new(address, &membership.cluster_domain, services.clone());
-    let resolver = Arc::new(resolver);
-    // Signalled on each change, once the initial lists are complete.
-    let changes = watch::Sender::new(());
+    let (services, address) = (resolver.services(), membership.cluster_dns);
     // The virtual IP of all Ingresses.
     let ingress_address = watch::Sender::new(None);
     let rules = || async {
         let serving = Serving::new(client.clone(), &state.name, state.ips, membership);
-        match keep_rules(client.clone(), state.clone(), serving, &services, &changes).await {}
+        match keep_rules(client.clone(), state.clone(), serving, services, &changes).await {}
     };
     let ingresses = || async {
         let (here, changed) = (state.here.clone(), changes.subscribe());
-        let known = ingress::Known {
-            services: &services,
-            here,
-            updates: changed,
-            address: &ingress_address,
-        };
+        let known = ingress::Known { services, here, updates: changed, address: &ingress_address };
         match ingress::follow(client.clone(), &state.name, ingress_args, known, tasks).await {}
     };
     let taken = || async {
         let events = ServiceEvents::new(client.clone(), &state.name);
         let (changed, of_ingresses) = (changes.subscribe(), ingress_address.subscribe());
-        match addresses::keep(&state.name, &services, &state.here, changed, of_ingresses, events)
+        match addresses::keep(&state.name, services, &state.here, changed, of_ingresses, events)
             .await {}
     };
     let names = || async { match cluster_dns::serve(address, &resolver).await {} };

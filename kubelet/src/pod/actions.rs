@@ -5,7 +5,7 @@ use super::inquiry::PollDelays;
 use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
-use super::sandbox::{host_ports, hosts_file, sandbox_config};
+use super::sandbox::sandbox_config;
 use super::security::{Seccomp, join_pid_namespace, verify_non_root, with_image_user};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
@@ -27,7 +27,6 @@ use rkube_cri::{self as cri, ContainerState, Sandbox};
 use rkube_runtime::EventType;
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,7 +169,7 @@ impl Job {
         prepared.inspect_err(|message| self.warn("FailedPrepareDynamicResources", message))
     }
 
-    fn warn(&self, reason: &str, message: impl AsRef<str>) {
+    pub(super) fn warn(&self, reason: &str, message: impl AsRef<str>) {
         self.context.recorder.pod(&self.pod, None, EventType::Warning, reason, message);
     }
 
@@ -279,36 +278,8 @@ impl Job {
         }
     }
 
-    fn write_hosts(&self, sandbox: &Sandbox) -> std::io::Result<()> {
-        let dir = self.context.config.pod_dir(&self.uid());
-        fs::create_dir_all(&dir)?;
-        let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
-        let text = hosts_file(&self.pod, &sandbox.ips, &self.context.config, &node_hosts);
-        fs::write(dir.join("etc-hosts"), text)
-    }
-
-    fn has_own_network(&self) -> bool {
-        self.pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true))
-    }
-
-    /// Registers the pod's IPs with the node's network and maps its host ports. Also called after an agent restart,
-    /// which loses that state.
-    pub async fn set_network(&self, sandbox: &Sandbox) {
-        if !self.has_own_network() {
-            return;
-        }
-        let ips: Vec<IpAddr> = sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect();
-        let ports = host_ports(&self.pod);
-        if let Err(error) = self.context.network.set(&self.pod, &ips, ports).await {
-            let message = format!("Failed to set host ports: {error}");
-            self.warn("FailedHostPort", message);
-        }
-    }
-
     async fn stop_sandbox(self, id: String) -> Outcome {
-        if let Err(error) = self.context.network.clear(&self.uid()).await {
-            tracing::warn!(%error, uid = self.uid(), "failed to clear the pod's network rules");
-        }
+        self.clear_network(&id).await;
         let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
         if let Err(error) = &result {
             // Also logged, because the pod and its namespace may be gone, and events with them.
@@ -363,6 +334,7 @@ impl Job {
         let Some(sandbox) = &self.sandbox else {
             return Err(fail("CreateContainerError", "the pod has no sandbox".into()));
         };
+        self.serve_dns(sandbox).await.map_err(|message| fail("CreateContainerError", message))?;
         let (dir, uid) = (context.config.pod_dir(&self.uid()), self.uid());
         let volumes = mounted::images(&self.pod, spec);
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
@@ -733,6 +705,7 @@ pub async fn clean(
 ) -> Result<(), String> {
     context.objects.track(&uid, &Default::default());
     context.disown(&uid);
+    context.network.stop_dns(&uid);
     context.probe_results.forget(&uid);
     release(&context, &uid).await?;
     context.dra.release(&uid).await?;

@@ -29,6 +29,7 @@ mod actions;
 mod env_file;
 mod inquiry;
 pub(crate) mod mounted;
+mod network;
 mod patch;
 #[cfg(test)]
 mod simulation;

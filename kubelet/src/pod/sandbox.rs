@@ -5,11 +5,13 @@ use crate::config::KubeletConfig;
 use crate::pod::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
+use rkube_api::docker::{self, RESOLVER};
 use rkube_cri::Map;
 use rkube_cri::config::{DnsConfig, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata};
+use rkube_net::dns::{aliases, embedded, upstream};
 use rkube_net::{PortMapping, Protocol};
 use std::fmt::Write as _;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The maximum length of a DNS label; a pod's name may be longer.
 const MAX_DNS_LABEL_LEN: usize = 63;
@@ -19,7 +21,7 @@ const MAX_HOSTNAME_LEN: usize = 64;
 /// The sandbox config of a pod.
 ///
 /// # Errors
-/// The pod's FQDN is too long for a Linux hostname.
+/// The pod's FQDN is too long for a Linux hostname, or its networks are malformed.
 pub fn sandbox_config(
     pod: &Pod,
     attempt: u32,
@@ -41,7 +43,10 @@ pub fn sandbox_config(
             _ => kernel_hostname(&spec, &name, &namespace, config)?,
         },
         log_directory: config.log_dir(&namespace, &name, &uid).to_string_lossy().into_owned(),
-        dns_config: Some(dns(&spec, &namespace, config, host_resolv_conf)),
+        dns_config: Some(match networks(pod)? {
+            Some(_) => docker_dns(&spec, host_resolv_conf),
+            None => dns(&spec, &namespace, config, host_resolv_conf),
+        }),
         labels,
         annotations: pod.annotations().clone(),
         linux: Some(LinuxPodSandboxConfig {
@@ -114,12 +119,61 @@ fn kernel_hostname(
 
 fn dns(spec: &PodSpec, namespace: &str, config: &KubeletConfig, host: &str) -> DnsConfig {
     let host_network = spec.host_network == Some(true);
-    let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
+    let dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => DnsConfig::default(),
         "Default" | "ClusterFirst" if host_network => parse_resolv_conf(host),
         "Default" => reachable(parse_resolv_conf(host), config),
         _ => cluster_dns(namespace, config, host),
     };
+    with_dns_config(dns, spec)
+}
+
+/// A pod's Docker networks. As in Docker, a container on the host's network has none.
+fn networks(pod: &Pod) -> Result<Option<docker::PodNetworks>, String> {
+    let has_own_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
+    Ok(docker::networks(&pod.metadata)?.filter(|_| has_own_network))
+}
+
+/// The `resolv.conf` of a pod with Docker networks. The cluster's search domains would reveal Services of other
+/// networks, and musl would query any further name server in parallel and accept its NXDOMAIN for an alias.
+fn docker_dns(spec: &PodSpec, host: &str) -> DnsConfig {
+    let searches = match spec.dns_policy.as_deref() {
+        Some("None") => Vec::new(),
+        _ => parse_resolv_conf(host).searches,
+    };
+    let base = DnsConfig { servers: Vec::new(), searches, options: vec!["ndots:0".into()] };
+    DnsConfig { servers: vec![RESOLVER.to_string()], ..with_dns_config(base, spec) }
+}
+
+/// The settings of a pod's embedded DNS server, except those of its sandbox; `None` if the pod has no Docker networks.
+///
+/// # Errors
+/// The pod's networks are malformed.
+pub fn embedded_dns(
+    pod: &Pod,
+    config: &KubeletConfig,
+    host_resolv_conf: impl FnOnce() -> String,
+) -> Result<Option<embedded::Settings>, String> {
+    let Some((networks, spec)) = networks(pod)?.zip(pod.spec.as_ref()) else { return Ok(None) };
+    let addresses = |dns: DnsConfig| -> Vec<SocketAddr> {
+        let ips = dns.servers.iter().filter_map(|server| server.parse::<IpAddr>().ok());
+        ips.filter(|ip| ip.to_canonical() != RESOLVER)
+            .map(|ip| (ip, upstream::PORT).into())
+            .collect()
+    };
+    let namespace = pod.namespace().unwrap_or_default();
+    let own = addresses(with_dns_config(DnsConfig::default(), spec));
+    let has_own_upstreams = !own.is_empty();
+    let upstreams = match has_own_upstreams {
+        true => own,
+        false => addresses(dns(spec, &namespace, config, &host_resolv_conf())),
+    };
+    let client =
+        aliases::Client { namespace, labels: pod.labels().clone(), networks, ips: Vec::new() };
+    Ok(Some(embedded::Settings { client, upstreams, has_own_upstreams, ..Default::default() }))
+}
+
+fn with_dns_config(mut dns: DnsConfig, spec: &PodSpec) -> DnsConfig {
     if let Some(own) = &spec.dns_config {
         extend(&mut dns.servers, own.nameservers.iter().flatten());
         extend(&mut dns.searches, own.searches.iter().flatten());
@@ -209,6 +263,24 @@ pub fn hosts_file(pod: &Pod, ips: &[String], config: &KubeletConfig, node_hosts:
     text
 }
 
+/// The lines of `/etc/hosts` for the annotation [`docker::HOST_GATEWAY`], in the IP families of `pod_ips`, which is
+/// empty on the host's network.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn host_gateway_entries(
+    pod: &Pod,
+    pod_ips: &[IpAddr],
+    config: &KubeletConfig,
+) -> Result<String, String> {
+    let names = docker::host_gateway_names(&pod.metadata)?.join("\t");
+    let is_reachable =
+        |ip: &IpAddr| pod_ips.is_empty() || pod_ips.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
+    let gateway = config.host_gateway_ip.or(config.node_ip).filter(|_| !names.is_empty());
+    let ips = gateway.into_iter().flat_map(|ips| ips.iter()).filter(is_reachable);
+    Ok(ips.map(|ip| format!("{ip}\t{names}\n")).collect())
+}
+
 /// The pod's host port mappings.
 pub fn host_ports(pod: &Pod) -> Vec<PortMapping> {
     let spec = pod.spec.as_ref();
@@ -260,6 +332,51 @@ mod tests {
         let own = dns(json!({"containers": [], "dnsPolicy": "None", "dnsConfig":
             {"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}]}}));
         assert_eq!((own.servers, own.options), (vec!["1.1.1.1".into()], vec!["ndots:2".into()]));
+    }
+
+    fn annotated(key: &str, value: &str, spec: serde_json::Value) -> Pod {
+        let mut pod = pod(spec);
+        pod.annotations_mut().insert(key.into(), value.into());
+        pod
+    }
+
+    #[test]
+    fn a_pod_with_docker_networks_queries_only_its_embedded_server() {
+        let (config, host) = (KubeletConfig::default(), "nameserver 192.0.2.9\nsearch corp\n");
+        let dns = |spec| {
+            let pod = annotated(docker::NETWORKS, "{}", spec);
+            let dns = sandbox_config(&pod, 0, &config, host).unwrap().dns_config.unwrap();
+            let server = embedded_dns(&pod, &config, || host.into()).unwrap();
+            let upstreams = server.map(|server| format!("{:?}", server.upstreams));
+            ([dns.servers, dns.searches, dns.options].concat().join(" "), upstreams)
+        };
+        assert_eq!(
+            dns(json!({"containers": []})),
+            ("127.0.0.11 corp ndots:0".into(), Some("[10.43.0.10:53]".into()))
+        );
+        let own = json!({"nameservers": ["127.0.0.11", "192.0.2.1"], "searches": ["lan"],
+            "options": [{"name": "ndots", "value": "2"}]});
+        assert_eq!(
+            dns(json!({"containers": [], "dnsConfig": own})),
+            ("127.0.0.11 corp lan ndots:2".into(), Some("[192.0.2.1:53]".into()))
+        );
+        assert_eq!(
+            dns(json!({"containers": [], "hostNetwork": true})),
+            ("192.0.2.9 corp".into(), None)
+        );
+    }
+
+    #[test]
+    fn host_gateway_is_the_node_unless_configured() {
+        let pod = annotated(docker::HOST_GATEWAY, r#"["a", "b"]"#, json!({"containers": []}));
+        let entries = |config: &KubeletConfig| {
+            host_gateway_entries(&pod, &[[10, 42, 0, 9].into()], config).unwrap()
+        };
+        let node_ip = "10.99.0.11,fd00::11".parse().ok();
+        let mut config = KubeletConfig { node_ip, ..KubeletConfig::default() };
+        assert_eq!(entries(&config), "10.99.0.11\ta\tb\n");
+        config.host_gateway_ip = "10.99.0.1".parse().ok();
+        assert_eq!(entries(&config), "10.99.0.1\ta\tb\n");
     }
 
     #[test]

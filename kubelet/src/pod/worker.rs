@@ -245,7 +245,7 @@ impl Worker {
         if let Some(sandbox) =
             self.state.sandbox.as_ref().filter(|s| s.ready && self.state.ending.is_none())
         {
-            self.job().set_network(sandbox).await;
+            self.job().restore_network(sandbox).await;
         }
     }
 

@@ -1,16 +1,20 @@
 //! Exposes load balancers, node ports, host ports, Ingresses and Gateways on the host's `localhost`, because the nodes
 //! are on a separate network. Each port is forwarded as long as it has a target. If the host already uses a port,
-//! another one is chosen. Each mapping is printed.
+//! another one is chosen. Each mapping is printed, and listed in a ConfigMap ([`published`]).
 
+mod published;
 mod udp;
 
+use crate::names::Names;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, Client, Resource, ResourceExt};
 use rkube_api::balancer;
+use rkube_api::docker::localhost_key;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_api::host_port::HostPort;
+use rkube_net::netns;
 use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
@@ -18,6 +22,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{Error, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -44,13 +49,18 @@ struct Target {
     since: Option<Time>,
     /// The node addresses to forward to. Empty for a node port, until [`targets`] adds all nodes.
     nodes: Vec<SocketAddr>,
+    /// For a port on a node's loopback address: the node's network namespace, from which alone it is reachable.
+    netns: Option<PathBuf>,
 }
 
 /// Targets by protocol and port.
 type Targets = BTreeMap<(Transport, u16), Target>;
 
 /// Keeps the forwarded ports in sync with the cluster. Never returns.
-pub async fn serve(client: Client) -> Infallible {
+pub async fn serve(client: Client, names: Names) -> Infallible {
+    let (ports, to_publish) = watch::channel(published::Ports::new());
+    let _publisher =
+        AbortOnDropHandle::new(tokio::spawn(published::keep(client.clone(), to_publish)));
     let mut services = ListWatch::<Service>::new(Api::all(client.clone()));
     let mut pods = ListWatch::<Pod>::new(Api::all(client.clone())).fields("status.phase=Running");
     let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
@@ -62,7 +72,7 @@ pub async fn serve(client: Client) -> Infallible {
     loop {
         tokio::select! {
             event = services.next() => apply_event(event, &mut of_services, of_service),
-            event = pods.next() => apply_event(event, &mut of_pods, of_pod),
+            event = pods.next() => apply_event(event, &mut of_pods, |pod| of_pod(pod, &names)),
             event = nodes.next() => apply_event(event, &mut addresses, ready_addresses),
             event = ingresses.next() => apply_event(event, &mut of_ingresses, of_ingress),
             objects = gateways.next() => {
@@ -73,6 +83,8 @@ pub async fn serve(client: Client) -> Infallible {
         let all = of_proxy.chain(of_services.values()).chain(of_pods.values());
         let nodes: Vec<IpAddr> = addresses.values().flatten().copied().collect();
         forwarders.set(targets(all.flatten(), &nodes));
+        let open = forwarders.ports();
+        ports.send_if_modified(|known| std::mem::replace(known, open) != *known);
     }
 }
 
@@ -95,7 +107,7 @@ fn targets<'a>(all: impl Iterator<Item = &'a (u16, Target)>, nodes: &[IpAddr]) -
 fn apply_event<K: Resource<DynamicType = ()>, T>(
     event: Event<K>,
     known: &mut BTreeMap<String, Vec<T>>,
-    ports: fn(&K) -> Vec<T>,
+    ports: impl Fn(&K) -> Vec<T>,
 ) {
     let objects = match event {
         Event::Listed { items, skipped, .. } => {
@@ -132,7 +144,17 @@ fn of_service(service: &Service) -> Vec<(u16, Target)> {
         let what = format!("the service {}", name(service));
         let (transport, number) = (transport(port.protocol.as_deref())?, number.try_into().ok()?);
         let (since, nodes) = (service.creation_timestamp(), at(nodes, number));
-        Some((number, Target { description: what, transport, scheme: scheme(port), since, nodes }))
+        Some((
+            number,
+            Target {
+                description: what,
+                transport,
+                scheme: scheme(port),
+                since,
+                nodes,
+                netns: None,
+            },
+        ))
     };
     let balanced = ports
         .clone()
@@ -146,17 +168,24 @@ fn transport(protocol: Option<&str>) -> Option<Transport> {
     Transport::of(protocol).filter(|transport| *transport != Transport::Sctp)
 }
 
-fn of_pod(pod: &Pod) -> Vec<(u16, Target)> {
+fn of_pod(pod: &Pod, names: &Names) -> Vec<(u16, Target)> {
     let node = pod.status.as_ref().and_then(|status| status.host_ip.as_ref()?.parse().ok());
     let target = |port: HostPort| {
-        let ip = port.ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()).or(node);
-        // The loopback address of a node is not reachable from this machine.
-        let ip = ip.filter(|ip| !ip.is_loopback())?;
+        let ip = port.ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()).or(node)?;
+        let node_name = pod.spec.as_ref()?.node_name.as_ref()?;
+        let netns = ip.is_loopback().then(|| names.netns(node_name));
         let (transport, number) = (transport(Some(&port.protocol))?, port.port.try_into().ok()?);
         let (what, since) = (format!("the pod {}", name(pod)), pod.creation_timestamp());
         Some((
             number,
-            Target { description: what, transport, scheme: "", since, nodes: at(&[ip], number) },
+            Target {
+                description: what,
+                transport,
+                scheme: "",
+                since,
+                nodes: at(&[ip], number),
+                netns,
+            },
         ))
     };
     pod.spec.iter().flat_map(HostPort::of).filter_map(target).collect()
@@ -203,6 +232,7 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
                 scheme,
                 since,
                 nodes: at(&nodes, port),
+                netns: None,
             },
         )
     };
@@ -229,6 +259,7 @@ fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
                 scheme,
                 since,
                 nodes: at(&nodes, listener.port),
+                netns: None,
             },
         ))
     };
@@ -251,6 +282,13 @@ struct Forwarder {
 }
 
 impl Forwarders {
+    fn ports(&self) -> published::Ports {
+        let entry = |(&(transport, port), forwarder): (&(Transport, u16), &Forwarder)| {
+            (localhost_key(port, &transport.to_string()), forwarder.local_port.to_string())
+        };
+        self.0.iter().map(entry).collect()
+    }
+
     /// Opens and closes forwarders to match `wanted`, and prints new or changed mappings.
     fn set(&mut self, wanted: Targets) {
         self.0.retain(|port, _| wanted.contains_key(port));
@@ -362,18 +400,17 @@ async fn forward_tcp(v4: TcpListener, v6: Option<TcpListener>, target: watch::Re
         while open.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {
-                let nodes = target.borrow().nodes.clone();
-                open.spawn(forward_connection(stream, nodes));
+                open.spawn(forward_connection(stream, target.borrow().clone()));
             }
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
 
-async fn forward_connection(mut near: TcpStream, nodes: Vec<SocketAddr>) {
+async fn forward_connection(mut near: TcpStream, Target { nodes, netns, .. }: Target) {
     for node in nodes {
         if let Ok(Ok(mut far)) =
-            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(node)).await
+            tokio::time::timeout(CONNECT_TIMEOUT, netns::connect_tcp(netns.as_deref(), node)).await
         {
             // An error on either side closes the other side.
             let _ = copy_bidirectional(&mut near, &mut far).await;
@@ -416,6 +453,20 @@ mod tests {
     }
 
     #[test]
+    fn a_loopback_host_port_is_reached_from_inside_its_node() {
+        let ports = json!([{"containerPort": 80, "hostPort": 81, "hostIP": "127.0.0.1"},
+            {"containerPort": 80, "hostPort": 82}]);
+        let pod = json!({"status": {"hostIP": "10.99.0.12"},
+            "spec": {"nodeName": "node-2", "containers": [{"name": "c", "ports": ports}]}});
+        let names = Names::new("/data".as_ref(), "10.99.0.0/24".parse().unwrap());
+        let targets = of_pod(&serde_json::from_value(pod).unwrap(), &names).into_iter();
+        assert_eq!(
+            Vec::from_iter(targets.map(|(_, target)| (target.nodes[0].to_string(), target.netns))),
+            [("127.0.0.1:81".into(), Some(names.netns("node-2"))), ("10.99.0.12:82".into(), None)]
+        );
+    }
+
+    #[test]
     fn an_ingress_uses_port_80_and_with_tls_443() {
         let ingress = |tls: Value| {
             let ingress = json!({"metadata": {"name": "web"}, "spec": {"tls": tls},
@@ -438,6 +489,7 @@ mod tests {
                     scheme: "http",
                     since,
                     nodes: Vec::new(),
+                    netns: None,
                 },
             )
         };
@@ -466,6 +518,7 @@ mod tests {
                 transport: Transport::Tcp,
                 scheme: "http",
                 since: None,
+                netns: None,
                 nodes,
             },
         )

@@ -1,9 +1,11 @@
 //! Forwards UDP from localhost to the nodes, with one socket for each client.
 
 use super::{RETRY_DELAY, Target};
+use rkube_net::netns::connect_udp;
 use std::collections::HashMap;
 use std::io::Error;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -39,12 +41,8 @@ async fn forward(listener: Arc<UdpSocket>, target: &watch::Receiver<Target>) {
         clients.retain(|_, (_, queue)| !queue.is_closed());
         let (used, queue) = clients.entry(client).or_insert_with(|| {
             let (queue, queued) = mpsc::channel(MAX_QUEUED);
-            sessions.spawn(session(
-                listener.clone(),
-                client,
-                queued,
-                target.borrow().nodes.clone(),
-            ));
+            let Target { nodes, netns, .. } = target.borrow().clone();
+            sessions.spawn(session(listener.clone(), client, queued, nodes, netns));
             (sequence, queue)
         });
         *used = sequence;
@@ -64,18 +62,13 @@ async fn session(
     client: SocketAddr,
     mut queued: mpsc::Receiver<Vec<u8>>,
     nodes: Vec<SocketAddr>,
+    netns: Option<PathBuf>,
 ) {
     let Some(mut last) = queued.recv().await else { return };
     let mut buffer = vec![0; MAX_DATAGRAM];
     for node in nodes {
         let relay = async {
-            let any: IpAddr = if node.is_ipv4() {
-                Ipv4Addr::UNSPECIFIED.into()
-            } else {
-                Ipv6Addr::UNSPECIFIED.into()
-            };
-            let socket = UdpSocket::bind((any, 0)).await?;
-            socket.connect(node).await?;
+            let socket = connect_udp(netns.as_deref(), node).await?;
             socket.send(&last).await?;
             loop {
                 tokio::select! {
@@ -98,6 +91,7 @@ async fn session(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::Ipv4Addr;
 
     #[tokio::test]
     async fn a_datagram_that_one_node_rejects_is_served_by_the_next() {
@@ -106,7 +100,7 @@ mod tests {
         let nodes = vec![open().local_addr().unwrap(), node.local_addr().unwrap()];
         let (queue, queued) = mpsc::channel(1);
         queue.send(b"ping".to_vec()).await.unwrap();
-        tokio::spawn(session(listener, client.local_addr().unwrap(), queued, nodes));
+        tokio::spawn(session(listener, client.local_addr().unwrap(), queued, nodes, None));
         let exchange = async {
             let mut buffer = [0; 4];
             let (_, relay) = node.recv_from(&mut buffer).await.unwrap();

@@ -2,8 +2,12 @@
 //!
 //! [`names`] looks up cluster names, [`resolver`] resolves a query, and [`upstream`] forwards names outside the
 //! cluster. [`message`] parses and writes messages, and [`server`] owns the sockets.
+//!
+//! A pod with Docker networks has a server of its own ([`embedded`]), which also resolves [`aliases`].
 
+pub mod aliases;
 mod cache;
+pub mod embedded;
 pub(crate) mod message;
 mod names;
 pub mod resolver;

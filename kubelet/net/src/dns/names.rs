@@ -90,7 +90,7 @@ pub fn look_up(services: &Services, domain: &str, labels: &[&str], wanted: u16) 
 }
 
 /// `["7", "0", "43", "10", "in-addr"]` is 10.43.0.7; `ip6` is preceded by 32 hexadecimal digits.
-fn address_of(reversed: &[&str]) -> Option<IpAddr> {
+pub(super) fn address_of(reversed: &[&str]) -> Option<IpAddr> {
     let parts: Vec<&str> = reversed.iter().rev().copied().collect();
     match &parts[..] {
         ["in-addr", numbers @ ..] => numbers.join(".").parse().ok().map(IpAddr::V4),

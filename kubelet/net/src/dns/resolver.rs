@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// The TTL of cluster records, in seconds.
-const TTL: u32 = 5;
+pub(super) const TTL: u32 = 5;
 /// The maximum length of a CNAME chain.
 const MAX_CNAME_DEPTH: usize = 8;
 
@@ -25,11 +25,11 @@ pub struct Resolver {
 
 /// The immediate outcome of a query.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum Outcome<P = PendingQuery> {
     /// The response; `None` if the message is not a query.
     Now(Option<Vec<u8>>),
-    /// Upstream servers must be queried.
-    Later(PendingQuery),
+    /// The response must be waited for, for example from upstream servers.
+    Later(P),
 }
 
 /// A query that needs upstream servers.
@@ -64,6 +64,17 @@ impl Resolver {
         let domain = domain.trim_matches('.').to_lowercase();
         let (address, custom) = (SocketAddr::new(own, PORT), RwLock::default());
         Resolver { domain, services, upstreams: Upstreams::new(own), address, custom }
+    }
+
+    /// The Services that it resolves.
+    pub fn services(&self) -> &RwLock<Services> {
+        &self.services
+    }
+
+    /// Whether a name is in the cluster domain, or is the reverse name of an address that has a name there.
+    pub(super) fn is_cluster_name(&self, question: &Question) -> bool {
+        let labels: Vec<&str> = question.name.split('.').collect();
+        look_up(&self.services.read(), &self.domain, &labels, question.kind) != Found::Foreign
     }
 
     /// Replaces the settings from the ConfigMap `coredns-custom`.
@@ -205,10 +216,7 @@ impl Resolver {
             let turn = usize::from(question.id) % records.len();
             records.rotate_left(turn);
         }
-        let max_size = match by {
-            Transport::Tcp => MAX_MESSAGE,
-            Transport::Udp => question.max_udp_size(),
-        };
+        let max_size = by.max_response_size(question);
         question.respond(
             message,
             code,

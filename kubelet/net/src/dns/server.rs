@@ -3,12 +3,13 @@
 //! The sockets are bound to [`LISTEN_PORT`], so that a DNS server on the host can bind port 53 on all addresses.
 //! nftables rules translate the port ([`chains`]).
 
-use super::resolver::{Outcome, Resolver};
+use super::resolver::{Outcome, PendingQuery, Resolver};
 use super::upstream::{MAX_MESSAGE, PORT, Transport, read_message, write_message};
 use crate::command::{NetError, add_address, ip_batch};
 use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use rkube_process::listener::{ConnectionLimits, LimitedListener};
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,10 +20,40 @@ use tokio::time::timeout;
 
 /// The port that the server binds.
 const LISTEN_PORT: u16 = 10253;
-/// The limit for queries in flight. Further ones are dropped, and clients retry.
-const MAX_IN_FLIGHT: usize = 1024;
 /// How long a TCP client may take to send its next query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Produces the responses of a server.
+pub trait Responder: Send + Sync + 'static {
+    /// The state of a query whose response must be waited for.
+    type Pending: Send + 'static;
+    /// The limit for UDP queries in flight and for TCP connections. Further queries are dropped, and clients retry.
+    const MAX_IN_FLIGHT: usize;
+
+    /// Resolves a query as far as possible without waiting.
+    fn begin(&self, message: &[u8], by: Transport) -> Outcome<Self::Pending>;
+
+    /// Completes a query.
+    fn complete(
+        &self,
+        pending: Self::Pending,
+        message: &[u8],
+        by: Transport,
+    ) -> impl Future<Output = Vec<u8>> + Send;
+}
+
+impl Responder for Resolver {
+    type Pending = PendingQuery;
+    const MAX_IN_FLIGHT: usize = 1024;
+
+    fn begin(&self, message: &[u8], by: Transport) -> Outcome {
+        self.resolve(message, by)
+    }
+
+    async fn complete(&self, pending: PendingQuery, message: &[u8], by: Transport) -> Vec<u8> {
+        self.resolve_upstream(pending, message, by).await
+    }
+}
 
 /// The nftables chains that deliver port 53 of `own` to the server. `services` is the chain for Service addresses.
 ///
@@ -70,24 +101,30 @@ pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
     let listen = |source| NetError::File { path: format!("port {LISTEN_PORT} of {own}"), source };
     let udp = UdpSocket::bind(at).await.map_err(listen)?;
     let tcp = TcpListener::bind(at).await.map_err(listen)?;
+    match serve(udp, tcp, resolver).await {}
+}
+
+/// Serves queries on both sockets until dropped.
+pub(super) async fn serve<R: Responder>(
+    udp: UdpSocket,
+    tcp: TcpListener,
+    resolver: Arc<R>,
+) -> Infallible {
     tokio::select! {
-        never = datagrams(Arc::new(udp), resolver.clone()) => match never {},
-        never = connections(tcp, resolver) => match never {},
+        never = datagrams(Arc::new(udp), resolver.clone()) => never,
+        never = connections(tcp, resolver) => never,
     }
 }
 
-/// Serves UDP queries. Only a query that needs upstream servers gets a separate task.
-pub async fn datagrams(
-    socket: Arc<UdpSocket>,
-    resolver: Arc<Resolver>,
-) -> std::convert::Infallible {
+/// Serves UDP queries. Only a query that must wait gets a separate task.
+pub async fn datagrams<R: Responder>(socket: Arc<UdpSocket>, resolver: Arc<R>) -> Infallible {
     let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_MESSAGE];
     loop {
         // An error here stems from an earlier response whose client is gone.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
         let message = &buffer[..length];
-        let later = match resolver.resolve(message, Transport::Udp) {
+        let later = match resolver.begin(message, Transport::Udp) {
             Outcome::Now(Some(reply)) => {
                 let _ = socket.send_to(&reply, from).await;
                 continue;
@@ -96,20 +133,20 @@ pub async fn datagrams(
             Outcome::Later(later) => later,
         };
         while in_flight.try_join_next().is_some() {}
-        if in_flight.len() >= MAX_IN_FLIGHT {
+        if in_flight.len() >= R::MAX_IN_FLIGHT {
             continue;
         }
         let (message, resolver, socket) = (message.to_vec(), resolver.clone(), socket.clone());
         in_flight.spawn(async move {
-            let reply = resolver.resolve_upstream(later, &message, Transport::Udp).await;
+            let reply = resolver.complete(later, &message, Transport::Udp).await;
             let _ = socket.send_to(&reply, from).await;
         });
     }
 }
 
-async fn connections(listener: TcpListener, resolver: Arc<Resolver>) -> std::convert::Infallible {
+async fn connections<R: Responder>(listener: TcpListener, resolver: Arc<R>) -> Infallible {
     let limited =
-        LimitedListener::new(listener, ConnectionLimits::share_of_descriptors(8, MAX_IN_FLIGHT));
+        LimitedListener::new(listener, ConnectionLimits::share_of_descriptors(8, R::MAX_IN_FLIGHT));
     let mut in_flight = JoinSet::new();
     loop {
         let (stream, _, permit) = limited.next().await;
@@ -117,22 +154,20 @@ async fn connections(listener: TcpListener, resolver: Arc<Resolver>) -> std::con
         let resolver = resolver.clone();
         in_flight.spawn(async move {
             tokio::select! {
-                _ = connection(stream, &resolver) => {}
+                _ = connection(stream, resolver.as_ref()) => {}
                 () = permit.should_close() => {}
             }
         });
     }
 }
 
-async fn connection(mut stream: TcpStream, resolver: &Resolver) -> io::Result<()> {
+async fn connection(mut stream: TcpStream, resolver: &impl Responder) -> io::Result<()> {
     loop {
         let message = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await??;
-        let response = match resolver.resolve(&message, Transport::Tcp) {
+        let response = match resolver.begin(&message, Transport::Tcp) {
             Outcome::Now(Some(reply)) => reply,
             Outcome::Now(None) => return Ok(()),
-            Outcome::Later(later) => {
-                resolver.resolve_upstream(later, &message, Transport::Tcp).await
-            }
+            Outcome::Later(later) => resolver.complete(later, &message, Transport::Tcp).await,
         };
         write_message(&mut stream, &response).await?;
     }

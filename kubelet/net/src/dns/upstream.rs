@@ -2,10 +2,12 @@
 
 use super::cache::Cache;
 use super::message::{Code, Question};
+use crate::netns::{connect_tcp, connect_udp};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,6 +30,16 @@ pub enum Transport {
     Udp,
     /// Length-prefixed messages.
     Tcp,
+}
+
+impl Transport {
+    /// The largest response that the sender of `question` accepts.
+    pub(super) fn max_response_size(self, question: &Question) -> usize {
+        match self {
+            Transport::Tcp => MAX_MESSAGE,
+            Transport::Udp => question.max_udp_size(),
+        }
+    }
 }
 
 /// The upstream servers that the administrator has configured.
@@ -142,12 +154,7 @@ impl Upstreams {
     ) -> Option<Vec<u8>> {
         let mut failure = None;
         for (turn, server) in self.servers(&question.name, servers).into_iter().enumerate() {
-            let exchange = async {
-                match by {
-                    Transport::Udp => query_udp(server, question, message).await,
-                    Transport::Tcp => query_tcp(server, question, message).await,
-                }
-            };
+            let exchange = exchange(None, server, question, message, by);
             let response = match timeout(UPSTREAM_TIMEOUT, exchange).await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(error)) => {
@@ -159,8 +166,7 @@ impl Upstreams {
                     continue;
                 }
             };
-            let code = u16::from(response[3] & 0b1111);
-            if [Code::ServerFailure as u16, Code::Refused as u16].contains(&code) {
+            if is_failure(&response) {
                 failure.get_or_insert(response);
                 continue;
             }
@@ -222,13 +228,26 @@ fn servers_in(text: &str) -> Vec<IpAddr> {
     servers.collect()
 }
 
-async fn query_udp(server: SocketAddr, question: &Question, message: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = match server {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
+/// Whether another server may have a better response than this one, which [`exchange`] has returned.
+pub(super) fn is_failure(response: &[u8]) -> bool {
+    [Code::ServerFailure as u8, Code::Refused as u8].contains(&(response[3] & 0b1111))
+}
+
+/// Sends a query to one server, from the network namespace `from` if it is set, and waits for the response.
+pub(super) async fn exchange(
+    from: Option<&Path>,
+    server: SocketAddr,
+    question: &Question,
+    message: &[u8],
+    by: Transport,
+) -> io::Result<Vec<u8>> {
+    match by {
+        Transport::Udp => query_udp(connect_udp(from, server).await?, question, message).await,
+        Transport::Tcp => query_tcp(connect_tcp(from, server).await?, question, message).await,
+    }
+}
+
+async fn query_udp(socket: UdpSocket, question: &Question, message: &[u8]) -> io::Result<Vec<u8>> {
     socket.send(message).await?;
     let mut buffer = vec![0; MAX_MESSAGE];
     loop {
@@ -241,8 +260,11 @@ async fn query_udp(server: SocketAddr, question: &Question, message: &[u8]) -> i
     }
 }
 
-async fn query_tcp(server: SocketAddr, question: &Question, message: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+async fn query_tcp(
+    mut stream: TcpStream,
+    question: &Question,
+    message: &[u8],
+) -> io::Result<Vec<u8>> {
     write_message(&mut stream, message).await?;
     let response = read_message(&mut stream).await?;
     match question.matches_response(message, &response) {

@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use object::{service, slice};
+use rkube_api::docker::NetworkAliases;
 use rkube_api::family::{Dual, Family};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -92,6 +93,16 @@ pub struct Service {
     pub external_local: bool,
     /// Another service proxy implements this Service.
     pub foreign_proxy: bool,
+    /// The names that a headless Service has on Docker networks.
+    pub aliases: Option<Box<Aliases>>,
+}
+
+/// The annotation [`rkube_api::docker::NETWORK_ALIASES`] of a Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Aliases {
+    pub by_network: NetworkAliases,
+    /// `spec.selector`, by which a pod is recognized before it is listed as an endpoint.
+    pub selector: BTreeMap<String, String>,
 }
 
 impl Service {
@@ -250,10 +261,15 @@ impl Services {
         self.services.get(name)
     }
 
+    /// The Services of one namespace.
+    pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = (&Name, &Service)> {
+        let from = (namespace.to_owned(), String::new());
+        self.services.range(from..).take_while(move |((own, _), _)| own == namespace)
+    }
+
     /// Whether there is a Service in the namespace.
     pub fn has_namespace(&self, namespace: &str) -> bool {
-        let from = (namespace.to_owned(), String::new());
-        self.services.range(from..).next().is_some_and(|((first, _), _)| first == namespace)
+        self.in_namespace(namespace).next().is_some()
     }
 
     /// How many ready endpoints a Service has on this node.

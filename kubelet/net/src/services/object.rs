@@ -1,11 +1,11 @@
 //! Converts Services and EndpointSlices from the API to the reduced form that nodes keep.
 
-use super::{AppProtocol, Endpoint, EndpointPort, Port, Service, Slice, Target};
+use super::{Aliases, AppProtocol, Endpoint, EndpointPort, Port, Service, Slice, Target};
 use crate::nft::Protocol;
 use k8s_openapi::api::core::v1::{self as core, LoadBalancerIngress as Ingress};
 use k8s_openapi::api::discovery::v1 as discovery;
-use rkube_api::balancer;
 use rkube_api::family::{Dual, Family};
+use rkube_api::{balancer, docker};
 use std::str::FromStr;
 
 /// The label of Services that another proxy implements (KEP-2447).
@@ -66,7 +66,23 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
         foreign_proxy: labels.is_some_and(|l| l.contains_key(PROXY_NAME_LABEL)),
+        aliases: aliases(object),
     })
+}
+
+fn aliases(object: &core::Service) -> Option<Box<Aliases>> {
+    let by_network = docker::network_aliases(&object.metadata)
+        .inspect_err(|error| {
+            tracing::warn!(
+                error,
+                service = object.metadata.name,
+                "cannot resolve a Service's aliases"
+            )
+        })
+        .ok()
+        .filter(|aliases| !aliases.is_empty())?;
+    let selector = object.spec.as_ref()?.selector.clone().unwrap_or_default();
+    Some(Box::new(Aliases { by_network, selector }))
 }
 
 /// `None` for a slice of the address type FQDN.

@@ -1,0 +1,76 @@
+//! The steps of a [`Job`] that connect a sandbox to the node's network: its hosts file, host ports and DNS server.
+
+use super::actions::Job;
+use super::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
+use rkube_cri::Sandbox;
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+
+fn ips(sandbox: &Sandbox) -> Vec<IpAddr> {
+    sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect()
+}
+
+impl Job {
+    pub(super) fn write_hosts(&self, sandbox: &Sandbox) -> io::Result<()> {
+        let config = &self.context.config;
+        let dir = config.pod_dir(&self.uid());
+        fs::create_dir_all(&dir)?;
+        let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let text = hosts_file(&self.pod, &sandbox.ips, config, &node_hosts);
+        let gateway = host_gateway_entries(&self.pod, &ips(sandbox), config);
+        fs::write(dir.join("etc-hosts"), text + &gateway.map_err(io::Error::other)?)
+    }
+
+    pub(super) fn has_own_network(&self) -> bool {
+        self.pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true))
+    }
+
+    /// Registers the pod's IPs with the node's network and maps its host ports.
+    pub(super) async fn set_network(&self, sandbox: &Sandbox) {
+        if !self.has_own_network() {
+            return;
+        }
+        let ports = host_ports(&self.pod);
+        if let Err(error) = self.context.network.set(&self.pod, &ips(sandbox), ports).await {
+            self.warn("FailedHostPort", format!("Failed to set host ports: {error}"));
+        }
+    }
+
+    /// Ensures that a pod with Docker networks has its DNS server. No container starts without it.
+    pub(super) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<(), String> {
+        let context = &self.context;
+        let host = || fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        let Some(mut settings) = embedded_dns(&self.pod, &context.config, host)? else {
+            return Ok(());
+        };
+        let serve = async {
+            let netns = context.runtime.sandbox_netns(&sandbox.id).await;
+            settings.netns = netns.map_err(|error| error.message)?;
+            settings.client.ips = ips(sandbox);
+            context.network.serve_dns(&self.uid(), settings).await
+        };
+        serve.await.map_err(|error| format!("failed to start the pod's DNS server: {error}"))
+    }
+
+    /// Restores the state that a restart of the agent loses.
+    pub(super) async fn restore_network(&self, sandbox: &Sandbox) {
+        self.set_network(sandbox).await;
+        if let Err(message) = self.serve_dns(sandbox).await {
+            self.warn("FailedDNSServer", message);
+        }
+    }
+
+    /// Disconnects the pod before the sandbox `id` is stopped, unless another sandbox has replaced that one.
+    pub(super) async fn clear_network(&self, id: &str) {
+        if self.sandbox.as_ref().is_some_and(|current| current.id != id) {
+            return;
+        }
+        if self.sandbox.is_some() {
+            self.context.network.stop_dns(&self.uid());
+        }
+        if let Err(error) = self.context.network.clear(&self.uid()).await {
+            tracing::warn!(%error, uid = self.uid(), "failed to clear the pod's network rules");
+        }
+    }
+}
