@@ -50,7 +50,8 @@ pub enum Binds {
     /// Every node has the client's files, as under `rkube up`.
     #[default]
     AnyNode,
-    /// Only these nodes have the client's files.
+    /// Only these nodes have the client's files. They also get the pods that use the host's network, devices or
+    /// addresses.
     Nodes(Vec<String>),
     /// No node has the client's files. Sources in the project's directory, and others that the file gives as relative
     /// paths, are uploaded into claims. The rest are paths on the node.

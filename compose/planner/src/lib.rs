@@ -18,6 +18,7 @@ mod network;
 mod object;
 mod one_off;
 mod order;
+mod placement;
 mod plan;
 mod planner;
 mod pod;

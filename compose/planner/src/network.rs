@@ -73,6 +73,9 @@ impl Planner<'_> {
             if !matches!(network.driver.as_deref(), None | Some("default" | "bridge" | "overlay")) {
                 key.at("driver").reject("pods have only the cluster's network; remove the key, or use `network_mode: host`");
             }
+            if network.external && network.name.ends_with("_default") {
+                key.warn("another project's default network is private; give it another `name` in both projects");
+            }
             let metadata = self.metadata().with_user_labels(&network.labels, &key.at("labels"));
             let segment = self.segment(name);
             let mut add = |prefix: &str, spec: Value| {

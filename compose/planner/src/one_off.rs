@@ -40,7 +40,7 @@ pub struct OneOff {
 /// The objects of one `compose run`, besides those of the service's dependencies.
 #[derive(Clone, Debug)]
 pub struct OneOffPlan {
-    /// The objects to apply first, which services may share: the Namespace, NetworkPolicies, claims, secrets and configs.
+    /// The objects to apply first, which services may share: the Namespace, policies, claims, secrets and configs.
     pub objects: Vec<Value>,
     pub pod: Value,
     /// The objects to delete with the pod: the Secret with its environment, and those for its published ports.
@@ -51,8 +51,8 @@ pub struct OneOffPlan {
     pub external: Vec<External>,
 }
 
-/// Plans a one-off pod. It is on the service's networks, but lacks the label [`labels::SERVICE`], so it receives none of
-/// the service's traffic and no controller adopts it.
+/// Plans a one-off pod. It is on the service's networks, but lacks the label [`labels::SERVICE`], so it receives none
+/// of the service's traffic and no controller adopts it.
 ///
 /// # Errors
 /// As [`plan`](crate::plan), and if the service does not exist or has no pod of its own.

@@ -41,7 +41,7 @@ pub struct Workload {
     pub kind: WorkloadKind,
     pub name: String,
     pub replicas: u32,
-    /// The value of [`labels::CONFIG_HASH`]. While it is unchanged, the workload can be applied without replacing a pod.
+    /// The value of [`labels::CONFIG_HASH`]. While it is unchanged, applying the workload replaces no pod.
     pub config_hash: String,
 }
 

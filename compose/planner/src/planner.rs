@@ -86,6 +86,11 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// The services in the pod of `owner`, which comes first.
+    pub fn members<'m>(&'m self, owner: &'m str) -> Vec<Member<'m>> {
+        self.model.pod_members(owner).into_iter().map(|name| self.member(name)).collect()
+    }
+
     /// The services that own a pod.
     pub fn owners(&self) -> impl Iterator<Item = &'a str> {
         let model = self.model;

@@ -2,9 +2,9 @@
 
 use crate::model::Interval;
 use crate::object::{Metadata, compact};
+use crate::placement::Sharing;
 use crate::planner::{Member, Needs, Planner};
 use crate::ports::{Binding, container_ports};
-use crate::storage::{Claims, Sharing};
 use crate::{names, security};
 use rkube_api::docker::{self, ContainerOptions};
 use serde_json::{Value, json};
@@ -24,10 +24,6 @@ pub(crate) struct Pod {
     pub options: BTreeMap<String, ContainerOptions>,
     /// Volume sources by name.
     volumes: BTreeMap<String, Value>,
-    /// The claims that the pod mounts.
-    pub claims: Claims,
-    /// Whether the pod mounts a path of its node.
-    pub has_bind_mounts: bool,
     /// What is not in the pod's spec but requires a new pod when it changes, such as the digest of an image.
     pub hashed_facts: Vec<String>,
     /// The objects that only this pod reads, and their metadata.
@@ -86,7 +82,7 @@ impl Planner<'_> {
         if !pod.options.is_empty() {
             pod.metadata.set_json(docker::CONTAINER_OPTIONS, &pod.options);
         }
-        let affinity = self.place(&members[0], pod, sharing, needs);
+        let affinity = self.place(members, pod, sharing, needs);
         let volumes = pod.volumes.clone().into_iter().map(|(name, mut volume)| {
             volume["name"] = json!(name);
             volume

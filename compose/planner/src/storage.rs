@@ -1,19 +1,13 @@
-//! Claims, the volumes of a pod, and the placement of pods that share claims.
-//!
-//! A local volume is created on the node of its first pod. If `a` has one volume, `b` another and `c` both, then `a`
-//! and `b` must start on the same node, although they share nothing and may never run at the same time. So every pod of
-//! such a group lists all of the group's claims, mounted or not: the first pod binds them on its node, and the volumes
-//! then hold the others there.
+//! Claims, and the volumes and mounts of a pod.
 
 use crate::mounts::{Source, memory};
 use crate::object::{compact, flag};
 use crate::planner::{Member, Needs, Planner};
 use crate::pod::Pod;
-use crate::report::Report;
-use crate::{Binds, External, Upload, labels, names};
+use crate::{Binds, External, Upload, labels};
 use rkube_api::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The path in its claim of an uploaded file or directory.
@@ -44,40 +38,15 @@ pub(crate) enum Purpose {
     Upload(PathBuf),
 }
 
-/// Claims by name.
-pub(crate) type Claims = BTreeMap<String, Claim>;
-
-/// The claims that several pods could mount.
-#[derive(Default)]
-pub(crate) struct Sharing {
-    /// The claims of each pod, including the pods of inactive profiles.
-    pods: Vec<Claims>,
-    /// The names of those that an active service mounts.
-    active: BTreeSet<String>,
-    /// The names of those that a service without a profile mounts.
-    permanent: BTreeSet<String>,
-}
-
-impl Sharing {
-    /// The claims that must be on one node with `own`. For a service without a profile, they do not depend on which
-    /// profiles are active.
-    fn group(&self, own: &Claims, has_profile: bool) -> Claims {
-        let mut group = Claims::new();
-        let mut others = Vec::from_iter(&self.pods);
-        let is_connected = |claims: &Claims, group: &Claims| {
-            claims.keys().any(|name| own.contains_key(name) || group.contains_key(name))
-        };
-        while let Some(next) = others.iter().position(|claims| is_connected(claims, &group)) {
-            group.extend(others.swap_remove(next).clone());
-        }
-        let listed = if has_profile { &self.active } else { &self.permanent };
-        group.retain(|name, _| listed.contains(name));
-        group
+impl Claim {
+    pub fn volume_source(&self) -> Value {
+        json!({"persistentVolumeClaim": {"claimName": self.name}})
     }
 }
 
 impl Needs {
-    fn add_claim(&mut self, claim: &Claim, service: Option<&str>) {
+    /// Adds a claim that `service` mounts, or that a pod only lists.
+    pub fn add_claim(&mut self, claim: &Claim, service: Option<&str>) {
         if claim.purpose == Purpose::External {
             let name = claim.name.clone();
             self.external.insert(External { kind: "PersistentVolumeClaim", name, key: None });
@@ -115,9 +84,8 @@ impl Planner<'_> {
             let name = match &mount.source {
                 Source::Claim(claim) => {
                     needs.add_claim(claim, Some(member.name));
-                    pod.claims.insert(claim.name.clone(), claim.clone());
                     pod.hashed_facts.extend(self.content_hashes(member, claim));
-                    pod.add_volume(&claim.name, claim_source(claim))
+                    pod.add_volume(&claim.name, claim.volume_source())
                 }
                 Source::Ephemeral => {
                     let template = json!({"spec": self.claim_spec()});
@@ -126,10 +94,7 @@ impl Planner<'_> {
                         json!({"ephemeral": {"volumeClaimTemplate": template}}),
                     )
                 }
-                Source::Host(path) => {
-                    pod.has_bind_mounts = true;
-                    pod.add_volume(&target, json!({"hostPath": {"path": path}}))
-                }
+                Source::Host(path) => pod.add_volume(&target, json!({"hostPath": {"path": path}})),
                 Source::Memory(size) => pod.add_own_volume(&target, memory(*size)),
                 Source::Other(source) => pod.add_volume(&target, source.clone()),
             };
@@ -159,71 +124,6 @@ impl Planner<'_> {
         inside.filter_map(|source| content_hashes.get(&source).cloned()).collect()
     }
 
-    /// Which pods mount which claims.
-    pub fn sharing(&self) -> Sharing {
-        let shareable = |member: Member| {
-            self.mounts(&member).into_values().filter_map(|mount| match mount.source {
-                Source::Claim(Claim { purpose: Purpose::Anonymous { is_lent: false }, .. }) => None,
-                Source::Claim(claim) => Some((claim.name.clone(), claim)),
-                _ => None,
-            })
-        };
-        let mut sharing = Sharing::default();
-        for owner in self.owners() {
-            let members = self.model.pod_members(owner).into_iter();
-            let claims = Claims::from_iter(members.flat_map(|name| shareable(self.member(name))));
-            sharing.active.extend(claims.keys().cloned());
-            if self.model.services[owner].profiles.is_empty() {
-                sharing.permanent.extend(claims.keys().cloned());
-            }
-            sharing.pods.push(claims);
-        }
-        let unread = Report::new(self.project);
-        for (name, service) in &self.model.inactive {
-            let (image, key) = (Default::default(), unread.root());
-            let member = Member { name, object_name: name, service, image, key, is_one_off: true };
-            sharing.pods.push(shareable(member).collect());
-        }
-        sharing
-    }
-
-    /// Adds the claims of the pod's group that it does not mount, and returns the pod's `affinity`.
-    pub fn place(
-        &self,
-        owner: &Member,
-        pod: &mut Pod,
-        sharing: &Sharing,
-        needs: &mut Needs,
-    ) -> Value {
-        let group = sharing.group(&pod.claims, !owner.service.profiles.is_empty());
-        for claim in group.values() {
-            needs.add_claim(claim, None);
-            pod.add_volume(&claim.name, claim_source(claim));
-        }
-
-        // A volume of another class may move between nodes, but is attached to one at a time.
-        let leader = group.keys().next().filter(|_| self.storage_class() != DIRECTORY_CLASS);
-        let together = leader.map(|claim| {
-            let value = names::label_value(claim);
-            pod.metadata.labels.insert(labels::VOLUME_GROUP.into(), value.clone());
-            json!({"requiredDuringSchedulingIgnoredDuringExecution": [{
-                "labelSelector": {"matchLabels": {labels::VOLUME_GROUP: value}},
-                "topologyKey": "kubernetes.io/hostname",
-            }]})
-        });
-        let nodes = match &self.inputs.binds {
-            Binds::Nodes(nodes) if pod.has_bind_mounts => {
-                let term = |node| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
-                let terms = Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(term));
-                Some(
-                    json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}),
-                )
-            }
-            _ => None,
-        };
-        compact(json!({"podAffinity": together, "nodeAffinity": nodes}))
-    }
-
     /// The object of a claim, unless the user creates it.
     pub fn claim_object(&self, claim: &Claim) -> Option<Value> {
         let mut metadata = self.metadata().annotation(labels::NAME, &claim.origin);
@@ -244,7 +144,7 @@ impl Planner<'_> {
         Some(self.object("PersistentVolumeClaim", &claim.name, &metadata, body))
     }
 
-    fn storage_class(&self) -> &str {
+    pub fn storage_class(&self) -> &str {
         self.inputs.storage_class.as_deref().unwrap_or(DIRECTORY_CLASS)
     }
 
@@ -257,8 +157,4 @@ impl Planner<'_> {
             "resources": {"requests": {"storage": size}},
         })
     }
-}
-
-fn claim_source(claim: &Claim) -> Value {
-    json!({"persistentVolumeClaim": {"claimName": claim.name}})
 }

@@ -4,10 +4,10 @@ use crate::health::Health;
 use crate::labels::{self, Record, ServiceRecord};
 use crate::model::Dependency;
 use crate::object::compact;
+use crate::placement::{NODE_LABEL, Sharing};
 use crate::planner::{Member, Needs, Planner};
 use crate::pod::Pod;
 use crate::ports::Binding;
-use crate::storage::Sharing;
 use crate::{ServicePlan, Workload, WorkloadKind, names, validate};
 use serde_json::{Value, json};
 
@@ -102,8 +102,7 @@ impl Planner<'_> {
         sharing: &Sharing,
         needs: &mut Needs,
     ) -> Vec<ServicePlan> {
-        let members =
-            Vec::from_iter(self.model.pod_members(owner).into_iter().map(|n| self.member(n)));
+        let members = self.members(owner);
         let first = &members[0];
         let name = first.object_name;
         self.check_replicas(&members);
@@ -121,7 +120,7 @@ impl Planner<'_> {
         // Also with one replica, so that scaling does not change the template.
         pod_spec["topologySpreadConstraints"] = json!([{
             "maxSkew": 1,
-            "topologyKey": "kubernetes.io/hostname",
+            "topologyKey": NODE_LABEL,
             "whenUnsatisfiable": "ScheduleAnyway",
             "labelSelector": {"matchLabels": {labels::SERVICE: name}},
         }]);

@@ -128,6 +128,21 @@ fn bind_mount_holds_its_pod_on_the_clients_node() {
 }
 
 #[test]
+fn pod_that_shares_a_volume_follows_one_that_uses_the_clients_machine() {
+    let inputs = Inputs { binds: Binds::Nodes(vec!["n1".into()]), ..Inputs::default() };
+    for (keys, is_held) in [
+        ("ports: ['127.0.0.1:1:1']", true),
+        ("network_mode: host", true),
+        ("ports: ['1:1']", false),
+    ] {
+        let text = web(&format!("volumes: ['data:/a'], {keys}"))
+            + "  db: {image: a, volumes: ['data:/a']}\nvolumes: {data: null}";
+        let plan = planned_with(&text, &inputs);
+        assert_eq!(template(&plan, "db")["spec"]["affinity"].is_object(), is_held, "{keys}");
+    }
+}
+
+#[test]
 fn nested_uploads_share_a_claim_and_read_only_ones_do_not() {
     let text = web("volumes: ['./app:/app', '../lib:/lib:ro', '/etc/localtime:/etc/localtime']")
         + "  job: {image: a, volumes: ['./app/conf/a.ini:/a.ini:ro', '../lib:/lib:ro']}";
