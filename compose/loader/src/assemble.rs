@@ -5,8 +5,8 @@ use crate::error::Error;
 use crate::expand::{check_complete, expand};
 use crate::merge::{apply_tags, merge};
 use crate::paths::{self, Scope};
-use crate::schema::PROJECT;
-use crate::tree::{Node, Tag};
+use crate::schema::{INCLUDE, PROJECT};
+use crate::tree::Node;
 use crate::{defaults, dotenv, environment, extends, interpolate, yaml};
 use std::path::{Path, PathBuf};
 
@@ -68,12 +68,9 @@ fn evaluate(
         context.warn(&version.at, "the attribute `version` is obsolete and is ignored");
     }
     let includes = document.items("include").to_vec();
-    if let Some(include) =
-        document.take("include").filter(|i| i.tag != Some(Tag::Reset) && !i.is_null())
-    {
-        check_complete(&include, PROJECT.child("include"), "include")?;
-    }
+    document.take("include");
     for entry in &includes {
+        check_complete(entry, &INCLUDE, "include")?;
         let imported = include(context, scope, entry, includers).map_err(|e| e.or_at(&entry.at))?;
         if let Some(mut imported) = imported {
             imported.fields().retain(|key, _| IMPORTED.contains(&key.as_str()));
@@ -110,6 +107,7 @@ fn include(
     if env_files.is_empty() {
         env_files.extend(Some(directory.join(".env")).filter(|file| context.files.is_file(file)));
     }
+    context.charge(scope.environment.iter().map(|(name, value)| name.len() + value.len()).sum())?;
     let mut environment = scope.environment.clone();
     dotenv::extend(context, &mut environment, &env_files)?;
     let sources = read(context, &files)?;

@@ -156,6 +156,11 @@ fn check_settings(service: &Node) -> Result<(), Error> {
             return Err(request.error("count and device_ids are mutually exclusive"));
         }
     }
+    for hook in service.items("post_start").iter().chain(service.items("pre_stop")) {
+        if hook.get("command").is_none() {
+            return Err(hook.error("a hook requires a command"));
+        }
+    }
     for rule in service.get("develop").iter().flat_map(|develop| develop.items("watch")) {
         if rule.text("action").starts_with("sync") && rule.text("target").is_empty() {
             return Err(rule.error("a watch rule that syncs files requires a target"));

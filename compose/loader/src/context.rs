@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Location, escape_controls};
 use crate::files::Files;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
 /// The limit on all data that a load reads and produces. Aliases, variables, port ranges, `extends` and `include` can
@@ -10,18 +10,22 @@ use std::path::Path;
 const MAX_TOTAL_MIB: usize = 128;
 /// The size that a file counts for besides its content, which limits the number of reads.
 const FILE_OVERHEAD: usize = 16 << 10;
+/// The number of unset variables that an error names.
+const MAX_NAMED_VARIABLES: usize = 8;
 
 pub struct Context<'a> {
     pub files: &'a dyn Files,
     pub warnings: Vec<String>,
     working_dir: &'a Path,
     warned: HashSet<String>,
+    unset: BTreeSet<String>,
     used: usize,
 }
 
 impl<'a> Context<'a> {
     pub fn new(files: &'a dyn Files, working_dir: &'a Path) -> Self {
-        Context { files, warnings: Vec::new(), working_dir, warned: HashSet::new(), used: 0 }
+        let (warnings, warned, unset) = Default::default();
+        Context { files, warnings, working_dir, warned, unset, used: 0 }
     }
 
     /// Counts bytes against the limit.
@@ -43,6 +47,24 @@ impl<'a> Context<'a> {
             self.warnings.push(format!("{at}: {message}"));
             self.warned.insert(message);
         }
+    }
+
+    pub fn warn_unset(&mut self, at: &Location, name: &str) {
+        self.warn(at, format!("The {name:?} variable is not set. Defaulting to a blank string."));
+        self.unset.insert(name.into());
+    }
+
+    /// Adds the unset variables to an error, since a missing `.env` file is a common cause of invalid values.
+    pub fn explain(&self, mut error: Error) -> Error {
+        let mut names: Vec<_> =
+            self.unset.iter().take(MAX_NAMED_VARIABLES).map(String::as_str).collect();
+        if self.unset.len() > names.len() {
+            names.push("...");
+        }
+        if !names.is_empty() {
+            error.message += &format!(" (variables that are not set: {})", names.join(", "));
+        }
+        error
     }
 
     /// The location of a file's first line.

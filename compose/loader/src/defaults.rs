@@ -29,10 +29,10 @@ pub fn apply_local(project: &mut Node, scope: Scope) -> Result<(), Error> {
 }
 
 /// Applies the defaults that depend on the whole project.
-pub fn apply(context: &mut Context, project: &mut Node, name: &str) {
+pub fn apply(context: &mut Context, project: &mut Node, name: &str) -> Result<(), Error> {
     let mut uses_default_network = false;
     for (_, service) in project.entries_mut("services") {
-        complete_service(context, service);
+        complete_service(context, service)?;
         add_implied_dependencies(service);
         if service.get("network_mode").is_none() && service.get("provider").is_none() {
             let networks = service.set_default("networks", Kind::Null);
@@ -47,6 +47,7 @@ pub fn apply(context: &mut Context, project: &mut Node, name: &str) {
     }
     for section in RESOURCES {
         for (key, resource) in project.entries_mut(section) {
+            context.charge(name.len())?;
             let is_external = resource.flag("external") == Some(true);
             resource.set_default(
                 "name",
@@ -54,9 +55,10 @@ pub fn apply(context: &mut Context, project: &mut Node, name: &str) {
             );
         }
     }
+    Ok(())
 }
 
-fn complete_service(context: &mut Context, service: &mut Node) {
+fn complete_service(context: &mut Context, service: &mut Node) -> Result<(), Error> {
     if let Some(build) = service.get_mut("build")
         && build.get("dockerfile_inline").is_none()
     {
@@ -79,6 +81,7 @@ fn complete_service(context: &mut Context, service: &mut Node) {
     }
     if let Some(image) = service.get("image").cloned() {
         for hook in service.items_mut("pre_start") {
+            context.charge(image.size())?;
             hook.set_default("image", image.kind.clone());
         }
     }
@@ -93,6 +96,7 @@ fn complete_service(context: &mut Context, service: &mut Node) {
             request_all_devices(reserved.items_mut("devices"));
         }
     }
+    Ok(())
 }
 
 fn request_all_devices(requests: &mut [Node]) {

@@ -76,7 +76,7 @@ fn variable<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
 }
 
 /// The parts of a variable that holds a list.
-pub fn list<'a>(
+fn list<'a>(
     environment: &'a Environment,
     name: &str,
     separator: &'a str,

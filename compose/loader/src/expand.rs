@@ -56,10 +56,14 @@ pub fn expand(
         (Type::Mount(inner), kind) => {
             let mut mount = expand(context, scope, Node::new(kind, &at), inner, path)?;
             resolve_bind_source(&mut mount, scope).map_err(locate)?;
+            context.charge(mount.text("source").len()).map_err(locate)?;
             mount.kind
         }
         (_, kind) => scalar(context, scope, &Node::new(kind, &at), schema).map_err(locate)?,
     };
+    if let Kind::String(text) = &kind {
+        context.charge(text.len()).map_err(locate)?;
+    }
     Ok(Node { kind, at, tag })
 }
 

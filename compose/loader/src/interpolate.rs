@@ -73,9 +73,7 @@ impl Substitution<'_, '_> {
 
     fn variable(&mut self, name: &str) -> String {
         (self.lookup)(name).unwrap_or_else(|| {
-            let message =
-                format!("The {name:?} variable is not set. Defaulting to a blank string.");
-            self.context.warn(self.at, message);
+            self.context.warn_unset(self.at, name);
             String::new()
         })
     }

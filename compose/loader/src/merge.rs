@@ -2,7 +2,7 @@
 
 use crate::schema::{Merge, Type};
 use crate::tree::{Kind, Node, Tag};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Merges two expanded values. Tags stay in the result until [`apply_tags`], because they also apply to earlier files.
 pub fn merge(base: Node, over: Node, schema: &Type) -> Node {
@@ -13,7 +13,7 @@ pub fn merge(base: Node, over: Node, schema: &Type) -> Node {
         (_, Kind::Map(mut map), Kind::Map(entries)) => {
             for (key, value) in entries {
                 let value = match map.remove(&key) {
-                    Some(old) if is_merged(&key, &old, &value) => {
+                    Some(old) if is_merged(schema, &key, &old, &value) => {
                         merge(old, value, schema.child(&key))
                     }
                     _ => value,
@@ -25,23 +25,24 @@ pub fn merge(base: Node, over: Node, schema: &Type) -> Node {
         (Type::List(inner, rule), Kind::List(old), Kind::List(new)) => {
             Kind::List(merge_lists(old, new, inner, *rule))
         }
-        (_, Kind::List(old), Kind::List(new)) => Kind::List(old.into_iter().chain(new).collect()),
+        (_, Kind::List(old), Kind::List(new)) => Kind::List(append(old, new)),
         (_, _, kind) => kind,
     };
     Node { kind, at, tag }
 }
 
 /// Whether the value under a key is merged, as opposed to replaced.
-fn is_merged(key: &str, old: &Node, new: &Node) -> bool {
+fn is_merged(parent: &Type, key: &str, old: &Node, new: &Node) -> bool {
     // The options of one logging driver do not apply to another.
     let drivers = [old.text("driver"), new.text("driver")];
-    let changes_driver = key == "logging" && !drivers.contains(&"") && drivers[0] != drivers[1];
+    let is_logging = key == "logging" && matches!(parent, Type::Object(_));
+    let changes_driver = is_logging && !drivers.contains(&"") && drivers[0] != drivers[1];
     new.tag.is_none() && !changes_driver
 }
 
 fn merge_lists(old: Vec<Node>, new: Vec<Node>, item: &Type, rule: Merge) -> Vec<Node> {
     match rule {
-        Merge::Append => old.into_iter().chain(new).collect(),
+        Merge::Append => append(old, new),
         Merge::Replace => new,
         Merge::Unique(key) => unique(old.into_iter().chain(new).collect(), key),
         Merge::Inherit(key) => {
@@ -54,6 +55,13 @@ fn merge_lists(old: Vec<Node>, new: Vec<Node>, item: &Type, rule: Merge) -> Vec<
             new.into_iter().map(inherit).collect()
         }
     }
+}
+
+/// Appends the items that the list does not have yet.
+fn append(mut list: Vec<Node>, new: Vec<Node>) -> Vec<Node> {
+    let mut present: HashSet<_> = list.iter().map(Node::to_json).collect();
+    list.extend(new.into_iter().filter(|item| present.insert(item.to_json())));
+    list
 }
 
 /// Keeps the last item with each key, at the position of the first.

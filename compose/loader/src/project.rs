@@ -60,6 +60,10 @@ pub struct Project {
 /// If a file is missing or invalid, or if the project is inconsistent.
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Error> {
     let context = &mut Context::new(files, &options.working_dir);
+    load_in(context, options).map_err(|error| context.explain(error))
+}
+
+fn load_in(context: &mut Context, options: &Options) -> Result<Project, Error> {
     let mut inputs = discover::inputs(context, options)?;
     let sources = assemble::read(context, inputs.required_files()?)?;
     let name = match inputs.explicit_name(options)? {
@@ -72,9 +76,9 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Error> {
     let scope = Scope { directory: &directory, environment: &environment };
     let tree = assemble::assemble(context, scope, sources, &[])?;
     let mut tree = tree
-        .filter(|tree| tree.depth() > 1 || tree.get("name").is_some())
+        .filter(|tree| matches!(&tree.kind, Kind::Map(keys) if !keys.is_empty()))
         .ok_or_else(|| context.start_of(&files[0]).error("empty compose file"))?;
-    defaults::apply(context, &mut tree, &name);
+    defaults::apply(context, &mut tree, &name)?;
     let disabled = remove_disabled(&mut tree, options, &environment)?;
     check::check(&tree, &disabled)?;
     for (_, service) in tree.entries_mut("services") {
@@ -172,7 +176,9 @@ fn remove_disabled(
     };
     let mut requested: HashSet<String> = options.profiles.iter().cloned().collect();
     if requested.is_empty() {
-        requested.extend(discover::list(environment, "COMPOSE_PROFILES", ",").map(String::from));
+        // Without the variable, the empty profile is active. Projects rely on that in `profiles: ["${PROFILE:-}"]`.
+        let list = environment.get("COMPOSE_PROFILES").map_or("", String::as_str);
+        requested.extend(list.split(',').map(|profile| profile.trim().to_owned()));
     }
     let mut active = requested.clone();
     for name in &options.services {

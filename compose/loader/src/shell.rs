@@ -21,6 +21,10 @@ pub fn split(command: &str) -> Result<Words, Error> {
     while let Some(c) = chars.next() {
         let literal = match (closing, c) {
             (Some('\''), '\\') => Some(c),
+            (Some('`' | ')'), '\\') => {
+                word.get_or_insert_default().push(c);
+                chars.next()
+            }
             (_, '\\') => match chars.next().ok_or_else(|| invalid("it ends with a backslash"))? {
                 't' => Some('\t'),
                 'n' => Some('\n'),

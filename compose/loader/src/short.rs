@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::error::{Error, Location};
 use crate::tree::{Kind, Map, Node};
 use crate::{paths, units};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 type Rewritten = Result<Node, Error>;
@@ -256,6 +257,10 @@ pub fn ports(node: Node, context: &mut Context) -> Rewritten {
 fn port(text: &str, at: &Location) -> Result<Vec<Node>, &'static str> {
     let (host, container) = text.rsplit_once(':').unwrap_or(("", text));
     let (address, published) = host.rsplit_once(':').unwrap_or(("", host));
+    let address = without_brackets(address);
+    if !address.is_empty() && address.parse::<IpAddr>().is_err() {
+        return Err("the host address must be an IP address");
+    }
     let (targets, protocol) = container.split_once('/').unwrap_or((container, ""));
     let protocol = match protocol.to_lowercase().as_str() {
         "" | "tcp" => "tcp",
@@ -283,7 +288,7 @@ fn port(text: &str, at: &Location) -> Result<Vec<Node>, &'static str> {
             false => format!("{}-{}", ports.start(), ports.end()),
         });
         let fields = [
-            ("host_ip", (!address.is_empty()).then(|| without_brackets(address).into())),
+            ("host_ip", (!address.is_empty()).then(|| address.into())),
             ("published", published.map(Kind::String)),
             ("target", Some(Kind::Int(target.into()))),
             ("protocol", Some(protocol.into())),

@@ -74,7 +74,7 @@ impl Builder<'_, '_> {
             Event::Map(properties) => self.begin(Kind::Map(Map::new()), properties),
             Event::End => {
                 let Some(Open { mut node, anchor, .. }) = self.open.pop() else { return Ok(()) };
-                apply_merge_key(&mut node)?;
+                apply_merge_key(self.context, &mut node)?;
                 self.finish(node, anchor)
             }
             Event::Alias(name) => {
@@ -153,7 +153,7 @@ impl Builder<'_, '_> {
 }
 
 /// Replaces `<<` with the entries of the mappings that it names. Existing keys and earlier mappings win.
-fn apply_merge_key(node: &mut Node) -> Result<(), Error> {
+fn apply_merge_key(context: &mut Context, node: &mut Node) -> Result<(), Error> {
     let Some(merged) = node.take(MERGE_KEY) else { return Ok(()) };
     let sources = match merged.kind {
         Kind::List(items) => items,
@@ -164,7 +164,17 @@ fn apply_merge_key(node: &mut Node) -> Result<(), Error> {
             return Err(source.expected("a mapping or a list of mappings").within(MERGE_KEY));
         };
         for (key, value) in entries {
-            node.fields().entry(key).or_insert(value);
+            match node.fields().get_mut(&key) {
+                // Compose removes a key with `!reset` before it applies `<<`.
+                Some(own) if own.tag == Some(Tag::Reset) => {
+                    let message =
+                        format!("!reset does not remove {key:?}, which << adds; use !override");
+                    context.warn(&own.at, message);
+                    *own = Node { tag: Some(Tag::Override), ..value };
+                }
+                Some(_) => {}
+                None => _ = node.fields().insert(key, value),
+            }
         }
     }
     Ok(())

@@ -35,7 +35,7 @@ pub static PROJECT: Type = Object(&[
     Field("volumes", Named(&VOLUME), Optional),
 ]);
 
-const INCLUDE: Type = Short(
+pub const INCLUDE: Type = Short(
     |node, _| short::keyed(node, "path"),
     &Object(&[
         Field("env_file", PATHS, Optional),
@@ -98,7 +98,7 @@ pub static SERVICE: Type = Object(&[
     Field("init", Bool, Explicit),
     Field("ipc", String, Optional),
     Field("isolation", String, Optional),
-    Field("label_file", PATHS, Hidden),
+    Field("label_file", PATHS, Optional),
     Field("labels", LABELS, Optional),
     Field("links", SETTINGS, Optional),
     Field("logging", LOGGING, Optional),

@@ -2,7 +2,7 @@
 
 mod keys;
 
-pub use keys::{PROJECT, SERVICE};
+pub use keys::{INCLUDE, PROJECT, SERVICE};
 
 use crate::context::Context;
 use crate::error::Error;
@@ -59,6 +59,7 @@ pub enum Type {
 /// How a list combines with the list that it overrides.
 #[derive(Clone, Copy)]
 pub enum Merge {
+    /// Items that are not present yet are appended.
     Append,
     Replace,
     /// An item replaces an earlier one with the same key, also within one file.
