@@ -5,7 +5,6 @@
 //! such a group lists all of the group's claims, mounted or not: the first pod binds them on its node, and the volumes
 //! then hold the others there.
 
-use crate::model::{NetworkMode, Port};
 use crate::mounts::Source;
 use crate::object::compact;
 use crate::planner::{Member, Needs, Planner};
@@ -80,11 +79,7 @@ impl Planner<'_> {
     fn ties(&self, members: &[Member]) -> Ties {
         let mut ties = Ties::default();
         for member in members {
-            let has_address =
-                |port: &Port| !matches!(port.host_ip.as_deref(), None | Some("0.0.0.0" | "::"));
-            ties.uses_machine |= member.service.network_mode() == NetworkMode::Host
-                || member.service.ports.iter().any(has_address)
-                || !member.service.devices.is_empty();
+            ties.uses_machine |= member.service.uses_machine();
             for mount in self.mounts(member).into_values() {
                 match mount.source {
                     Source::Host(_) => ties.uses_machine = true,

@@ -100,7 +100,6 @@ impl Planner<'_> {
             "affinity": affinity,
             "nodeSelector": compact(json!({"kubernetes.io/arch": architectures.first()})),
             "runtimeClassName": runtime_classes.first(),
-            "imagePullSecrets": Vec::from_iter(self.inputs.pull_secret.iter().map(|name| json!({"name": name}))),
             "terminationGracePeriodSeconds": members.iter().map(grace).max(),
             // Kubernetes accepts a stop signal only from a pod that names its operating system.
             "os": has_stop_signal.then(|| json!({"name": "linux"})),

@@ -152,7 +152,15 @@ impl Model {
         self.all_bind_sources().filter(|source| self.services.contains_key(source.service))
     }
 
-    pub(crate) fn all_bind_sources(&self) -> impl Iterator<Item = BindSource<'_>> {
+    /// Whether plans depend on [`Binds`](crate::Binds), whichever services are selected. A service without a bind mount
+    /// also does if it shares a volume with one that has one.
+    pub fn uses_machine(&self) -> bool {
+        self.all_bind_sources().next().is_some()
+            || self.all_services().any(|(_, s)| s.uses_machine())
+    }
+
+    /// The bind mounts of the active and the inactive services.
+    pub fn all_bind_sources(&self) -> impl Iterator<Item = BindSource<'_>> {
         self.all_services().flat_map(move |(service, definition)| {
             definition.volumes.iter().filter_map(move |mount| {
                 let path = self.bind_source(mount)?;

@@ -118,6 +118,15 @@ impl Service {
         }
     }
 
+    /// Whether the service uses the network, an address or a device of its machine.
+    pub(crate) fn uses_machine(&self) -> bool {
+        let has_address =
+            |port: &Port| !matches!(port.host_ip.as_deref(), None | Some("0.0.0.0" | "::"));
+        self.network_mode() == NetworkMode::Host
+            || self.ports.iter().any(has_address)
+            || !self.devices.is_empty()
+    }
+
     /// The number of containers that the file requests.
     pub fn replicas(&self) -> u32 {
         self.scale.or(self.deploy.replicas).unwrap_or(1)
