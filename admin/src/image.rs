@@ -1,4 +1,8 @@
 //! `rkube image`: sends image archives to the nodes through the API server, so it needs only a kubeconfig.
+//!
+//! An image that is loaded onto all nodes is also shared ([`rkube_api::images`]), so that later nodes get it too.
+
+mod sharing;
 
 use crate::args::ImageCommand;
 use crate::{client, member};
@@ -27,23 +31,25 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         names = all.context("failed to list nodes")?.iter().map(ResourceExt::name_any).collect();
         ensure!(!names.is_empty(), "the cluster has no nodes");
     }
-    let mut nodes = Nodes { client, names, all_succeeded: true };
+    let mut nodes = Nodes { client, names, are_all: on.nodes.is_empty(), all_succeeded: true };
     match command {
         ImageCommand::Load { files, .. } => {
             for file in files {
                 let name = file.display().to_string();
                 let archive = tokio::task::spawn_blocking(move || read(&file)).await?;
-                nodes.load(&name, archive.with_context(|| format!("failed to read {name}"))?).await;
+                nodes
+                    .load(&name, archive.with_context(|| format!("failed to read {name}"))?)
+                    .await?;
             }
         }
         ImageCommand::Push { images, .. } => {
             for image in images {
-                nodes.load(&image, export_image(&image).await?).await;
+                nodes.load(&image, export_image(&image).await?).await?;
             }
         }
         ImageCommand::Remove { images, .. } => {
             for image in images {
-                nodes.remove(&image).await;
+                nodes.remove(&image).await?;
             }
         }
         ImageCommand::List { .. } => nodes.list().await?,
@@ -55,6 +61,8 @@ pub async fn run(command: ImageCommand) -> Result<()> {
 struct Nodes {
     client: Client,
     names: Vec<String>,
+    /// Whether `--nodes` was not given.
+    are_all: bool,
     /// Whether every request so far has succeeded.
     all_succeeded: bool,
 }
@@ -86,24 +94,47 @@ impl Nodes {
         responses
     }
 
-    async fn load(&mut self, what: &str, archive: Vec<u8>) {
-        for (node, response) in self.send_to_all(Method::POST, "", archive.into()).await {
+    async fn load(&mut self, what: &str, archive: Vec<u8>) -> Result<()> {
+        let (query, archive) =
+            (if self.are_all { "?share=true" } else { "" }, Bytes::from(archive));
+        let mut reports = BTreeMap::new();
+        for (node, response) in self.send_to_all(Method::POST, query, archive.clone()).await {
+            let loaded = sharing::parse(&response);
+            let names = Vec::from_iter(loaded.names.iter().map(|(name, _)| name.as_str()));
             // Scripts read standard output, so the names go to standard error.
             println!("{node}: loaded {what}");
-            if let Some(names) = image_names(&response) {
-                eprintln!("{node}: available as {names}");
-            }
+            eprintln!("{node}: available as {}", names.join(", "));
+            reports.insert(node, loaded);
         }
+        let outcome = sharing::Outcome::of(&reports);
+        let before = sharing::edit(&self.client, |catalog| outcome.apply(catalog)).await?;
+        let withdrawn = outcome.unshared.iter().any(|name| before.names.contains_key(name));
+        if withdrawn || (self.are_all && !outcome.unshared.is_empty()) {
+            eprintln!("not shared with other nodes: {}", outcome.unshared.join(", "));
+        }
+        if withdrawn {
+            // The agents may have reset the names while those were still shared.
+            self.send_to_all(Method::POST, "", archive).await;
+        }
+        Ok(())
     }
 
-    async fn remove(&mut self, image: &str) {
+    async fn remove(&mut self, image: &str) -> Result<()> {
+        // First, because the agents would restore the copies that the catalog records.
+        let nodes = (!self.are_all).then_some(self.names.as_slice());
+        let before =
+            sharing::edit(&self.client, |catalog| sharing::forget(catalog, image, nodes)).await?;
         let query = format!("?name={}", escape(image));
-        for (node, response) in self.send_to_all(Method::DELETE, &query, Bytes::new()).await {
-            match image_names(&response) {
+        let responses = self.send_to_all(Method::DELETE, &query, Bytes::new()).await;
+        for (node, response) in &responses {
+            match image_names(response) {
                 Some(names) => println!("{node}: removed {names}"),
                 None => println!("{node}: {image} is not present"),
             }
         }
+        let failed =
+            Vec::from_iter(self.names.iter().filter(|node| !responses.contains_key(*node)));
+        sharing::keep_remaining(&self.client, &before, image, &failed).await
     }
 
     async fn list(&mut self) -> Result<()> {

@@ -19,6 +19,7 @@ pub mod family;
 pub mod file_sync;
 pub mod gateway;
 pub mod host_port;
+pub mod images;
 pub mod ingress;
 pub mod json_text;
 pub mod jsonpath;

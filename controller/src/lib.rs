@@ -41,6 +41,7 @@ pub mod rootca;
 mod run;
 mod service_cidr;
 pub mod serviceaccount;
+pub mod shared_images;
 pub mod statefulset;
 #[cfg(test)]
 mod testing;

@@ -4,7 +4,8 @@ use crate::{
     ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
     cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, gateway,
     ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset,
-    resourceclaim, rootca, service_cidr, serviceaccount, statefulset, tokens, volume,
+    resourceclaim, rootca, service_cidr, serviceaccount, shared_images, statefulset, tokens,
+    volume,
 };
 use futures::future::BoxFuture;
 use rkube_api::authority::Authority;
@@ -84,6 +85,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("persistentvolume-protection", Plain(|ctx| Box::pin(protection::start_volumes(ctx)))),
     ("certificatesigningrequest", WithKeys(|ctx, keys| Box::pin(certificates::start(ctx, keys)))),
     ("validating-admission-policy-status", Plain(|ctx| Box::pin(policy::start(ctx)))),
+    ("shared-image", Plain(|ctx| Box::pin(shared_images::start(ctx)))),
 ];
 
 /// Runs the controllers whenever this process is the leader, until `shutdown`. A controller that exits or panics is

@@ -15,6 +15,7 @@ pub mod duration;
 pub mod error;
 mod fetch;
 pub mod flags;
+pub mod images;
 pub mod io;
 mod kubeconfig;
 mod kustomize;

@@ -140,7 +140,13 @@ impl Context {
         tasks: Tasks,
     ) -> Self {
         let recorder = Recorder::start(client.clone(), &config.node_name);
-        let images = Images::new(runtime.clone(), objects.clone(), recorder.clone());
+        let images = Images::new(
+            &config,
+            client.clone(),
+            runtime.clone(),
+            objects.clone(),
+            recorder.clone(),
+        );
         let csi = Csi::new(&config, client.clone(), objects.clone(), recorder.clone());
         Self {
             prober: Prober::new(runtime.clone()),

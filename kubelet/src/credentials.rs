@@ -4,11 +4,11 @@
 //! within one label; the path is a prefix of the image's path. All matching entries are tried: longer paths first, then
 //! exact hosts before patterns.
 
-use crate::images;
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use k8s_openapi::api::core::v1::Secret;
+use rkube_api::images;
 use rkube_cri::config::AuthConfig;
 use serde::Deserialize;
 use std::cmp::Reverse;
@@ -67,6 +67,20 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
             return Err("the secret has neither .dockerconfigjson nor .dockercfg".to_owned());
         }
     };
+    from_entries(entries)
+}
+
+/// All credentials of a `.docker/config.json`.
+///
+/// # Errors
+/// Names the part that cannot be parsed.
+pub fn parse(config: &str) -> Result<Vec<Credential>, String> {
+    from_entries(serde_json::from_str(config).map(|config: Config| config.auths))
+}
+
+fn from_entries(
+    entries: serde_json::Result<BTreeMap<String, Entry>>,
+) -> Result<Vec<Credential>, String> {
     let entries = entries.map_err(|error| error.to_string())?;
     let credential = |(key, entry): (String, Entry)| {
         let auth =

@@ -189,6 +189,7 @@ mod tests {
             image("loaded", &["r:5000/a:2"], &[]),
             image("both", &["r:5000/a:3", "localhost/a:3"], &["r:5000/a@sha256:1"]),
             image("replaced", &[], &[]),
+            image("shared", &[], &["rkube.local/shared@sha256:2"]),
         ];
         let used = images.iter().map(|image| (image.id.clone(), Timestamp::UNIX_EPOCH)).collect();
         assert_eq!(surplus(&images, &used, 1, Timestamp::MAX), ["pulled", "replaced"]);

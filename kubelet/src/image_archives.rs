@@ -1,8 +1,8 @@
 //! Imports images from archives instead of a registry. CRI has no call for that, so `ctr` is used.
 
 use crate::ctr;
-use crate::images::{is_valid, registry_and_path, repository};
 use async_compression::tokio::bufread::GzipDecoder;
+use rkube_api::images::{is_valid, qualified};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -48,20 +48,6 @@ fn imported_names(output: &str) -> BTreeSet<&str> {
 fn usable_names(stored: &str) -> Vec<String> {
     let names = [Some(stored), stored.strip_prefix("localhost/")].into_iter().flatten();
     names.filter(|name| is_valid(name)).map(qualified).collect()
-}
-
-/// Fully qualifies an image name with a registry and either a tag or a digest.
-fn qualified(name: &str) -> String {
-    let repository = repository(name);
-    let version = match (name.find('@'), &name[repository.len()..]) {
-        (Some(at), _) => &name[at..],
-        (None, "") => ":latest",
-        (None, tag) => tag,
-    };
-    let (registry, path) = registry_and_path(repository);
-    let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
-    let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
-    format!("{registry}/{library}{path}{version}")
 }
 
 /// Runs `ctr images import` and returns its output.

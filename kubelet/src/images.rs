@@ -1,17 +1,24 @@
-//! Checks whether an image is present, and pulls it with the pod's credentials.
+//! Checks whether an image is present, and gets it from another node or pulls it with the pod's credentials.
 //!
 //! Pulls of the same image are serialized, so that later ones find the image already present.
 
+use crate::config::KubeletConfig;
 use crate::credentials;
 use crate::keyed_locks::KeyedLocks;
 use crate::node::images::reported;
 use crate::objects::Objects;
 use crate::pod::mounted;
 use crate::recorder::Recorder;
+use crate::sharing::{self, SharedImage, Sharing};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
-use kube::ResourceExt;
+use kube::{Client, ResourceExt};
+use rkube_api::images::{
+    COPY_REPOSITORY, PullPolicy, digest_of, is_shared_reference, is_valid, pod_reference,
+    qualified, repository,
+};
 use rkube_cri::config::AuthConfig;
-use rkube_cri::{CriError, Image, Runtime};
+use rkube_cri::store::PlatformImage;
+use rkube_cri::{CriError, Image, Runtime, Store};
 use rkube_runtime::EventType;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,8 +35,20 @@ pub struct ImageError {
     pub image: String,
 }
 
+/// An image that is present and unpacked.
+pub struct Resolved {
+    /// The name for a pod, with a digest if every node can resolve that.
+    pub reference: String,
+    /// The digest of the manifest or index.
+    pub digest: String,
+    pub image: PlatformImage,
+    pub is_shared: bool,
+}
+
 /// Finds and pulls images.
 pub struct Images {
+    pub store: Store,
+    pub sharing: Sharing,
     runtime: Arc<dyn Runtime>,
     objects: Arc<Objects>,
     recorder: Recorder,
@@ -41,9 +60,27 @@ pub struct Images {
 }
 
 impl Images {
-    pub fn new(runtime: Arc<dyn Runtime>, objects: Arc<Objects>, recorder: Recorder) -> Self {
+    pub fn new(
+        config: &KubeletConfig,
+        client: Client,
+        runtime: Arc<dyn Runtime>,
+        objects: Arc<Objects>,
+        recorder: Recorder,
+    ) -> Self {
         let (reported, changed) = (watch::Sender::new(None), AtomicBool::new(true));
-        Self { runtime, objects, recorder, pull_locks: KeyedLocks::default(), reported, changed }
+        let (endpoint, node) = (&config.container_runtime_endpoint, config.node_name.clone());
+        let store = Store::new(endpoint);
+        let sharing = Sharing::new(client, runtime.clone(), store.clone(), endpoint.into(), node);
+        Self {
+            store,
+            sharing,
+            runtime,
+            objects,
+            recorder,
+            pull_locks: KeyedLocks::default(),
+            reported,
+            changed,
+        }
     }
 
     /// Lists all images on the node and updates the list for the node's status.
@@ -84,12 +121,16 @@ impl Images {
             self.recorder.pod(pod, name, EventType::Warning, "InspectFailed", &message);
             return Err(ImageError { reason: "InvalidImageName", message, image });
         }
+        let events = PullEvents { recorder: &self.recorder, pod, container: name, image: &image };
+        let shared = self.ensure_shared(&events).await;
+        if let Some(id) = shared.map_err(|error| events.failed(error.0))? {
+            return Ok(id);
+        }
         let policy = policy(container);
         if policy != "Always"
             && let Some(found) = self.inspect(&image).await?
         {
-            let message = format!("Container image \"{image}\" already present on machine");
-            self.recorder.pod(pod, name, EventType::Normal, "Pulled", message);
+            events.present();
             return Ok(found.id);
         }
         if policy == "Never" {
@@ -98,7 +139,78 @@ impl Images {
             self.recorder.pod(pod, name, EventType::Warning, "ErrImageNeverPull", &message);
             return Err(ImageError { reason: "ErrImageNeverPull", message, image });
         }
-        self.pull(pod, container, &image, policy).await
+        self.pull(&events, policy).await
+    }
+
+    /// Returns the ID of a shared image, or `None` for any other. Pull policies concern registries, so they do not
+    /// apply.
+    async fn ensure_shared(&self, events: &PullEvents<'_>) -> sharing::Result<Option<String>> {
+        let Some(shared) = self.sharing.find(events.image).await? else { return Ok(None) };
+        let (began, is_present) =
+            (Instant::now(), self.sharing.copy(&shared.digest).await?.is_some());
+        if !is_present {
+            events.pulling();
+        }
+        let manifest = self.prepare(events.image, &shared).await?.manifest;
+        match is_present {
+            true => events.present(),
+            false => events.pulled(began, began, manifest.blobs().map(|blob| blob.size).sum()),
+        }
+        Ok(Some(manifest.config.digest))
+    }
+
+    async fn prepare(&self, name: &str, shared: &SharedImage) -> sharing::Result<PlatformImage> {
+        self.sharing.prepare(name, shared).await.inspect(|_| self.mark_changed())
+    }
+
+    /// Finds an image for a build or a client, and pulls it as the policy requires. Returns `None` only for
+    /// [`PullPolicy::Never`].
+    pub async fn resolve(
+        &self,
+        name: &str,
+        policy: PullPolicy,
+        credentials: Vec<AuthConfig>,
+    ) -> Result<Option<Resolved>, String> {
+        let resolve = async {
+            if policy != PullPolicy::Always || is_shared_reference(name) {
+                if let Some(shared) = self.sharing.find_latest(name).await? {
+                    let image = self.prepare(name, &shared).await?;
+                    let reference = pod_reference(Some(name), &shared.digest);
+                    return Ok(Some(Resolved {
+                        reference,
+                        digest: shared.digest,
+                        image,
+                        is_shared: true,
+                    }));
+                }
+                let present = self.present(name).await?;
+                if present.is_some() || policy == PullPolicy::Never {
+                    return Ok(present);
+                }
+            }
+            let _guard = self.pull_locks.acquire(name).await;
+            self.pull_with_any(name, credentials)
+                .await
+                .map_err(|error| sharing::Error(error.message))?;
+            let removed = || sharing::Error("the image was removed after its pull".to_owned());
+            self.present(name).await?.ok_or_else(removed).map(Some)
+        };
+        resolve.await.map_err(|error| format!("failed to get the image {name}: {error}"))
+    }
+
+    /// An image that was pulled, or loaded without being shared.
+    async fn present(&self, name: &str) -> Result<Option<Resolved>, CriError> {
+        let full = qualified(name);
+        let Some(record) = self.store.image(&full).await? else { return Ok(None) };
+        let image = self.store.platform_image(&record.target).await?;
+        let digest = record.target.digest;
+        let is_pulled =
+            self.store.image(&format!("{}@{digest}", repository(&full))).await?.is_some();
+        let reference = match is_pulled && digest_of(name).is_none() {
+            true => format!("{name}@{digest}"),
+            false => name.to_owned(),
+        };
+        Ok(Some(Resolved { reference, digest, image, is_shared: false }))
     }
 
     /// Ensures that the images of a container's image volumes are present. They are pulled like the container's own
@@ -125,54 +237,30 @@ impl Images {
         })
     }
 
-    async fn pull(
-        &self,
-        pod: &Pod,
-        container: &Container,
-        image: &str,
-        policy: &str,
-    ) -> Result<String, ImageError> {
-        let name = Some(container.name.as_str());
-        let waited = Instant::now();
+    async fn pull(&self, events: &PullEvents<'_>, policy: &str) -> Result<String, ImageError> {
+        let (image, waited) = (events.image, Instant::now());
         let _guard = self.pull_locks.acquire(image).await;
         if policy != "Always"
             && let Some(found) = self.inspect(image).await?
         {
             return Ok(found.id);
         }
-        self.recorder.pod(
-            pod,
-            name,
-            EventType::Normal,
-            "Pulling",
-            format!("Pulling image \"{image}\""),
-        );
+        events.pulling();
         let began = Instant::now();
-        match self.pull_with_any(pod, image).await {
-            Ok(reference) => {
-                let size = self.inspect(image).await.ok().flatten().map_or(0, |image| image.size);
-                let message = format!(
-                    "Successfully pulled image \"{image}\" in {}ms ({}ms including waiting). Image size: {size} bytes.",
-                    began.elapsed().as_millis(),
-                    waited.elapsed().as_millis()
-                );
-                self.recorder.pod(pod, name, EventType::Normal, "Pulled", message);
-                Ok(reference)
-            }
-            Err(error) => {
-                let message = format!("Failed to pull image \"{image}\": {}", error.message);
-                self.recorder.pod(pod, name, EventType::Warning, "Failed", message);
-                self.recorder.pod(pod, name, EventType::Warning, "Failed", "Error: ErrImagePull");
-                let image = image.to_owned();
-                Err(ImageError { reason: "ErrImagePull", message: error.message, image })
-            }
-        }
+        let pulled = self.pull_with_any(image, self.credentials(events.pod, image).await).await;
+        let reference = pulled.map_err(|error| events.failed(error.message))?;
+        let size = self.inspect(image).await.ok().flatten().map_or(0, |image| image.size);
+        events.pulled(waited, began, size);
+        Ok(reference)
     }
 
-    /// Tries each of the pod's credentials for the registry, or pulls anonymously if there are none.
-    async fn pull_with_any(&self, pod: &Pod, image: &str) -> Result<String, CriError> {
-        let mut credentials: Vec<Option<AuthConfig>> =
-            self.credentials(pod, image).await.into_iter().map(Some).collect();
+    /// Tries each of the credentials, or pulls anonymously if there are none.
+    async fn pull_with_any(
+        &self,
+        image: &str,
+        credentials: Vec<AuthConfig>,
+    ) -> Result<String, CriError> {
+        let mut credentials = Vec::from_iter(credentials.into_iter().map(Some));
         if credentials.is_empty() {
             credentials.push(None);
         }
@@ -228,6 +316,50 @@ impl Images {
     }
 }
 
+/// Records upstream's events about the image of one container.
+struct PullEvents<'a> {
+    recorder: &'a Recorder,
+    pod: &'a Pod,
+    container: Option<&'a str>,
+    image: &'a str,
+}
+
+impl PullEvents<'_> {
+    fn record(&self, kind: EventType, reason: &str, message: &str) {
+        self.recorder.pod(self.pod, self.container, kind, reason, message);
+    }
+
+    fn present(&self) {
+        let message = format!("Container image \"{}\" already present on machine", self.image);
+        self.record(EventType::Normal, "Pulled", &message);
+    }
+
+    fn pulling(&self) {
+        self.record(EventType::Normal, "Pulling", &format!("Pulling image \"{}\"", self.image));
+    }
+
+    fn pulled(&self, waited: Instant, began: Instant, size: u64) {
+        let message = format!(
+            "Successfully pulled image \"{}\" in {}ms ({}ms including waiting). Image size: {size} bytes.",
+            self.image,
+            began.elapsed().as_millis(),
+            waited.elapsed().as_millis()
+        );
+        self.record(EventType::Normal, "Pulled", &message);
+    }
+
+    fn failed(&self, message: String) -> ImageError {
+        let image = self.image.to_owned();
+        self.record(
+            EventType::Warning,
+            "Failed",
+            &format!("Failed to pull image \"{image}\": {message}"),
+        );
+        self.record(EventType::Warning, "Failed", "Error: ErrImagePull");
+        ImageError { reason: "ErrImagePull", message, image }
+    }
+}
+
 /// Combines the distinct errors of all attempts.
 fn joined(mut failures: Vec<CriError>, image: &str) -> CriError {
     if failures.len() == 1 {
@@ -254,56 +386,13 @@ pub fn policy(container: &Container) -> &str {
     }
 }
 
-/// Strips the tag and the digest from an image name.
-pub fn repository(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
-}
-
-/// The registry and the path of a repository. A name without a registry belongs to Docker Hub.
-pub fn registry_and_path(repository: &str) -> (&str, &str) {
-    match repository.split_once('/') {
-        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (first, path),
-        _ => ("docker.io", repository),
-    }
-}
-
 /// Whether garbage collection may remove an image once it is unused. The runtime records a digest in the
-/// repository from which it pulls, so a tag without one came from an archive and cannot be pulled again.
+/// repository from which it pulls, so a tag without one came from an archive and cannot be pulled again. A copy of a
+/// shared image stays until the catalog drops it.
 pub fn is_collectable(image: &Image) -> bool {
     let is_pulled = |tag: &String| image.digests.iter().any(|d| repository(d) == repository(tag));
-    !image.pinned && image.tags.iter().all(is_pulled)
-}
-
-/// Whether a name has the form `[registry[:port]/]path[:tag][@digest]`.
-pub fn is_valid(image: &str) -> bool {
-    let (name, digest) = image.split_once('@').map_or((image, None), |(n, d)| (n, Some(d)));
-    let (path, tag) = match name.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-        _ => (name, None),
-    };
-    let parts: Vec<&str> = path.split('/').collect();
-    let is_host = parts.len() > 1
-        && (parts[0].contains(['.', ':'])
-            || parts[0] == "localhost"
-            || parts[0].chars().any(char::is_uppercase));
-    let rest = if is_host { &parts[1..] } else { &parts[..] };
-    let is_part = |part: &&str| {
-        let edges = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        part.starts_with(edges)
-            && part.ends_with(edges)
-            && part.chars().all(|c| edges(c) || "._-".contains(c))
-    };
-    let is_tag = |tag: &str| {
-        let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        tag.len() <= 128
-            && tag.starts_with(word)
-            && tag.chars().all(|c| word(c) || ".-".contains(c))
-    };
-    !rest.is_empty()
-        && rest.iter().all(is_part)
-        && tag.is_none_or(is_tag)
-        && digest.is_none_or(|d| d.split_once(':').is_some_and(|(_, hex)| hex.len() >= 32))
+    let is_shared = image.digests.iter().any(|name| repository(name) == COPY_REPOSITORY);
+    !image.pinned && !is_shared && image.tags.iter().all(is_pulled)
 }
 
 #[cfg(test)]
@@ -320,19 +409,5 @@ mod tests {
         assert_eq!(of("busybox:latest"), "Always");
         assert_eq!(of("host:5000/busybox:1.36"), "IfNotPresent");
         assert_eq!(of("busybox@sha256:00"), "IfNotPresent");
-    }
-
-    #[test]
-    fn image_names_are_validated() {
-        let good = [
-            "busybox",
-            "a/b/c:1",
-            "localhost:5000/x/y:v1.2-3",
-            "host.x/a_b",
-            "x@sha256:0123456789abcdef0123456789abcdef",
-        ];
-        let bad = ["", "Busybox", "a//b", ":tag", "x:", "x:a b", "-x", "http://x/y"];
-        assert_eq!(good.iter().filter(|i| !is_valid(i)).collect::<Vec<_>>(), Vec::<&&str>::new());
-        assert_eq!(bad.iter().filter(|i| is_valid(i)).collect::<Vec<_>>(), Vec::<&&str>::new());
     }
 }

@@ -35,9 +35,11 @@ mod plugins;
 pub mod pod;
 mod pods;
 pub mod processes;
+mod push;
 mod recorder;
 mod rooted;
 pub mod server;
+mod sharing;
 pub mod shutdown;
 mod starts;
 mod usage;
@@ -163,6 +165,8 @@ async fn run_node(
     let _eviction = tasks.spawn("eviction", move || {
         eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
     });
+    let (followed, shared) = (context.clone(), context.clone());
+    let _catalog = tasks.spawn("image-catalog", move || sharing::upkeep::watch(followed.clone()));
     let status_context = context.clone();
     let _node = tasks
         .spawn("node-status", move || node::register::run(status_context.clone(), machine.clone()));
@@ -172,6 +176,7 @@ async fn run_node(
             let (tidied, compared) = (context.clone(), (context.clone(), known.clone()));
             let _housekeeping = [
                 tasks.spawn("housekeeping", move || gc::run(tidied.clone())),
+                tasks.spawn("shared-images", move || sharing::upkeep::run(shared.clone())),
                 tasks.spawn("leftovers", move || {
                     leftovers::run(compared.0.clone(), compared.1.clone())
                 }),

@@ -27,6 +27,7 @@ pub mod quota;
 mod resize;
 mod service_families;
 pub mod services;
+mod shared_images;
 pub mod webhook;
 
 pub use attributes::{Attributes, Operation};
@@ -144,6 +145,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(ingress_annotations::IngressAnnotations),
         Box::new(foreign_settings::ForeignSettings),
         Box::new(admin_access::DeviceAdminAccess),
+        Box::new(shared_images::SharedImages),
         Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),
         Box::new(Webhooks::new(true, Arc::clone(&conditions))),

@@ -16,12 +16,12 @@ use rbac::Index;
 use rkube_api::authority::ROOT_CA;
 use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
-use rkube_api::{ApiError, Reason, balancer, coredns};
+use rkube_api::{ApiError, Reason, balancer, coredns, images};
 
 /// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
-/// addresses.
-const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 3] =
-    [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS];
+/// addresses, and list the shared images.
+const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 4] =
+    [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS, images::CONFIG_MAP];
 
 /// Authorizes a request and returns the reason for allowing it, which may be empty.
 ///
@@ -56,6 +56,10 @@ fn authorize_node(
 ) -> Result<(), String> {
     let reads = matches!(request.verb, "get" | "list" | "watch");
     let allowed = match (request.group, request.resource) {
+        // Nodes copy shared images from each other. The rest of an agent's API can run commands.
+        ("", "nodes") if request.subresource == "proxy" => {
+            request.verb == "get" && images::is_blob_path(request.path)
+        }
         ("", "nodes") => return own_node(node, request),
         ("", "pods") => return own_pods(node, request, graph),
         ("", "secrets" | "configmaps" | "serviceaccounts") => {
@@ -359,6 +363,22 @@ mod tests {
         ];
         for (method, uri) in no {
             assert!(!allowed(&node, method, uri), "{uri}");
+        }
+    }
+
+    #[test]
+    fn node_can_read_shared_images_and_nothing_else_of_an_agent() {
+        let (node, digest) = (Identity::node("n1"), format!("sha256:{}", "0".repeat(64)));
+        let copy = images::copy_path("n2", &digest);
+        let blob = format!("{copy}/{digest}");
+        assert!(allowed(&node, Method::GET, &blob));
+        assert!(allowed(&node, Method::GET, &images::config_map_path()));
+        assert!(!allowed(&Identity::new("jane", []), Method::GET, &blob));
+        assert!(!allowed(&node, Method::PUT, &images::config_map_path()));
+        assert!(!allowed(&node, Method::PUT, &blob));
+        let other_port = blob.replace("n2", "n2:8080");
+        for path in [&copy, &other_port, &format!("{blob}/x"), &format!("{copy}/pods")] {
+            assert!(!allowed(&node, Method::GET, path), "{path}");
         }
     }
 

@@ -1,12 +1,13 @@
 //! Lists, imports and removes the node's images, for `rkube image`.
 
-use super::{Body, Shared, json, text};
+use super::{Body, Query, Shared, json, text};
 use crate::pod::volumes;
-use crate::{gc, image_archives};
+use crate::{gc, image_archives, sharing};
 use futures::TryStreamExt;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use rkube_api::images::Loaded;
 use rkube_cri::CriError;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,21 +25,38 @@ pub async fn list(shared: &Shared) -> Response<Body> {
     }
 }
 
-/// Imports the archive in the request body, and responds with the image names, one per line.
+/// Imports the archive in the request body, and responds with the image names, one per line. With `share`, offers
+/// the images to other nodes and responds with [`Loaded`].
 pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
+    let share = Query::of(&request).flag("share");
+    let _import = shared.context.images.sharing.imports.read().await;
     let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
     let mut archive = StreamReader::new(body);
     let socket = Path::new(&shared.context.config.container_runtime_endpoint);
     let imported = image_archives::import(socket, &mut archive).await;
     // Drain the body: a client that is still sending would get a reset instead of the response.
     let _ = tokio::io::copy(&mut archive, &mut tokio::io::sink()).await;
+    shared.context.images.mark_changed();
     match imported {
-        Ok(names) => {
-            shared.context.images.mark_changed();
-            text(StatusCode::OK, names.join("\n"))
-        }
+        Ok(names) if share => match offer(shared, names).await {
+            Ok(loaded) => json(&loaded),
+            Err(error) => text(StatusCode::BAD_GATEWAY, error.to_string()),
+        },
+        Ok(names) => text(StatusCode::OK, names.join("\n")),
         Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
     }
+}
+
+async fn offer(shared: &Shared, names: Vec<String>) -> sharing::Result<Loaded> {
+    let (images, mut loaded) = (&shared.context.images, Loaded::default());
+    for name in names {
+        let removed = || sharing::Error(format!("{name} was removed during the import"));
+        let target = images.store.image(&name).await?.ok_or_else(removed)?.target;
+        images.sharing.offer(&target).await?;
+        loaded.images.insert(target.digest.clone(), images.sharing.entry(&target));
+        loaded.names.push((name, target.digest));
+    }
+    Ok(loaded)
 }
 
 /// Removes an image with all its names, unless a container uses it. Responds with those names, one per line.

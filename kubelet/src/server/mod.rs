@@ -10,6 +10,7 @@ mod images;
 mod logs;
 mod metrics;
 mod node_logs;
+mod sharing;
 mod stream;
 mod tls;
 mod volumes;
@@ -202,6 +203,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
                 .unwrap_or_else(|error| text(StatusCode::BAD_GATEWAY, error.to_string())),
             _ => text(StatusCode::BAD_REQUEST, "the parameter name is required\n"),
         },
+        ["images", path @ ..] => sharing::serve(&shared, path, request).await,
         ["pods"] | ["pods", ""] if is_get => metrics::pods(&shared),
         ["runningpods"] | ["runningpods", ""] if is_get => metrics::running_pods(&shared).await,
         ["logs", ..] if Query::of(&request).get("query").is_some() => {

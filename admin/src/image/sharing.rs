@@ -1,0 +1,158 @@
+//! The changes that `rkube image` makes to the catalog of shared images.
+
+use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
+use kube::api::{Api, PostParams};
+use rkube_api::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often a change is attempted while builds change the catalog.
+const MAX_ATTEMPTS: usize = 50;
+
+/// Reads a node's response to an import. It has only names if the node was not asked to share, or is too old to.
+pub fn parse(response: &[u8]) -> Loaded {
+    serde_json::from_slice(response).unwrap_or_else(|_| {
+        let text = String::from_utf8_lossy(response);
+        let names = text.lines().map(|name| (name.to_owned(), String::new())).collect();
+        Loaded { names, ..Loaded::default() }
+    })
+}
+
+/// The result of importing one archive. Only what a majority of the nodes report counts, so that a compromised node
+/// cannot redirect a name.
+#[derive(Debug, Default, PartialEq)]
+pub struct Outcome {
+    /// The name, digest and entry of each image to share.
+    shared: Vec<(String, String, Entry)>,
+    /// The names that were loaded without an agreed digest.
+    pub unshared: Vec<String>,
+}
+
+impl Outcome {
+    pub fn of(reports: &BTreeMap<String, Loaded>) -> Self {
+        let mut votes: BTreeMap<&String, BTreeMap<&String, _>> = BTreeMap::new();
+        for (node, loaded) in reports {
+            for (name, digest) in &loaded.names {
+                let image = loaded.images.get(digest).map(|entry| (digest, entry));
+                votes.entry(name).or_default().insert(node, image);
+            }
+        }
+        let is_majority = |count: usize| count * 2 > reports.len();
+        let mut outcome = Self::default();
+        for (name, votes) in votes.into_iter().filter(|(_, votes)| is_majority(votes.len())) {
+            let agreed = votes.values().flatten().find_map(|&(digest, entry)| {
+                let same = |(d, e): (&String, &Entry)| {
+                    (d, &e.media_type, e.size) == (digest, &entry.media_type, entry.size)
+                };
+                let voters = votes.iter().filter(|(_, vote)| vote.is_some_and(same));
+                let nodes = BTreeSet::from_iter(voters.map(|(&node, _)| node.clone()));
+                is_majority(nodes.len())
+                    .then(|| (name.clone(), digest.clone(), Entry { nodes, ..entry.clone() }))
+            });
+            match agreed {
+                Some(image) => outcome.shared.push(image),
+                None => outcome.unshared.push(name.clone()),
+            }
+        }
+        outcome
+    }
+
+    /// Publishes the shared names. Withdraws the others, whose earlier image would hide the loaded one.
+    pub fn apply(&self, catalog: &mut Catalog) {
+        for (name, digest, entry) in &self.shared {
+            catalog.publish(digest, entry, std::slice::from_ref(name));
+        }
+        catalog.names.retain(|name, _| !self.unshared.contains(name));
+    }
+}
+
+/// Removes the copies on these nodes, or on all, from the catalog. An image without copies is no longer shared.
+pub fn forget(catalog: &mut Catalog, image: &str, nodes: Option<&[String]>) {
+    let Some(digest) = catalog.find(image).map(|(digest, _)| digest.clone()) else { return };
+    let Some(entry) = catalog.images.get_mut(&digest) else { return };
+    entry.nodes.retain(|holder| nodes.is_some_and(|nodes| !nodes.contains(holder)));
+    if entry.nodes.is_empty() {
+        catalog.remove(&digest);
+    }
+}
+
+/// Shares an image again as `before` did, if any of these nodes still has it because a container uses it.
+pub async fn keep_remaining(
+    client: &Client,
+    before: &Catalog,
+    image: &str,
+    nodes: &[&String],
+) -> Result<()> {
+    let Some((digest, entry)) = before.find(image) else { return Ok(()) };
+    let mut entry = Entry { nodes: BTreeSet::new(), ..entry.clone() };
+    for &node in nodes {
+        let request = http::Request::get(copy_path(node, digest)).body(Vec::new())?;
+        if client.request_text(request).await.is_ok() {
+            entry.nodes.insert(node.clone());
+        }
+    }
+    if !entry.nodes.is_empty() {
+        let names = before.names.iter().filter(|(_, named)| *named == digest);
+        let names = Vec::from_iter(names.map(|(name, _)| name.clone()));
+        edit(client, |catalog| catalog.publish(digest, &entry, &names)).await?;
+    }
+    Ok(())
+}
+
+/// Changes the catalog, and returns it as it was before.
+pub async fn edit(client: &Client, change: impl Fn(&mut Catalog)) -> Result<Catalog> {
+    const FAILED: &str = "failed to update the catalog of shared images";
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), CONFIG_MAP.0);
+    for _ in 0..MAX_ATTEMPTS {
+        let stored = maps.get_opt(CONFIG_MAP.1).await.context(FAILED)?;
+        let mut before = Catalog::default();
+        let changed = Catalog::edit(stored.as_ref(), |catalog| {
+            before = catalog.clone();
+            change(catalog);
+        });
+        let written = match (changed.map_err(anyhow::Error::msg)?, stored) {
+            (None, _) => return Ok(before),
+            (Some(map), Some(_)) => maps.replace(CONFIG_MAP.1, &PostParams::default(), &map).await,
+            (Some(map), None) => maps.create(&PostParams::default(), &map).await,
+        };
+        match written {
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            written => return written.map(|_| before).context(FAILED),
+        }
+    }
+    bail!("{FAILED}: too many concurrent changes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loaded(names: &[&str], digest: &str) -> Loaded {
+        let names = names.iter().map(|&name| (name.to_owned(), digest.to_owned())).collect();
+        Loaded { names, images: [(digest.to_owned(), Entry::default())].into() }
+    }
+
+    fn outcome<const N: usize>(reports: [Loaded; N]) -> Outcome {
+        Outcome::of(&(0..).map(|node| format!("n{node}")).zip(reports).collect())
+    }
+
+    #[test]
+    fn minority_of_nodes_cannot_redirect_or_add_a_name() {
+        let honest = || loaded(&["app"], "good");
+        let entry = Entry { nodes: ["n1".into(), "n2".into()].into(), ..Entry::default() };
+        let expected =
+            Outcome { shared: vec![("app".into(), "good".into(), entry)], unshared: Vec::new() };
+        assert_eq!(outcome([loaded(&["app", "other"], "bad"), honest(), honest()]), expected);
+        let split = outcome([loaded(&["app"], "bad"), honest()]);
+        assert_eq!(split, Outcome { shared: Vec::new(), unshared: vec!["app".into()] });
+    }
+
+    #[test]
+    fn name_that_is_loaded_without_sharing_is_withdrawn() {
+        let mut catalog = Catalog::default();
+        outcome([loaded(&["app", "other"], "old")]).apply(&mut catalog);
+        outcome([parse(b"app")]).apply(&mut catalog);
+        assert_eq!(Vec::from_iter(catalog.names.keys()), ["other"]);
+    }
+}

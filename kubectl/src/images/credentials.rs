@@ -1,0 +1,220 @@
+//! Reads the user's registry credentials as Docker does: from `config.json`, or from the helper that it names.
+
+use crate::error::{Error, Result};
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use rkube_dockerfile::protocol::{Credentials, Sensitive};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+/// The key under which `docker login` stores the credentials of Docker Hub.
+const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
+/// What a helper prints for a registry that it does not know.
+const NOT_FOUND: &str = "credentials not found";
+/// The user name with which a helper marks its secret as an identity token.
+const TOKEN_USER: &str = "<token>";
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Config {
+    auths: Option<BTreeMap<String, Stored>>,
+    creds_store: Option<String>,
+    cred_helpers: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Stored {
+    auth: String,
+    #[serde(alias = "Username")]
+    username: String,
+    #[serde(alias = "Secret")]
+    password: String,
+    identitytoken: String,
+}
+
+/// The user's credentials for the registries of these images, by registry.
+pub async fn credentials(
+    images: impl IntoIterator<Item = &str>,
+) -> Result<BTreeMap<String, Credentials>> {
+    let registries = BTreeSet::from_iter(images.into_iter().map(rkube_api::images::registry));
+    let mut found = BTreeMap::new();
+    let Some(path) = config_path().filter(|_| !registries.is_empty()) else { return Ok(found) };
+    let config = read(&path).map_err(|why| Error::msg(format!("{}: {why}", path.display())))?;
+    for registry in registries {
+        let credentials = config.lookup(registry).await.map_err(|why| {
+            Error::msg(format!(
+                "failed to get the credentials for {registry}: {why} (see {})",
+                path.display()
+            ))
+        })?;
+        if credentials != Credentials::default() {
+            found.insert(registry.to_owned(), credentials);
+        }
+    }
+    Ok(found)
+}
+
+/// The credentials as the `.dockerconfigjson` of a Secret; `None` if there are none.
+pub fn pull_secret(credentials: &BTreeMap<String, Credentials>) -> Option<String> {
+    let entries = credentials.iter().map(|(registry, one)| {
+        let auth = STANDARD.encode(format!("{}:{}", one.username, one.password.0));
+        (key(registry), json!({"auth": auth, "identitytoken": one.identity_token}))
+    });
+    (!credentials.is_empty()).then(|| json!({"auths": BTreeMap::from_iter(entries)}).to_string())
+}
+
+fn config_path() -> Option<PathBuf> {
+    let variable =
+        |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let home = || Some(variable("HOME").or_else(|| variable("USERPROFILE"))?.join(".docker"));
+    Some(variable("DOCKER_CONFIG").or_else(home)?.join("config.json"))
+}
+
+fn read(path: &Path) -> Result<Config, String> {
+    let text = match crate::io::read_text(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        text => text.map_err(|error| error.to_string())?,
+    };
+    if text.trim().is_empty() {
+        return Ok(Config::default());
+    }
+    // The parser's message could quote a secret.
+    serde_json::from_str(&text)
+        .map_err(|e| format!("invalid Docker configuration at line {}", e.line()))
+}
+
+/// The key of a registry in `config.json` and for helpers.
+fn key(registry: &str) -> &str {
+    if registry == "docker.io" { DOCKER_HUB_KEY } else { registry }
+}
+
+/// The value for a registry. A key may be a URL.
+fn entry<'a, T>(map: &'a Option<BTreeMap<String, T>>, registry: &str) -> Option<&'a T> {
+    let names_registry = |key: &str| {
+        let host = key.rsplit("://").next().and_then(|rest| rest.split('/').next());
+        host == Some(registry) || (registry == "docker.io" && host == Some("index.docker.io"))
+    };
+    let map = map.as_ref()?;
+    map.get(key(registry)).or_else(|| map.iter().find(|(key, _)| names_registry(key)).map(|e| e.1))
+}
+
+impl Config {
+    fn helper(&self, registry: &str) -> Option<&str> {
+        let helper = entry(&self.cred_helpers, registry).or(self.creds_store.as_ref());
+        helper.map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    async fn lookup(&self, registry: &str) -> Result<Credentials, String> {
+        match self.helper(registry) {
+            Some(name) if name.contains(['/', '\\']) => Err(format!("invalid helper {name:?}")),
+            Some(name) => run_helper(&format!("docker-credential-{name}"), key(registry)).await,
+            None => entry(&self.auths, registry).cloned().unwrap_or_default().decode(),
+        }
+    }
+}
+
+impl Stored {
+    fn decode(self) -> Result<Credentials, String> {
+        let Stored { auth, mut username, mut password, identitytoken: mut token } = self;
+        if !auth.is_empty() {
+            let bytes = STANDARD_NO_PAD.decode(auth.trim().trim_end_matches('=')).ok();
+            let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
+            let pair = text.split_once(':').ok_or("auth is not a base64-encoded USER:PASSWORD")?;
+            (username, password) = (pair.0.to_owned(), pair.1.to_owned());
+        }
+        if username == TOKEN_USER {
+            (username, token) = (String::new(), std::mem::take(&mut password));
+        }
+        Ok(Credentials {
+            username,
+            password: Sensitive(password),
+            identity_token: Sensitive(token),
+        })
+    }
+}
+
+/// Runs `PROGRAM get`. Its standard error is the user's, because a helper may prompt there.
+async fn run_helper(program: &str, server: &str) -> Result<Credentials, String> {
+    let failed = |error: std::io::Error| format!("failed to run {program}: {error}");
+    let mut command = Command::new(program);
+    command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().map_err(failed)?;
+    if let Some(mut input) = child.stdin.take() {
+        // A helper that does not read its input reports any problem through its exit status.
+        let _ = input.write_all(server.as_bytes()).await;
+    }
+    let output = child.wait_with_output().await.map_err(failed)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    match output.status.success() {
+        true => serde_json::from_str::<Stored>(&text)
+            .map_err(|_| format!("{program} printed invalid JSON"))?
+            .decode(),
+        false if text.contains(NOT_FOUND) => Ok(Credentials::default()),
+        false => Err(format!("{program} failed ({}): {:?}", output.status, text.trim())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(json: serde_json::Value) -> Config {
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_the_entry_of_the_registry_is_read() {
+        let config = config(json!({"auths": {
+            DOCKER_HUB_KEY: {"auth": "aHViOnA6dw=="},
+            "https://reg.x:5000/v2/": {"username": "url", "password": "p"},
+            "broken.x": {"auth": "secret"},
+        }}));
+        let hub = config.lookup("docker.io").await.unwrap();
+        assert_eq!((hub.username.as_str(), hub.password.0.as_str()), ("hub", "p:w"));
+        assert_eq!(config.lookup("reg.x:5000").await.unwrap().username, "url");
+        assert_eq!(config.lookup("reg.x").await.unwrap(), Credentials::default());
+        assert!(!config.lookup("broken.x").await.unwrap_err().contains("secret"));
+        let secret = pull_secret(&[("docker.io".to_owned(), hub)].into()).unwrap();
+        assert!(secret.contains(DOCKER_HUB_KEY) && secret.contains("aHViOnA6dw=="), "{secret}");
+        assert_eq!(pull_secret(&BTreeMap::new()), None);
+    }
+
+    #[test]
+    fn helper_of_a_registry_takes_precedence_over_the_store() {
+        let config =
+            config(json!({"credsStore": "pass", "credHelpers": {"a.x": "ecr", "b.x": ""}}));
+        assert_eq!(
+            ["a.x", "b.x", "c.x"].map(|r| config.helper(r)),
+            [Some("ecr"), None, Some("pass")]
+        );
+    }
+
+    #[cfg(unix)]
+    #[tokio::test]
+    async fn helper_returns_a_password_a_token_nothing_or_an_error() {
+        use std::os::unix::fs::PermissionsExt;
+        let script = r#"#!/bin/sh
+            case $(cat) in
+            a.x) echo '{"ServerURL": "a.x", "Username": "u", "Secret": "p"}' ;;
+            b.x) echo '{"Username": "<token>", "Secret": "t"}' ;;
+            c.x) echo credentials not found in native keychain; exit 1 ;;
+            *) echo locked; exit 1 ;;
+            esac"#;
+        let dir = tempfile::tempdir().unwrap();
+        let helper = dir.path().join("helper");
+        std::fs::write(&helper, script).unwrap();
+        std::fs::set_permissions(&helper, PermissionsExt::from_mode(0o755)).unwrap();
+        let get = |server| run_helper(helper.to_str().unwrap(), server);
+        assert_eq!(get("a.x").await.unwrap().password.0, "p");
+        assert_eq!(get("b.x").await.unwrap().identity_token.0, "t");
+        assert_eq!(get("c.x").await.unwrap(), Credentials::default());
+        assert!(get("d.x").await.unwrap_err().contains("locked"));
+    }
+}

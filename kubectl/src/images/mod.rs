@@ -1,0 +1,104 @@
+//! Resolves, publishes and pushes images through a node's agent. [`rkube_api::images`] describes the routes.
+
+mod catalog;
+mod credentials;
+
+pub use catalog::{publish, unpublish};
+pub use credentials::{credentials, pull_secret};
+pub use rkube_api::images::{Image, PullPolicy};
+
+use crate::client::{JSON, escape};
+use crate::context::Context;
+use crate::error::{Error, Result, Status};
+use bytes::Bytes;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use rkube_api::images::{PushRequest, ResolveRequest, check_tag, is_valid};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The limit for an agent's response, whose largest part is an image's configuration.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+
+/// Looks up an image that is shared or present on the node, without contacting a registry.
+pub async fn find(ctx: &Context, node: &str, name: &str) -> Result<Option<Image>> {
+    request_image(ctx, node, name, PullPolicy::Never, None).await
+}
+
+/// Resolves an image, and pulls it with the user's credentials as the policy requires. A name that is pulled is no
+/// longer shared, so that it means the registry's image on every node.
+pub async fn resolve(ctx: &Context, node: &str, name: &str, policy: PullPolicy) -> Result<Image> {
+    let absent = || Error::msg(format!("the image {name} is not present and may not be pulled"));
+    if policy != PullPolicy::Always {
+        match find(ctx, node, name).await? {
+            Some(image) => return Ok(image),
+            None if policy == PullPolicy::Never => return Err(absent()),
+            None => {}
+        }
+    }
+    let docker_config = pull_secret(&credentials([name]).await?);
+    let image = request_image(ctx, node, name, policy, docker_config).await?.ok_or_else(absent)?;
+    if policy == PullPolicy::Always {
+        catalog::withdraw(ctx, name, Some(node)).await?;
+    }
+    Ok(image)
+}
+
+/// Pushes a node's copy of a shared image with the user's credentials. Returns the digest in the registry.
+pub async fn push(ctx: &Context, node: &str, digest: &str, tag: &str) -> Result<String> {
+    let tag = check_tag(tag).map_err(Error::msg)?;
+    let docker_config = pull_secret(&credentials([tag.as_str()]).await?);
+    let request = PushRequest { digest: digest.to_owned(), tag, docker_config };
+    decode(&call(ctx, Method::POST, &route(node, "push"), Some(&request)).await?)
+}
+
+async fn request_image(
+    ctx: &Context,
+    node: &str,
+    name: &str,
+    policy: PullPolicy,
+    docker_config: Option<String>,
+) -> Result<Option<Image>> {
+    if !is_valid(name) {
+        return Err(Error::msg(format!("{name:?} is not a valid image name")));
+    }
+    let request = ResolveRequest { name: name.to_owned(), policy, docker_config };
+    decode(&call(ctx, Method::POST, &route(node, "resolve"), Some(&request)).await?)
+}
+
+fn route(node: &str, operation: &str) -> String {
+    format!("/api/v1/nodes/{}/proxy/images/{operation}", escape(node))
+}
+
+/// Sends a request to an agent. Unlike other requests, its body is never logged, because it may hold credentials.
+async fn call(
+    ctx: &Context,
+    method: Method,
+    path: &str,
+    body: Option<&impl Serialize>,
+) -> Result<Bytes> {
+    let body = body.map(serde_json::to_vec).transpose().map_err(|e| Error::msg(e.to_string()))?;
+    let request = Request::builder().method(method).uri(path).header("content-type", JSON);
+    let request = request.body(body.unwrap_or_default().into());
+    let request = request.map_err(|e| Error::msg(format!("invalid request {path:?}: {e}")))?;
+    let (head, body) = ctx.http().await?.forward(request).await?.into_parts();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+    let body = body.map_err(|e| Error::msg(format!("failed to read {path}: {e}")))?.to_bytes();
+    if head.status.is_success() {
+        return Ok(body);
+    }
+    let status = Status::parse(head.status.as_u16(), &body);
+    Err(match head.status {
+        _ if status.is_status_object => Error::Status(Box::new(status)),
+        StatusCode::NOT_FOUND => {
+            Error::msg("the node's agent cannot share images; upgrade rkube there")
+        }
+        // The text may come from a registry.
+        _ => Error::msg(String::from_utf8_lossy(&body).trim().replace(char::is_control, " ")),
+    })
+}
+
+fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
+    serde_json::from_slice(response)
+        .map_err(|e| Error::msg(format!("the node's agent sent an invalid response: {e}")))
+}

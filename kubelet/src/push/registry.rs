@@ -1,0 +1,323 @@
+//! The upload half of the OCI distribution protocol, with basic and token authentication.
+
+use super::connection::{self, Content};
+use super::hosts::Host;
+use crate::sharing::{Error, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::header::{
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT, WWW_AUTHENTICATE,
+};
+use http::request::Builder;
+use http::{Method, Request, Response, StatusCode, Uri};
+use rkube_api::uri::escape;
+use rkube_cri::config::AuthConfig;
+use rkube_cri::oci::{self, Descriptor};
+use rustls::ClientConfig;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const MAX_REDIRECTS: usize = 5;
+
+/// A request body that can be sent again.
+struct Body<'a> {
+    media_type: &'a str,
+    size: u64,
+    content: &'a (dyn Fn() -> Content + Sync),
+}
+
+/// One repository of a registry.
+pub struct Registry {
+    host: Host,
+    tls: Arc<ClientConfig>,
+    repository: String,
+    credentials: AuthConfig,
+    /// The response to the registry's last challenge.
+    authorization: Option<String>,
+}
+
+impl Registry {
+    pub fn new(host: Host, repository: &str, credentials: AuthConfig) -> Result<Self> {
+        let tls = connection::tls_config(&host).map_err(Error)?;
+        Ok(Self { host, tls, repository: repository.to_owned(), credentials, authorization: None })
+    }
+
+    /// Whether the repository is known to have a blob. If the registry denies this request, the upload reports why.
+    pub async fn has_blob(&mut self, digest: &str) -> Result<bool> {
+        let url = self.url(&format!("blobs/{digest}"))?;
+        Ok(self.request(Method::HEAD, url, None).await?.status().is_success())
+    }
+
+    pub async fn put_blob(
+        &mut self,
+        blob: &Descriptor,
+        content: &(dyn Fn() -> Content + Sync),
+    ) -> Result<()> {
+        let start = self.url("blobs/uploads/")?;
+        let started = success(self.request(Method::POST, start.clone(), None).await?)?;
+        let url =
+            with_query(&location(&start, &started)?, &format!("digest={}", escape(&blob.digest)))?;
+        let body = Body { media_type: "application/octet-stream", size: blob.size, content };
+        success(self.request(Method::PUT, url, Some(&body)).await?).map(drop)
+    }
+
+    pub async fn put_manifest(&mut self, tag: &str, manifest: Bytes) -> Result<()> {
+        let content = || once(manifest.clone());
+        let body =
+            Body { media_type: oci::MANIFEST, size: manifest.len() as u64, content: &content };
+        let url = self.url(&format!("manifests/{tag}"))?;
+        success(self.request(Method::PUT, url, Some(&body)).await?).map(drop)
+    }
+
+    fn url(&self, path: &str) -> Result<Uri> {
+        parse(&format!("{}/{}/{path}", self.host.url, self.repository))
+    }
+
+    /// Sends a request, follows redirects, and responds to one challenge. Only the registry receives credentials.
+    async fn request(
+        &mut self,
+        method: Method,
+        mut url: Uri,
+        body: Option<&Body<'_>>,
+    ) -> Result<Response<Bytes>> {
+        let (registry, mut is_challenged) = (parse(&self.host.url)?, false);
+        for _ in 0..=MAX_REDIRECTS {
+            let is_registry = origin(&url) == origin(&registry);
+            let mut request = Request::builder().method(&method).uri(&url);
+            if is_registry {
+                request = self.with_credentials(request);
+            }
+            let response = self.send(request, body).await?;
+            match response.status() {
+                StatusCode::UNAUTHORIZED if is_registry && !is_challenged => {
+                    self.authorization = self.authenticate(&response).await?;
+                    is_challenged = true;
+                }
+                status if status.is_redirection() => url = location(&url, &response)?,
+                _ => return Ok(response),
+            }
+        }
+        Err(Error(format!("stopped after {MAX_REDIRECTS} redirects")))
+    }
+
+    fn with_credentials(&self, mut request: Builder) -> Builder {
+        for (name, value) in &self.host.headers {
+            request = request.header(name, value);
+        }
+        self.authorization
+            .iter()
+            .fold(request, |request, value| request.header(AUTHORIZATION, value))
+    }
+
+    async fn send(&self, request: Builder, body: Option<&Body<'_>>) -> Result<Response<Bytes>> {
+        let request = request
+            .header(USER_AGENT, "rkube")
+            .header(CONTENT_LENGTH, body.map_or(0, |body| body.size));
+        let request = match body {
+            Some(body) => request.header(CONTENT_TYPE, body.media_type).body((body.content)()),
+            None => request.body(stream::empty().boxed()),
+        };
+        let request = request.map_err(|error| Error(format!("invalid request: {error}")))?;
+        let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+        connection::send(&self.tls, request).await.map_err(|error| {
+            let causes = std::iter::successors(error.source(), |cause| cause.source());
+            Error(
+                causes.fold(format!("{server}: {error}"), |text, cause| format!("{text}: {cause}")),
+            )
+        })
+    }
+
+    fn basic(&self) -> Option<String> {
+        let AuthConfig { username, password, .. } = &self.credentials;
+        (!password.is_empty())
+            .then(|| format!("Basic {}", STANDARD.encode(format!("{username}:{password}"))))
+    }
+
+    /// The `Authorization` header that a 401 response requests.
+    async fn authenticate(&self, response: &Response<Bytes>) -> Result<Option<String>> {
+        let challenges = response.headers().get_all(WWW_AUTHENTICATE);
+        let bearer = challenges.iter().find_map(|header| bearer_parameters(header.to_str().ok()?));
+        let Some(parameters) = bearer else { return Ok(self.basic()) };
+        let realm = parse(parameters.get("realm").map_or("", String::as_str))?;
+        if realm.scheme_str() != Some("https") && self.host.url.starts_with("https:") {
+            return Err(Error(format!("the registry's token server {realm} does not use HTTPS")));
+        }
+        let mut query =
+            format!("scope={}", escape(&format!("repository:{}:pull,push", self.repository)));
+        query.extend(
+            parameters.get("service").map(|service| format!("&service={}", escape(service))),
+        );
+        let response = if self.credentials.identity_token.is_empty() {
+            let request = Request::get(with_query(&realm, &query)?);
+            let request =
+                self.basic().into_iter().fold(request, |r, basic| r.header(AUTHORIZATION, basic));
+            self.send(request, None).await?
+        } else {
+            let token = escape(&self.credentials.identity_token);
+            let form = Bytes::from(format!(
+                "{query}&grant_type=refresh_token&client_id=rkube&refresh_token={token}"
+            ));
+            let (size, content) = (form.len() as u64, || once(form.clone()));
+            let body =
+                Body { media_type: "application/x-www-form-urlencoded", size, content: &content };
+            self.send(Request::post(realm), Some(&body)).await?
+        };
+        #[derive(Default, Deserialize)]
+        struct Grant {
+            token: Option<String>,
+            access_token: Option<String>,
+        }
+        let grant: Grant = serde_json::from_slice(success(response)?.body()).unwrap_or_default();
+        let token =
+            [grant.token, grant.access_token].into_iter().flatten().find(|token| !token.is_empty());
+        let token =
+            token.ok_or_else(|| Error("the registry's token server sent no token".to_owned()))?;
+        Ok(Some(format!("Bearer {token}")))
+    }
+}
+
+/// The parameters of a challenge such as `Bearer realm="URL",service="NAME"`.
+fn bearer_parameters(challenge: &str) -> Option<BTreeMap<String, String>> {
+    let (_, mut rest) =
+        challenge.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+    let mut parameters = BTreeMap::new();
+    while let Some((name, after)) = rest.split_once('=') {
+        let (value, tail) = match after.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => after.split_once(',').unwrap_or((after, "")),
+        };
+        parameters.insert(name.trim_matches([',', ' ']).to_ascii_lowercase(), value.to_owned());
+        rest = tail;
+    }
+    Some(parameters)
+}
+
+/// Turns an error status into an error with the registry's message.
+fn success(response: Response<Bytes>) -> Result<Response<Bytes>> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let detail =
+        body["errors"][0]["message"].as_str().map(|text| format!(": {text}")).unwrap_or_default();
+    let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+    let advice = if is_denied { "; check the credentials in ~/.docker/config.json" } else { "" };
+    Err(Error(format!("the registry responded with {status}{detail}{advice}")))
+}
+
+/// The `Location` of a response to a request for `base`.
+fn location(base: &Uri, response: &Response<Bytes>) -> Result<Uri> {
+    let header = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+    let target =
+        header.ok_or_else(|| Error("the registry's response has no location".to_owned()))?;
+    let (scheme, authority) = (origin(base).0, base.authority().map_or("", |a| a.as_str()));
+    let directory = base.path().rsplit_once('/').map_or("", |(directory, _)| directory);
+    parse(&match target {
+        _ if target.starts_with("http://") || target.starts_with("https://") => target.to_owned(),
+        _ if target.starts_with("//") => format!("{scheme}:{target}"),
+        _ if target.starts_with('/') => format!("{scheme}://{authority}{target}"),
+        _ => format!("{scheme}://{authority}{directory}/{target}"),
+    })
+}
+
+fn origin(url: &Uri) -> (&str, Option<&str>, u16) {
+    let scheme = url.scheme_str().unwrap_or("https");
+    (scheme, url.host(), url.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 }))
+}
+
+fn with_query(url: &Uri, query: &str) -> Result<Uri> {
+    parse(&format!("{url}{}{query}", if url.query().is_some() { '&' } else { '?' }))
+}
+
+fn parse(url: &str) -> Result<Uri> {
+    url.parse().map_err(|error| Error(format!("invalid registry URL: {error}")))
+}
+
+fn once(content: Bytes) -> Content {
+    stream::iter([Ok(content)]).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::{BodyExt, Full};
+    use hyper::body::Incoming;
+    use parking_lot::Mutex;
+    use tokio_util::task::AbortOnDropHandle;
+
+    /// A server that logs each request as `METHOD URI AUTHORIZATION BODY`.
+    struct Server {
+        url: String,
+        log: Arc<Mutex<Vec<String>>>,
+        _task: AbortOnDropHandle<()>,
+    }
+
+    /// Starts a registry with token authentication, which sends uploads to the server `storage`.
+    async fn serve(storage: String) -> Server {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let log = Arc::new(Mutex::new(Vec::new()));
+        let challenge = format!(r#"Bearer realm="{url}/token",scope="a:pull,push",service=reg"#);
+        let respond = async |request: Request<Incoming>,
+                             log: &Mutex<Vec<_>>,
+                             challenge: &str,
+                             storage: &str| {
+            let (head, body) = request.into_parts();
+            let body = String::from_utf8(body.collect().await?.to_bytes().into()).unwrap();
+            let authorization =
+                head.headers.get(AUTHORIZATION).map_or("-", |v| v.to_str().unwrap());
+            log.lock().push(format!("{} {} {authorization} {body}", head.method, head.uri));
+            let response = match (head.uri.path(), authorization) {
+                ("/token" | "/upload", _) => Response::builder(),
+                (_, "Bearer t") => {
+                    Response::builder().header(LOCATION, format!("{storage}/upload?id=1"))
+                }
+                _ => Response::builder().status(401).header(WWW_AUTHENTICATE, challenge),
+            };
+            hyper::Result::Ok(
+                response.body(Full::<Bytes>::from(r#"{"access_token": "t"}"#)).unwrap(),
+            )
+        };
+        let requests = log.clone();
+        let task = tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let service =
+                    hyper::service::service_fn(|r| respond(r, &requests, &challenge, &storage));
+                let stream = hyper_util::rt::TokioIo::new(stream);
+                let _ = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(stream, service)
+                    .await;
+            }
+        });
+        Server { url, log, _task: AbortOnDropHandle::new(task) }
+    }
+
+    #[tokio::test]
+    async fn token_is_requested_with_the_credentials_and_sent_only_to_the_registry() {
+        let query = "scope=repository%3Aa%3Apull%2Cpush&service=reg";
+        let password =
+            AuthConfig { username: "u".into(), password: "p".into(), ..AuthConfig::default() };
+        let identity = AuthConfig { identity_token: "i".into(), ..AuthConfig::default() };
+        let grant = "grant_type=refresh_token&client_id=rkube&refresh_token=i";
+        for (credentials, token_request) in [
+            (password, format!("GET /token?{query} Basic dTpw ")),
+            (identity, format!("POST /token - {query}&{grant}")),
+        ] {
+            let storage = serve(String::new()).await;
+            let server = serve(storage.url.clone()).await;
+            let host = Host { url: format!("{}/v2", server.url), ..Host::default() };
+            let mut registry = Registry::new(host, "a", credentials).unwrap();
+            registry
+                .put_blob(&Descriptor::new("", "d".into(), 2), &|| once("xy".into()))
+                .await
+                .unwrap();
+            let start = |authorization| format!("POST /v2/a/blobs/uploads/ {authorization} ");
+            assert_eq!(*server.log.lock(), [start("-"), token_request, start("Bearer t")]);
+            assert_eq!(*storage.log.lock(), ["PUT /upload?id=1&digest=d - xy"]);
+        }
+    }
+}

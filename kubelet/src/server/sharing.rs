@@ -1,0 +1,105 @@
+//! The routes below `/images/`, which [`rkube_api::images`] describes.
+
+use super::{Body, Query, Shared, json, streamed, text, with_type};
+use crate::images::Images;
+use crate::sharing::{Error, Result, SharedImage};
+use crate::{credentials, push};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use rkube_api::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
+use rkube_cri::config::AuthConfig;
+use serde::de::DeserializeOwned;
+use std::path::Path;
+
+const MAX_REQUEST_BYTES: usize = 1 << 20;
+
+/// Handles a request for `/images/PATH`.
+pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -> Response<Body> {
+    match route(shared, path, request).await {
+        Ok(Some(response)) => response,
+        Ok(None) => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        Err(error) => text(StatusCode::UNPROCESSABLE_ENTITY, error.0),
+    }
+}
+
+async fn route(
+    shared: &Shared,
+    path: &[&str],
+    request: Request<Incoming>,
+) -> Result<Option<Response<Body>>> {
+    let images = &shared.context.images;
+    Ok(match (request.method().clone(), path) {
+        (Method::POST, ["resolve"]) => Some(json(&resolve(images, read(request).await?).await?)),
+        (Method::POST, ["push"]) => Some(json(&push(shared, read(request).await?).await?)),
+        (Method::DELETE, ["tags"]) => {
+            let name =
+                check_tag(Query::of(&request).get("name").unwrap_or_default()).map_err(Error)?;
+            images.store.delete_image(&name).await?;
+            images.mark_changed();
+            Some(text(StatusCode::OK, ""))
+        }
+        (Method::GET, ["shared", digest]) => {
+            Some(json(&images.sharing.entry(&copy(images, digest).await?)))
+        }
+        (Method::PUT, ["shared", digest]) if is_digest(digest) => {
+            let image = SharedImage { digest: (*digest).to_owned(), entry: read(request).await? };
+            // Offering an existing copy again restarts the time for which it is kept without a catalog entry.
+            images.sharing.offer(&images.sharing.hold(&image).await?).await?;
+            images.mark_changed();
+            Some(text(StatusCode::OK, ""))
+        }
+        (Method::GET, ["shared", digest, blob]) => {
+            let content = images.sharing.blob(digest, blob).await?;
+            content.map(|content| {
+                with_type(StatusCode::OK, "application/octet-stream", streamed(content))
+            })
+        }
+        _ => None,
+    })
+}
+
+async fn resolve(images: &Images, request: ResolveRequest) -> Result<Option<Image>> {
+    let auth = credentials_for(&request.name, request.docker_config.as_deref())?;
+    let Some(found) = images.resolve(&request.name, request.policy, auth).await.map_err(Error)?
+    else {
+        return Ok(None);
+    };
+    let config = serde_json::from_slice(&found.image.config)
+        .map_err(|error| Error(format!("invalid configuration of {}: {error}", request.name)))?;
+    Ok(Some(Image {
+        reference: found.reference,
+        digest: found.digest,
+        id: found.image.manifest.config.digest,
+        config,
+        shared: found.is_shared,
+    }))
+}
+
+async fn push(shared: &Shared, request: PushRequest) -> Result<String> {
+    let (images, socket) =
+        (&shared.context.images, &shared.context.config.container_runtime_endpoint);
+    let tag = check_tag(&request.tag).map_err(Error)?;
+    let auth = credentials_for(&tag, request.docker_config.as_deref())?.into_iter().next();
+    let target = copy(images, &request.digest).await?;
+    let pushed =
+        push::push(&images.store, Path::new(socket), &target, &tag, auth.unwrap_or_default()).await;
+    pushed.map_err(|error| Error(format!("failed to push {tag}: {error}")))
+}
+
+async fn copy(images: &Images, digest: &str) -> Result<rkube_cri::oci::Descriptor> {
+    let copy = images.sharing.copy(digest).await?;
+    Ok(copy.ok_or_else(|| Error(format!("the node has no built or loaded image {digest}")))?.target)
+}
+
+fn credentials_for(image: &str, docker_config: Option<&str>) -> Result<Vec<AuthConfig>> {
+    let all = docker_config.map(credentials::parse).transpose().map_err(Error)?;
+    Ok(credentials::for_image(all.unwrap_or_default(), image))
+}
+
+async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T> {
+    let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES).collect().await;
+    let body = body.map_err(|error| Error(format!("failed to read the request: {error}")))?;
+    serde_json::from_slice(&body.to_bytes())
+        .map_err(|error| Error(format!("invalid request: {error}")))
+}
