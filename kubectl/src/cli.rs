@@ -123,6 +123,12 @@ pub enum Verb {
     /// Explain why a resource is not ready (kubectl has no such command)
     #[command(after_help = examples::WHY)]
     Why(cmd::why::WhyArgs),
+    /// Build an image from a Dockerfile on a node (kubectl has no such command)
+    #[command(after_help = examples::BUILD)]
+    Build(cmd::build::BuildArgs),
+    /// Show or remove the build cache of nodes (kubectl has no such command)
+    #[command(after_help = examples::BUILDER)]
+    Builder(cmd::build::BuilderArgs),
     /// Print the client and server version information
     Version(cmd::api::VersionArgs),
     /// Wait for a specific condition on one or many resources

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::fs;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The standard streams of one invocation.
@@ -21,8 +21,8 @@ pub struct Io {
     /// The warnings printed so far, so that each is printed only once.
     shown_warnings: Arc<Mutex<HashSet<String>>>,
     err_is_terminal: bool,
-    /// Whether a progress line is currently shown on the terminal.
-    waiting: Arc<AtomicBool>,
+    /// How many progress lines are currently shown on the terminal.
+    waiting: Arc<AtomicUsize>,
 }
 
 type Sink = Arc<Mutex<Box<dyn Write + Send>>>;
@@ -110,16 +110,39 @@ impl Io {
             crate::platform::terminal_size().map_or(80, |(columns, _)| usize::from(columns));
         let line: String =
             text.lines().next().unwrap_or("").chars().take(width.saturating_sub(1)).collect();
-        self.waiting.store(true, Ordering::Relaxed);
-        // A failed write to stderr cannot be reported.
-        let _ = lock(&self.err).write_all(format!("\r\x1b[2K{line}").as_bytes());
+        self.replace_progress(1, &line);
     }
 
-    /// Clears the progress line of [`Self::waiting`].
-    pub fn done_waiting(&self) {
-        if self.waiting.swap(false, Ordering::Relaxed) {
-            let _ = lock(&self.err).write_all(b"\r\x1b[2K");
+    /// Whether stderr is a terminal that can show [`Self::waiting_lines`].
+    pub fn can_redraw(&self) -> bool {
+        self.err_is_terminal && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+    }
+
+    /// Like [`Self::waiting`], with as many lines as fit on the terminal. They must have no control characters.
+    pub fn waiting_lines<'a>(&self, lines: impl Iterator<Item = &'a str>) {
+        let (columns, rows) = crate::platform::terminal_size().unwrap_or((80, 24));
+        let cut = |line: &str| line.chars().take(usize::from(columns).saturating_sub(1)).collect();
+        let lines: Vec<String> = lines.take(usize::from(rows).saturating_sub(1)).map(cut).collect();
+        if lines.is_empty() || !self.can_redraw() {
+            return self.done_waiting();
         }
+        // Wrapping is turned off meanwhile, because wide characters could still exceed the width.
+        self.replace_progress(lines.len(), &format!("\x1b[?7l{}\x1b[?7h", lines.join("\n")));
+    }
+
+    /// Clears the progress lines.
+    pub fn done_waiting(&self) {
+        if self.waiting.load(Ordering::Relaxed) > 0 {
+            self.replace_progress(0, "");
+        }
+    }
+
+    fn replace_progress(&self, lines: usize, text: &str) {
+        let mut err = lock(&self.err);
+        let above =
+            "\x1b[A\x1b[2K".repeat(self.waiting.swap(lines, Ordering::Relaxed).saturating_sub(1));
+        // A failed write to stderr cannot be reported.
+        let _ = err.write_all(format!("\r\x1b[2K{above}{text}").as_bytes());
     }
 
     /// Prints a server warning, unless it was printed before, and counts it.

@@ -5,6 +5,7 @@
 //! are preserved.
 
 mod archive;
+pub mod build;
 pub mod cli;
 pub mod client;
 mod cmd;

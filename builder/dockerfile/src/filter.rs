@@ -4,7 +4,7 @@ use crate::expand::UNKNOWN;
 use crate::pattern::Pattern;
 
 /// Selects the part of a context that a client must send. By default it selects nothing.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub struct ContextFilter {
     sources: Vec<Pattern>,
 }

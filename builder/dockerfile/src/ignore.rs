@@ -6,12 +6,12 @@ use crate::pattern::Pattern;
 use crate::{Error, path, syntax};
 
 /// Patterns that exclude paths, and exceptions that start with `!`. The last rule that covers a path decides.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Ignore {
     rules: Vec<Rule>,
 }
 
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
 struct Rule {
     pattern: Pattern,
     is_exception: bool,

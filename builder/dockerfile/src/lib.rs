@@ -36,6 +36,7 @@ pub use chmod::Chmod;
 pub use error::Error;
 pub use filter::ContextFilter;
 pub use image::{Config, Empty, Healthcheck, History, Image};
+pub use mount::parse_size;
 pub use options::{NamedContext, Options, Platform};
 pub use plan::{
     Copy, CopySource, ImageName, Mkdir, Mount, Network, Operation, Plan, Root, Run, Sharing, Stage,

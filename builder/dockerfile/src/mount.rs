@@ -83,10 +83,9 @@ pub(crate) fn plan(
     let mut fields = Fields::parse(state, text)?;
     let kind = fields.text("type").map_or("bind".into(), |kind| kind.to_ascii_lowercase());
     let written_target = fields.text("target");
-    let target = || match written_target.as_deref().map(|target| state.absolute(target)) {
-        None => Err("target is required".to_owned()),
-        Some(target) if target == "/" => Err("the target cannot be /".into()),
-        Some(target) => Ok(target),
+    let target = || match state.absolute(written_target.as_deref().unwrap_or(".")) {
+        target if target == "/" => Err("a target other than / is required".to_owned()),
+        target => Ok(target),
     };
     let origin = |fields: &mut Fields, default: Root| {
         let from = fields.text("from").and_then(|name| roots.get(&name).cloned());
@@ -117,7 +116,7 @@ pub(crate) fn plan(
             Some(Mount::Cache { target, id, sharing, read_only, from, source, mode, uid, gid })
         }
         "tmpfs" => {
-            let size = fields.text("size").map(|text| size(&text)).transpose()?;
+            let size = fields.text("size").map(|text| parse_size(&text)).transpose()?;
             Some(Mount::Tmpfs { target: target()?, size: size.filter(|size| *size > 0) })
         }
         "secret" => secret(state, &mut fields, written_target.is_some().then(target).transpose()?)?,
@@ -163,7 +162,7 @@ fn secret(
 }
 
 /// Parses a size such as `64m` or `1.5GB`, in powers of 1024.
-fn size(text: &str) -> Result<u64, String> {
+pub fn parse_size(text: &str) -> Result<u64, String> {
     let lowercase = text.to_ascii_lowercase();
     let (number, unit) =
         lowercase.split_at(lowercase.find(char::is_alphabetic).unwrap_or(text.len()));

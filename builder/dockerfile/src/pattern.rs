@@ -7,14 +7,14 @@ use std::ops::RangeInclusive;
 use std::str::Chars;
 
 /// A pattern for whole paths. A leading `/` has no meaning, in a pattern or in a path.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub struct Pattern {
     tokens: Vec<Token>,
     /// Text that every match contains, which rules out most paths quickly.
     required: String,
 }
 
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Token {
     Literal(char),
     /// One character other than `/`. `?` is a negated class without ranges.

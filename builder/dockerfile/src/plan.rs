@@ -5,6 +5,7 @@
 //! the executor hashes the files that it selects. Secret values are never part of a plan.
 
 use serde::{Deserialize, Serialize};
+use std::str::FromStr;
 
 use crate::{Chmod, Image, Platform};
 
@@ -100,6 +101,19 @@ pub enum Network {
     None,
     /// The node's network.
     Host,
+}
+
+impl FromStr for Network {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "default" => Ok(Network::Default),
+            "none" => Ok(Network::None),
+            "host" => Ok(Network::Host),
+            _ => Err(format!("invalid network {text:?}: expected default, none or host")),
+        }
+    }
 }
 
 /// A mount that exists while a command runs. Each `target` and `source` is an absolute path without `.` or `..`.

@@ -63,8 +63,6 @@ pub struct BuildRequest {
     /// The files of each [`crate::NamedContext::Directory`], by name.
     pub named_contexts: BTreeMap<String, Vec<Entry>>,
     pub options: Options,
-    /// The names of the image, as the user wrote them.
-    pub tags: Vec<String>,
     /// The contents of [`Options::secrets`] in standard Base64, by ID.
     pub secrets: BTreeMap<String, Sensitive>,
     /// Whether every step is executed even if it is cached.
@@ -172,7 +170,7 @@ pub enum Event {
     },
 }
 
-/// A built image.
+/// A built image. The node names it only by digest; the client publishes its tags.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Built {
@@ -180,10 +178,6 @@ pub struct Built {
     pub digest: String,
     /// The digest of the configuration, which Docker calls the image ID.
     pub id: String,
-    /// The reference by digest with which a pod on any node runs the image.
-    pub reference: String,
-    /// The normalized [`BuildRequest::tags`].
-    pub names: Vec<String>,
     /// The total size of the layers in bytes.
     pub size: u64,
     /// The image's configuration document.

@@ -27,13 +27,9 @@ pub(crate) fn plan(
     if let Some(mode) = line.flag("security").filter(|mode| *mode != "sandbox") {
         return Err(format!("RUN --security={mode} is not supported"));
     }
-    let network = match line.flag("network") {
-        None | Some("default") => options.network,
-        Some("none") => Network::None,
-        Some("host") => Network::Host,
-        Some(other) => {
-            return Err(format!("invalid --network {other:?}: expected default, none or host"));
-        }
+    let network = match line.flag("network").map(str::parse).transpose()? {
+        None | Some(Network::Default) => options.network,
+        Some(other) => other,
     };
     let mut mounts = Vec::new();
     for text in line.flag_values("mount") {

@@ -262,7 +262,7 @@ fn copies_have_clean_absolute_paths() {
 }
 
 const MOUNTS: &str = "FROM base
-RUN --network=none --mount=target=.,rw --mount=type=cache,dst=$HOME_DIR/.npm,sharing=locked,uid=7 \\
+RUN --network=none --mount=rw --mount=type=cache,dst=$HOME_DIR/.npm,sharing=locked,uid=7 \\
   --mount=type=secret,id=token --mount=type=secret,id=token,env=TOKEN --mount=type=secret,id=absent \\
   --mount=type=tmpfs,target=/t,size=1.5k [\"make\", \"$x\"]
 ";
@@ -329,7 +329,7 @@ fn errors_name_the_line_and_the_cause() {
         ("FROM a\nONBUILD RUN x", 2, "ONBUILD is not supported"),
         ("FROM a\nRUN \\\n --mount=type=ssh x", 2, "ssh mounts"),
         ("FROM a\nRUN --mount=type=cache,target=/a,size=1 x", 2, "no option \"size\""),
-        ("FROM a\nRUN --mount=type=cache x", 2, "target is required"),
+        ("FROM scratch\nRUN --mount=type=cache x", 2, "target other than /"),
         ("FROM a\nRUN --mount=type=secret,id=s,required x", 2, "--secret id=s"),
         ("FROM a\nRUN --security=insecure x", 2, "not supported"),
         ("FROM a\nRUN --device=gpu x", 2, "--device is not supported"),

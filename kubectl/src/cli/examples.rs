@@ -172,6 +172,23 @@ pub const WHY: &str = "Examples:
   # Find out why a deployment is not ready
   rkubectl why deploy/web";
 
+pub const BUILD: &str = "Examples:
+  # Build the Dockerfile of the current directory, for pods that name the image shop:1
+  rkubectl build -t shop:1 .
+
+  # Build one stage, with an argument and a secret
+  rkubectl build --target test --build-arg VERSION=2 --secret id=npmrc,src=.npmrc .
+
+  # Push the image to a registry, with the credentials of docker login
+  rkubectl build -t registry.example.com/shop:1 --push .";
+
+pub const BUILDER: &str = "Examples:
+  # Show the size of each node's build cache
+  rkubectl builder du
+
+  # Keep only the 2 GB that were used most recently
+  rkubectl builder prune --reserved-space 2GB";
+
 pub const WAIT: &str = "Examples:
   # Wait up to two minutes for pods to become ready
   rkubectl wait pods -l app=web --for=condition=Ready --timeout=2m

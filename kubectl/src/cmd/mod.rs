@@ -5,6 +5,7 @@ pub mod api;
 pub mod apply;
 pub mod auth;
 pub mod autoscale;
+pub mod build;
 pub mod certificate;
 mod change;
 pub mod cluster_dump;
@@ -95,6 +96,8 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Proxy(args) => proxy::run(ctx, &args).await,
         Verb::Top(args) => top::run(ctx, &args).await,
         Verb::Why(args) => why::run(ctx, &args).await,
+        Verb::Build(args) => build::build(ctx, &args).await,
+        Verb::Builder(args) => build::builder(ctx, &args).await,
         Verb::Version(args) => api::version(ctx, &args).await,
         Verb::Wait(args) => wait::run(ctx, &args).await,
         Verb::Cordon(args) => drain::cordon(ctx, &args, true).await,

@@ -4,10 +4,11 @@ use futures::Stream;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The editor to use if none is configured.
@@ -46,6 +47,13 @@ pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
 /// A file's permission bits.
 pub fn mode(metadata: &Metadata) -> u32 {
     metadata.permissions().mode() & 0o7777
+}
+
+/// A file's inode, and when its contents or attributes last changed.
+pub fn inode_and_change_time(metadata: &Metadata) -> (u64, Option<SystemTime>) {
+    let seconds = u64::try_from(metadata.ctime()).ok();
+    let changed = seconds.map(|seconds| Duration::new(seconds, metadata.ctime_nsec() as u32));
+    (metadata.ino(), changed.and_then(|changed| UNIX_EPOCH.checked_add(changed)))
 }
 
 pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {

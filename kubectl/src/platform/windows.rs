@@ -4,10 +4,11 @@ use crossterm_winapi::{ConsoleMode, Handle};
 use futures::Stream;
 use std::fs::{File, Metadata};
 use std::io;
+use std::os::windows::fs::MetadataExt;
 use std::os::windows::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 pub const DEFAULT_EDITOR: &str = "notepad";
 
@@ -63,6 +64,11 @@ pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
 
 pub fn mode(metadata: &Metadata) -> u32 {
     if metadata.is_dir() { 0o755 } else { 0o644 }
+}
+
+/// The standard library exposes neither on Windows, so the creation and modification times stand in for them.
+pub fn inode_and_change_time(metadata: &Metadata) -> (u64, Option<SystemTime>) {
+    (metadata.creation_time(), metadata.modified().ok())
 }
 
 /// Does nothing: files inherit the access rights of their directory.

@@ -1,0 +1,144 @@
+//! Requests to the builder in a node's agent, through the API server. Their bodies are never logged.
+
+use super::display::printable;
+use crate::client::{Http, JSON, escape};
+use crate::context::Context;
+use crate::error::{Error, Result, Status};
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::body::Frame;
+use kube::client::Body;
+use rkube_dockerfile::protocol::{CacheUsage, Event, MAX_REQUEST_BYTES};
+use std::convert::Infallible;
+use std::fmt::Display;
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::StreamReader;
+
+/// The size limit of a response that is not a stream of events.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+pub struct Agent<'a> {
+    http: &'a Http,
+    node: &'a str,
+}
+
+impl<'a> Agent<'a> {
+    pub async fn new(ctx: &'a Context, node: &'a str) -> Result<Self> {
+        Ok(Agent { http: ctx.http().await?, node })
+    }
+
+    /// Starts a build, which ends if the stream is dropped.
+    pub(super) async fn start(
+        &self,
+        request: Vec<u8>,
+    ) -> Result<impl Stream<Item = Result<Event>>> {
+        let body = self.send(Method::POST, "", JSON, request.into()).await?;
+        let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
+        // The longest event lists digests of the request.
+        let lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST_BYTES));
+        Ok(lines.map(|line| {
+            serde_json::from_str(&line.map_err(|e| self.lost(e))?).map_err(|e| self.invalid(&e))
+        }))
+    }
+
+    pub(super) async fn upload(
+        &self,
+        chunks: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<()> {
+        let body = streaming_body(chunks).await.map_err(|e| Error::msg(e.to_string()))?;
+        self.send(Method::POST, "/files", "application/octet-stream", body).await.map(drop)
+    }
+
+    /// The contents of the build cache.
+    pub async fn usage(&self) -> Result<CacheUsage> {
+        self.cache(Method::GET, "/cache").await
+    }
+
+    /// Shrinks the build cache to `keep` bytes, and returns what was removed.
+    pub async fn prune(&self, keep: u64) -> Result<CacheUsage> {
+        self.cache(Method::DELETE, &format!("/cache?keep={keep}")).await
+    }
+
+    async fn cache(&self, method: Method, route: &str) -> Result<CacheUsage> {
+        let body = self.collect(self.send(method, route, JSON, Body::empty()).await?).await?;
+        serde_json::from_slice(&body).map_err(|e| self.invalid(&e))
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        route: &str,
+        content_type: &str,
+        body: Body,
+    ) -> Result<Body> {
+        let node = self.node;
+        let path = format!("/api/v1/nodes/{}/proxy/build{route}", escape(node));
+        let request =
+            Request::builder().method(method).uri(&path).header("content-type", content_type);
+        let request =
+            request.body(body).map_err(|e| Error::msg(format!("invalid request {path:?}: {e}")))?;
+        let (head, body) = self.http.forward(request).await?.into_parts();
+        if head.status.is_success() {
+            return Ok(body);
+        }
+        let body = self.collect(body).await?;
+        let status = Status::parse(head.status.as_u16(), &body);
+        Err(match head.status {
+            _ if status.is_status_object => explain_denial(Error::Status(Box::new(status))),
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if route != "/files" => {
+                Error::msg(format!(
+                    "node {node} has no builder: upgrade rkube there, or choose another node with --node"
+                ))
+            }
+            code => Error::msg(format!(
+                "node {node}: {} ({code})",
+                printable(String::from_utf8_lossy(&body).trim())
+            )),
+        })
+    }
+
+    async fn collect(&self, body: Body) -> Result<Bytes> {
+        Ok(Limited::new(body, MAX_RESPONSE_BYTES)
+            .collect()
+            .await
+            .map_err(|e| self.lost(e))?
+            .to_bytes())
+    }
+
+    pub(super) fn lost(&self, cause: impl Display) -> Error {
+        Error::msg(format!("lost the connection to the builder on node {}: {cause}", self.node))
+    }
+
+    fn invalid(&self, cause: &serde_json::Error) -> Error {
+        Error::msg(format!("the builder on node {} sent an invalid response: {cause}", self.node))
+    }
+}
+
+/// Adds the required permissions to a 403 error.
+pub fn explain_denial(mut error: Error) -> Error {
+    if let Error::Status(status) = &mut error
+        && status.code == 403
+    {
+        status.message.push_str(
+            "\nBuilds run on a node with its privileges, so they need access to nodes and nodes/proxy, which only \
+             administrators have by default.",
+        );
+    }
+    error
+}
+
+/// A request body that is produced while it is sent. kube has no constructor for one, but it wraps the response of any
+/// service in the same type.
+async fn streaming_body(
+    chunks: impl Stream<Item = Bytes> + Send + 'static,
+) -> Result<Body, kube::Error> {
+    let mut body =
+        Some(StreamBody::new(chunks.map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)))));
+    let respond = move |_| {
+        std::future::ready(body.take().map(Response::new).ok_or("the body was already taken"))
+    };
+    let client = kube::Client::new(tower::service_fn(respond), "");
+    Ok(client.send(Request::new(Body::empty())).await?.into_body())
+}

@@ -1,0 +1,179 @@
+//! Builds an image on a node: checks the Dockerfile, lists the context, uploads what the node lacks and shows progress.
+//!
+//! [`rkube_dockerfile::protocol`] describes the exchange with the node's agent.
+
+mod agent;
+mod digests;
+mod display;
+mod inputs;
+mod nodes;
+mod options;
+mod scan;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use agent::Agent;
+pub use display::size;
+pub use inputs::read_ignore;
+pub use nodes::{builders, choose_node};
+pub use options::{BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource};
+
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::images::{self, Image};
+use display::Display;
+use futures::future::{Fuse, FutureExt, join_all};
+use futures::{StreamExt, pin_mut};
+use nodes::Node;
+use rkube_dockerfile::protocol::{self, BuildRequest, Built, Credentials, Event};
+use rkube_dockerfile::{Build, Dockerfile};
+use scan::Directory;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How often the times of running steps are redrawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a node may send nothing. It sends heartbeats much more often.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Builds an image, gives it its names, shares it with other nodes and pushes it if the options request that.
+pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
+    let mut display = Display::new(&ctx.io, options);
+    let dockerfile = inputs::read_dockerfile(options)?;
+    let mut request = inputs::request(options, &dockerfile)?;
+    let node =
+        nodes::select(ctx, options.node.as_deref(), request.options.platform.as_ref()).await?;
+    let selected = dockerfile
+        .select(&request.options, &node.platform)
+        .map_err(|e| Error::msg(format!("{e}{}", display::excerpt(dockerfile.text(), e.line))))?;
+    let directories = inputs::directories(options, &selected)?;
+
+    let listing = list_files(directories.clone(), &mut request, ctx);
+    let listing = display.during("list the files of the context", listing);
+    let (listed, credentials) =
+        futures::join!(listing, credentials(ctx, &node, &selected, options.pull));
+    listed?;
+    request.credentials = credentials;
+
+    let agent = Agent::new(ctx, &node.name).await?;
+    let built = execute(&agent, &request, &directories, &dockerfile, &mut display).await?;
+    let publishing = images::publish(ctx, &node.name, &built.digest, &options.tags);
+    let reference = display.during("share the image", publishing).await?;
+    for tag in options.tags.iter().filter(|_| options.push) {
+        let pushing = images::push(ctx, &node.name, &built.digest, tag);
+        let digest = display.during(&format!("push {tag}"), pushing).await?;
+        display.note(&format!("Pushed {tag}@{digest}"));
+    }
+    display.summary(&options.tags, &built, &node.name);
+    Ok(Image { reference, digest: built.digest, id: built.id, config: built.config, shared: true })
+}
+
+/// Checks what needs no node: the syntax of the Dockerfile, the names and the secrets.
+pub fn check(options: &BuildOptions) -> Result<()> {
+    inputs::request(options, &inputs::read_dockerfile(options)?).map(drop)
+}
+
+/// Adds the files of every context to the request.
+async fn list_files(
+    directories: Vec<Directory>,
+    request: &mut BuildRequest,
+    ctx: &Context,
+) -> Result<()> {
+    for directory in directories {
+        let name = directory.name.clone();
+        let scanning = tokio::task::spawn_blocking(move || {
+            directory.scan(digests::cache_directory().as_deref())
+        });
+        let listing = scanning
+            .await
+            .map_err(|e| Error::msg(format!("failed to list the context: {e}")))??;
+        listing.warnings.iter().for_each(|warning| ctx.io.warn(warning));
+        match name {
+            None => request.context = listing.entries,
+            Some(name) => drop(request.named_contexts.insert(name, listing.entries)),
+        }
+    }
+    Ok(())
+}
+
+/// The credentials for the images that the node may have to pull. A credential helper can be slow, or prompt.
+async fn credentials(
+    ctx: &Context,
+    node: &Node,
+    build: &Build<'_>,
+    pull: bool,
+) -> BTreeMap<String, Credentials> {
+    let missing = join_all(build.images().iter().map(|image| async {
+        let reference = image.name.reference.as_str();
+        // If the lookup fails, the build reports the cause.
+        let is_present = !pull
+            && image.name.platform == node.platform
+            && matches!(images::find(ctx, &node.name, reference).await, Ok(Some(_)));
+        (!is_present).then_some(reference)
+    }));
+    images::credentials(missing.await.into_iter().flatten()).await.unwrap_or_else(|error| {
+        ctx.io.warn(&format!("pulling without credentials: {}", error.unprefixed()));
+        BTreeMap::new()
+    })
+}
+
+/// Starts the build and follows its events to the end.
+async fn execute(
+    agent: &Agent<'_>,
+    request: &BuildRequest,
+    directories: &[Directory],
+    dockerfile: &Dockerfile,
+    display: &mut Display,
+) -> Result<Built> {
+    let body = serde_json::to_vec(request).map_err(|e| Error::msg(e.to_string()))?;
+    if body.len() > protocol::MAX_REQUEST_BYTES {
+        return Err(Error::msg("the context has too many files: exclude some in .dockerignore"));
+    }
+    let events = agent.start(body).await?;
+    let mut last_event = Instant::now();
+    let uploading = Fuse::terminated();
+    pin_mut!(events, uploading);
+    let mut redraw = tokio::time::interval(REDRAW_INTERVAL);
+    redraw.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let event = tokio::select! {
+            // A failed build explains a failed upload, so events come first.
+            biased;
+            event = events.next() => event.ok_or_else(|| agent.lost("the response ended"))??,
+            uploaded = &mut uploading => {
+                uploaded?;
+                display.finish_upload();
+                continue;
+            }
+            _ = redraw.tick() => {
+                if last_event.elapsed() > SILENCE_TIMEOUT {
+                    return Err(agent.lost("the node stopped responding"));
+                }
+                display.redraw();
+                continue;
+            }
+        };
+        last_event = Instant::now();
+        match event {
+            Event::Upload { digests } => {
+                let files = upload::locate(&digests, request, directories)?;
+                display.start_upload(files.len(), files.iter().map(|file| file.size).sum());
+                uploading.set(upload::send(agent, files).fuse());
+            }
+            Event::Started { step, name } => display.start(step, &name),
+            Event::Output { step, line } => display.output(step, &line),
+            Event::Finished { step, cached } => display.finish(step, cached),
+            Event::Warning { message } => display.warn(&message),
+            Event::Heartbeat => {}
+            Event::Built(built) => {
+                display.finish_upload();
+                return Ok(built);
+            }
+            Event::Failed { step, message } => {
+                return Err(display.failure(step, &message, dockerfile));
+            }
+        }
+    }
+}

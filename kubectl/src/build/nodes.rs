@@ -1,0 +1,134 @@
+//! Chooses the node that builds. The choice is stable, so that later builds find the cache of earlier ones.
+
+use super::agent::explain_denial;
+use crate::client::{JSON, escape};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use http::Method;
+use k8s_openapi::api::core::v1 as core;
+use rkube_dockerfile::Platform;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+/// A node that can build.
+pub struct Node {
+    pub name: String,
+    pub platform: Platform,
+}
+
+/// The name of the node that builds unless the user chooses one.
+pub async fn choose_node(ctx: &Context) -> Result<String> {
+    Ok(select(ctx, None, None).await?.name)
+}
+
+/// The named node, or the best one for images of `platform`.
+pub async fn select(
+    ctx: &Context,
+    name: Option<&str>,
+    platform: Option<&Platform>,
+) -> Result<Node> {
+    let mut nodes = builders(ctx, name).await?;
+    let native =
+        nodes.iter().position(|node| platform.is_some_and(|wanted| node.platform.executes(wanted)));
+    Ok(nodes.swap_remove(native.unwrap_or(0)))
+}
+
+/// The named node, or all nodes that can build, best first. The list is never empty.
+pub async fn builders(ctx: &Context, name: Option<&str>) -> Result<Vec<Node>> {
+    #[derive(Deserialize)]
+    struct List {
+        items: Vec<core::Node>,
+    }
+    let nodes = match name {
+        Some(name) => vec![get(ctx, &format!("/api/v1/nodes/{}", escape(name))).await?],
+        None => get::<List>(ctx, "/api/v1/nodes").await?.items,
+    };
+    rank(nodes).map_err(Error::Message)
+}
+
+async fn get<T: DeserializeOwned>(ctx: &Context, path: &str) -> Result<T> {
+    let body = ctx
+        .http()
+        .await?
+        .bytes(Method::GET, path, JSON, JSON, Vec::new())
+        .await
+        .map_err(explain_denial)?;
+    serde_json::from_slice(&body).map_err(|e| Error::msg(format!("failed to decode {path}: {e}")))
+}
+
+/// Prefers healthy nodes, then the oldest, so that a new node does not change the choice.
+fn rank(mut nodes: Vec<core::Node>) -> Result<Vec<Node>, String> {
+    nodes.sort_by_cached_key(|node| {
+        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        let created = node.metadata.creation_timestamp.clone();
+        (has_condition(node, "DiskPressure"), is_cordoned, created, node.metadata.name.clone())
+    });
+    let (mut usable, mut first_problem) = (Vec::new(), None);
+    for node in &nodes {
+        let name = node.metadata.name.clone().unwrap_or_default();
+        match platform(node) {
+            Ok(platform) => usable.push(Node { name, platform }),
+            Err(problem) => drop(first_problem.get_or_insert(format!("node {name} {problem}"))),
+        }
+    }
+    match first_problem {
+        _ if !usable.is_empty() => Ok(usable),
+        Some(problem) if nodes.len() == 1 => Err(format!("cannot build: {problem}")),
+        Some(problem) => Err(format!("none of the {} nodes can build: {problem}", nodes.len())),
+        None => Err("cannot build: the cluster has no nodes".into()),
+    }
+}
+
+/// The node's platform, or why it cannot build.
+fn platform(node: &core::Node) -> Result<Platform, &'static str> {
+    match node.status.as_ref().and_then(|status| status.node_info.as_ref()) {
+        Some(info) if !info.kubelet_version.contains("+rkube") => Err("does not run rkube's agent"),
+        Some(info) if info.container_runtime_version.starts_with("hollow:") => Err("is simulated"),
+        Some(info) if has_condition(node, "Ready") => Ok(Platform::linux(&info.architecture)),
+        _ => Err("is not Ready"),
+    }
+}
+
+fn has_condition(node: &core::Node, name: &str) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == name && condition.status == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn node(name: &str, year: u32, version: &str, ready: &str, cordoned: bool) -> core::Node {
+        serde_json::from_value(json!({
+            "metadata": {"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z")},
+            "spec": {"unschedulable": cordoned},
+            "status": {"conditions": [{"type": "Ready", "status": ready}],
+                "nodeInfo": {"kubeletVersion": version, "architecture": "amd64"}},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn oldest_healthy_rkube_node_is_chosen() {
+        let ours = rkube_api::version::FULL;
+        let foreign = node("foreign", 2020, "v1.37.0", "True", false);
+        let down = node("down", 2021, ours, "Unknown", false);
+        let all = vec![
+            node("a-new", 2025, ours, "True", false),
+            node("cordoned", 2022, ours, "True", true),
+            node("old", 2023, ours, "True", false),
+            foreign.clone(),
+            down.clone(),
+        ];
+        assert_eq!(
+            Vec::from_iter(rank(all).unwrap().iter().map(|node| &node.name)),
+            ["old", "a-new", "cordoned"]
+        );
+        assert_eq!(
+            rank(vec![foreign]).err().unwrap(),
+            "cannot build: node foreign does not run rkube's agent"
+        );
+        assert_eq!(rank(vec![down]).err().unwrap(), "cannot build: node down is not Ready");
+    }
+}

@@ -1,0 +1,91 @@
+//! The inputs of one build, as `rkubectl build` and `rkubectl compose` specify them.
+
+use rkube_dockerfile::Network;
+use rkube_dockerfile::protocol::ExtraHost;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+/// What to build.
+#[derive(Clone, Debug, Default)]
+pub struct BuildOptions {
+    /// The directory of the main context; empty for a build without files.
+    pub context: PathBuf,
+    pub dockerfile: DockerfileSource,
+    /// The names of the image, as the user wrote them.
+    pub tags: Vec<String>,
+    pub target: Option<String>,
+    /// `OS/ARCHITECTURE[/VARIANT]`
+    pub platform: Option<String>,
+    pub args: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// By ID.
+    pub secrets: BTreeMap<String, SecretSource>,
+    /// Additional contexts, by name.
+    pub contexts: BTreeMap<String, ContextSource>,
+    pub no_cache: bool,
+    /// The stages that are built without the cache.
+    pub no_cache_stages: Vec<String>,
+    /// Whether base images are pulled even if the node has them.
+    pub pull: bool,
+    /// Whether each tag is pushed to its registry.
+    pub push: bool,
+    pub network: Network,
+    pub extra_hosts: Vec<ExtraHost>,
+    /// The node that builds; by default [`super::choose_node`] selects one.
+    pub node: Option<String>,
+    pub progress: Progress,
+    /// Precedes each line of progress, to distinguish builds that run at the same time.
+    pub prefix: String,
+}
+
+#[derive(Clone, Debug, Default)]
+pub enum DockerfileSource {
+    /// `Dockerfile` in the context.
+    #[default]
+    Default,
+    /// A file. A relative path starts at the current directory.
+    Path(PathBuf),
+    /// Text, and its name in messages.
+    Inline { name: String, text: String },
+}
+
+#[derive(Clone)]
+pub enum SecretSource {
+    File(PathBuf),
+    /// The name of an environment variable.
+    Environment(String),
+    Value(Vec<u8>),
+}
+
+impl fmt::Debug for SecretSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SecretSource::File(path) => write!(f, "file {path:?}"),
+            SecretSource::Environment(name) => write!(f, "variable {name}"),
+            SecretSource::Value(_) => f.write_str("[redacted]"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ContextSource {
+    Directory(PathBuf),
+    /// An image reference, without `docker-image://`.
+    Image(String),
+}
+
+/// How progress is shown on stderr. A failed step's output is part of the error in every mode.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
+pub enum Progress {
+    /// `tty` on a terminal, otherwise `plain`
+    #[default]
+    Auto,
+    /// One line for each step, and the latest output of running steps
+    Tty,
+    /// Every line of output
+    Plain,
+    /// Only warnings
+    #[value(alias = "none")]
+    Quiet,
+}
