@@ -376,6 +376,9 @@ fn requested_restart_overrides_the_restart_policy_once() {
     assert_eq!(keys(&state, 0), [format!("stop/app0/{}", at(30).as_second())]);
     state.on_container(exited("app", 0, 143), at(1));
     assert_eq!(keys(&state, 1), ["pull/app"]);
+    let status = super::status::status(&state, &Node::default(), at(1));
+    assert_eq!(status.phase.as_deref(), Some("Running"));
+    assert!(status.container_statuses.unwrap()[0].state.as_ref().unwrap().waiting.is_some());
     state.on_container(exited("app", 1, 1), at(2));
     assert_eq!(keys(&state, 2), ["sandbox/stop/s0"]);
 }

@@ -474,6 +474,10 @@ fn waiting(
     if current.is_some_and(|c| state.is_superseded(c)) {
         return Some(wait("RestartingAllContainers", ""));
     }
+    // The API server would reject a step from terminated to running that the restart policy does not allow.
+    if current.is_some_and(|c| state.is_restart_requested(c)) {
+        return Some(wait("ContainerCreating", ""));
+    }
     if current.is_some() {
         return crash_loop(state, spec, now);
     }
