@@ -19,10 +19,10 @@ pub const TESTS: &[Test] = &[
 /// The address at which the nodes reach this process.
 const HOST_IP: &str = "10.99.0.1";
 const KUBE_DNS_CONFIG: [&str; 4] = ["-n", "kube-system", "configmap", "kube-dns"];
-const COREDNS_CUSTOM_CONFIG: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
+pub const COREDNS_CUSTOM_CONFIG: [&str; 4] = ["-n", "kube-system", "configmap", "coredns-custom"];
 
 /// Deletes the ConfigMap on drop.
-struct ConfigMapGuard<'a>(&'a Cluster, [&'a str; 4]);
+pub struct ConfigMapGuard<'a>(pub &'a Cluster, pub [&'a str; 4]);
 
 impl Drop for ConfigMapGuard<'_> {
     fn drop(&mut self) {
@@ -31,7 +31,7 @@ impl Drop for ConfigMapGuard<'_> {
 }
 
 /// Responds to every query with the A record 192.0.2.7.
-fn serve(socket: &UdpSocket) {
+pub fn serve(socket: &UdpSocket) {
     let mut message = [0; 1500];
     while let Ok((length, from)) = socket.recv_from(&mut message) {
         let mut answer = message[..length].to_vec();

@@ -15,6 +15,7 @@ mod custom;
 mod definitions;
 mod devices;
 mod dns;
+mod docker_pods;
 mod failures;
 mod families;
 mod firewalls;
@@ -109,6 +110,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("subnets", subnets::TESTS),
         ("families", families::TESTS),
         ("dns", dns::TESTS),
+        ("docker_pods", docker_pods::TESTS),
         ("firewalls", firewalls::TESTS),
         ("usage", usage::TESTS),
         ("balancers", balancers::TESTS),

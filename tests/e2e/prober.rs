@@ -2,6 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::run::run;
+use nix::sched::{CloneFlags, setns};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -37,6 +39,16 @@ impl Net {
         let pids = files.lines().filter_map(|file| std::fs::read_to_string(file).ok());
         let pid = pids.flat_map(|text| text.lines().next().map(str::to_owned)).next();
         Net(format!("--net=/proc/{}/ns/net", pid.expect("a process of the pod")))
+    }
+
+    /// Binds a UDP port on all addresses of the namespace.
+    pub fn bind_udp(&self, port: u16) -> UdpSocket {
+        let network = File::open(self.0.trim_start_matches("--net=")).expect("its network");
+        let bind = move || {
+            setns(network, CloneFlags::CLONE_NEWNET).expect("entering it");
+            UdpSocket::bind(("0.0.0.0", port))
+        };
+        std::thread::spawn(bind).join().expect("the thread").expect("a free port")
     }
 
     /// Starts this binary in the namespace; it is killed when the test exits.

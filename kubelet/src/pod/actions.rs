@@ -6,7 +6,7 @@ use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
 use super::sandbox::sandbox_config;
-use super::security::{Seccomp, join_pid_namespace, verify_non_root, with_image_user};
+use super::security::{Seccomp, join_pid_namespace};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
 use super::{demands, layer, lifecycle, mounted, resize, stray_task, views, volumes};
@@ -470,15 +470,7 @@ impl Job {
             node_memory: place.node_memory,
             seccomp: Seccomp { root: &seccomp_root, by_default: context.config.seccomp_default },
         });
-        let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
-        if let Some(security) = security
-            && needs_image_user(&self.pod, spec)
-        {
-            let found = context.images.inspect(image).await.map_err(|error| error.message)?;
-            let found = found.unwrap_or_default();
-            verify_non_root(&self.pod, spec, &found)?;
-            with_image_user(security, &found);
-        }
+        self.apply_options(spec, image, &mut config).await?;
         if self.round > 0 {
             config.annotations.insert(super::labels::ROUND.into(), self.round.to_string());
         }
@@ -747,12 +739,4 @@ async fn repair_if_failed(sandbox: &str, result: &Result<(), String>) {
 
 fn left(deadline: Timestamp) -> Duration {
     Duration::try_from(deadline.duration_since(Timestamp::now())).unwrap_or_default()
-}
-
-fn needs_image_user(pod: &Pod, container: &Container) -> bool {
-    let of_pod = pod.spec.as_ref().and_then(|s| s.security_context.as_ref());
-    let own = container.security_context.as_ref();
-    let non_root = own.and_then(|c| c.run_as_non_root).or(of_pod.and_then(|c| c.run_as_non_root));
-    let group = own.and_then(|c| c.run_as_group).or(of_pod.and_then(|c| c.run_as_group));
-    non_root == Some(true) || group.is_some()
 }

@@ -25,11 +25,13 @@ mod stray_task;
 pub mod volumes;
 pub mod worker;
 
+mod accounts;
 mod actions;
 mod env_file;
 mod inquiry;
 pub(crate) mod mounted;
 mod network;
+mod options;
 mod patch;
 #[cfg(test)]
 mod simulation;

@@ -218,11 +218,18 @@ pub fn with_image_user(context: &mut LinuxContainerSecurityContext, image: &Imag
     }
 }
 
+/// Whether `runAsNonRoot` applies to a container.
+pub fn must_be_non_root(pod: &Pod, container: &Container) -> bool {
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let own = container.security_context.as_ref().and_then(|own| own.run_as_non_root);
+    own.or(of_pod.and_then(|of_pod| of_pod.run_as_non_root)) == Some(true)
+}
+
 /// Rejects a container that must not run as root but would.
 pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Result<(), String> {
     let of_pod = pod.spec.as_ref().and_then(|s| s.security_context.clone()).unwrap_or_default();
     let own = container.security_context.clone().unwrap_or_default();
-    if own.run_as_non_root.or(of_pod.run_as_non_root) != Some(true) {
+    if !must_be_non_root(pod, container) {
         return Ok(());
     }
     let name = &container.name;

@@ -1,0 +1,147 @@
+//! Completes a container's CRI config with its user, and with the groups and devices of its [`ContainerOptions`].
+//!
+//! The checks repeat those of the API server, because a pod may be older than they are.
+
+use super::accounts::Accounts;
+use super::actions::Job;
+use super::security::{must_be_non_root, verify_non_root, with_image_user};
+use super::volumes::image::with_files;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use rkube_api::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
+use rkube_cri::config::{
+    ContainerConfig, Device, Int64Value, LinuxContainerSecurityContext, SupplementalGroupsPolicy,
+};
+
+impl Job {
+    pub(super) async fn apply_options(
+        &self,
+        spec: &Container,
+        image: &str,
+        config: &mut ContainerConfig,
+    ) -> Result<(), String> {
+        let (context, uid) = (&self.context, self.uid());
+        let options = docker::container_options(&self.pod.metadata, &spec.name)?;
+        let invalid = |why| format!("the annotation {CONTAINER_OPTIONS} cannot be applied: {why}");
+        config.devices.extend(devices(&self.pod, &options).map_err(invalid)?);
+        let security =
+            config.linux.get_or_insert_default().security_context.get_or_insert_default();
+        let non_root = must_be_non_root(&self.pod, spec);
+        if options.user.is_none() && (non_root || security.run_as_group.is_some()) {
+            let found = context.images.inspect(image).await.map_err(|error| error.message)?;
+            let found = found.unwrap_or_default();
+            verify_non_root(&self.pod, spec, &found)?;
+            with_image_user(security, &found);
+        }
+        let accounts = match needs_accounts(&options) {
+            true => {
+                let (runtime, dir) = (context.runtime.as_ref(), context.config.pod_dir(&uid));
+                with_files(runtime, &dir, &uid, &spec.name, image, Accounts::read)
+                    .await
+                    .map_err(invalid)?
+            }
+            false => Accounts::default(),
+        };
+        set_user(security, &options, &accounts, non_root).map_err(invalid)
+    }
+}
+
+/// Whether the user or a group depends on the image's files.
+fn needs_accounts(options: &ContainerOptions) -> bool {
+    let is_numeric =
+        |user| matches!(Account::parse_user(user), Ok((Account::Id(_), Some(Account::Id(_)))));
+    options.user.as_deref().is_some_and(|user| !is_numeric(user))
+        || options.groups.iter().any(|group| matches!(Account::parse(group), Ok(Account::Name(_))))
+}
+
+/// Passes only numbers to the runtime, so that the user that was checked is the one that runs. The runtime derives
+/// `HOME` from that number.
+fn set_user(
+    security: &mut LinuxContainerSecurityContext,
+    options: &ContainerOptions,
+    accounts: &Accounts,
+    non_root: bool,
+) -> Result<(), String> {
+    if let Some(text) = &options.user {
+        if security.run_as_user.is_some() || security.run_as_group.is_some() {
+            return Err("the user conflicts with runAsUser or runAsGroup".into());
+        }
+        let user = accounts.user(text)?;
+        if non_root && user.uid == 0 {
+            return Err(format!("user {text:?} is root, which breaks non-root policy"));
+        }
+        security.run_as_user = Some(Int64Value { value: user.uid.into() });
+        security.run_as_group = Some(Int64Value { value: user.gid.into() });
+        if security.supplemental_groups_policy() == SupplementalGroupsPolicy::Merge {
+            security.supplemental_groups.extend(user.groups.into_iter().map(i64::from));
+        }
+        // The list is complete. containerd 1 ignores the policy, and always adds the user's groups from the image.
+        security.set_supplemental_groups_policy(SupplementalGroupsPolicy::Strict);
+    }
+    for group in &options.groups {
+        security.supplemental_groups.push(accounts.group(group)?.into());
+    }
+    Ok(())
+}
+
+fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>, String> {
+    let device = |device: &docker::Device| {
+        let docker::Device { host_path, container_path, permissions } = device.clone();
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        match volumes.filter_map(|volume| volume.host_path.as_ref()).any(|v| v.path == host_path) {
+            true => Ok(Device { host_path, container_path, permissions }),
+            false => Err(format!("device {host_path:?} is not a hostPath volume of the pod")),
+        }
+    };
+    options.devices.iter().map(device).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::accounts::tests::accounts;
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn options(options: Value) -> ContainerOptions {
+        serde_json::from_value(options).unwrap()
+    }
+
+    #[test]
+    fn groups_are_added_to_those_of_the_pod_and_the_image() {
+        let groups = |policy: SupplementalGroupsPolicy| {
+            let mut security = LinuxContainerSecurityContext {
+                supplemental_groups: vec![1],
+                supplemental_groups_policy: policy.into(),
+                ..Default::default()
+            };
+            let options = options(json!({"user": "app", "groups": ["apps", "7"]}));
+            set_user(&mut security, &options, &accounts(), true).unwrap();
+            security.supplemental_groups
+        };
+        assert_eq!(groups(SupplementalGroupsPolicy::Merge), [1, 44, 45, 7]);
+        assert_eq!(groups(SupplementalGroupsPolicy::Strict), [1, 45, 7]);
+    }
+
+    #[test]
+    fn a_user_cannot_override_the_security_context() {
+        let set = |run_as_user, non_root| {
+            let mut security = LinuxContainerSecurityContext { run_as_user, ..Default::default() };
+            set_user(&mut security, &options(json!({"user": "toor"})), &accounts(), non_root)
+        };
+        assert_eq!(set(None, false), Ok(()));
+        assert!(set(None, true).unwrap_err().contains("non-root policy"));
+        assert!(set(Some(Int64Value { value: 1000 }), false).unwrap_err().contains("runAsUser"));
+    }
+
+    #[test]
+    fn a_device_needs_a_host_path_volume() {
+        let device = json!({"hostPath": "/dev/fuse", "containerPath": "/d", "permissions": "r"});
+        let with_volume = |path: &str| {
+            let spec =
+                json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
+            let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            devices(&pod, &options(json!({"devices": [device]}))).map(|devices| devices.len())
+        };
+        assert_eq!(with_volume("/dev/fuse"), Ok(1));
+        assert!(with_volume("/dev").is_err());
+    }
+}
