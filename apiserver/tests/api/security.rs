@@ -41,6 +41,7 @@
 //! | Guessed join tokens | src/authn/join_token.rs, 128 bits, compared in constant time | access.rs joining_requires_a_valid_token |
 //! | Webhooks that block their own removal | src/admission/webhook/mod.rs | webhook_configurations_bypass_webhooks |
 //! | Ephemeral containers that bypass Pod Security (2023-2727) | src/admission/pod_security | policies.rs |
+//! | Annotations that bypass Pod Security, also when added by a status update or a Binding | src/admission/pod_security, api/src/docker.rs `validate_pod_update`, kubelet/src/pod/options.rs | their unit tests, e2e annotations_cannot_bypass_admission |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
 //! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs credentials_are_never_logged_under_any_policy |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |
