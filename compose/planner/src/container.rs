@@ -23,29 +23,7 @@ impl Planner<'_> {
         let service = member.service;
         let (mut mounts, populate) = self.volume_mounts(member, pod, needs);
         mounts.extend(self.file_mounts(member, pod, needs));
-
-        for ((key, hook), number) in
-            member.key.items("pre_start", &service.pre_start).into_iter().zip(1..)
-        {
-            if !hook.per_replica && service.replicas() > 1 {
-                key.warn(
-                    "the hook runs for every replica; set `per_replica: true` to confirm that",
-                );
-            }
-            let name = format!("{}-pre-start-{number}", member.object_name);
-            let service = hook_service(service, hook);
-            let step = Member {
-                service: &service,
-                image: member.image.clone(),
-                key: member.key.clone(),
-                ..*member
-            };
-            let mut container = self.container(&step, &name, &mounts, &populate, pod);
-            if let Some(image) = &hook.image {
-                container["image"] = json!(image);
-            }
-            pod.init_containers.push(container);
-        }
+        self.add_init_containers(member, &mounts, &populate, pod);
 
         let mut container = self.container(member, member.object_name, &mounts, &populate, pod);
         let health = Health::of(member);
@@ -60,6 +38,33 @@ impl Planner<'_> {
             "stopSignal": stop_signal(member),
         }));
         pod.containers.push(compact(container));
+    }
+
+    fn add_init_containers(
+        &self,
+        member: &Member,
+        mounts: &[Value],
+        populate: &[String],
+        pod: &mut Pod,
+    ) {
+        let hooks = member.key.items("pre_start", &member.service.pre_start);
+        for ((key, hook), number) in hooks.into_iter().zip(1..) {
+            if !hook.per_replica && member.service.replicas() > 1 {
+                key.warn("the hook runs for every replica, not once for the service");
+            }
+            // The loader fills in the service's image where the hook has none.
+            let other_image = hook.image.as_ref().filter(|_| hook.image != member.service.image);
+            let service = hook_service(member.service, hook, other_image.is_some());
+            let (image, key) = (member.image.clone(), member.key.clone());
+            let step = Member { service: &service, image, key, ..*member };
+            let name = format!("{}-pre-start-{number}", member.object_name);
+            let populate = if other_image.is_some() { &[] } else { populate };
+            let mut container = self.container(&step, &name, mounts, populate, pod);
+            if let Some(image) = other_image {
+                container["image"] = json!(image);
+            }
+            pod.init_containers.push(container);
+        }
     }
 
     fn container(
@@ -160,13 +165,12 @@ fn literal(words: &[String]) -> Vec<String> {
 }
 
 /// The service as which a `pre_start` hook runs.
-fn hook_service(service: &Service, hook: &Hook) -> Service {
+fn hook_service(service: &Service, hook: &Hook, has_other_image: bool) -> Service {
     let mut service = service.clone();
     service.command = hook.command.clone();
-    if hook.image.is_some() {
+    if has_other_image {
         service.entrypoint = None;
         service.user = None;
-        service.working_dir = None;
     }
     service.environment.extend(hook.environment.clone());
     service.user = hook.user.clone().or(service.user);

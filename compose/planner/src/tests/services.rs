@@ -197,6 +197,16 @@ fn hooks_keep_their_words_as_text() {
 }
 
 #[test]
+fn pre_start_hook_without_an_image_runs_as_its_service() {
+    let text =
+        web("user: '1:2', entrypoint: [], command: [serve], pre_start: [{command: [migrate]}]");
+    let plan = planned_with(&text, &with_image(json!({})));
+    let hook = &template(&plan, "web")["spec"]["initContainers"][0];
+    let found = json!([hook["image"], hook["command"], hook["securityContext"]["runAsUser"]]);
+    assert_eq!(found, json!(["nginx@sha256:1", ["migrate"], 1]));
+}
+
+#[test]
 fn services_are_in_dependency_order_and_can_be_selected() {
     let text = "services:
   app: {image: a, depends_on: {migrate: {condition: service_completed_successfully}}}
