@@ -15,6 +15,7 @@ mod discovery;
 pub mod duration;
 pub mod error;
 mod fetch;
+mod file_sync;
 pub mod flags;
 pub mod images;
 pub mod io;

@@ -2,6 +2,7 @@
 
 use futures::Stream;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use rkube_api::file_sync::Identity;
 use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -54,6 +55,18 @@ pub fn inode_and_change_time(metadata: &Metadata) -> (u64, Option<SystemTime>) {
     let seconds = u64::try_from(metadata.ctime()).ok();
     let changed = seconds.map(|seconds| Duration::new(seconds, metadata.ctime_nsec() as u32));
     (metadata.ino(), changed.and_then(|changed| UNIX_EPOCH.checked_add(changed)))
+}
+
+/// A file's user and group, if they mean the same to a Linux container.
+pub fn linux_owner(metadata: &Metadata) -> Option<(u32, u32)> {
+    cfg!(target_os = "linux").then(|| (metadata.uid(), metadata.gid()))
+}
+
+/// What identifies a directory to a node on the same kernel; `None` unless this is Linux.
+pub fn identity(directory: &Path) -> Option<Identity> {
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let metadata = directory.metadata().ok()?;
+    Some(Identity { boot_id: boot_id.trim().into(), device: metadata.dev(), inode: metadata.ino() })
 }
 
 pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {

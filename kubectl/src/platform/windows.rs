@@ -71,6 +71,16 @@ pub fn inode_and_change_time(metadata: &Metadata) -> (u64, Option<SystemTime>) {
     (metadata.creation_time(), metadata.modified().ok())
 }
 
+/// Windows has no numeric owners.
+pub fn linux_owner(_: &Metadata) -> Option<(u32, u32)> {
+    None
+}
+
+/// No node runs on a Windows kernel.
+pub fn identity(_: &Path) -> Option<rkube_api::file_sync::Identity> {
+    None
+}
+
 /// Does nothing: files inherit the access rights of their directory.
 pub fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
