@@ -88,6 +88,9 @@ pub enum Verb {
     /// Run a particular image on the cluster
     #[command(after_help = examples::RUN)]
     Run(cmd::run::RunArgs),
+    /// Run an application from a Compose file (kubectl has no such command)
+    #[command(after_help = examples::COMPOSE)]
+    Compose(Box<cmd::compose::ComposeArgs>),
     /// Expose a resource as a new service
     #[command(after_help = examples::EXPOSE)]
     Expose(cmd::expose::ExposeArgs),
@@ -185,7 +188,7 @@ pub fn command() -> Command {
             })
             .mut_subcommands(switches_take_values)
     }
-    switches_take_values(Cli::command())
+    cmd::compose::shadow_global_flags(switches_take_values(Cli::command()))
 }
 
 /// Parses a command line.

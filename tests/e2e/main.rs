@@ -8,6 +8,7 @@ mod browser;
 mod claims;
 mod cleanup;
 mod clients;
+mod compose_commands;
 mod containers;
 mod control_plane;
 mod csi;
@@ -123,6 +124,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),
         ("ingress_load", ingress_load::TESTS),
+        ("compose_commands", compose_commands::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

@@ -168,6 +168,19 @@ pub const TOP: &str = "Examples:
   # Find the pods that use the most memory
   rkubectl top pod -A --sort-by=memory";
 
+pub const COMPOSE: &str = "Examples:
+  # Build and start the application of compose.yaml, and wait until it is healthy
+  rkubectl compose up --build --wait
+
+  # Follow the log of one service
+  rkubectl compose logs -f web
+
+  # Run a command in a new container of a service
+  rkubectl compose run --rm web ./migrate
+
+  # Remove a project and its volumes, without its files
+  rkubectl compose -p shop down -v";
+
 pub const WHY: &str = "Examples:
   # Find out why a deployment is not ready
   rkubectl why deploy/web";

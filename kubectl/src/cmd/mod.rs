@@ -10,6 +10,7 @@ pub mod certificate;
 mod change;
 pub mod cluster_dump;
 pub mod completion;
+pub mod compose;
 pub mod config;
 mod config_set;
 pub mod cp;
@@ -105,6 +106,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Drain(args) => drain::drain(ctx, &args).await,
         Verb::Taint(args) => taint::run(ctx, &args).await,
         Verb::Auth(args) => auth::run(ctx, &args).await,
+        Verb::Compose(args) => compose::run(ctx, &args).await,
         Verb::Config(args) => config::run(ctx, &args).await,
         Verb::Completion(args) => completion::run(ctx, &args),
         Verb::Options => completion::options(ctx),

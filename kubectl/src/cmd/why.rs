@@ -62,7 +62,7 @@ pub async fn run(ctx: &Context, args: &WhyArgs) -> Result<()> {
 }
 
 /// Fetches all related objects that the user is allowed to read.
-async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
+pub async fn gather(ctx: &Context, info: &Info) -> Result<Evidence> {
     let mut evidence = Evidence::default();
     let Some(namespace) = &info.namespace else { return Ok(evidence) };
     let within =

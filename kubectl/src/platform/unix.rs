@@ -45,6 +45,18 @@ pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
     Ok(futures::stream::poll_fn(move |context| signals.poll_recv(context)))
 }
 
+/// Resolves when the user presses Ctrl-C or the process receives SIGTERM. From the first call on, neither ends the process.
+pub async fn interrupted() {
+    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
+        (Ok(mut interrupt), Ok(mut terminate)) => tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        },
+        // Without a handler, the signal ends the process.
+        _ => std::future::pending().await,
+    }
+}
+
 /// A file's permission bits.
 pub fn mode(metadata: &Metadata) -> u32 {
     metadata.permissions().mode() & 0o7777

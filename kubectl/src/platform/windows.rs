@@ -19,6 +19,12 @@ const ECHO_INPUT: u32 = 0x4;
 const VIRTUAL_TERMINAL_INPUT: u32 = 0x200;
 const VIRTUAL_TERMINAL_PROCESSING: u32 = 0x4;
 
+pub async fn interrupted() {
+    if tokio::signal::ctrl_c().await.is_err() {
+        std::future::pending().await
+    }
+}
+
 pub struct RawTerminal {
     _input: ChangedMode,
     _output: Option<ChangedMode>,

@@ -42,6 +42,11 @@ pub async fn of(ctx: &Context, line: &Line<'_>, wanted: &Wanted<'_>) -> Result<V
             let entries = list(&ctx.kubeconfig().await?.value[section]);
             entries.iter().map(|entry| described(text(&entry["name"]), None)).collect()
         }
+        Wanted::Services => {
+            let mut services = crate::cmd::compose::service_names(line.flag("file"));
+            services.retain(|name| line.open_flag.is_some() || !line.args.contains(&name.as_str()));
+            between("", &services, "")
+        }
         Wanted::Kinds { before, after } => between(before, &kinds(ctx).await, after),
         Wanted::Names { kind, before, after } => {
             let everywhere = line.flag("all-namespaces") == Some("true");

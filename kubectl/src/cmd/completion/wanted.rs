@@ -33,6 +33,8 @@ pub enum Wanted<'a> {
     Words(&'static [&'static str]),
     /// The names in a section of the kubeconfig.
     Entries(&'static str),
+    /// The services of the Compose project.
+    Services,
     Kinds {
         before: &'a str,
         after: &'a str,
@@ -49,7 +51,7 @@ pub enum Wanted<'a> {
     },
 }
 
-use Wanted::{Containers, Entries, Files, Flags, Kinds, Names, Values, Verbs, Words};
+use Wanted::{Containers, Entries, Files, Flags, Kinds, Names, Services, Values, Verbs, Words};
 
 /// The candidate sources for the word at the cursor.
 pub fn at<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
@@ -65,6 +67,8 @@ pub fn at<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
 fn value<'a>(line: &Line<'a>, flag: &Arg) -> Option<Wanted<'a>> {
     Some(match (&line.verbs[..], flag.get_long()?) {
         (_, "namespace") => names("namespaces"),
+        (["compose", "up"], "attach" | "no-attach" | "exit-code-from") => Services,
+        (["compose", _], "user") => return None,
         (_, "context") => Entries("contexts"),
         (_, "cluster") => Entries("clusters"),
         (_, "user") => Entries("users"),
@@ -116,6 +120,8 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         | (["config", "rename-context" | "delete-context"], []) => Some(Entries("contexts")),
         (["config", "set-cluster" | "delete-cluster"], []) => Some(Entries("clusters")),
         (["config", "set-credentials" | "delete-user"], []) => Some(Entries("users")),
+        (["compose", "ls"], _) | (["compose", "exec" | "run" | "port"], [_, ..]) => None,
+        (["compose", _], _) => Some(Services),
         (["completion"], []) => Some(Words(&["bash", "fish", "zsh"])),
         // Without a known command, the words are a plugin's arguments.
         (["kustomize"] | [], _) => Some(Files),

@@ -1,0 +1,189 @@
+//! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
+
+use super::session::{is_deleting, name};
+use super::state::{Container, Snapshot, State, Workload, last_exit};
+use crate::describe::{list, number, text};
+use rkube_compose_planner::model::Condition;
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long a pod may be unschedulable. A pod that is terminating may still hold its resources.
+const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the creation of a pod or container may keep failing.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long it may take to create and schedule a pod while no component reports a problem.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Reasons for which a container waits, and which a retry is unlikely to remove.
+const FATAL_REASONS: [&str; 5] = [
+    "ImagePullBackOff",
+    "InvalidImageName",
+    "ErrImageNeverPull",
+    "CreateContainerError",
+    "RunContainerError",
+];
+
+/// Parts of the messages with which admission rejects a pod regardless of timing.
+const FATAL_REJECTIONS: [&str; 3] = ["violates PodSecurity", "must specify", "is invalid"];
+
+/// The number of failed attempts after which a Job that retries is not expected to become healthy.
+const MAX_FAILED_ATTEMPTS: i64 = 2;
+
+/// A state to wait for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Goal {
+    /// The process has been started, whatever became of it.
+    Started,
+    Healthy,
+    Completed,
+    /// The goal of `--wait`: healthy if there is a health check and running otherwise, or completed.
+    Settled,
+}
+
+impl From<Condition> for Goal {
+    fn from(condition: Condition) -> Self {
+        match condition {
+            Condition::Started => Goal::Started,
+            Condition::Healthy => Goal::Healthy,
+            Condition::Completed => Goal::Completed,
+        }
+    }
+}
+
+/// Why a container has not reached a goal.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Obstacle {
+    pub container: String,
+    /// The name of the pod, if there is one.
+    pub pod: Option<String>,
+    /// A predicate, such as `is not healthy`.
+    pub reason: String,
+    /// How long the obstacle may last before it counts as a failure; `None` is no limit.
+    pub limit: Option<Duration>,
+}
+
+impl Obstacle {
+    pub fn is_fatal(&self) -> bool {
+        self.limit == Some(Duration::ZERO)
+    }
+}
+
+/// The most urgent obstacle among the replicas of a service, or `None` if all of them have reached the goal.
+pub fn obstacle(
+    snapshot: &Snapshot<'_>,
+    project: &str,
+    workload: &Workload<&Value>,
+    service: &str,
+    goal: Goal,
+) -> Option<Obstacle> {
+    let containers = snapshot.containers(workload);
+    let obstacles =
+        containers.iter().filter(|c| c.service.name == service).filter_map(|container| {
+            let (reason, limit) = reason(snapshot, container, goal)?;
+            let pod = container.pod.map(|pod| name(pod).to_owned());
+            Some(Obstacle { container: container.name(project), pod, reason, limit })
+        });
+    obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX))
+}
+
+type Reason = Option<(String, Option<Duration>)>;
+
+fn fatal(reason: impl Into<String>) -> Reason {
+    Some((reason.into(), Some(Duration::ZERO)))
+}
+
+fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Reason {
+    let (workload, status, state) = (container.workload, container.status(), container.state());
+    let health_limit = container.service.unhealthy_after();
+    let exit = last_exit(status);
+    if state != State::Running && exit["reason"] == "StartError" {
+        return fatal(format!("failed to start: {}", text(&exit["message"])));
+    }
+    match (goal, state) {
+        (Goal::Healthy, _) if health_limit.is_none() => fatal("has no healthcheck configured"),
+        (Goal::Completed, _) if !workload.is_job() && !workload.is_one_off() => {
+            fatal("never completes, because its restart policy always restarts it")
+        }
+        (_, State::Created) => startup(snapshot, container),
+        (Goal::Healthy, State::Exited(Some(0))) => fatal("exited (0)"),
+        (_, State::Exited(Some(0))) => None,
+        // The pods of a completed Job may have been deleted.
+        (_, State::Exited(None))
+            if goal != Goal::Healthy && workload.condition(&["Complete"]).is_some() =>
+        {
+            None
+        }
+        (_, State::Exited(None)) => {
+            match container.pod.map(|pod| text(&pod["status"]["message"])) {
+                None | Some("") => fatal("has stopped"),
+                Some(message) => fatal(format!("has stopped: {message}")),
+            }
+        }
+        (Goal::Started, _) => None,
+        (Goal::Completed, State::Exited(Some(code))) => {
+            fatal(format!("didn't complete successfully: exit {code}"))
+        }
+        (_, State::Exited(Some(code))) => fatal(format!("exited ({code})")),
+        (_, State::Restarting(code)) => {
+            let failures = number(&workload.value()["status"]["failed"]).max(container.restarts());
+            match goal != Goal::Completed && failures >= MAX_FAILED_ATTEMPTS {
+                true => fatal(format!("keeps exiting ({code})")),
+                false => Some((format!("exited ({code}) and is restarting"), None)),
+            }
+        }
+        (Goal::Completed, State::Running) => Some(("has not completed".into(), None)),
+        (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
+        (_, State::Running) => Some(("is not healthy".into(), health_limit)),
+    }
+}
+
+/// Why a container has not started.
+fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
+    let workload = container.workload;
+    let Some(pod) = container.pod.filter(|pod| !is_deleting(pod)) else {
+        let rejection =
+            workload.condition(&["ReplicaFailure"]).or(snapshot.warning(workload.value()));
+        return match rejection.map(|rejection| text(&rejection["message"])) {
+            Some(message) if FATAL_REJECTIONS.iter().any(|part| message.contains(part)) => {
+                fatal(format!("cannot be created: {message}"))
+            }
+            // Each attempt has another pod name in its message, which must not restart the timer.
+            Some(_) => Some(("cannot be created".into(), Some(FAILURE_TIMEOUT))),
+            None => Some(("has no pod".into(), Some(SCHEDULING_TIMEOUT))),
+        };
+    };
+    if text(&pod["spec"]["nodeName"]).is_empty() {
+        let mut conditions = list(&pod["status"]["conditions"]).iter();
+        return Some(match conditions.any(|c| c["reason"] == "Unschedulable") {
+            true => ("fits on no node".into(), Some(UNSCHEDULABLE_TIMEOUT)),
+            false => ("is not scheduled".into(), Some(SCHEDULING_TIMEOUT)),
+        });
+    }
+    let init = list(&pod["status"]["initContainerStatuses"]);
+    if let Some(hook) =
+        init.iter().find(|s| s["ready"] != true && last_exit(s)["exitCode"].as_i64() > Some(0))
+    {
+        let (hook, code) = (text(&hook["name"]), &last_exit(hook)["exitCode"]);
+        return fatal(format!("failed to start: its init container {hook} exited ({code})"));
+    }
+    for waiting in init.iter().chain([container.status()]).map(|status| &status["state"]["waiting"])
+    {
+        match text(&waiting["reason"]) {
+            reason if FATAL_REASONS.contains(&reason) => {
+                return fatal(format!("failed to start: {reason}: {}", text(&waiting["message"])));
+            }
+            reason if reason.contains("Err") => {
+                return Some((format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT)));
+            }
+            _ => {}
+        }
+    }
+    let warning = snapshot.warning(pod).map(|event| text(&event["reason"]));
+    Some(match warning {
+        Some(reason @ ("FailedMount" | "FailedCreatePodSandBox")) => {
+            (format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT))
+        }
+        // A pull may take any time.
+        _ => ("is starting".into(), None),
+    })
+}

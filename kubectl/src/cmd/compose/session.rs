@@ -1,0 +1,238 @@
+//! One project in one namespace: requests for its objects, and progress output.
+
+use super::args::{Ansi, ProjectFlags};
+use crate::build::Progress;
+use crate::client::{Http, PatchType, escape};
+use crate::context::Context;
+use crate::describe::text;
+use crate::error::{Error, Result};
+use rkube_compose_planner::{labels, names};
+use serde_json::{Value, json};
+
+const FIELD_MANAGER: &str = "rkubectl-compose";
+
+/// The `Accept` header of a list without the contents of its objects.
+const ACCEPT_METADATA: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// The kinds that commands read and write. Listing them here avoids API discovery.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Kind {
+    Namespace,
+    Deployment,
+    ReplicaSet,
+    Job,
+    Pod,
+    Service,
+    NetworkPolicy,
+    Secret,
+    ConfigMap,
+    Claim,
+    Event,
+}
+
+/// Each kind with its API version, name and plural, in the order of the variants.
+const KINDS: [(Kind, &str, &str, &str); 11] = [
+    (Kind::Namespace, "v1", "Namespace", "namespaces"),
+    (Kind::Deployment, "apps/v1", "Deployment", "deployments"),
+    (Kind::ReplicaSet, "apps/v1", "ReplicaSet", "replicasets"),
+    (Kind::Job, "batch/v1", "Job", "jobs"),
+    (Kind::Pod, "v1", "Pod", "pods"),
+    (Kind::Service, "v1", "Service", "services"),
+    (Kind::NetworkPolicy, "networking.k8s.io/v1", "NetworkPolicy", "networkpolicies"),
+    (Kind::Secret, "v1", "Secret", "secrets"),
+    (Kind::ConfigMap, "v1", "ConfigMap", "configmaps"),
+    (Kind::Claim, "v1", "PersistentVolumeClaim", "persistentvolumeclaims"),
+    (Kind::Event, "v1", "Event", "events"),
+];
+
+impl Kind {
+    pub fn named(name: &str) -> Result<Kind> {
+        let found = KINDS.iter().find(|row| row.2 == name);
+        found.map(|row| row.0).ok_or_else(|| Error::msg(format!("unexpected kind {name:?}")))
+    }
+
+    pub fn of(object: &Value) -> Result<Kind> {
+        Kind::named(text(&object["kind"]))
+    }
+
+    pub fn name(self) -> &'static str {
+        KINDS[self as usize].2
+    }
+
+    /// The path of the collection; `None` selects all namespaces.
+    pub fn collection(self, namespace: Option<&str>) -> String {
+        let (_, version, _, plural) = KINDS[self as usize];
+        let root = if version == "v1" { "api" } else { "apis" };
+        match namespace.filter(|_| self != Kind::Namespace) {
+            Some(namespace) => {
+                format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace))
+            }
+            None => format!("/{root}/{version}/{plural}"),
+        }
+    }
+
+    /// Sets the `apiVersion` and `kind`, which the items of a list lack.
+    pub fn typed(self, mut object: Value) -> Value {
+        let (_, version, name, _) = KINDS[self as usize];
+        (object["apiVersion"], object["kind"]) = (version.into(), name.into());
+        object
+    }
+
+    /// The items of a list.
+    pub fn items(self, mut list: Value) -> Vec<Value> {
+        match list["items"].take() {
+            Value::Array(items) => items.into_iter().map(|item| self.typed(item)).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+pub fn uid(object: &Value) -> &str {
+    text(&object["metadata"]["uid"])
+}
+
+pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["labels"][key].as_str()
+}
+
+pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
+}
+
+pub fn is_deleting(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+pub fn is_forbidden(error: &Error) -> bool {
+    error.status().is_some_and(|status| status.code == 403)
+}
+
+/// Turns NotFound into `None`.
+pub fn found(result: Result<Value>) -> Result<Option<Value>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The namespace of a project: that of `--namespace`, or else one with the project's name. The namespace of the
+/// kubeconfig's context is not used, because projects would collide in it.
+pub fn namespace_of(ctx: &Context, project: &str) -> String {
+    ctx.flags.namespace.clone().unwrap_or_else(|| names::namespace(project))
+}
+
+/// The connection to one project in the cluster.
+pub struct Session<'a> {
+    pub ctx: &'a Context,
+    pub http: &'a Http,
+    pub flags: &'a ProjectFlags,
+    pub project: String,
+    pub namespace: String,
+}
+
+impl<'a> Session<'a> {
+    pub async fn new(ctx: &'a Context, flags: &'a ProjectFlags, project: &str) -> Result<Self> {
+        let (http, namespace) = (ctx.http().await?, namespace_of(ctx, project));
+        Ok(Session { ctx, http, flags, project: project.to_owned(), namespace })
+    }
+
+    /// Whether an object belongs to the project.
+    pub fn owns(&self, object: &Value) -> bool {
+        label(object, labels::PROJECT) == Some(&names::label_value(&self.project))
+    }
+
+    pub fn path(&self, kind: Kind, name: &str) -> String {
+        format!("{}/{}", kind.collection(Some(&self.namespace)), escape(name))
+    }
+
+    pub fn path_of(&self, object: &Value) -> Result<String> {
+        Ok(self.path(Kind::of(object)?, name(object)))
+    }
+
+    /// The path that lists the project's objects of a kind.
+    pub fn list_path(&self, kind: Kind) -> String {
+        let selector = escape(&labels::project_selector(&self.project));
+        format!("{}?labelSelector={selector}", kind.collection(Some(&self.namespace)))
+    }
+
+    /// Lists the metadata of the project's objects of several kinds.
+    pub async fn list_metadata(&self, kinds: &[Kind]) -> Result<Vec<Value>> {
+        let lists = kinds.iter().map(async |&kind| {
+            Ok::<_, Error>(
+                kind.items(self.http.get_as(&self.list_path(kind), ACCEPT_METADATA).await?),
+            )
+        });
+        Ok(futures::future::try_join_all(lists).await?.concat())
+    }
+
+    pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>> {
+        found(self.http.get(&self.path(kind, name)).await)
+    }
+
+    pub async fn create(&self, object: &Value) -> Result<Value> {
+        let collection = Kind::of(object)?.collection(Some(&self.namespace));
+        self.http.post(&format!("{collection}?fieldManager={FIELD_MANAGER}"), object).await
+    }
+
+    /// Creates or updates an object with server-side apply.
+    pub async fn apply(&self, object: &Value) -> Result<Value> {
+        let path = format!("{}?fieldManager={FIELD_MANAGER}&force=true", self.path_of(object)?);
+        self.http.patch(&path, PatchType::Apply, object).await
+    }
+
+    /// Sends a merge patch, unless the object is gone. It never changes a later object of the same name.
+    pub async fn patch(&self, object: &Value, mut patch: Value) -> Result<Option<Value>> {
+        patch["metadata"]["uid"] = uid(object).into();
+        found(self.http.patch(&self.path_of(object)?, PatchType::Merge, &patch).await)
+    }
+
+    /// Deletes an object, unless it is gone. It never deletes a later object of the same name.
+    pub async fn delete_with(&self, object: &Value, mut options: Value) -> Result<()> {
+        options["preconditions"]["uid"] = uid(object).into();
+        match self.http.delete(&self.path_of(object)?, &options).await {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes objects concurrently.
+    pub async fn delete_all(&self, objects: impl IntoIterator<Item = &Value>) -> Result<()> {
+        let deletions = objects.into_iter().map(|object| self.delete_with(object, json!({})));
+        futures::future::try_join_all(deletions).await.map(drop)
+    }
+
+    /// Prints a line of progress on stderr, such as ` Container shop-web-1  Started`.
+    pub fn report(&self, kind: &str, name: &str, event: &str) {
+        if self.flags.progress != Progress::Quiet {
+            self.ctx.io.note(printable(&format!(" {kind} {name}  {event}")));
+        }
+    }
+
+    pub fn uses_color(&self) -> bool {
+        self.flags.ansi == Ansi::Always || (self.flags.ansi == Ansi::Auto && self.ctx.io.color)
+    }
+}
+
+/// Replaces the control characters, which a terminal would interpret, in text from the cluster.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_match_the_registry() {
+        for (kind, version, name, _) in KINDS {
+            let mut known = crate::discovery::well_known();
+            let resource = known.find(|r| r.kind == name && r.api_version() == version).unwrap();
+            assert_eq!(kind.collection(Some("shop")), resource.collection(Some("shop")));
+        }
+    }
+}

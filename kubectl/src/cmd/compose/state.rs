@@ -1,0 +1,374 @@
+//! Reads workloads and pods as Docker's services and containers. Pure.
+
+use super::session::{annotation, is_deleting, label, name, uid};
+use crate::describe::{list, number, text};
+use jiff::Timestamp;
+use rkube_compose_planner::labels::{self, Record, ServiceRecord};
+use rkube_compose_planner::names;
+use serde_json::{Value, json};
+
+/// The label with the index of a Job's pod, from 0.
+const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
+
+/// The labels that the API server adds to a Job and its template, and that a copy of the Job must not have.
+const GENERATED_LABELS: [&str; 4] = [
+    "controller-uid",
+    "job-name",
+    "batch.kubernetes.io/controller-uid",
+    "batch.kubernetes.io/job-name",
+];
+
+/// A Deployment or Job, planned or in the cluster, or a one-off pod.
+#[derive(Clone, Debug)]
+pub struct Workload<T> {
+    pub object: T,
+    pub record: Record,
+}
+
+/// A workload that does not borrow from a [`Snapshot`].
+pub type OwnedWorkload = Workload<Value>;
+
+impl<T: std::borrow::Borrow<Value>> Workload<T> {
+    pub fn new(object: T) -> Result<Self, String> {
+        let value = object.borrow();
+        let failed = |error| format!("failed to read {}: {error}", crate::why::shown(value));
+        let record =
+            Record::parse(annotation(value, labels::RECORD).unwrap_or_default()).map_err(failed)?;
+        if record.services.is_empty() {
+            return Err(failed("its record names no service".into()));
+        }
+        Ok(Workload { object, record })
+    }
+
+    pub fn value(&self) -> &Value {
+        self.object.borrow()
+    }
+
+    pub fn owned(&self) -> OwnedWorkload {
+        Workload { object: self.value().clone(), record: self.record.clone() }
+    }
+
+    pub fn name(&self) -> &str {
+        name(self.value())
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.value()["kind"] == "Job"
+    }
+
+    pub fn is_one_off(&self) -> bool {
+        self.value()["kind"] == "Pod"
+    }
+
+    /// The service that owns the pod.
+    pub fn owner(&self) -> &ServiceRecord {
+        &self.record.services[0]
+    }
+
+    pub fn service(&self, name: &str) -> Option<&ServiceRecord> {
+        self.record.services.iter().find(|service| service.name == name)
+    }
+
+    /// Whether the workload runs any of the services.
+    pub fn runs_any<'s>(&self, services: impl IntoIterator<Item = &'s String>) -> bool {
+        services.into_iter().any(|name| self.service(name).is_some())
+    }
+
+    /// The number of pods in the spec, which `rkubectl scale` may have changed since the record was written.
+    pub fn replicas(&self) -> u32 {
+        let field = if self.is_job() { "completions" } else { "replicas" };
+        self.value()["spec"][field].as_u64().and_then(|n| n.try_into().ok()).unwrap_or(1)
+    }
+
+    /// Whether `stop` has kept the workload from creating pods.
+    pub fn is_stopped(&self) -> bool {
+        let spec = &self.value()["spec"];
+        spec["paused"] == true || spec["suspend"] == true
+    }
+
+    /// The first of the given conditions that is true.
+    pub fn condition(&self, types: &[&str]) -> Option<&Value> {
+        let mut conditions = list(&self.value()["status"]["conditions"]).iter();
+        conditions.find(|c| c["status"] == "True" && types.contains(&text(&c["type"])))
+    }
+
+    /// Whether a container that has failed is started again.
+    pub fn retries(&self) -> bool {
+        let spec = &self.value()["spec"];
+        let limit = spec["backoffLimitPerIndex"].as_i64().or(spec["backoffLimit"].as_i64());
+        !self.is_one_off()
+            && limit != Some(0)
+            && self.condition(&["Failed", "FailureTarget"]).is_none()
+    }
+
+    /// A manifest that creates the workload again, not stopped, with `replicas` pods.
+    pub fn definition(&self, replicas: u32) -> OwnedWorkload {
+        let (old, mut record) = (self.value(), self.record.clone());
+        record.replicas = replicas;
+        let metadata = &old["metadata"];
+        let mut object = json!({
+            "apiVersion": old["apiVersion"], "kind": old["kind"], "spec": old["spec"],
+            "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]},
+        });
+        let spec = match self.is_job() {
+            true => {
+                let labels = Value::from_iter(GENERATED_LABELS.map(|key| (key, Value::Null)));
+                json!({"completions": replicas, "parallelism": replicas, "suspend": null, "selector": null,
+                    "template": {"metadata": {"labels": labels}}})
+            }
+            false => json!({"replicas": replicas, "paused": null}),
+        };
+        let annotations = json!({labels::RECORD: json!(record).to_string()});
+        json_patch::merge(
+            &mut object,
+            &json!({"metadata": {"annotations": annotations}, "spec": spec}),
+        );
+        Workload { object, record }
+    }
+
+    /// Docker's name of one of the workload's containers.
+    pub fn container_name(&self, project: &str, service: &ServiceRecord, number: u32) -> String {
+        match &service.container_name {
+            _ if self.is_one_off() => self.name().to_owned(),
+            Some(name) => name.clone(),
+            None => names::container(project, &service.name, number),
+        }
+    }
+}
+
+/// A project's objects at one time.
+#[derive(Default)]
+pub struct Snapshot<'a> {
+    pub workloads: Vec<Workload<&'a Value>>,
+    pub one_offs: Vec<Workload<&'a Value>>,
+    /// All pods, including one-off pods.
+    pub pods: Vec<&'a Value>,
+    /// Objects of other kinds.
+    pub others: Vec<&'a Value>,
+}
+
+impl<'a> Snapshot<'a> {
+    /// Sorts objects by their role. Those without a record, such as the pod that binds claims, are not services.
+    pub fn new(objects: impl IntoIterator<Item = &'a Value>) -> Result<Self, String> {
+        let mut snapshot = Snapshot::default();
+        for object in objects {
+            let has_record = annotation(object, labels::RECORD).is_some();
+            match text(&object["kind"]) {
+                "Deployment" | "Job" if has_record => {
+                    snapshot.workloads.push(Workload::new(object)?)
+                }
+                "Pod" => {
+                    if has_record && label(object, labels::ONE_OFF).is_some() {
+                        snapshot.one_offs.push(Workload::new(object)?);
+                    }
+                    snapshot.pods.push(object);
+                }
+                _ => snapshot.others.push(object),
+            }
+        }
+        snapshot.workloads.sort_by_key(|workload| name(workload.object));
+        Ok(snapshot)
+    }
+
+    pub fn workload(&self, name: &str) -> Option<&Workload<&'a Value>> {
+        self.workloads.iter().find(|workload| workload.name() == name)
+    }
+
+    /// The workload or one-off pod with a UID.
+    pub fn by_uid(&self, wanted: &str) -> Option<&Workload<&'a Value>> {
+        self.workloads.iter().chain(&self.one_offs).find(|workload| uid(workload.object) == wanted)
+    }
+
+    /// Copies of the workloads.
+    pub fn owned_workloads(&self) -> Vec<OwnedWorkload> {
+        self.workloads.iter().map(Workload::owned).collect()
+    }
+
+    /// The Services.
+    pub fn services(&self) -> impl Iterator<Item = &'a Value> {
+        self.others.iter().copied().filter(|object| object["kind"] == "Service")
+    }
+
+    pub fn pod(&self, wanted: &str) -> Option<&'a Value> {
+        self.pods.iter().copied().find(|pod| uid(pod) == wanted)
+    }
+
+    /// The pods of a workload, and those that an earlier workload of its name has left.
+    pub fn pods_of(&self, workload: &str) -> Vec<&'a Value> {
+        self.pods
+            .iter()
+            .copied()
+            .filter(|pod| label(pod, labels::SERVICE) == Some(workload))
+            .collect()
+    }
+
+    /// Whether no container of a workload runs, and none will until the workload is started.
+    pub fn has_exited(&self, workload: &Workload<&'a Value>) -> bool {
+        if workload.is_one_off() {
+            return is_terminal(workload.object);
+        }
+        // The conditions of a Job lag behind its pods.
+        let is_final = |pod: &Value| {
+            pod["status"]["phase"] == "Succeeded" || (is_terminal(pod) && !workload.retries())
+        };
+        let has_finished = workload.is_job()
+            && (workload.condition(&["Complete", "Failed"]).is_some()
+                || self.replicas(workload).into_iter().all(|pod| pod.is_some_and(is_final)));
+        (has_finished || workload.is_stopped() || workload.replicas() == 0)
+            && self.pods_of(workload.name()).into_iter().all(is_terminal)
+    }
+
+    /// The current pod of each replica.
+    fn replicas(&self, workload: &Workload<&'a Value>) -> Vec<Option<&'a Value>> {
+        if workload.is_one_off() {
+            return vec![Some(workload.object)];
+        }
+        let mut pods = self.pods_of(workload.name());
+        let created = |pod: &'a Value| text(&pod["metadata"]["creationTimestamp"]);
+        let indexes = 0..workload.replicas();
+        if workload.is_job() {
+            let newest = |index: u32| {
+                let index = index.to_string();
+                let attempts =
+                    pods.iter().copied().filter(|pod| label(pod, COMPLETION_INDEX) == Some(&index));
+                attempts.max_by_key(|pod| (!is_terminal(pod), created(pod)))
+            };
+            return indexes.map(newest).collect();
+        }
+        // A Deployment replaces its evicted pods, but does not delete them.
+        pods.retain(|pod| workload.is_stopped() || !is_terminal(pod));
+        pods.sort_by_key(|pod| (is_deleting(pod), created(pod), name(pod)));
+        indexes.map(|index| pods.get(index as usize).copied()).collect()
+    }
+
+    /// The containers of a workload, by service and replica.
+    pub fn containers<'s>(&'s self, workload: &'s Workload<&'a Value>) -> Vec<Container<'s>> {
+        let replicas = self.replicas(workload);
+        let mut containers = Vec::new();
+        for service in &workload.record.services {
+            let numbered = replicas.iter().zip(1..);
+            containers.extend(numbered.map(|(&pod, number)| Container {
+                workload,
+                service,
+                number,
+                pod,
+            }));
+        }
+        containers
+    }
+
+    /// The containers of all services, without one-off containers.
+    pub fn all_containers(&self) -> Vec<Container<'_>> {
+        self.workloads.iter().flat_map(|workload| self.containers(workload)).collect()
+    }
+
+    /// The latest warning event about an object.
+    pub fn warning(&self, object: &Value) -> Option<&'a Value> {
+        let events = self.others.iter().copied();
+        let events = events.filter(|event| event["involvedObject"]["uid"] == uid(object));
+        events.max_by_key(|event| text(&event["lastTimestamp"]))
+    }
+}
+
+pub fn is_terminal(pod: &Value) -> bool {
+    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+/// The status of a pod's container; null if it has none.
+pub fn container_status<'a>(pod: &'a Value, container: &str) -> &'a Value {
+    let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
+    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
+}
+
+/// The record of a container's latest exit; null if it has never exited.
+pub fn last_exit(status: &Value) -> &Value {
+    let current = &status["state"]["terminated"];
+    if current.is_null() { &status["lastState"]["terminated"] } else { current }
+}
+
+/// One replica of a service.
+#[derive(Clone, Copy)]
+pub struct Container<'a> {
+    pub workload: &'a Workload<&'a Value>,
+    pub service: &'a ServiceRecord,
+    /// Counts from 1.
+    pub number: u32,
+    pub pod: Option<&'a Value>,
+}
+
+/// The state of a container, in Docker's terms.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum State {
+    Created,
+    Running,
+    /// Holds the last exit code.
+    Restarting(i64),
+    /// Holds the exit code, unless the pod is gone.
+    Exited(Option<i64>),
+}
+
+impl State {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            State::Created => "created",
+            State::Running => "running",
+            State::Restarting(_) => "restarting",
+            State::Exited(_) => "exited",
+        }
+    }
+}
+
+impl<'a> Container<'a> {
+    pub fn name(&self, project: &str) -> String {
+        self.workload.container_name(project, self.service, self.number)
+    }
+
+    /// The container's status in its pod; null if it has none.
+    pub fn status(&self) -> &'a Value {
+        self.pod.map_or(&Value::Null, |pod| container_status(pod, &self.service.container))
+    }
+
+    /// The runtime's ID, which changes with each restart.
+    pub fn id(&self) -> Option<&'a str> {
+        self.status()["containerID"].as_str()
+    }
+
+    /// The code of the latest exit.
+    pub fn exit_code(&self) -> Option<i64> {
+        last_exit(self.status())["exitCode"].as_i64()
+    }
+
+    pub fn restarts(&self) -> i64 {
+        number(&self.status()["restartCount"])
+    }
+
+    pub fn state(&self) -> State {
+        let workload = self.workload;
+        let is_over =
+            workload.is_stopped() || workload.condition(&["Complete", "Failed"]).is_some();
+        let always_restarts = !workload.is_job() && !workload.is_one_off();
+        match self.exit_code() {
+            _ if self.status()["state"]["running"].is_object() => State::Running,
+            code if is_over => State::Exited(code),
+            Some(code) if always_restarts || (code != 0 && workload.retries()) => {
+                State::Restarting(code)
+            }
+            None if !self.pod.is_some_and(is_terminal) => State::Created,
+            code => State::Exited(code),
+        }
+    }
+
+    pub fn started_at(&self) -> Option<Timestamp> {
+        text(&self.status()["state"]["running"]["startedAt"]).parse().ok()
+    }
+
+    /// `starting`, `healthy` or `unhealthy` for a running container with a health check.
+    pub fn health(&self, now: Timestamp) -> Option<&'static str> {
+        let (limit, started) = (self.service.unhealthy_after()?, self.started_at()?);
+        Some(match self.status()["ready"] == true {
+            true => "healthy",
+            false if now.duration_since(started).as_secs_f64() < limit.as_secs_f64() => "starting",
+            false => "unhealthy",
+        })
+    }
+}
