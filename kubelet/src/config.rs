@@ -13,6 +13,7 @@ pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// The default hard eviction thresholds.
 const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
+const DEFAULT_BUILD_CACHE_MIB: u64 = 10 << 10;
 /// The highest PID limit that the kernel accepts.
 const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods terminate last; both stages fit into systemd's stop timeout for a service.
@@ -126,6 +127,10 @@ pub struct KubeletConfig {
     #[arg(long, default_value_t = 80)]
     #[arg(value_name = "PERCENT", help_heading = "Images")]
     pub image_gc_low_percent: u8,
+    /// Size of the build cache in MiB above which the least recently used entries are removed
+    #[arg(long, env = "RKUBE_BUILD_CACHE_MIB", default_value_t = DEFAULT_BUILD_CACHE_MIB)]
+    #[arg(value_name = "MIB", help_heading = "Images")]
+    pub build_cache_mib: u64,
     /// Hard eviction thresholds, comma-separated, such as `memory.available<100Mi`; pods are
     /// evicted as soon as one is crossed
     #[arg(long, value_delimiter = ',', value_parser = threshold, default_value = DEFAULT_EVICTION_HARD)]
@@ -225,6 +230,7 @@ impl Default for KubeletConfig {
             node_memory: None,
             image_gc_high_percent: 85,
             image_gc_low_percent: 80,
+            build_cache_mib: DEFAULT_BUILD_CACHE_MIB,
             eviction_hard: DEFAULT_EVICTION_HARD
                 .split(',')
                 .filter_map(|text| threshold(text).ok())

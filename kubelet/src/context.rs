@@ -1,6 +1,7 @@
 //! State shared by all parts of one kubelet.
 
 use crate::allocations::Allocations;
+use crate::builds::Builds;
 use crate::cgroup::Cgroups;
 use crate::config::KubeletConfig;
 use crate::csi::Csi;
@@ -94,6 +95,7 @@ pub struct Context {
     pub runtime: Arc<dyn Runtime>,
     pub recorder: Recorder,
     pub images: Images,
+    pub builds: Builds,
     /// Access to ConfigMaps, Secrets and Services.
     pub objects: Arc<Objects>,
     /// The pods' cgroups.
@@ -156,6 +158,7 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             writing: KeyedLocks::default(),
+            builds: Builds::new(&config),
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),
             dra: Dra::new(&config, client.clone(), &boot_id()),

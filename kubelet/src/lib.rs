@@ -5,6 +5,8 @@
 //! ([`shutdown`]).
 
 mod allocations;
+mod build_node;
+mod builds;
 mod calls;
 mod cgroup;
 mod cni_results;
@@ -181,7 +183,8 @@ async fn run_node(
                     leftovers::run(compared.0.clone(), compared.1.clone())
                 }),
             ];
-            pods::run(context, known, (changes, orders), shutdown.clone()).await;
+            let pods = pods::run(context.clone(), known, (changes, orders), shutdown.clone());
+            tokio::join!(pods, context.builds.recover());
         }
     }
     drop(served);

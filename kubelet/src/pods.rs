@@ -191,8 +191,16 @@ async fn list_runtime(context: &Context) -> Leftovers {
     }
 }
 
+/// Lists the sandboxes except those of running builds.
+async fn list_pod_sandboxes(context: &Context) -> rkube_cri::Result<Vec<Sandbox>> {
+    let mut sandboxes = context.runtime.list_sandboxes().await?;
+    let builds = context.builds.uids();
+    sandboxes.retain(|sandbox| !builds.contains(&sandbox.uid));
+    Ok(sandboxes)
+}
+
 async fn try_list_runtime(context: &Context) -> rkube_cri::Result<Leftovers> {
-    let sandboxes = context.runtime.list_sandboxes().await?;
+    let sandboxes = list_pod_sandboxes(context).await?;
     let containers = context.runtime.list_containers().await?;
     let mut found = Leftovers::new();
     let looks = sandboxes.into_iter().map(|listed| async move {
@@ -436,7 +444,7 @@ impl Pods {
     async fn relist(&mut self) {
         self.restart_panicked().await;
         let lists = async {
-            let sandboxes = self.context.runtime.list_sandboxes().await?;
+            let sandboxes = list_pod_sandboxes(&self.context).await?;
             Ok::<_, CriError>((sandboxes, self.context.runtime.list_containers().await?))
         };
         let (sandboxes, containers) = match lists.await {

@@ -68,7 +68,8 @@ impl Containerd {
         })
     }
 
-    async fn snapshotter(&self) -> Result<String> {
+    /// The snapshotter that the CRI uses.
+    pub async fn snapshotter(&self) -> Result<String> {
         let config = configuration(&self.runtime_info().await?);
         let named = config["containerd"]["snapshotter"].as_str().filter(|name| !name.is_empty());
         Ok(named.unwrap_or(DEFAULT_SNAPSHOTTER).to_owned())
@@ -85,7 +86,7 @@ fn chain_id(info: &Map) -> Option<String> {
     info["chainID"].as_str().filter(|chain| !chain.is_empty()).map(str::to_owned)
 }
 
-fn one(mounts: Vec<Mount>) -> Option<View> {
+pub(crate) fn one(mounts: Vec<Mount>) -> Option<View> {
     let [mount] = <[Mount; 1]>::try_from(mounts).ok()?;
     Some(View { kind: mount.r#type, source: mount.source, options: mount.options })
 }

@@ -1,5 +1,5 @@
-//! Frees disk space before any pod is evicted: removes unused images, and the containers and volumes of terminated
-//! pods. Their logs are kept.
+//! Frees disk space before any pod is evicted: removes the build cache, unused images, and the containers and volumes
+//! of terminated pods. Their logs are kept.
 
 use crate::context::Context;
 use crate::gc::uses_image;
@@ -16,6 +16,9 @@ use std::sync::Arc;
 
 /// Reclaims disk space. A failed removal is retried at the next call.
 pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
+    if let Err(error) = context.builds.builder.prune(0).await {
+        tracing::warn!(error = format!("{error:#}"), "failed to prune the build cache");
+    }
     let Ok(mut containers) = context.runtime.list_containers().await else { return };
     let ended = ended(&containers, pods);
     let is_dead = |container: &Container| {

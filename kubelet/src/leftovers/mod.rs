@@ -168,6 +168,7 @@ async fn owners(context: &Context, known: &Known) -> Option<Owners> {
         owners.containers.insert(container.id);
     }
     owners.pods.extend(known.uids());
+    owners.pods.extend(context.builds.uids());
     Some(owners)
 }
 

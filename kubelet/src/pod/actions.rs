@@ -225,7 +225,11 @@ impl Job {
     }
 
     /// Creates the pod's cgroup and its sandbox, and returns the id of the sandbox.
-    async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String, String> {
+    pub(super) async fn create_sandbox(
+        &self,
+        attempt: u32,
+        handler: &str,
+    ) -> Result<String, String> {
         let (context, uid) = (&self.context, self.uid());
         let limits = resources::pod_limits(&self.pod);
         self.change_cgroup(move |cgroups, pod| {
@@ -261,7 +265,7 @@ impl Job {
         set.map_err(|error| format!("failed to set cgroup limits of pod {}: {error}", self.uid()))
     }
 
-    async fn share(&self) -> Result<(), String> {
+    pub(super) async fn share(&self) -> Result<(), String> {
         let shares = resources::pod_limits(&self.pod).shares;
         let set = self.change_cgroup(move |cgroups, pod| cgroups.share(pod, shares)).await;
         set.map_err(|error| format!("failed to set CPU shares of pod {}: {error}", self.uid()))

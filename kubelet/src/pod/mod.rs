@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod backoff;
+pub(crate) mod build_sandbox;
 pub mod containers;
 pub mod demands;
 pub mod env;

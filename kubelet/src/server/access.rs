@@ -1,8 +1,8 @@
 //! Delegated authentication and authorization for non-administrators, as upstream, so that monitoring can scrape agents
 //! directly. The API server reviews the token and the access.
 
+use super::handler::{Body, text};
 use super::tls::Caller;
-use super::{Body, text};
 use crate::context::Context;
 use http::{HeaderMap, Response, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};

@@ -1,7 +1,7 @@
 //! `/files` and `/restart`: the routes of [`rkube_api::file_sync`].
 
+use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, running};
-use super::{Body, Query, Shared, json, text};
 use crate::file_sync::container::Files;
 use crate::file_sync::{receive, volume};
 use crate::node::machine::boot_id;

@@ -1,6 +1,6 @@
 //! Lists, imports and removes the node's images, for `rkube image`.
 
-use super::{Body, Query, Shared, json, text};
+use super::handler::{Body, Query, Shared, json, text};
 use crate::pod::volumes;
 use crate::{gc, image_archives, sharing};
 use futures::TryStreamExt;

@@ -3,7 +3,7 @@
 //! A request gets the log as it was when the request arrived. With `follow`, reading continues from there, through a
 //! rotated file to its end and then the newer ones, and waits for changes in the directory with inotify.
 
-use super::{Body, Query, Shared, streamed, text, with_type};
+use super::handler::{Body, Query, Shared, streamed, text, with_type};
 use crate::inotify::DirWatcher;
 use crate::log_files::{self, Line, Segment};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};

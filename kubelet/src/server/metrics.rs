@@ -1,6 +1,6 @@
 //! The monitoring endpoints: the agent's metrics, the pod lists and resource usage.
 
-use super::{Body, Shared, full, json, text, with_type};
+use super::handler::{Body, Shared, full, json, text, with_type};
 use crate::pod::labels::{POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::usage::{self, measure};
 use http::{Response, StatusCode};

@@ -1,11 +1,13 @@
-//! The kubelet's HTTPS server: logs, exec, attach, port-forward, metrics, stats, images and local volumes.
+//! The kubelet's HTTPS server: logs, exec, attach, port-forward, metrics, stats, images, builds and local volumes.
 //!
 //! A client with a certificate of the cluster's CA for the organization `system:masters` may access everything; the API
 //! server does so on behalf of users that it has authorized. Other clients may read the monitoring endpoints if a role
 //! allows it.
 
 mod access;
+mod build;
 mod files;
+mod handler;
 mod images;
 mod logs;
 mod metrics;
@@ -19,21 +21,14 @@ use crate::KubeletError;
 use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
 use crate::pods::Known;
-use crate::usage::Rates;
-use bytes::Bytes;
-use futures::stream::BoxStream;
+use handler::{Body, Query, Shared, decode, streamed, text, with_type};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use percent_encoding::percent_decode_str;
 use rkube_process::Revocable;
 use rkube_process::listener::{ConnectionLimits, ConnectionPermit, LimitedListener};
-use std::borrow::Cow;
-use std::collections::HashMap;
 use std::convert::Infallible;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,21 +44,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of connections; one node has no use for more.
 const MAX_CONNECTIONS: usize = 4096;
 
-type Body = UnsyncBoxBody<Bytes, io::Error>;
-
 /// A running server, which stops when dropped.
 pub struct Served {
     /// The listen address.
     pub address: SocketAddr,
     _task: AbortOnDropHandle<()>,
-}
-
-#[derive(Clone)]
-struct Shared {
-    context: Arc<Context>,
-    known: Arc<Known>,
-    rates: Arc<Rates>,
-    workers: mpsc::Sender<WorkerMessage>,
 }
 
 /// Starts the server if a certificate is configured.
@@ -194,6 +179,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["files", path @ ..] => {
             files::serve(&shared, path, request).await.unwrap_or_else(|error| error)
         }
+        ["build", path @ ..] => build::serve(&shared, path, request).await,
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["images"] if is_get => images::list(&shared).await,
         ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
@@ -224,85 +210,5 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["metrics", "slis"] if is_get => metrics::slis(&shared),
         ["stats", "summary"] if is_get => metrics::summary(&shared).await,
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
-    }
-}
-
-// --- small helpers ---
-
-/// A request's query parameters, which may repeat.
-#[derive(Debug, Default)]
-struct Query(HashMap<String, Vec<String>>);
-
-impl Query {
-    fn of<B>(request: &Request<B>) -> Self {
-        Self::parse(request.uri().query().unwrap_or_default())
-    }
-
-    fn parse(text: &str) -> Self {
-        let mut map: HashMap<String, Vec<String>> = HashMap::new();
-        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let name = decode(&name.replace('+', " ")).into_owned();
-            map.entry(name).or_default().push(decode(&value.replace('+', " ")).into_owned());
-        }
-        Self(map)
-    }
-
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name)?.first().map(String::as_str)
-    }
-
-    fn all(&self, name: &str) -> Vec<String> {
-        self.0.get(name).cloned().unwrap_or_default()
-    }
-
-    fn flag(&self, name: &str) -> bool {
-        matches!(self.get(name), Some("1" | "true" | "True" | "TRUE" | "t" | "T"))
-    }
-}
-
-/// Decodes percent-encoding.
-fn decode(text: &str) -> Cow<'_, str> {
-    percent_decode_str(text).decode_utf8_lossy()
-}
-
-fn full(data: impl Into<Bytes>) -> Body {
-    Full::new(data.into()).map_err(|never| match never {}).boxed_unsync()
-}
-
-fn streamed(stream: BoxStream<'static, io::Result<Bytes>>) -> Body {
-    use futures::TryStreamExt;
-    StreamBody::new(stream.map_ok(Frame::data)).boxed_unsync()
-}
-
-fn with_type(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(kind));
-    response
-}
-
-fn text(status: StatusCode, message: impl Into<Bytes>) -> Response<Body> {
-    with_type(status, "text/plain; charset=utf-8", full(message))
-}
-
-fn json(value: &impl serde::Serialize) -> Response<Body> {
-    match serde_json::to_vec(value) {
-        Ok(bytes) => with_type(StatusCode::OK, "application/json", full(bytes)),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queries_are_decoded() {
-        let query =
-            Query::parse("command=sh&command=-c&command=echo%20%22hi%22+x&input=1&tty=false");
-        assert_eq!(query.all("command"), ["sh", "-c", "echo \"hi\" x"]);
-        assert!(query.flag("input") && !query.flag("tty") && !query.flag("error"));
-        assert_eq!(decode("100%"), "100%");
     }
 }

@@ -1,6 +1,6 @@
 //! The routes below `/images/`, which [`rkube_api::images`] describes.
 
-use super::{Body, Query, Shared, json, streamed, text, with_type};
+use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
 use crate::images::Images;
 use crate::sharing::{Error, Result, SharedImage};
 use crate::{credentials, push};

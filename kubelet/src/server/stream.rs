@@ -4,7 +4,7 @@
 //! and once both sides have switched protocols, bytes are copied both ways. SPDY and WebSocket therefore need no code
 //! here.
 
-use super::{Body, Query, Shared, full, text};
+use super::handler::{Body, Query, Shared, full, text};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};

@@ -1,6 +1,6 @@
 //! `/volumes/NAME`: creates, expands and removes local volumes for the provisioner.
 
-use super::{Body, Shared, json, text};
+use super::handler::{Body, Shared, json, text};
 use crate::local::VolumeError;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};

@@ -3,10 +3,13 @@
 //! containerd deletes every blob that no image or lease references. Write blobs through a [`Store::leased`] client, and
 //! delete the lease once an image references them.
 
+mod containers;
 mod content;
 mod images;
 mod leases;
+mod snapshots;
 
+pub use containers::ContainerRecord;
 pub use content::Blob;
 pub use images::{ImageRecord, PlatformImage};
 pub use leases::{Lease, Resource};

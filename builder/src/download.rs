@@ -1,0 +1,134 @@
+//! Downloads the URLs of `ADD`, with the node's trusted certificates and proxy variables.
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use http::header::{AUTHORIZATION, HOST, LAST_MODIFIED, LOCATION, USER_AGENT};
+use http::{Request, Response, Uri};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
+use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::tls::{self, Verifier};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The timeout for the response, and for each part of its body.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_REDIRECTS: usize = 10;
+
+/// Requests a URL. Returns the file's modification time in Unix seconds, or 0, and its content.
+pub async fn get(url: &str) -> Result<(i64, impl Stream<Item = io::Result<Bytes>> + use<>)> {
+    let mut url: Uri = url.parse()?;
+    for _ in 0..=MAX_REDIRECTS {
+        let response =
+            tokio::time::timeout(READ_TIMEOUT, request(&url)).await.context("no response")??;
+        let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
+        if let Some(location) = header(LOCATION).filter(|_| response.status().is_redirection()) {
+            url = redirect(&url, location).context("invalid redirect")?;
+            continue;
+        }
+        if !response.status().is_success() {
+            bail!("the server responded with {}", response.status());
+        }
+        let modified = header(LAST_MODIFIED).and_then(|time| jiff::fmt::rfc2822::parse(time).ok());
+        let parts =
+            tokio_stream::StreamExt::timeout(response.into_body().into_data_stream(), READ_TIMEOUT);
+        let content = parts.map(|part| part?.map_err(io::Error::other));
+        return Ok((modified.map_or(0, |time| time.timestamp().as_second()), content));
+    }
+    bail!("the server redirected more than {MAX_REDIRECTS} times")
+}
+
+/// The URL for messages, without the credentials and the query, which often has a token.
+pub fn redacted(url: &str) -> String {
+    let Ok(url) = url.parse::<Uri>() else { return "an invalid URL".to_owned() };
+    format!("{}://{}{}", url.scheme_str().unwrap_or_default(), authority(&url).1, url.path())
+}
+
+/// The credentials, and the host with the port.
+fn authority(url: &Uri) -> (Option<&str>, &str) {
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host))
+}
+
+/// The target of a redirect. Only a relative one inherits the credentials.
+fn redirect(from: &Uri, location: &str) -> Result<Uri> {
+    let scheme = from.scheme_str().unwrap_or_default();
+    let origin =
+        format!("{scheme}://{}", from.authority().map_or("", |authority| authority.as_str()));
+    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':'));
+    let url = match location.as_bytes() {
+        _ if has_scheme => location.to_owned(),
+        [b'/', b'/', ..] => format!("{scheme}:{location}"),
+        [b'/', ..] => format!("{origin}{location}"),
+        [b'?', ..] => format!("{origin}{}{location}", from.path()),
+        _ => format!("{origin}{}/{location}", from.path().rsplit_once('/').unwrap_or_default().0),
+    };
+    Ok(url.parse()?)
+}
+
+async fn request(url: &Uri) -> Result<Response<Incoming>> {
+    let ((user, host), scheme) = (authority(url), url.scheme_str().unwrap_or_default());
+    if !["http", "https"].contains(&scheme) {
+        bail!("the scheme {scheme:?} is not supported");
+    }
+    let path = url.path_and_query().map_or("/", |path| path.as_str());
+    let url: Uri = format!("{scheme}://{host}{path}").parse()?;
+    let mut request = Request::get(path).header(HOST, host).header(USER_AGENT, "rkube");
+    if let Some(user) = user {
+        let separator = if user.contains(':') { "" } else { ":" };
+        let credentials = Vec::from_iter(percent_decode_str(user).chain(separator.bytes()));
+        request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+    }
+    let mut request = request.body(Empty::new())?;
+    let proxy = Proxy::from_environment(&url).map_err(anyhow::Error::msg)?;
+    if let Some(proxy) = proxy.as_ref().filter(|proxy| proxy.forwards(&url)) {
+        *request.uri_mut() = url.clone();
+        proxy.authorize(request.headers_mut());
+    }
+    let stream = proxy::connect(&url, proxy.as_ref()).await.map_err(|error| anyhow!(error))?;
+    if scheme == "http" {
+        return send(stream, request).await;
+    }
+    let name = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    let config = Arc::new(tls::client(Verifier::system()).with_no_client_auth());
+    let name = rustls::pki_types::ServerName::try_from(name)?;
+    send(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?, request).await
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Empty<Bytes>>,
+) -> Result<Response<Incoming>> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // The task ends when the response is dropped, and the response reports its errors.
+    tokio::spawn(connection);
+    Ok(sender.send_request(request).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_stay_with_their_host_and_out_of_messages() {
+        let from = "https://user:word@a.test:8443/files/x?token=1";
+        for (location, expected) in [
+            ("http://b.test/y", "http://b.test/y"),
+            ("//b.test/y", "https://b.test/y"),
+            ("/y?to=http://c", "https://user:word@a.test:8443/y?to=http://c"),
+            ("y", "https://user:word@a.test:8443/files/y"),
+            ("?page=2", "https://user:word@a.test:8443/files/x?page=2"),
+        ] {
+            assert_eq!(redirect(&from.parse().unwrap(), location).unwrap().to_string(), expected);
+        }
+        assert_eq!(redacted(from), "https://a.test:8443/files/x");
+    }
+}

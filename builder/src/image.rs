@@ -1,0 +1,126 @@
+//! The layers of a stage, and the configuration file of the resulting image.
+
+use crate::cache::Record;
+use anyhow::{Result, ensure};
+use rkube_cri::oci::{self, Descriptor};
+use rkube_cri::store::PlatformImage;
+use rkube_dockerfile::{History, Image};
+use serde::{Deserialize, Serialize};
+
+/// A root file system: a base image and the steps that were applied to it.
+#[derive(Clone, Debug, Default)]
+pub struct Layers {
+    /// What the cache key of the next step includes. Unlike the chain ID, it also covers steps that changed no file.
+    pub digest: String,
+    pub blobs: Vec<Descriptor>,
+    /// The digests of the uncompressed blobs.
+    diff_ids: Vec<String>,
+    /// The name of the snapshot; `None` without layers.
+    pub chain_id: Option<String>,
+    /// When the base image was created.
+    created: Option<String>,
+    steps: Vec<Record>,
+}
+
+/// The fields of a configuration file that the front end leaves out.
+#[derive(Deserialize, Serialize)]
+struct Config {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<String>,
+    rootfs: RootFs,
+}
+
+#[derive(Deserialize, Serialize)]
+struct RootFs {
+    #[serde(default)]
+    r#type: String,
+    diff_ids: Option<Vec<String>>,
+}
+
+impl Layers {
+    pub fn of_image(image: &PlatformImage) -> Result<Self> {
+        let Config { created, rootfs } = serde_json::from_slice(&image.config)?;
+        let (blobs, diff_ids) =
+            (image.manifest.layers.clone(), rootfs.diff_ids.unwrap_or_default());
+        ensure!(
+            blobs.len() == diff_ids.len(),
+            "the manifest and the configuration list different layers"
+        );
+        let chain_id = oci::chain_id(&diff_ids);
+        let digest = chain_id.clone().unwrap_or_default();
+        Ok(Self { digest, blobs, diff_ids, chain_id, created, steps: Vec::new() })
+    }
+
+    /// Applies the result of a step.
+    pub fn push(&mut self, record: Record) {
+        if let Some(layer) = &record.layer {
+            self.blobs.push(layer.blob.clone());
+            self.diff_ids.push(layer.blob.digest.clone());
+            let chain = self.chain_id.take().into_iter().chain([layer.blob.digest.clone()]);
+            self.chain_id = oci::chain_id(&Vec::from_iter(chain));
+        }
+        self.digest.clone_from(&record.digest);
+        self.steps.push(record);
+    }
+
+    /// Completes the configuration of a stage. Its times come from the cache, so an unchanged build has the same digest.
+    pub fn config(&self, mut image: Image) -> Result<serde_json::Value> {
+        let with_layer = image.history.iter_mut().rev().filter(|entry| !entry.empty_layer);
+        for (entry, step) in with_layer.zip(self.steps.iter().rev()) {
+            entry.created = Some(step.created.clone());
+            entry.empty_layer = step.layer.is_none();
+        }
+        let mut created = self.created.clone();
+        for entry in &mut image.history {
+            created = entry.created.take().or(created);
+            entry.created.clone_from(&created);
+        }
+        // Some base images have no history, but registries and Docker expect an entry for each layer.
+        let described = image.history.iter().filter(|entry| !entry.empty_layer).count();
+        image.history.splice(..0, (described..self.blobs.len()).map(|_| History::default()));
+
+        #[derive(Serialize)]
+        struct Document {
+            #[serde(flatten)]
+            image: Image,
+            #[serde(flatten)]
+            config: Config,
+        }
+        let rootfs = RootFs { r#type: "layers".into(), diff_ids: Some(self.diff_ids.clone()) };
+        Ok(serde_json::to_value(Document { image, config: Config { created, rootfs } })?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::Layer;
+    use serde_json::json;
+
+    #[test]
+    fn history_has_one_entry_for_each_layer() {
+        let blob = |text: &str| Descriptor::of(oci::LAYER, text.as_bytes());
+        let config = json!({"created": "0", "rootfs": {"diff_ids": [blob("base").digest]}});
+        let manifest = oci::Manifest::new(blob(""), &[blob("base")]);
+        let base =
+            PlatformImage { descriptor: blob(""), manifest, config: config.to_string().into() };
+        let mut layers = Layers::of_image(&base).unwrap();
+        for (created, blob) in [("1", Some(blob("step"))), ("2", None)] {
+            let layer = blob.map(|blob| Layer { blob, lease: String::new(), bytes: 0 });
+            layers.push(Record { digest: String::new(), created: created.into(), layer });
+        }
+        let history = json!([{"created_by": "COPY"}, {"created_by": "ENV", "empty_layer": true}, {"created_by": "RUN"}]);
+        let config =
+            layers.config(serde_json::from_value(json!({"history": history})).unwrap()).unwrap();
+        let history = json!([
+            {},
+            {"created": "1", "created_by": "COPY"},
+            {"created": "1", "created_by": "ENV", "empty_layer": true},
+            {"created": "2", "created_by": "RUN", "empty_layer": true},
+        ]);
+        assert_eq!((&config["history"], &config["created"]), (&history, &json!("2")));
+        let diff_ids = [blob("base").digest, blob("step").digest];
+        assert_eq!(config["rootfs"], json!({"type": "layers", "diff_ids": diff_ids}));
+        assert_eq!(layers.chain_id, oci::chain_id(&diff_ids));
+    }
+}

@@ -1,0 +1,30 @@
+//! What a build needs from the node's agent.
+
+use async_trait::async_trait;
+use rkube_cri::config::{LinuxContainerConfig, PodSandboxConfig};
+use rkube_cri::oci::Descriptor;
+use rkube_cri::store::PlatformImage;
+use std::path::PathBuf;
+
+/// The agent's services for one build. An error is a message for the user.
+#[async_trait]
+pub trait Node: Send + Sync + 'static {
+    /// Finds or pulls an image, and unpacks it.
+    async fn resolve(&self, reference: &str) -> Result<PlatformImage, String>;
+    /// Turns a stored manifest into an image.
+    async fn register(&self, manifest: &Descriptor) -> Result<(), String>;
+    /// Starts a sandbox in the pod network or in the node's.
+    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox, String>;
+    /// Removes a sandbox with its containers.
+    async fn remove_sandbox(&self, sandbox: Sandbox);
+}
+
+/// A running sandbox.
+pub struct Sandbox {
+    pub id: String,
+    pub config: PodSandboxConfig,
+    /// The resources and the security context of its containers.
+    pub container: LinuxContainerConfig,
+    /// The file for `/etc/hosts`.
+    pub hosts: PathBuf,
+}

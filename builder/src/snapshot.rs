@@ -1,0 +1,191 @@
+//! Writable snapshots: mounts them, and turns their changes into layers.
+
+use crate::cache::LEASE_PREFIX;
+use crate::digest::unique_name;
+use crate::layer::{Changes, Upper};
+use crate::shared::Shared;
+use crate::task::{CANCELLED, blocking};
+use crate::workspace::Temporary;
+use anyhow::{Context as _, Result, anyhow};
+use bytes::Bytes;
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use rkube_cri::oci::{self, Descriptor};
+use rkube_cri::store::Resource;
+use rkube_cri::{Code, Map, Store, View};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+/// The size of one write to containerd.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// A writable snapshot that belongs to a lease.
+pub struct Snapshot<'a> {
+    shared: &'a Shared,
+    lease: &'a str,
+    store: Store,
+    /// The chain ID of the layers below it.
+    parent: Option<String>,
+    pub key: String,
+    view: View,
+}
+
+impl<'a> Snapshot<'a> {
+    pub async fn prepare(
+        shared: &'a Shared,
+        lease: &'a str,
+        parent: Option<String>,
+    ) -> Result<Self> {
+        let (store, key) =
+            (shared.store.leased(lease)?, format!("{LEASE_PREFIX}{}", unique_name()));
+        let view = store.prepare_snapshot(&shared.snapshotter, &key, parent.as_deref()).await?;
+        Ok(Self { shared, lease, store, parent, key, view })
+    }
+
+    /// Mounts the snapshot. Unmounting a writable overlay syncs the whole disk, so readers avoid that.
+    pub async fn mount(&self, is_writable: bool) -> Result<Temporary> {
+        let (view, target) = (self.view.clone(), self.shared.workspace.directory()?);
+        blocking(move || {
+            let mounted = mount_view(&view, target.path(), is_writable);
+            mounted.with_context(|| format!("failed to mount a snapshot of type {}", view.kind))?;
+            Ok(target)
+        })
+        .await
+    }
+
+    /// The directory that holds exactly the snapshot's changes, if the snapshotter has one.
+    pub fn upper(&self) -> Option<Upper> {
+        let View { kind, source, options } = &self.view;
+        let path = match (kind.as_str(), &self.parent) {
+            ("overlay", _) => options.iter().find_map(|option| option.strip_prefix("upperdir="))?,
+            ("bind", None) => source,
+            _ => return None,
+        };
+        let is_rootless = options.iter().any(|option| option == "userxattr");
+        let namespace = if is_rootless { "user.overlay." } else { "trusted.overlay." };
+        Some(Upper { path: path.into(), namespace })
+    }
+
+    /// Stores the changes of the unmounted snapshot as a layer, and commits the snapshot under the chain ID that
+    /// unpacking the layer would give it. Returns the layer and the disk usage of both, or `None` without changes.
+    pub async fn commit(self, cancel: &CancellationToken) -> Result<Option<(Descriptor, u64)>> {
+        let upper = self.upper();
+        let layer = match blocking(move || upper.map_or(Ok(None), |upper| upper.changes())).await? {
+            Some(changes) if changes.is_empty() => return Ok(None),
+            Some(changes) => self.store_layer(changes, cancel.clone()).await?,
+            None => self.compare().await?,
+        };
+        let Self { shared: Shared { snapshotter, .. }, store, parent, key, lease, .. } = self;
+        let chain = Vec::from_iter(parent.into_iter().chain([layer.digest.clone()]));
+        let chain = oci::chain_id(&chain).unwrap_or_default();
+        match store.commit_snapshot(snapshotter, &key, &chain).await {
+            Err(error) if error.code == Code::AlreadyExists => {
+                store.add_to_lease(lease, &Resource::snapshot(snapshotter, &chain)).await?;
+                store.remove_snapshot(snapshotter, &key).await?;
+            }
+            committed => committed?,
+        }
+        let bytes = layer.size + store.snapshot_size(snapshotter, &chain).await?;
+        Ok(Some((layer, bytes)))
+    }
+
+    async fn store_layer(&self, changes: Changes, cancel: CancellationToken) -> Result<Descriptor> {
+        let (chunks, receiver) = mpsc::channel(2);
+        let write = blocking(move || {
+            let output = BufWriter::with_capacity(CHUNK_BYTES, Chunks(chunks.clone(), cancel));
+            if let Err(error) = changes.write(output) {
+                // The error prevents the commit of the partial blob. Without a receiver, the write has failed anyway.
+                let _ = chunks.blocking_send(Err(error));
+            }
+            Ok(())
+        });
+        let store = self.store.write_blob(ReceiverStream::new(receiver), None, Map::new());
+        let (written, blob) = tokio::join!(write, store);
+        let blob = written.and(blob.context("failed to store the layer"))?;
+        Ok(Descriptor::new(oci::LAYER, blob.digest, blob.size))
+    }
+
+    /// Has containerd compare the snapshot with its parent, which works with every snapshotter.
+    async fn compare(&self) -> Result<Descriptor> {
+        let lower = Snapshot::prepare(self.shared, self.lease, self.parent.clone()).await?;
+        let layer = self.store.compare_snapshots(lower.view, self.view.clone()).await?;
+        self.store.remove_snapshot(&self.shared.snapshotter, &lower.key).await?;
+        Ok(layer)
+    }
+}
+
+/// Sends what is written to an asynchronous reader.
+struct Chunks(mpsc::Sender<io::Result<Bytes>>, CancellationToken);
+
+impl Write for Chunks {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        if self.1.is_cancelled() {
+            return Err(io::Error::other(CANCELLED));
+        }
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk)));
+        sent.map(|()| chunk.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn mount_view(view: &View, target: &Path, is_writable: bool) -> Result<()> {
+    let (directory, data) = mount_data(&view.options);
+    let flags = match view.kind.as_str() {
+        "bind" => MsFlags::MS_BIND,
+        _ if is_writable => MsFlags::empty(),
+        _ => MsFlags::MS_RDONLY,
+    };
+    let target = std::path::absolute(target)?;
+    // Only a new thread may have its own working directory.
+    let mounted = std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            unshare(CloneFlags::CLONE_FS)?;
+            nix::unistd::chdir(&directory)?;
+            mount(Some(&*view.source), &target, Some(&*view.kind), flags, Some(&*data))
+        });
+        thread.join()
+    });
+    Ok(mounted.map_err(|_| anyhow!("the thread panicked"))??)
+}
+
+/// The working directory and the options for mount(2). The kernel limits the options to one page, so the lower
+/// directories are named relative to their common parent.
+fn mount_data(options: &[String]) -> (PathBuf, String) {
+    let mut directory = Path::new("/");
+    let mut data = Vec::new();
+    for option in
+        options.iter().filter(|option| !["rw", "bind", "rbind"].contains(&option.as_str()))
+    {
+        let Some(lower) = option.strip_prefix("lowerdir=") else {
+            data.push(option.clone());
+            continue;
+        };
+        let layers = Vec::from_iter(lower.split(':').map(Path::new));
+        let is_common = |parent: &&Path| layers.iter().all(|layer| layer.starts_with(parent));
+        directory = layers[0].ancestors().skip(1).find(is_common).unwrap_or(directory);
+        let relative = layers.iter().map(|layer| layer.strip_prefix(directory).unwrap_or(layer));
+        let relative = Vec::from_iter(relative.map(Path::to_string_lossy));
+        data.push(format!("lowerdir={}", relative.join(":")));
+    }
+    (directory.to_owned(), data.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lower_directories_are_relative() {
+        let options =
+            ["index=off", "upperdir=/s/13/fs", "lowerdir=/s/12/fs:/s/3/fs"].map(String::from);
+        let expected = "index=off,upperdir=/s/13/fs,lowerdir=12/fs:3/fs";
+        assert_eq!(mount_data(&options), ("/s".into(), expected.into()));
+        assert_eq!(mount_data(&["rw".into(), "rbind".into()]), ("/".into(), String::new()));
+    }
+}

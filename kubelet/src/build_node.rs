@@ -1,0 +1,72 @@
+//! Connects a build to the node's images and sandboxes.
+
+use crate::context::Context;
+use crate::pod::build_sandbox;
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Pod;
+use rkube_api::images::{PullPolicy, copy_name, registry};
+use rkube_builder::protocol::{BuildRequest, Credentials};
+use rkube_builder::{Node, Sandbox};
+use rkube_cri::Map;
+use rkube_cri::config::AuthConfig;
+use rkube_cri::oci::Descriptor;
+use rkube_cri::store::PlatformImage;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The node as one build uses it.
+pub struct BuildNode {
+    context: Arc<Context>,
+    pod: Pod,
+    policy: PullPolicy,
+    credentials: BTreeMap<String, Credentials>,
+}
+
+impl BuildNode {
+    /// # Errors
+    /// An extra host is malformed.
+    pub fn new(context: Arc<Context>, request: &BuildRequest) -> Result<Self, String> {
+        Ok(Self {
+            context,
+            pod: build_sandbox::template(&request.extra_hosts)?,
+            policy: if request.pull { PullPolicy::Always } else { PullPolicy::Missing },
+            credentials: request.credentials.clone(),
+        })
+    }
+}
+
+#[async_trait]
+impl Node for BuildNode {
+    async fn resolve(&self, reference: &str) -> Result<PlatformImage, String> {
+        let auth = self.credentials.get(registry(reference)).map(|credentials| AuthConfig {
+            username: credentials.username.clone(),
+            password: credentials.password.0.clone(),
+            identity_token: credentials.identity_token.0.clone(),
+            ..AuthConfig::default()
+        });
+        let resolved =
+            self.context.images.resolve(reference, self.policy, Vec::from_iter(auth)).await?;
+        resolved
+            .map(|resolved| resolved.image)
+            .ok_or_else(|| format!("the node lacks the image {reference}"))
+    }
+
+    async fn register(&self, manifest: &Descriptor) -> Result<(), String> {
+        let (images, name) = (&self.context.images, copy_name(&manifest.digest));
+        images
+            .store
+            .put_image(&name, manifest, Map::new())
+            .await
+            .map_err(|error| error.to_string())?;
+        images.mark_changed();
+        Ok(())
+    }
+
+    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox, String> {
+        build_sandbox::start(&self.context, self.pod.clone(), host_network).await
+    }
+
+    async fn remove_sandbox(&self, sandbox: Sandbox) {
+        build_sandbox::remove(&self.context, sandbox).await;
+    }
+}

@@ -1,0 +1,45 @@
+//! The node's builder, and the resources that belong to its running builds.
+
+use crate::config::KubeletConfig;
+use parking_lot::Mutex;
+use rkube_builder::{Builder, Settings};
+use std::collections::BTreeSet;
+
+pub struct Builds {
+    pub builder: Builder,
+    /// The pod UIDs of the sandboxes.
+    uids: Mutex<BTreeSet<String>>,
+}
+
+impl Builds {
+    pub fn new(config: &KubeletConfig) -> Self {
+        let settings = Settings {
+            directory: config.data_dir.join("build"),
+            endpoint: config.container_runtime_endpoint.clone(),
+            cache_bytes: config.build_cache_mib.saturating_mul(1 << 20),
+        };
+        Self { builder: Builder::new(settings), uids: Mutex::default() }
+    }
+
+    /// The UIDs whose sandboxes, directories and cgroups are not orphans.
+    pub fn uids(&self) -> BTreeSet<String> {
+        self.uids.lock().clone()
+    }
+
+    pub fn reserve_uid(&self) -> String {
+        let uid = format!("build-{}", rkube_builder::unique_name());
+        self.uids.lock().insert(uid.clone());
+        uid
+    }
+
+    pub fn release_uid(&self, uid: &str) {
+        self.uids.lock().remove(uid);
+    }
+
+    /// Removes the mounts, secrets and snapshots of the builds that the previous agent did not finish.
+    pub async fn recover(&self) {
+        if let Err(error) = self.builder.recover().await {
+            tracing::warn!(error = format!("{error:#}"), "failed to clean up after earlier builds");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The sandboxes in which builds run commands. Each is that of a BestEffort pod that exists only on this node.
+//!
+//! While a sandbox is in use, the pod manager ignores it. After a crash it is an orphan, and is removed like any other.
+
+use super::actions::{Job, clean};
+use super::resources::linux_resources;
+use super::sandbox::sandbox_config;
+use super::security::{Seccomp, of_container};
+use crate::context::Context;
+use k8s_openapi::api::core::v1::{Container, HostAlias, Pod, PodSpec};
+use kube::api::ObjectMeta;
+use rkube_api::docker::HOST_GATEWAY;
+use rkube_builder::Sandbox;
+use rkube_builder::protocol::ExtraHost;
+use rkube_cri::config::LinuxContainerConfig;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The namespace whose Services resolve by their short names.
+const NAMESPACE: &str = "default";
+const NAME: &str = "rkube-build";
+
+/// The pod that describes a sandbox, without its UID.
+///
+/// # Errors
+/// An extra host is malformed.
+pub fn template(hosts: &[ExtraHost]) -> Result<Pod, String> {
+    let (mut aliases, mut gateways) = (Vec::new(), Vec::new());
+    for ExtraHost { name, address } in hosts {
+        let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic() && c != '#');
+        match address.parse::<IpAddr>() {
+            Ok(ip) if is_name => {
+                aliases.push(HostAlias { ip: ip.to_string(), hostnames: Some(vec![name.clone()]) })
+            }
+            Err(_) if is_name && address == "host-gateway" => gateways.push(name.as_str()),
+            _ => return Err(format!("invalid extra host {name:?} with the address {address:?}")),
+        }
+    }
+    let metadata = ObjectMeta {
+        name: Some(NAME.to_owned()),
+        namespace: Some(NAMESPACE.to_owned()),
+        annotations: Some(
+            [(HOST_GATEWAY.to_owned(), serde_json::json!(gateways).to_string())].into(),
+        ),
+        ..ObjectMeta::default()
+    };
+    let spec = PodSpec {
+        containers: vec![Container::default()],
+        host_aliases: Some(aliases),
+        ..PodSpec::default()
+    };
+    Ok(Pod { metadata, spec: Some(spec), status: None })
+}
+
+/// Starts a sandbox for a [`template`].
+pub async fn start(
+    context: &Arc<Context>,
+    mut pod: Pod,
+    host_network: bool,
+) -> Result<Sandbox, String> {
+    let uid = context.builds.reserve_uid();
+    pod.metadata.uid = Some(uid.clone());
+    pod.spec.get_or_insert_default().host_network = Some(host_network);
+    let job = Job {
+        context: context.clone(),
+        pod: Arc::new(pod),
+        sandbox: None,
+        round: 0,
+        terminating: Default::default(),
+        known: None,
+    };
+    // The pod manager removes what a failed start leaves behind.
+    start_job(&job, &uid).await.inspect_err(|_| context.builds.release_uid(&uid))
+}
+
+async fn start_job(job: &Job, uid: &str) -> Result<Sandbox, String> {
+    let (context, pod, container) = (&job.context, &job.pod, Container::default());
+    let create = job.create_sandbox(0, "");
+    let id = context.starts.sandboxes.run(&job.terminating, create).await.ok_or("cancelled")??;
+    let status = context.runtime.sandbox_status(&id).await.map_err(|error| error.message)?;
+    job.write_hosts(&status).map_err(|error| format!("failed to write hosts file: {error}"))?;
+    job.share().await?;
+    let seccomp = Seccomp { root: &context.config.data_dir, by_default: true };
+    Ok(Sandbox {
+        id,
+        config: sandbox_config(pod, 0, &context.config, "")?,
+        container: LinuxContainerConfig {
+            resources: Some(linux_resources(pod, &container, context.place.node_memory)),
+            security_context: Some(of_container(pod, &container, seccomp)),
+        },
+        hosts: context.config.pod_dir(uid).join("etc-hosts"),
+    })
+}
+
+/// Removes a sandbox with its containers, directories and cgroup.
+pub async fn remove(context: &Arc<Context>, sandbox: Sandbox) {
+    let uid = sandbox.config.metadata.unwrap_or_default().uid;
+    let removed = async {
+        context.runtime.stop_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
+        context.runtime.remove_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
+        clean(context.clone(), uid.clone(), Some((NAMESPACE.to_owned(), NAME.to_owned()))).await
+    };
+    if let Err(error) = removed.await {
+        tracing::warn!(error, uid, "failed to remove the sandbox of a build, will retry");
+    }
+    context.builds.release_uid(&uid);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extra_host_cannot_add_other_lines() {
+        let host = |name: &str, address: &str| {
+            template(&[ExtraHost { name: name.into(), address: address.into() }])
+        };
+        assert!(host("db_1", "fd00::1").is_ok() && host("node", "host-gateway").is_ok());
+        for (name, address) in [("a\n192.0.2.1 b", "192.0.2.2"), ("", "192.0.2.2"), ("a", "b")] {
+            assert!(host(name, address).is_err(), "{name:?}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The routes of `rkubectl build`, which [`rkube_builder::protocol`] documents.
+//!
+//! The API server authorizes a request by its method, and monitoring roles may `get` `nodes/proxy`. A GET request
+//! therefore changes nothing.
+
+use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
+use crate::build_node::BuildNode;
+use futures::{StreamExt, TryStreamExt};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use rkube_builder::protocol::{BuildRequest, MAX_REQUEST_BYTES};
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+use tokio_util::io::StreamReader;
+
+/// Serves a path below `/build`.
+pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -> Response<Body> {
+    let builder = &shared.context.builds.builder;
+    let response = match (path, request.method()) {
+        ([], &Method::POST) => start(shared, request.into_body()).await,
+        (["files"], &Method::POST) => {
+            let body = request.into_body().into_data_stream().map_err(io::Error::other);
+            let received = builder.receive(StreamReader::new(body)).await;
+            received.map(|()| text(StatusCode::OK, "")).map_err(invalid)
+        }
+        (["cache"], &Method::GET) => {
+            builder.usage().await.map(|usage| json(&usage)).map_err(failed)
+        }
+        (["cache"], &Method::DELETE) => {
+            match Query::of(&request).get("keep").map_or(Ok(0), str::parse) {
+                Ok(keep) => builder.prune(keep).await.map(|removed| json(&removed)).map_err(failed),
+                Err(_) => Err(invalid("the parameter keep must be a number of bytes")),
+            }
+        }
+        ([] | ["files" | "cache"], _) => {
+            Err((StatusCode::METHOD_NOT_ALLOWED, "method not allowed".into()))
+        }
+        _ => Err((StatusCode::NOT_FOUND, "404 page not found".into())),
+    };
+    response.unwrap_or_else(|(status, message)| text(status, message + "\n"))
+}
+
+type Rejection = (StatusCode, String);
+
+async fn start(shared: &Shared, body: Incoming) -> Result<Response<Body>, Rejection> {
+    let body = Limited::new(body, MAX_REQUEST_BYTES).collect().await.map_err(|error| {
+        invalid(format!(
+            "failed to read the build request of at most {MAX_REQUEST_BYTES} bytes: {error}"
+        ))
+    })?;
+    let parse = move || serde_json::from_slice::<BuildRequest>(&body.to_bytes());
+    let request = tokio::task::spawn_blocking(parse).await.map_err(failed)?;
+    let request = request.map_err(|error| invalid(format!("invalid build request: {error}")))?;
+    let node = BuildNode::new(shared.context.clone(), &request).map_err(invalid)?;
+    let events =
+        shared.context.builds.builder.build(request, Arc::new(node)).await.map_err(failed)?;
+    let lines = events.map(|event| Ok((serde_json::to_string(&event)? + "\n").into()));
+    Ok(with_type(StatusCode::OK, "application/x-ndjson", streamed(lines.boxed())))
+}
+
+fn invalid(error: impl Display) -> Rejection {
+    (StatusCode::BAD_REQUEST, format!("{error:#}"))
+}
+
+fn failed(error: impl Display) -> Rejection {
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}"))
+}
