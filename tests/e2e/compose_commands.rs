@@ -18,7 +18,7 @@ pub const TESTS: &[Test] = &[
 
 const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
 
-/// Defines the anchors `once` and `server`. A server prints `GREETING`, serves /data, and exits with 7 on SIGTERM.
+/// Defines the anchors `once` and `server`. A server prints `GREETING`, serves /data, and exits with 7 soon after SIGTERM.
 const TEMPLATES: &str = r#"
 x-once: &once
   image: registry.rkube.local/web:1
@@ -26,7 +26,7 @@ x-once: &once
   entrypoint: [sh, -c]
 x-server: &server
   <<: *once
-  command: ['trap "echo bye; exit 7" TERM; mkdir -p /data; httpd -p 80 -h /data; echo "$$GREETING"; sleep 600 & wait']
+  command: ['trap "sleep 0.5; echo bye; exit 7" TERM; mkdir -p /data; httpd -p 80 -h /data; echo "$$GREETING"; sleep 600 & wait']
 "#;
 
 /// A project's directory. Its namespace is deleted on drop.
@@ -222,6 +222,14 @@ services:
     assert_has(&project.compose("ls").ok(), &["pause", "running(2)"]);
     by_name("down").ok();
     assert_eq!(by_name("ps -aq").ok(), "");
+
+    project
+        .write("services: {deaf: {<<: *once, command: ['exec sleep 613'], stop_grace_period: 5m}}");
+    let is_running = || run("pgrep", &["-fx", "sleep 613"]).code == 0;
+    project.progress("up -d");
+    eventually("the process starts", 20, || is_running().then_some(()));
+    project.progress("stop -t 1");
+    eventually("the process is killed", 20, || (!is_running()).then_some(()));
 }
 
 fn failures(cluster: &Cluster) {
@@ -245,8 +253,11 @@ services:
     assert_has(&error, &["broken-migrate-1 didn't complete successfully: exit 3", "no such table"]);
     assert_eq!(project.names("jobs"), "job.batch/migrate\n");
 
+    let binding = "create rolebinding dev -n broken --clusterrole=edit --user=dev";
+    cluster.rkubectl(&Vec::from_iter(binding.split(' '))).ok();
     project.write("services: {migrate: {<<: *once, entrypoint: [/missing]}}");
-    assert_has(&project.compose("up -d").fails(), &["failed to start", "/missing"]);
+    let error = project.compose("up -d --as dev").fails();
+    assert_has(&error, &["HEALTHCHECK and VOLUME are unknown", "failed to start", "/missing"]);
     project.write("services: {migrate: {image: registry.rkube.local/missing:1}}");
     assert_has(&project.compose("up -d").fails(), &["registry.rkube.local/missing:1"]);
 }

@@ -3,15 +3,14 @@
 use super::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use super::decide::{is_deletable_volume, reference, references};
 use super::lifecycle::Lifecycle;
-use super::objects::{SUPPORTING_KINDS, prune};
+use super::objects::{SUPPORTING_KINDS, prune, report_volume};
 use super::order::{closure, dependencies};
 use super::project::{Deployed, active_services};
-use super::session::{Kind, Session, annotation, name, uid};
+use super::session::{Kind, Session, name, uid};
 use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use rkube_compose_planner::labels;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -68,6 +67,10 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
             existing.iter().filter(|object| is_claim(object) && is_deletable_volume(object, true));
         let claims = claims.filter(|claim| names.is_empty() || mounted.contains(&reference(claim)));
         delete_volumes(session, tracker, claims.collect()).await?;
+    } else {
+        for claim in anonymous_volumes(&existing, &removed) {
+            report_volume(session, claim, "Kept: `up` reuses it, and `up -V` empties it");
+        }
     }
     match args.rmi {
         Some(which) => remove_images(&deployed, &removed, names, which).await,
@@ -130,10 +133,7 @@ pub async fn delete_volumes(
     })?;
     let (kept, claims): (Vec<_>, Vec<_>) =
         claims.into_iter().partition(|claim| used.contains(&reference(claim)));
-    let report = |claim: &Value, event: &str| {
-        session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
-    };
-    kept.iter().for_each(|claim| report(claim, "Kept: it is still in use"));
+    kept.iter().for_each(|claim| report_volume(session, claim, "Kept: it is still in use"));
     session.delete_all(claims.iter().copied()).await?;
     let remaining =
         Tracker::of(session.http, &[(Kind::Claim, session.list_path(Kind::Claim))]).await?;
@@ -146,7 +146,7 @@ pub async fn delete_volumes(
                 name(claim)
             ))
         })??;
-        report(claim, "Removed");
+        report_volume(session, claim, "Removed");
     }
     Ok(())
 }
@@ -170,14 +170,13 @@ async fn remove_images(
             (service, image.map_or_else(|| default_name(service), Into::into))
         }));
     }
-    for (service, image) in images {
-        if which == RemoveImages::All || image == default_name(service) {
-            let event = match crate::images::unpublish(session.ctx, &image).await? {
-                true => "Removed",
-                false => "Skipped: nodes remove pulled images when they need the space",
-            };
-            session.report("Image", &image, event);
-        }
+    images.retain(|(service, image)| which == RemoveImages::All || *image == default_name(service));
+    for image in BTreeSet::from_iter(images.iter().map(|(_, image)| image)) {
+        let event = match crate::images::unpublish(session.ctx, image).await? {
+            true => "Removed",
+            false => "Skipped: it is not a built image",
+        };
+        session.report("Image", image, event);
     }
     Ok(())
 }

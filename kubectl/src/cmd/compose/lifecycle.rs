@@ -9,8 +9,8 @@ use super::conditions::Goal;
 use super::decide::{Action, Step};
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
-use super::session::{Kind, Session, name, uid};
-use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
+use super::session::{Kind, Session, is_deleting, name, uid};
+use super::state::{OwnedWorkload, Snapshot, Workload, has_final_phase, is_terminal};
 use super::tracker::Tracker;
 use super::wait::wait;
 use crate::describe::{list, number};
@@ -220,7 +220,7 @@ impl<'a> Lifecycle<'a> {
                 |s: &Snapshot<'_>| s.by_uid(uid(workload.value())).is_none_or(|w| s.has_exited(w));
             if !self.tracker.read(has_exited)? {
                 self.report(workload, "Stopping");
-                self.stop(workload).await?;
+                self.stop(workload, true).await?;
             }
             if !workload.is_one_off() {
                 ports::release(self.session, self.tracker, workload.name()).await?;
@@ -231,15 +231,28 @@ impl<'a> Lifecycle<'a> {
         .await
     }
 
-    async fn stop(&self, workload: &OwnedWorkload) -> Result<()> {
+    /// Stops a workload's containers. Their pods remain if `keeps_pods` is set and the grace period allows it.
+    async fn stop(&self, workload: &OwnedWorkload, keeps_pods: bool) -> Result<()> {
         if !workload.is_job() && !workload.is_one_off() {
             self.disown_pods(workload).await?;
         }
-        try_join_all(self.pods(workload)?.iter().map(|pod| self.stop_pod(pod))).await?;
-        if workload.is_job() {
-            // Suspending deletes running pods, so it comes last. The Job delays the replacement of a failed pod.
-            self.session.patch(workload.value(), json!({"spec": {"suspend": true}})).await?;
-        }
+        let pods = self.pods(workload)?;
+        // Suspending a Job deletes its active pods, so it waits until they have failed. The Job delays their replacement.
+        let suspend = async {
+            if workload.is_job() {
+                let is_inactive = |pod: &Value| has_final_phase(pod) || is_deleting(pod);
+                let are_inactive = |s: &Snapshot<'_>| {
+                    pods.iter().all(|pod| s.pod(uid(pod)).is_none_or(is_inactive))
+                };
+                self.tracker.wait_for(are_inactive).await?;
+                self.session.patch(workload.value(), json!({"spec": {"suspend": true}})).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(
+            try_join_all(pods.iter().map(|pod| self.stop_pod(pod, keeps_pods))),
+            suspend
+        )?;
         let id = uid(workload.value());
         let has_stopped = |live: &Workload<&Value>| live.is_stopped() || live.is_one_off();
         self.tracker
@@ -270,22 +283,21 @@ impl<'a> Lifecycle<'a> {
         sets.wait_for(|snapshot| owned(snapshot).is_empty()).await
     }
 
-    /// Terminates a pod's containers. The pod is deleted only if it has not started or needs another grace period.
-    async fn stop_pod(&self, pod: &Value) -> Result<()> {
+    /// Terminates a pod's containers. A deadline keeps the pod, but needs one that has started and cannot extend its
+    /// grace period.
+    async fn stop_pod(&self, pod: &Value, keeps_pod: bool) -> Result<()> {
         if is_terminal(pod) {
             return Ok(());
         }
         let own_grace = number(&pod["spec"]["terminationGracePeriodSeconds"]);
-        let needs_longer = self.grace_seconds.is_some_and(|seconds| i64::from(seconds) > own_grace);
-        if needs_longer || pod["status"]["startTime"].is_null() {
-            self.session
-                .delete_with(
-                    pod,
-                    json!({"gracePeriodSeconds": self.grace_seconds.map(|s| s.max(1))}),
-                )
-                .await?;
-        } else {
+        let fits =
+            self.grace_seconds.is_none_or(|seconds| (1..=own_grace).contains(&seconds.into()));
+        if keeps_pod && fits && !pod["status"]["startTime"].is_null() {
             self.session.patch(pod, json!({"spec": {"activeDeadlineSeconds": 1}})).await?;
+        } else {
+            // A period of 0 would remove the object without waiting for its containers.
+            let seconds = self.grace_seconds.map(|seconds| seconds.max(1));
+            self.session.delete_with(pod, json!({"gracePeriodSeconds": seconds})).await?;
         }
         let stopped =
             async || self.tracker.wait_for(|s| s.pod(uid(pod)).is_none_or(is_terminal)).await;
@@ -300,8 +312,10 @@ impl<'a> Lifecycle<'a> {
             () = shortened => {}
             () = self.force.cancelled() => {}
         }
-        // A period of 0 would remove the object without waiting for its containers.
-        self.session.delete_with(pod, json!({"gracePeriodSeconds": 1})).await?;
+        // A failed pod would vanish at once, and its node would keep the old grace period. The finalizer of the
+        // policy `Orphan` lets the node see the new one first.
+        let options = json!({"gracePeriodSeconds": 1, "propagationPolicy": "Orphan"});
+        self.session.delete_with(pod, options).await?;
         self.or_report_overdue(pod, stopped()).await
     }
 
@@ -344,7 +358,7 @@ impl<'a> Lifecycle<'a> {
     pub async fn remove(&self, workload: &OwnedWorkload) -> Result<()> {
         // The garbage collector cannot be given a grace period.
         if self.grace_seconds.is_some() {
-            self.stop(workload).await?;
+            self.stop(workload, false).await?;
         }
         if !workload.is_one_off() {
             let (id, pods) = (uid(workload.value()), self.pods(workload)?);

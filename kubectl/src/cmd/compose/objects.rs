@@ -145,9 +145,13 @@ pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value
     }
     try_join_all(objects.iter().map(|object| session.apply(object))).await?;
     for claim in objects.iter().filter(|object| object["kind"] == Kind::Claim.name()) {
-        session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), "Created");
+        report_volume(session, claim, "Created");
     }
     Ok(())
+}
+
+pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
+    session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
 }
 
 /// Deletes the objects that [`unused`] selects among `existing` and the tracker's Services.

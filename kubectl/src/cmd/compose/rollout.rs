@@ -339,10 +339,8 @@ pub async fn locate_binds(
     }
     match binds::local_nodes(session.ctx, &checked.project.directory).await {
         Ok(nodes) if nodes.is_empty() => Ok(Binds::Upload { content_hashes: BTreeMap::new() }),
-        // A port on the loopback address only prefers the client's machine.
-        Err(_) if !has_binds && checked.model.all_bind_sources().next().is_none() => {
-            Ok(Binds::AnyNode)
-        }
+        // Loopback ports and the mounts of disabled services must not require access to nodes.
+        Err(_) if !has_binds && checked.model.bind_sources().next().is_none() => Ok(Binds::AnyNode),
         nodes => nodes.map(Binds::Nodes),
     }
 }

@@ -270,8 +270,15 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-pub fn is_terminal(pod: &Value) -> bool {
+/// Whether a pod's phase is final, after which its controller ignores it.
+pub fn has_final_phase(pod: &Value) -> bool {
     matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+/// Whether a pod has ended. One that exceeds its deadline fails at once, while its containers get their grace period.
+pub fn is_terminal(pod: &Value) -> bool {
+    let mut containers = list(&pod["status"]["containerStatuses"]).iter();
+    has_final_phase(pod) && containers.all(|status| status["state"]["running"].is_null())
 }
 
 /// The status of a pod's container; null if it has none.

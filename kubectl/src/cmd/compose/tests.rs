@@ -126,6 +126,17 @@ fn replacement_spreads_only_to_dependents_with_restart() {
 }
 
 #[test]
+fn pod_past_its_deadline_has_not_exited_while_its_container_runs() {
+    let mut pod = running(true);
+    pod["status"]["phase"] = "Failed".into();
+    for (pod, expected) in [(pod, false), (exited(143), true)] {
+        let cluster = [live(ALWAYS, json!({"spec": {"paused": true}})), pod];
+        let snapshot = Snapshot::new(&cluster).unwrap();
+        assert_eq!(snapshot.has_exited(&snapshot.workloads[0]), expected);
+    }
+}
+
+#[test]
 fn definition_of_a_live_job_has_no_generated_fields() {
     let generated = json!({"metadata": {"uid": "u", "resourceVersion": "7"}, "status": {"failed": 1},
         "spec": {"suspend": true, "selector": {"matchLabels": {"batch.kubernetes.io/controller-uid": "u"}},
