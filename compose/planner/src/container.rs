@@ -3,9 +3,10 @@
 use crate::health::Health;
 use crate::model::{Hook, PullPolicy, Service};
 use crate::object::{compact, flag};
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Key;
+use crate::storage::Needs;
 use crate::{names, resources, security};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

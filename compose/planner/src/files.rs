@@ -2,10 +2,11 @@
 
 use crate::container::CONTENT_DIGITS;
 use crate::model::{FileReference, FileSource};
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Key;
 use crate::security::is_root;
+use crate::storage::Needs;
 use crate::{External, names};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,10 +1,10 @@
 //! The labels and annotations of a project's objects, with which commands find their way without the project's files.
 
-use crate::PublishedPort;
-use crate::model::Dependency;
+use crate::model::{Dependency, Protocol};
 use crate::names;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// On every object: the project's name, as [`names::label_value`] writes it.
@@ -93,6 +93,18 @@ pub struct ServiceRecord {
     /// See [`ServiceRecord::unhealthy_after`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unhealthy_after_seconds: Option<u64>,
+}
+
+/// A port of a container that is reachable from outside the project.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PublishedPort {
+    pub target: u16,
+    pub published: u16,
+    pub protocol: Protocol,
+    /// The address of a host port on the pod's node. Without one, the port belongs to a load balancer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<IpAddr>,
 }
 
 impl ServiceRecord {

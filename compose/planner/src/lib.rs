@@ -35,9 +35,9 @@ mod tests;
 
 pub use check::{Checked, check};
 pub use inputs::{Binds, Image, Inputs};
+pub use labels::PublishedPort;
 pub use model::Model;
 pub use one_off::{OneOff, OneOffPlan, plan_one_off};
 pub use order::dependency_order;
 pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
-pub use ports::PublishedPort;
 pub use report::{Diagnostic, Rejections};

@@ -2,9 +2,10 @@
 
 use crate::labels::{self, Record};
 use crate::model::{Mount, NetworkMode, Port, Service};
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Report;
+use crate::storage::Needs;
 use crate::{External, Inputs, PublishedPort, Rejections, Upload, check, names, validate};
 use rkube_compose_loader::Project;
 use serde_json::{Value, json};

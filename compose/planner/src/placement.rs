@@ -7,10 +7,10 @@
 
 use crate::mounts::Source;
 use crate::object::compact;
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Report;
-use crate::storage::{Claim, Purpose};
+use crate::storage::{Claim, Needs, Purpose};
 use crate::{Binds, labels, names};
 use rkube_api::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};

@@ -3,9 +3,11 @@
 use crate::labels::{self, ServiceRecord};
 use crate::planner::Planner;
 use crate::report::Report;
-use crate::{Inputs, Rejections, check};
+use crate::storage::Needs;
+use crate::{Inputs, Rejections, check, dependency_order, validate};
 use rkube_compose_loader::Project;
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The objects of a project. Each has `apiVersion`, `kind`, a name and, unless it is the Namespace, a namespace.
@@ -92,7 +94,7 @@ impl Plan {
     /// Every object once, in the order in which to apply them.
     pub fn all_objects(&self) -> Vec<&Value> {
         let all = self.objects.iter().chain(self.services.iter().flat_map(|s| &s.objects));
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         all.filter(|o| seen.insert((o["kind"].as_str(), o["metadata"]["name"].as_str()))).collect()
     }
 }
@@ -106,4 +108,53 @@ pub fn plan(project: &Project, inputs: &Inputs) -> Result<Plan, Rejections> {
     let model = check::model(project, &report);
     let plan = model.map(|model| Planner::new(project, &model, inputs, &report).project());
     report.finish(plan).map(|(plan, _)| plan)
+}
+
+impl Planner<'_> {
+    pub fn project(&self) -> Plan {
+        for name in self.inputs.scale.keys().filter(|n| !self.model.services.contains_key(*n)) {
+            self.root.at("services").at(name).reject("cannot scale: there is no such service");
+        }
+        let is_selected =
+            |name: &str| self.inputs.services.as_ref().is_none_or(|s| s.contains(name));
+        let mut ports = self.publish_all();
+        let sharing = self.sharing();
+        let mut needs = Needs::default();
+        let mut services = Vec::new();
+        for owner in self.owners() {
+            if self.model.pod_members(owner).into_iter().any(is_selected) {
+                let ports = ports.remove(owner).unwrap_or_default();
+                services.extend(self.workload(owner, &ports, &sharing, &mut needs));
+            }
+        }
+        Plan {
+            namespace: self.namespace.clone(),
+            objects: self.project_objects(&needs),
+            services: in_dependency_order(services),
+            uploads: needs.uploads(),
+            external: needs.external.into_iter().collect(),
+        }
+    }
+
+    /// The Namespace, the NetworkPolicies and the claims.
+    pub fn project_objects(&self, needs: &Needs) -> Vec<Value> {
+        let metadata = self.metadata().annotation(labels::NAME, &self.model.name);
+        let mut objects = vec![self.object("Namespace", &self.namespace, &metadata, json!({}))];
+        validate::objects(&objects, &self.root.at("name"));
+        let policies = self.network_policies();
+        validate::objects(&policies, &self.root.at("networks"));
+        let claims =
+            Vec::from_iter(needs.claims.values().filter_map(|(c, _)| self.claim_object(c)));
+        validate::objects(&claims, &self.root.at("volumes"));
+        objects.extend(policies.into_iter().chain(claims));
+        objects
+    }
+}
+
+fn in_dependency_order(mut services: Vec<ServicePlan>) -> Vec<ServicePlan> {
+    let ordered = dependency_order(services.iter().map(|service| &service.record));
+    let positions: BTreeMap<String, usize> =
+        ordered.into_iter().map(|record| record.name.clone()).zip(0..).collect();
+    services.sort_by_key(|service| positions[&service.record.name]);
+    services
 }

@@ -1,13 +1,10 @@
-//! The state that all parts of a plan share, and the assembly of the plan. Other modules add methods for their parts.
+//! The state that all parts of a plan share. Other modules add methods for their parts.
 
 use crate::inputs::ImageConfig;
 use crate::model::Service;
 use crate::object::{Metadata, compact};
 use crate::report::{Key, Report};
-use crate::storage::Claim;
-use crate::{
-    External, Inputs, Model, Plan, ServicePlan, dependency_order, labels, names, validate,
-};
+use crate::{Inputs, Model, labels, names};
 use rkube_compose_loader::Project;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,14 +34,6 @@ pub(crate) struct Member<'a> {
     pub image: ImageConfig,
     pub key: Key<'a>,
     pub is_one_off: bool,
-}
-
-/// What pods need from the project as a whole.
-#[derive(Default)]
-pub(crate) struct Needs {
-    /// Each claim by name, with the services that mount it.
-    pub claims: BTreeMap<String, (Claim, BTreeSet<String>)>,
-    pub external: BTreeSet<External>,
 }
 
 impl<'a> Planner<'a> {
@@ -125,51 +114,4 @@ impl<'a> Planner<'a> {
         }
         object
     }
-
-    pub fn project(&self) -> Plan {
-        for name in self.inputs.scale.keys().filter(|n| !self.model.services.contains_key(*n)) {
-            self.root.at("services").at(name).reject("cannot scale: there is no such service");
-        }
-        let is_selected =
-            |name: &str| self.inputs.services.as_ref().is_none_or(|s| s.contains(name));
-        let mut ports = self.publish_all();
-        let sharing = self.sharing();
-        let mut needs = Needs::default();
-        let mut services = Vec::new();
-        for owner in self.owners() {
-            if self.model.pod_members(owner).into_iter().any(is_selected) {
-                let ports = ports.remove(owner).unwrap_or_default();
-                services.extend(self.workload(owner, &ports, &sharing, &mut needs));
-            }
-        }
-        Plan {
-            namespace: self.namespace.clone(),
-            objects: self.project_objects(&needs),
-            services: in_dependency_order(services),
-            uploads: needs.uploads(),
-            external: needs.external.into_iter().collect(),
-        }
-    }
-
-    /// The Namespace, the NetworkPolicies and the claims.
-    pub fn project_objects(&self, needs: &Needs) -> Vec<Value> {
-        let metadata = self.metadata().annotation(labels::NAME, &self.model.name);
-        let mut objects = vec![self.object("Namespace", &self.namespace, &metadata, json!({}))];
-        validate::objects(&objects, &self.root.at("name"));
-        let policies = self.network_policies();
-        validate::objects(&policies, &self.root.at("networks"));
-        let claims =
-            Vec::from_iter(needs.claims.values().filter_map(|(c, _)| self.claim_object(c)));
-        validate::objects(&claims, &self.root.at("volumes"));
-        objects.extend(policies.into_iter().chain(claims));
-        objects
-    }
-}
-
-fn in_dependency_order(mut services: Vec<ServicePlan>) -> Vec<ServicePlan> {
-    let ordered = dependency_order(services.iter().map(|service| &service.record));
-    let positions: BTreeMap<String, usize> =
-        ordered.into_iter().map(|record| record.name.clone()).zip(0..).collect();
-    services.sort_by_key(|service| positions[&service.record.name]);
-    services
 }

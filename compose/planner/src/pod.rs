@@ -3,8 +3,9 @@
 use crate::model::Interval;
 use crate::object::{Metadata, compact};
 use crate::placement::Sharing;
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::ports::{Binding, container_ports};
+use crate::storage::Needs;
 use crate::{names, security};
 use rkube_api::docker::{self, ContainerOptions};
 use serde_json::{Value, json};

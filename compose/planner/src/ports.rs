@@ -1,12 +1,13 @@
 //! Published ports. A port on all addresses belongs to a load balancer. A port on one address is a host port, so that
 //! `127.0.0.1` is never reachable from elsewhere.
 
+use crate::labels::PublishedPort;
 use crate::model::{NetworkMode, Port, Protocol};
 use crate::names;
 use crate::object::{Metadata, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,18 +19,6 @@ const CHOSEN_PORTS: RangeInclusive<u16> = 61000..=65535;
 
 /// The limit for one service, which keeps its objects and the rules of each node small.
 const MAX_PORTS: usize = 1024;
-
-/// A port of a container that is reachable from outside the project.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct PublishedPort {
-    pub target: u16,
-    pub published: u16,
-    pub protocol: Protocol,
-    /// The address of a host port on the pod's node. Without one, the port belongs to a load balancer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host_ip: Option<IpAddr>,
-}
 
 /// A published port with its entry in the file.
 pub(crate) struct Binding {

@@ -2,12 +2,12 @@
 
 use crate::mounts::{Source, memory};
 use crate::object::{compact, flag};
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::{Binds, External, Upload, labels};
 use rkube_api::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The path in its claim of an uploaded file or directory.
@@ -42,6 +42,14 @@ impl Claim {
     pub fn volume_source(&self) -> Value {
         json!({"persistentVolumeClaim": {"claimName": self.name}})
     }
+}
+
+/// What pods need from the project as a whole.
+#[derive(Default)]
+pub(crate) struct Needs {
+    /// Each claim by name, with the services that mount it.
+    pub claims: BTreeMap<String, (Claim, BTreeSet<String>)>,
+    pub external: BTreeSet<External>,
 }
 
 impl Needs {

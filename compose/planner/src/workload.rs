@@ -5,9 +5,10 @@ use crate::labels::{self, Record, ServiceRecord};
 use crate::model::Dependency;
 use crate::object::compact;
 use crate::placement::{NODE_LABEL, Sharing};
-use crate::planner::{Member, Needs, Planner};
+use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::ports::Binding;
+use crate::storage::Needs;
 use crate::{ServicePlan, Workload, WorkloadKind, names, validate};
 use serde_json::{Value, json};
 
