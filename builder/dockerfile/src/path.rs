@@ -1,12 +1,15 @@
 //! Lexical operations on `/`-separated paths inside an image or a context.
 
+use crate::expand::UNKNOWN;
+
 /// The absolute form of a path, without empty, `.` or `..` components. `..` stops at the root.
 pub fn clean(path: &str) -> String {
-    let mut components = Vec::new();
+    let mut components = Vec::<&str>::new();
     for component in path.split('/') {
         match component {
             "" | "." => {}
-            ".." => drop(components.pop()),
+            // An unknown value may stand for any number of components, so the result must stay unknown.
+            ".." => drop(components.pop_if(|last| !last.contains(UNKNOWN))),
             name => components.push(name),
         }
     }

@@ -306,9 +306,12 @@ fn context_filter_is_exact_unless_a_source_depends_on_an_image() {
     assert!(
         exact.leads_to_source("src") && !exact.leads_to_source("lib/a") && !exact.is_everything()
     );
-    for text in
-        ["COPY . /", "ENV A=${B:-c}\nCOPY $A/x /", "COPY --chmod=$M a /", "RUN --mount=target=/m x"]
-    {
+    for text in [
+        "COPY . /",
+        "ENV A=${B:-c}\nCOPY $A/../x /",
+        "COPY --chmod=$M a /",
+        "RUN --mount=target=/m x",
+    ] {
         assert!(filter(&format!("FROM base\n{text}")).is_everything(), "{text}");
     }
 }
