@@ -17,7 +17,7 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime
 # The baselines that the benchmarks compare against, and a load generator.
-BENCH_NEEDED := etcd:etcd-server haproxy:haproxy wrk:wrk
+BENCH_NEEDED := buildah:buildah etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-members \
 	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream \

@@ -8,6 +8,7 @@
 //! `kv-failover`.
 
 mod api;
+mod builds;
 mod connection;
 mod cri;
 mod dns;
@@ -120,6 +121,7 @@ const GROUPS: &[Group] = &[
     group("dns", false, || show(dns::answers())),
     group("pods", true, || show(node::pods())),
     group("ingress", true, || show(ingress::requests())),
+    group("builds", true, || show(builds::all())),
     group("idle", true, || show(node::idle())),
 ];
 

@@ -1,0 +1,227 @@
+//! Benchmark of `rkubectl build`, compared with buildah on the same Dockerfile and context, and of how a build scales
+//! with its context. Each time is the wall-clock time of the whole command.
+
+use crate::process::{median, memory_mb, rkube};
+use crate::up::Up;
+use crate::{Measurement, Target};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const ROUNDS: usize = 3;
+const FILES: usize = 2200;
+/// 20 MB in all.
+const FILE_BYTES: usize = 9100;
+const BASE_IMAGE: &str = "registry.rkube.local/web:1";
+
+/// Uses nothing that buildah 1.28 rejects.
+const DOCKERFILE: &str = r#"FROM registry.rkube.local/web:1 AS build
+USER 0
+WORKDIR /src
+COPY dependencies.txt .
+RUN mkdir /dependencies && for name in $(cat dependencies.txt); do echo $name > /dependencies/$name; done
+COPY source source
+RUN mkdir /out && cat source/*/* | sha256sum > /out/checksum
+
+FROM registry.rkube.local/web:1
+ARG VERSION=1
+ENV VERSION=$VERSION
+COPY --from=build /dependencies /app/dependencies
+COPY --from=build /out /app
+COPY --chown=1000:1000 source /app/source
+EXPOSE 8080
+USER 1000
+ENTRYPOINT ["sleep", "3600"]
+"#;
+
+const COMPOSE_FILE: &str = "services:
+  app: {build: ., restart: always, depends_on: [web], stop_grace_period: 0s}
+  web: {image: 'registry.rkube.local/web:1', restart: always, stop_grace_period: 0s}
+";
+
+/// One command.
+#[derive(Clone, Copy)]
+struct Run {
+    milliseconds: f64,
+    peak_mb: f64,
+}
+
+/// The medians of a builder for each state of its cache.
+struct Times {
+    cold: Run,
+    unchanged: Run,
+    one_file: Run,
+}
+
+pub fn all() -> Vec<Measurement> {
+    let up = Up::start();
+    let dir = tempfile::tempdir().expect("a directory");
+    let (small, large) = (dir.path().join("small"), dir.path().join("large"));
+    write_context(&small, FILES);
+    write_context(&large, 10 * FILES);
+
+    let digests = dir.path().join("cache");
+    let rkubectl = |args: &[&str]| {
+        let mut command = Command::new(Path::new(rkube()).with_file_name("rkubectl"));
+        command.env("KUBECONFIG", up.kubeconfig()).env("XDG_CACHE_HOME", &digests).args(args);
+        command
+    };
+    let prune = || {
+        run(&mut rkubectl(&["builder", "prune"]));
+        let _ = fs::remove_dir_all(&digests);
+    };
+    let build = |context: &Path| run(rkubectl(&["build", "-t", "bench"]).arg(context));
+    // Pulls the base image.
+    build(&small);
+    let ours = measure(&small, prune, build);
+    let agent_mb = memory_mb(up.agent(), "VmHWM:");
+    let scaled = measure(&large, prune, build);
+    let scaled_agent_mb = memory_mb(up.agent(), "VmHWM:");
+
+    let compose_up = || run(rkubectl(&["compose", "up", "--detach"]).current_dir(&small));
+    compose_up();
+    let unchanged_up = median_run((0..2 * ROUNDS).map(|_| compose_up()).collect());
+    up.stop();
+    let (version, theirs) = buildah(&dir.path().join("buildah"), &small);
+
+    let faster = |name, factor, of: fn(&Times) -> Run| {
+        let (ours, theirs) = (of(&ours).milliseconds, of(&theirs).milliseconds);
+        let note = format!("{ours:.0} ms; {version}: {theirs:.0} ms");
+        Measurement {
+            name,
+            value: theirs / ours,
+            unit: "times",
+            target: Target::Above(factor),
+            note,
+        }
+    };
+    let slower = |name, of: fn(&Times) -> Run| {
+        let (small, large) = (of(&ours).milliseconds, of(&scaled).milliseconds);
+        let note = format!("{large:.0} ms for {} files; {small:.0} ms for {FILES}", 10 * FILES);
+        Measurement { name, value: large / small, unit: "times", target: Target::Below(10.0), note }
+    };
+    // The large context has 180 MB more, which neither side may hold in memory.
+    let growth = |name, small: f64, large: f64| {
+        let note = format!("peak {large:.0} MB; {small:.0} MB for the small context");
+        Measurement { name, value: large - small, unit: "MB", target: Target::Below(50.0), note }
+    };
+    vec![
+        faster("cold build, faster than buildah", 2.0, |times| times.cold),
+        faster("unchanged build, faster than buildah", 10.0, |times| times.unchanged),
+        faster("one changed file, faster than buildah", 2.0, |times| times.one_file),
+        slower("tenfold context: cold build", |times| times.cold),
+        slower("tenfold context: unchanged build", |times| times.unchanged),
+        slower("tenfold context: one changed file", |times| times.one_file),
+        growth("tenfold context: more memory in rkubectl", ours.cold.peak_mb, scaled.cold.peak_mb),
+        growth("tenfold context: more memory in the agent", agent_mb, scaled_agent_mb),
+        Measurement {
+            name: "compose up without changes",
+            value: unchanged_up.milliseconds,
+            unit: "ms",
+            target: Target::Below(500.0),
+            note: "two services, one of them built".into(),
+        },
+    ]
+}
+
+/// Measures the buildah on PATH with a store of its own. Also returns its name and version.
+fn buildah(store: &Path, context: &Path) -> (String, Times) {
+    let buildah = |args: &[&str]| {
+        let mut command = Command::new("buildah");
+        command.arg("--root").arg(store.join("root")).arg("--runroot").arg(store.join("run"));
+        command.args(["--storage-driver", "overlay"]).args(args);
+        command
+    };
+    let output = |args: &[&str]| {
+        let output = buildah(args).stderr(Stdio::inherit()).output().expect("buildah");
+        assert!(output.status.success(), "buildah {args:?} failed");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    };
+    let layout = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/images/web_1");
+    let reset = || {
+        output(&["rmi", "--all", "--force"]);
+        let id = output(&["pull", "--quiet", &format!("oci:{}", layout.display())]);
+        output(&["tag", &id, BASE_IMAGE]);
+    };
+    // The host's network spares buildah a network helper. Its default limits need CAP_SYS_RESOURCE.
+    let flags = "build --layers --pull-never --network host --ulimit nofile=1024 --ulimit nproc=1024 -t bench";
+    let build = |context: &Path| run(buildah(&Vec::from_iter(flags.split(' '))).arg(context));
+    let version =
+        output(&["--version"]).split(' ').nth(2).map(|number| format!("buildah {number}"));
+    let times = measure(context, reset, build);
+    // buildah leaves its store mounted.
+    let _ = nix::mount::umount(&store.join("root/overlay"));
+    (version.expect("a version"), times)
+}
+
+fn measure(context: &Path, reset: impl Fn(), build: impl Fn(&Path) -> Run) -> Times {
+    let mut runs: [Vec<Run>; 3] = Default::default();
+    for _ in 0..ROUNDS {
+        reset();
+        runs[0].push(build(context));
+        runs[1].push(build(context));
+        fs::write(source_file(context, 0), text(&mut SmallRng::from_os_rng())).expect("a file");
+        runs[2].push(build(context));
+    }
+    let [cold, unchanged, one_file] = runs.map(median_run);
+    Times { cold, unchanged, one_file }
+}
+
+fn median_run(runs: Vec<Run>) -> Run {
+    let of = |value: fn(&Run) -> f64| median(runs.iter().map(value).collect());
+    Run { milliseconds: of(|run| run.milliseconds), peak_mb: of(|run| run.peak_mb) }
+}
+
+/// Runs a command, which must succeed.
+fn run(command: &mut Command) -> Run {
+    let log = tempfile::NamedTempFile::new().expect("a log");
+    let output = File::create(log.path()).expect("a log");
+    command.stdin(Stdio::null()).stdout(output.try_clone().expect("a log")).stderr(output);
+    let began = Instant::now();
+    let mut child = command.spawn().expect("a program");
+    let mut peak_mb = 0.0_f64;
+    loop {
+        peak_mb = peak_mb.max(memory_mb(child.id(), "VmHWM:"));
+        if let Some(status) = child.try_wait().expect("a child") {
+            let milliseconds = began.elapsed().as_secs_f64() * 1000.0;
+            assert!(
+                status.success(),
+                "{command:?}:\n{}",
+                fs::read_to_string(log.path()).unwrap_or_default()
+            );
+            return Run { milliseconds, peak_mb };
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+fn write_context(context: &Path, files: usize) {
+    let mut random = SmallRng::seed_from_u64(files as u64);
+    for index in 0..files {
+        let path = source_file(context, index);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        fs::write(path, text(&mut random)).expect("a file");
+    }
+    let dependencies = String::from_iter((0..100).map(|index| format!("library-{index}\n")));
+    for (name, text) in [
+        ("Dockerfile", DOCKERFILE),
+        ("compose.yaml", COMPOSE_FILE),
+        ("dependencies.txt", &dependencies),
+    ] {
+        fs::write(context.join(name), text).expect("a file");
+    }
+}
+
+fn source_file(context: &Path, index: usize) -> PathBuf {
+    context.join(format!("source/{}/{index}.txt", index / 50))
+}
+
+/// Random letters, which compress to about half.
+fn text(random: &mut SmallRng) -> Vec<u8> {
+    let mut bytes = vec![0; FILE_BYTES];
+    random.fill(&mut bytes[..]);
+    bytes.iter().map(|byte| b'a' + byte % 16).collect()
+}
