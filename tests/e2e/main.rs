@@ -38,6 +38,7 @@ mod pool;
 mod prober;
 mod readme;
 mod runtime;
+mod shared_images;
 mod shop;
 mod subnets;
 mod usage;
@@ -128,6 +129,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),
+        ("shared_images", shared_images::TESTS),
         ("lost_nodes", lost_nodes::TESTS),
         ("readme", readme::TESTS),
         ("shop", shop::TESTS),
