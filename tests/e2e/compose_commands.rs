@@ -282,7 +282,7 @@ services:
 
     let log = project.dir.path().join("log");
     let mut up = project
-        .command(&["up", "web"])
+        .command(&["--progress", "quiet", "up", "web"])
         .stdout(std::fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();

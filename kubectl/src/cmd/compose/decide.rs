@@ -2,7 +2,7 @@
 
 use super::order::dependencies;
 use super::session::{annotation, is_deleting, label, name};
-use super::state::{OwnedWorkload, Snapshot};
+use super::state::{OwnedWorkload, Snapshot, State};
 use crate::describe::{list, text};
 use rkube_compose_planner::labels;
 use serde_json::Value;
@@ -59,7 +59,11 @@ pub fn step(snapshot: &Snapshot<'_>, wanted: &OwnedWorkload, recreate: Recreate)
         Recreate::IfChanged | Recreate::Never => wanted.clone(),
     };
     let is_current = live.replicas() == workload.replicas() && live.record == workload.record;
-    let action = match live.is_stopped() || snapshot.has_exited(live) {
+    // A container that shares the pod may outlive the pod's owner, which can only restart with it.
+    let containers = snapshot.containers(live);
+    let mut owners = containers.iter().filter(|container| container.service == live.owner());
+    let has_exited = owners.all(|container| matches!(container.state(), State::Exited(_)));
+    let action = match live.is_stopped() || has_exited {
         _ if is_current && workload.replicas() == 0 => Action::Keep,
         true => Action::Start,
         false if is_current => Action::Keep,

@@ -314,19 +314,19 @@ pub async fn build(ctx: &Context, flags: &ProjectFlags, args: &BuildArgs) -> Res
 pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Result<()> {
     let (session, checked, services) =
         select(ctx, flags, &args.services.names, args.include_deps).await?;
-    // Whether each image can be built.
-    let mut wanted = BTreeMap::<&str, bool>::new();
+    let model = &checked.model;
+    let builders = model.services.iter().filter(|(_, service)| service.build.is_some());
+    let buildable = BTreeSet::from_iter(builders.map(|(name, _)| model.image_name(name)));
+    let mut wanted = BTreeSet::new();
     for name in &services {
         let service = &checked.model.services[name];
         let is_local = matches!(
             service.pull_policy,
             Some(model::PullPolicy::Never | model::PullPolicy::Build)
         );
-        let is_ignored = args.ignore_buildable && service.build.is_some();
+        let is_ignored = |image: &String| args.ignore_buildable && buildable.contains(image);
         match &service.image {
-            Some(image) if !is_local && !is_ignored => {
-                *wanted.entry(image).or_default() |= service.build.is_some();
-            }
+            Some(image) if !is_local && !is_ignored(image) => _ = wanted.insert(image),
             _ if args.quiet => {}
             _ => session.report("Service", name, "Skipped: no image to pull"),
         }
@@ -334,9 +334,10 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
     let node = build::choose_node(ctx).await?;
     let policy = if args.policy == "missing" { PullPolicy::Missing } else { PullPolicy::Always };
     let results =
-        join_all(wanted.keys().map(|image| pull_image(&session, &node, image, policy, args.quiet)))
+        join_all(wanted.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)))
             .await;
-    let is_optional = wanted.values().map(|can_build| *can_build || args.ignore_pull_failures);
+    let is_optional =
+        wanted.iter().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
     summarize(ctx, results.into_iter().map(Result::err).zip(is_optional))
 }
 

@@ -137,6 +137,14 @@ fn pod_past_its_deadline_has_not_exited_while_its_container_runs() {
 }
 
 #[test]
+fn exited_service_is_started_although_another_one_keeps_its_pod_running() {
+    let file = "services: {web: {image: a}, side: {image: a, network_mode: 'service:web'}}";
+    let mut pod = exited(0);
+    pod["status"]["phase"] = "Running".into();
+    assert_eq!(actions(&[live(file, json!({})), pod], file, Recreate::IfChanged), [Action::Start]);
+}
+
+#[test]
 fn definition_of_a_live_job_has_no_generated_fields() {
     let generated = json!({"metadata": {"uid": "u", "resourceVersion": "7"}, "status": {"failed": 1},
         "spec": {"suspend": true, "selector": {"matchLabels": {"batch.kubernetes.io/controller-uid": "u"}},
