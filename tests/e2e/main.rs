@@ -17,6 +17,7 @@ mod definitions;
 mod devices;
 mod dns;
 mod docker_pods;
+mod docker_volumes;
 mod failures;
 mod families;
 mod firewalls;
@@ -121,6 +122,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("csi", csi::TESTS),
         ("devices", devices::TESTS),
         ("image_volumes", image_volumes::TESTS),
+        ("docker_volumes", docker_volumes::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),

@@ -49,7 +49,11 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
         return Ok(Vec::new());
     };
     let http = ctx.http().await?;
-    let nodes = http.get("/api/v1/nodes").await.map_err(needs_administrator)?;
+    let nodes = match http.get("/api/v1/nodes").await {
+        // Such a user can still mount paths of the node. An upload reports the missing permission.
+        Err(error) if error.status().is_some_and(|status| status.code == 403) => Value::Null,
+        nodes => nodes?,
+    };
     let here = list(&nodes["items"]).iter();
     let here = here.filter(|node| node["status"]["nodeInfo"]["bootID"] == own.boot_id);
     let look = async |node: &Value| {
@@ -94,10 +98,9 @@ fn choose(nodes: Vec<(String, Sight)>) -> Result<Vec<String>> {
 
 fn needs_administrator(error: Error) -> Error {
     match error.status() {
-        Some(status) if status.code == 403 => Error::msg(format!(
-            "bind mounts and watch need access to nodes and nodes/proxy: {}",
-            status.message
-        )),
+        Some(status) if status.code == 403 => {
+            Error::msg(format!("bind mounts need access to nodes/proxy: {}", status.message))
+        }
         _ => error,
     }
 }
