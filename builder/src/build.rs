@@ -2,7 +2,7 @@
 
 use crate::cache::Pins;
 use crate::image::Layers;
-use crate::inputs::Inputs;
+use crate::inputs::{self, Inputs};
 use crate::node::Node;
 use crate::progress::Progress;
 use crate::run::{Sandboxes, Secrets};
@@ -158,6 +158,10 @@ impl Build {
     async fn execute_stage(&self, stage: &Stage, no_cache: bool) -> Result<Layers> {
         let mut layers = self.layers(&stage.base).await?;
         for (index, step) in stage.steps.iter().enumerate() {
+            // A step begins when the stages that it reads have finished.
+            for (root, _) in inputs::queries(&step.operation) {
+                self.layers(root).await?;
+            }
             let name =
                 format!("[{} {}/{}] {}", stage.name, index + 1, stage.steps.len(), step.text);
             let remaining = &stage.steps[index..];
@@ -211,7 +215,7 @@ impl Build {
         Ok(self.lease.get_or_try_init(|| self.shared.create_lease()).await?)
     }
 
-    /// Protects the images from removal for the rest of the build. A build that is fully cached is too short to need that.
+    /// Protects the images from removal for the rest of the build. A fully cached build is too short to need that.
     pub async fn hold_images(&self) -> Result<()> {
         let hold = async || {
             let (Shared { store, snapshotter, .. }, lease) = (&*self.shared, self.lease().await?);
@@ -227,17 +231,21 @@ impl Build {
     }
 
     async fn store_image(&self, layers: &Layers, image: Image) -> Result<Built> {
-        let (store, config) =
-            (self.shared.store.leased(self.lease().await?)?, layers.config(image)?);
-        // With this label, containerd counts the image as unpacked and keeps its snapshots.
-        let label = format!("containerd.io/gc.ref.snapshot.{}", self.shared.snapshotter);
-        let labels = Map::from_iter(layers.chain_id.clone().map(|chain| (label, chain)));
-        let descriptor =
-            store.write_document(oci::CONFIG, serde_json::to_vec(&config)?.into(), labels).await?;
-        let id = descriptor.digest.clone();
-        let manifest = store.write_manifest(&Manifest::new(descriptor, &layers.blobs)).await?;
-        self.node.register(&manifest).await.map_err(anyhow::Error::msg)?;
+        let config = layers.config(image)?;
+        let content = serde_json::to_vec(&config)?;
+        let manifest = Manifest::new(Descriptor::of(oci::CONFIG, &content), &layers.blobs);
+        let mut descriptor = Descriptor::of(oci::MANIFEST, &serde_json::to_vec(&manifest)?);
+        // Each write syncs containerd's database, which would dominate the time of an unchanged build.
+        if !self.node.is_registered(&descriptor).await {
+            let store = self.shared.store.leased(self.lease().await?)?;
+            // With this label, containerd counts the image as unpacked and keeps its snapshots.
+            let label = format!("containerd.io/gc.ref.snapshot.{}", self.shared.snapshotter);
+            let labels = Map::from_iter(layers.chain_id.clone().map(|chain| (label, chain)));
+            store.write_document(oci::CONFIG, content.into(), labels).await?;
+            descriptor = store.write_manifest(&manifest).await?;
+        }
+        self.node.register(&descriptor).await.map_err(anyhow::Error::msg)?;
         let size = layers.blobs.iter().map(|blob| blob.size).sum();
-        Ok(Built { digest: manifest.digest, id, size, config })
+        Ok(Built { digest: descriptor.digest, id: manifest.config.digest, size, config })
     }
 }

@@ -63,7 +63,7 @@ impl Layers {
         self.steps.push(record);
     }
 
-    /// Completes the configuration of a stage. Its times come from the cache, so an unchanged build has the same digest.
+    /// Completes the configuration of a stage. Its times come from the cache, which keeps the digest stable.
     pub fn config(&self, mut image: Image) -> Result<serde_json::Value> {
         let with_layer = image.history.iter_mut().rev().filter(|entry| !entry.empty_layer);
         for (entry, step) in with_layer.zip(self.steps.iter().rev()) {

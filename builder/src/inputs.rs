@@ -81,7 +81,7 @@ fn of_source<'a>(
 }
 
 /// The files that an operation reads from contexts, images and stages.
-fn queries(operation: &Operation) -> Vec<(&Root, Query)> {
+pub fn queries(operation: &Operation) -> Vec<(&Root, Query)> {
     match operation {
         Operation::Run(run) => run.mounts.iter().filter_map(of_mount).collect(),
         Operation::Copy(copy) => {

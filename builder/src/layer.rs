@@ -1,5 +1,5 @@
-//! Converts the upper directory of an overlay to a layer. Unlike a comparison of two trees, this takes time only for the
-//! files that changed.
+//! Converts the upper directory of an overlay to a layer. Unlike a comparison of two trees, this takes time only for
+//! the files that changed.
 
 use crate::tree::{Content, Directory, Item, Kind, Tree};
 use anyhow::{Result, ensure};

@@ -11,7 +11,9 @@ use std::path::PathBuf;
 pub trait Node: Send + Sync + 'static {
     /// Finds or pulls an image, and unpacks it.
     async fn resolve(&self, reference: &str) -> Result<PlatformImage, String>;
-    /// Turns a stored manifest into an image.
+    /// Whether the node is known to have the image with this manifest.
+    async fn is_registered(&self, manifest: &Descriptor) -> bool;
+    /// Turns a stored manifest into an image, or renews the time for which the node keeps it unpublished.
     async fn register(&self, manifest: &Descriptor) -> Result<(), String>;
     /// Starts a sandbox in the pod network or in the node's.
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox, String>;

@@ -51,6 +51,10 @@ impl Node for BuildNode {
             .ok_or_else(|| format!("the node lacks the image {reference}"))
     }
 
+    async fn is_registered(&self, manifest: &Descriptor) -> bool {
+        matches!(self.context.images.store.image(&copy_name(&manifest.digest)).await, Ok(Some(_)))
+    }
+
     async fn register(&self, manifest: &Descriptor) -> Result<(), String> {
         let (images, name) = (&self.context.images, copy_name(&manifest.digest));
         images
