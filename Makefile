@@ -20,7 +20,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := buildah:buildah etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-members \
-	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream \
+	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean
 
 ## Run a three-node cluster on this machine until Ctrl-C
@@ -229,6 +229,16 @@ test-upstream: $(UPSTREAM_DIR)/bin/kube-apiserver
 $(UPSTREAM_DIR)/bin/kube-apiserver:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, or put kube-apiserver 1.34 and etcd into $(@D)." >&2; exit 1; }
 	micromamba create --yes --prefix $(abspath $(UPSTREAM_DIR)) --override-channels --channel conda-forge kubernetes-server=1.34 etcd
+
+BUILDAH_DIR ?= target/buildah
+
+## Confirm with buildah the files and the configuration that the tests of `rkubectl build` expect
+test-buildah: packages images $(BUILDAH_DIR)/bin/buildah
+	RKUBE_BUILDAH=$(abspath $(BUILDAH_DIR)) cargo test --test e2e -- --ignored builds::
+
+$(BUILDAH_DIR)/bin/buildah:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs buildah from conda-forge." >&2; exit 1; }
+	micromamba create --yes --prefix $(abspath $(BUILDAH_DIR)) --override-channels --channel conda-forge buildah=1.43 netavark
 
 ## Run upstream's e2e suite against `rkube up`. E2E is the path of its binary. See docs/conformance.md
 conformance: NEEDED += jq:jq

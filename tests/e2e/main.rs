@@ -5,6 +5,7 @@
 
 mod balancers;
 mod browser;
+mod builds;
 mod claims;
 mod cleanup;
 mod clients;
@@ -123,6 +124,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("devices", devices::TESTS),
         ("image_volumes", image_volumes::TESTS),
         ("docker_volumes", docker_volumes::TESTS),
+        ("builds", builds::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),
