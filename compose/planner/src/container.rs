@@ -131,6 +131,18 @@ impl Planner<'_> {
         }
     }
 
+    /// The command line that the runtime derives from `command`, `args` and the image.
+    pub fn command_line(&self, member: &Member) -> Vec<String> {
+        let (mut command, mut arguments) = self.command(member);
+        if command.is_empty() {
+            command = member.image.entrypoint.clone().unwrap_or_default();
+            if arguments.is_empty() {
+                arguments = member.image.cmd.clone().unwrap_or_default();
+            }
+        }
+        [command, arguments].concat()
+    }
+
     /// `envFrom` and `env`. Values are in a Secret, because they often are passwords, and because Kubernetes expands
     /// nothing that it reads from there.
     fn environment(&self, service: &Service, pod: &mut Pod) -> (Value, Value) {

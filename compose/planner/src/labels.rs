@@ -84,6 +84,8 @@ pub struct ServiceRecord {
     pub container_name: Option<String>,
     /// The image's name in the project.
     pub image: String,
+    /// The container's command line, including the parts that come from the image.
+    pub command: Vec<String>,
     /// What must hold before the service starts. The owner of a pod also has the dependencies of the pod's other
     /// services.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

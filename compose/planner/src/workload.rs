@@ -191,6 +191,7 @@ impl Planner<'_> {
             container: member.object_name.into(),
             container_name: member.service.container_name.clone(),
             image: self.model.image_name(member.name),
+            command: self.command_line(member),
             depends_on: [(members[0].name.to_owned(), Dependency::default())].into(),
             ports: Vec::new(),
             unhealthy_after_seconds:

@@ -54,11 +54,6 @@ pub fn gated<'a>(
     Some(container)
 }
 
-/// The words of a command after the gate, if it has one.
-pub fn without_gate<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
-    words.strip_prefix(&GATE).unwrap_or(words)
-}
-
 /// Attaches to a gated container, opens the gate, and copies the streams until the process exits.
 pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) -> Result<()> {
     let mut process =

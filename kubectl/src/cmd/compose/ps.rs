@@ -89,13 +89,7 @@ fn row(
     now: Timestamp,
 ) -> Row {
     let (pod, state) = (container.pod.unwrap_or(&Value::Null), container.state());
-    let spec = &super::decide::pod_of(container.workload.value())["spec"];
-    let spec =
-        list(&spec["containers"]).iter().find(|spec| spec["name"] == container.service.container);
-    let words =
-        spec.into_iter().flat_map(|spec| list(&spec["command"]).iter().chain(list(&spec["args"])));
-    let words = Vec::from_iter(words.map(text));
-    let mut command = super::attach::without_gate(&words).join(" ").replace("$$", "$");
+    let mut command = container.service.command.join(" ");
     if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
         command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
     }
