@@ -9,6 +9,7 @@ mod builds;
 mod claims;
 mod cleanup;
 mod clients;
+mod compose;
 mod compose_commands;
 mod containers;
 mod control_plane;
@@ -125,6 +126,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("image_volumes", image_volumes::TESTS),
         ("docker_volumes", docker_volumes::TESTS),
         ("builds", builds::TESTS),
+        ("compose", compose::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),
         ("browser", browser::TESTS),

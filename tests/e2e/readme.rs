@@ -44,6 +44,13 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl get pvc,pods", Outcome::Succeeds, "Bound"),
     ("rkubectl exec deploy/shop", Outcome::Eventually, "1000 orders"),
     ("rkubectl delete pod", Outcome::Succeeds, "\"db-0\" deleted"),
+    ("cd manifests/guestbook", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait", Outcome::Succeeds, "localhost:8080"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Hello, visitor 1"),
+    ("sed -i", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait --build", Outcome::Succeeds, "Recreated"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Welcome, visitor 2"),
+    ("rkubectl compose down -v", Outcome::Succeeds, "Removed"),
 ];
 
 fn examples(cluster: &Cluster) {
@@ -53,19 +60,26 @@ fn examples(cluster: &Cluster) {
     // The first line sets PATH, which `Shell::start` does for the test's binaries.
     let lines: Vec<&str> = blocks.flat_map(str::lines).skip(1).collect();
     assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let copy = crate::compose::copy_of_guestbook();
+    let mut dir = root.to_owned();
     for (line, (start, end, output)) in lines.iter().zip(EXPECTED) {
         assert!(line.starts_with(start), "the README has {line:?} instead of {start:?}");
-        check(cluster, line, *end, output);
+        check(cluster, &dir, line, *end, output);
+        if line.starts_with("cd ") {
+            // The examples that follow edit a file, so they run in a copy.
+            dir = copy.path().join("guestbook");
+        }
     }
     // The README promises that the database comes back with its data.
     let count = "rkubectl exec db-0 -- psql --host=localhost -qtAc 'select count(*) from orders'";
-    check(cluster, count, Outcome::Eventually, "1000");
+    check(cluster, root, count, Outcome::Eventually, "1000");
     let clean = "rkubectl delete -f manifests/shop.yaml && rkubectl delete pvc --all";
-    check(cluster, clean, Outcome::Succeeds, "deleted");
+    check(cluster, root, clean, Outcome::Succeeds, "deleted");
 }
 
-fn check(cluster: &Cluster, line: &str, end: Outcome, expected: &str) {
-    let mut shell = Shell::start(cluster, line);
+fn check(cluster: &Cluster, dir: &Path, line: &str, end: Outcome, expected: &str) {
+    let mut shell = Shell::start(cluster, dir, line);
     eventually(&format!("{line} prints {expected:?}"), 120, || {
         let status = shell.child.try_wait().expect("a child");
         let output = std::fs::read_to_string(shell.output.path()).expect("its output");
@@ -77,7 +91,7 @@ fn check(cluster: &Cluster, line: &str, end: Outcome, expected: &str) {
             return Some(());
         }
         assert!(end == Outcome::Eventually, "{line} ended with {status}:\n{output}");
-        shell = Shell::start(cluster, line);
+        shell = Shell::start(cluster, dir, line);
         None
     });
 }
@@ -89,11 +103,11 @@ struct Shell {
 }
 
 impl Shell {
-    fn start(cluster: &Cluster, line: &str) -> Self {
+    fn start(cluster: &Cluster, dir: &Path, line: &str) -> Self {
         let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().expect("a directory");
         let output = tempfile::NamedTempFile::new().expect("a file");
         let child = at_a_terminal(line)
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .current_dir(dir)
             .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()))
             .env("KUBECONFIG", cluster.kubeconfig())
             .env("RKUBE_DATA_DIR", cluster.data_dir())
