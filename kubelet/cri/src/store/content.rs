@@ -151,12 +151,18 @@ impl Store {
         let limit = if subject.is_empty() { u64::MAX } else { blob.size };
         let mut writer = Writer::open(self, name, &subject).await?;
         let (mut content, mut offset) = (pin!(content), 0);
-        while let Some(mut rest) = content.try_next().await.map_err(|e| failed(e.to_string()))? {
-            if rest.len() as u64 > limit - offset {
+        let (mut pending, mut has_ended) = (BytesMut::new(), false);
+        while !has_ended {
+            match content.try_next().await.map_err(|e| failed(e.to_string()))? {
+                Some(part) => pending.extend_from_slice(&part),
+                None => has_ended = true,
+            }
+            if pending.len() as u64 > limit - offset {
                 return Err(failed(format!("the content is larger than {limit} bytes")));
             }
-            while !rest.is_empty() {
-                let data = rest.split_to(rest.len().min(CHUNK_BYTES));
+            // Each write waits for its response, so small parts, such as the frames of a download, are combined.
+            while pending.len() >= if has_ended { 1 } else { CHUNK_BYTES } {
+                let data = pending.split_to(pending.len().min(CHUNK_BYTES)).freeze();
                 let next = offset + data.len() as u64;
                 writer.send(WriteContentRequest { data, ..at(WriteAction::Write, offset) }).await?;
                 offset = next;
