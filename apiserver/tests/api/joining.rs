@@ -57,7 +57,9 @@ async fn a_node_name_is_free_once_its_lease_expires() {
     let node = || json!({"role": "node"});
     renew(&h, "n1", 10).await;
     let message = join(&h, node(), "n1", "192.0.2.11").await.rejected(409, "Conflict");
-    assert!(message.contains("retry in 4") && message.contains("--node n1"), "{message}");
+    // The time that the test has taken so far is deducted from the 40 s that remain.
+    let has_delay = (11..=41).any(|seconds| message.contains(&format!("retry in {seconds} s")));
+    assert!(has_delay && message.contains("--node n1"), "{message}");
     let for_n1 = || json!({"role": "node", "node": "n1"});
     join(&h, for_n1(), "n1", "192.0.2.11").await.expect(201);
     let message = join(&h, for_n1(), "n2", "192.0.2.12").await.rejected(403, "Forbidden");
