@@ -38,7 +38,7 @@ impl<'a> Project<'a> {
 
     /// Evaluates a JSONPath on each pod of a service.
     fn pods(&self, service: &str, jsonpath: &str) -> BTreeSet<String> {
-        let selector = format!("compose.rkube.dev/service={service}");
+        let selector = format!("compose.rkube.dev/service={}", service.replace('_', "-"));
         let values = format!("{{.items[*]{jsonpath}}}");
         let text = self.cluster.get(&["pods", "-n", self.name, "-l", &selector], &values);
         text.split_whitespace().map(str::to_owned).collect()
