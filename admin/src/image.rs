@@ -106,7 +106,8 @@ impl Nodes {
             eprintln!("{node}: available as {}", names.join(", "));
             reports.insert(node, loaded);
         }
-        let outcome = sharing::Outcome::of(&reports);
+        let ids = sharing::image_ids(&self.client, &reports).await;
+        let outcome = sharing::Outcome::of(&reports, &ids);
         let before = sharing::edit(&self.client, |catalog| outcome.apply(catalog)).await?;
         let withdrawn = outcome.unshared.iter().any(|name| before.names.contains_key(name));
         if withdrawn || (self.are_all && !outcome.unshared.is_empty()) {

@@ -180,11 +180,22 @@ fn loaded(cluster: &Cluster) {
     let source = format!("oci:{}/web_2", demo_images().display());
     run("skopeo", &["copy", "-q", &source, &format!("docker-archive:{archive}:loaded:1")]).ok();
 
+    // With these layers, containerd generates another manifest for the archive than on a node without them.
+    test.start_pod("pull", first, "registry.rkube.local/web:2", "/proc/version");
+    test.output("pull");
     test.rkube_image(&["load", "--nodes", second, &archive]).ok();
     assert!(!test.rkube_image(&["list", "--nodes", first]).ok().contains("/loaded:1"));
     test.rkube_image(&["load", &archive]).ok();
-    let (digest, _) = test.shared().unwrap();
-    test.rkube_image(&["remove", "--nodes", third, "loaded:1"]).ok();
+    let (digest, entry) = test.shared().unwrap();
+    assert_eq!(entry.nodes.len(), 3);
+    for node in &test.nodes {
+        test.start_pod("loaded", node, "loaded:1", "/proc/version");
+        test.output("loaded");
+    }
+    assert_eq!(test.holders(&digest), entry.nodes);
+    eventually("no container uses the image", 60, || {
+        (test.rkube_image(&["remove", "--nodes", third, "loaded:1"]).code == 0).then_some(())
+    });
     assert_eq!(test.holders(&digest), BTreeSet::from([first.clone(), second.clone()]));
     test.start_pod("late", third, "loaded:1", "/proc/version");
     assert!(test.output("late").starts_with("Linux"));

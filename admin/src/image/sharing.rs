@@ -4,11 +4,15 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, PostParams};
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path};
+use rkube_api::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path, is_digest};
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a change is attempted while builds change the catalog.
 const MAX_ATTEMPTS: usize = 50;
+
+/// The digests of configurations, which determine the files of an image, by manifest digest.
+type ImageIds = BTreeMap<String, String>;
 
 /// Reads a node's response to an import. It has only names if the node was not asked to share, or is too old to.
 pub fn parse(response: &[u8]) -> Loaded {
@@ -17,6 +21,35 @@ pub fn parse(response: &[u8]) -> Loaded {
         let names = text.lines().map(|name| (name.to_owned(), String::new())).collect();
         Loaded { names, ..Loaded::default() }
     })
+}
+
+/// The image IDs by manifest digest, if the nodes report different digests.
+///
+/// A Docker archive has no manifest. containerd generates one, which depends on the layers that the node already has.
+pub async fn image_ids(client: &Client, reports: &BTreeMap<String, Loaded>) -> ImageIds {
+    let mut ids = ImageIds::new();
+    if BTreeSet::from_iter(reports.values().map(|loaded| &loaded.names)).len() < 2 {
+        return ids;
+    }
+    for (node, loaded) in reports {
+        for digest in loaded.images.keys().filter(|digest| is_digest(digest)) {
+            if !ids.contains_key(digest) {
+                ids.extend(image_id(client, node, digest).await.map(|id| (digest.clone(), id)));
+            }
+        }
+    }
+    ids
+}
+
+/// The digest of the configuration that a manifest references. Without it, a node's vote is for its manifest only.
+async fn image_id(client: &Client, node: &str, digest: &str) -> Option<String> {
+    let request = http::Request::get(format!("{}/{digest}", copy_path(node, digest)));
+    let text = client.request_text(request.body(Vec::new()).ok()?).await.ok()?;
+    let manifest: serde_json::Value = serde_json::from_str(&text).ok()?;
+    let is_genuine = format!("sha256:{:x}", Sha256::digest(&text)) == digest;
+    // An index could carry a configuration that containerd does not use.
+    let is_manifest = manifest["manifests"].is_null();
+    manifest["config"]["digest"].as_str().filter(|_| is_genuine && is_manifest).map(str::to_owned)
 }
 
 /// The result of importing one archive. Only what a majority of the nodes report counts, so that a compromised node
@@ -30,7 +63,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn of(reports: &BTreeMap<String, Loaded>) -> Self {
+    pub fn of(reports: &BTreeMap<String, Loaded>, ids: &ImageIds) -> Self {
         let mut votes: BTreeMap<&String, BTreeMap<&String, _>> = BTreeMap::new();
         for (node, loaded) in reports {
             for (name, digest) in &loaded.names {
@@ -41,15 +74,23 @@ impl Outcome {
         let is_majority = |count: usize| count * 2 > reports.len();
         let mut outcome = Self::default();
         for (name, votes) in votes.into_iter().filter(|(_, votes)| is_majority(votes.len())) {
-            let agreed = votes.values().flatten().find_map(|&(digest, entry)| {
-                let same = |(d, e): (&String, &Entry)| {
+            let votes =
+                Vec::from_iter(votes.iter().filter_map(|(&node, vote)| Some((node, (*vote)?))));
+            let proposals = votes.iter().filter_map(|&(_, (digest, entry))| {
+                let is_equal = |(d, e): (&String, &Entry)| {
                     (d, &e.media_type, e.size) == (digest, &entry.media_type, entry.size)
                 };
-                let voters = votes.iter().filter(|(_, vote)| vote.is_some_and(same));
-                let nodes = BTreeSet::from_iter(voters.map(|(&node, _)| node.clone()));
-                is_majority(nodes.len())
-                    .then(|| (name.clone(), digest.clone(), Entry { nodes, ..entry.clone() }))
+                let has_same_id = |d| ids.get(digest).is_some_and(|id| ids.get(d) == Some(id));
+                let voters =
+                    votes.iter().filter(|(_, vote)| is_equal(*vote) || has_same_id(vote.0));
+                // The agent of a voter with another manifest downloads this one.
+                let nodes = BTreeSet::from_iter(voters.map(|&(node, _)| node.clone()));
+                let holders = votes.iter().filter(|(_, vote)| is_equal(*vote)).count();
+                is_majority(nodes.len()).then(|| {
+                    (holders, (name.clone(), digest.clone(), Entry { nodes, ..entry.clone() }))
+                })
             });
+            let agreed = proposals.max_by_key(|(holders, _)| *holders).map(|(_, image)| image);
             match agreed {
                 Some(image) => outcome.shared.push(image),
                 None => outcome.unshared.push(name.clone()),
@@ -134,7 +175,16 @@ mod tests {
     }
 
     fn outcome<const N: usize>(reports: [Loaded; N]) -> Outcome {
-        Outcome::of(&(0..).map(|node| format!("n{node}")).zip(reports).collect())
+        let ids = ["gzip", "plain"].map(|digest| (digest.to_owned(), "id".to_owned())).into();
+        Outcome::of(&(0..).map(|node| format!("n{node}")).zip(reports).collect(), &ids)
+    }
+
+    #[test]
+    fn manifests_of_the_same_image_count_together() {
+        let shared = outcome([loaded(&["app"], "gzip"), loaded(&["app"], "plain")]).shared;
+        assert_eq!(shared[0].2.nodes.len(), 2);
+        let shared = outcome(["gzip", "gzip", "plain", "bad"].map(|d| loaded(&["app"], d))).shared;
+        assert_eq!((shared[0].1.as_str(), shared[0].2.nodes.len()), ("gzip", 3));
     }
 
     #[test]
