@@ -12,8 +12,10 @@ use futures::{Stream, StreamExt};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
 use rkube_client::{Endpoints, Protocol, Route, chain, members};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -220,6 +222,22 @@ impl Http {
     /// Sends a GET request for JSON.
     pub async fn get(&self, path: &str) -> Result<Value> {
         self.value(Method::GET, path, JSON, JSON, Vec::new()).await
+    }
+
+    /// Gets an object and decodes it.
+    pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let body = self.bytes(Method::GET, path, JSON, JSON, Vec::new()).await?;
+        serde_json::from_slice(&body)
+            .map_err(|e| Error::msg(format!("failed to decode {path}: {e}")))
+    }
+
+    /// Lists all nodes.
+    pub async fn nodes(&self) -> Result<Vec<Node>> {
+        #[derive(serde::Deserialize)]
+        struct List {
+            items: Vec<Node>,
+        }
+        Ok(self.get_typed::<List>("/api/v1/nodes").await?.items)
     }
 
     /// Sends a GET request with the given `Accept` header.

@@ -126,6 +126,11 @@ impl Error {
         self.status().is_some_and(|s| s.code == 404)
     }
 
+    /// Whether the server returned Forbidden.
+    pub fn is_forbidden(&self) -> bool {
+        self.status().is_some_and(|s| s.code == 403)
+    }
+
     /// Whether the server returned a conflict.
     pub fn is_conflict(&self) -> bool {
         self.status().is_some_and(|s| s.reason == "Conflict")

@@ -1,14 +1,11 @@
 //! Chooses the node that builds. The choice is stable, so that later builds find the cache of earlier ones.
 
 use super::agent::explain_denial;
-use crate::client::{JSON, escape};
+use crate::client::escape;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use http::Method;
 use k8s_openapi::api::core::v1 as core;
 use rkube_dockerfile::Platform;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
 /// A node that can build.
 pub struct Node {
@@ -35,25 +32,14 @@ pub async fn select(
 
 /// The named node, or all nodes that can build, best first. The list is never empty.
 pub async fn builders(ctx: &Context, name: Option<&str>) -> Result<Vec<Node>> {
-    #[derive(Deserialize)]
-    struct List {
-        items: Vec<core::Node>,
-    }
+    let http = ctx.http().await?;
     let nodes = match name {
-        Some(name) => vec![get(ctx, &format!("/api/v1/nodes/{}", escape(name))).await?],
-        None => get::<List>(ctx, "/api/v1/nodes").await?.items,
+        Some(name) => {
+            http.get_typed(&format!("/api/v1/nodes/{}", escape(name))).await.map(|node| vec![node])
+        }
+        None => http.nodes().await,
     };
-    rank(nodes).map_err(Error::Message)
-}
-
-async fn get<T: DeserializeOwned>(ctx: &Context, path: &str) -> Result<T> {
-    let body = ctx
-        .http()
-        .await?
-        .bytes(Method::GET, path, JSON, JSON, Vec::new())
-        .await
-        .map_err(explain_denial)?;
-    serde_json::from_slice(&body).map_err(|e| Error::msg(format!("failed to decode {path}: {e}")))
+    rank(nodes.map_err(explain_denial)?).map_err(Error::Message)
 }
 
 /// Prefers healthy nodes, then the oldest, so that a new node does not change the choice.

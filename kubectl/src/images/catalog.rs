@@ -1,7 +1,7 @@
 //! Adds built images to the cluster's catalog of shared images, and removes names from it.
 
 use super::{call, decode, route};
-use crate::client::{Http, JSON, escape};
+use crate::client::{Http, escape};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use http::Method;
@@ -10,7 +10,6 @@ use rkube_api::images::{
     CONFIG_MAP, Catalog, Entry, check_tag, config_map_path, copy_path, is_ready, pod_reference,
     qualified,
 };
-use serde::Deserialize;
 use serde_json::json;
 
 /// How often a change is attempted while other builds change the catalog.
@@ -22,7 +21,7 @@ pub async fn publish(ctx: &Context, node: &str, digest: &str, tags: &[String]) -
     let names: Result<Vec<String>, String> = tags.iter().map(|tag| check_tag(tag)).collect();
     let names = names.map_err(Error::msg)?;
     let http = ctx.http().await?;
-    let (stored, nodes) = futures::try_join!(read(http), list_nodes(http))?;
+    let (stored, nodes) = futures::try_join!(read(http), http.nodes())?;
     let mut catalog =
         stored.as_ref().map_or(Ok(Catalog::default()), Catalog::read).map_err(Error::msg)?;
     let mut entry: Entry = match catalog.images.remove(digest) {
@@ -49,7 +48,7 @@ pub(super) async fn withdraw(ctx: &Context, name: &str, except: Option<&str>) ->
     if !edit(http, read(http).await?, |catalog| drop(catalog.names.remove(&name))).await? {
         return Ok(false);
     }
-    let nodes = list_nodes(http).await?.into_iter().filter(is_ready);
+    let nodes = http.nodes().await?.into_iter().filter(is_ready);
     for node in Vec::from_iter(nodes.filter_map(|node| node.metadata.name)) {
         let path = route(&node, &format!("tags?name={}", escape(&name)));
         if except != Some(&node)
@@ -82,19 +81,9 @@ async fn replicate(
     if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
 }
 
-async fn list_nodes(http: &Http) -> Result<Vec<Node>> {
-    #[derive(Deserialize)]
-    struct List {
-        items: Vec<Node>,
-    }
-    let list = http.bytes(Method::GET, "/api/v1/nodes", JSON, JSON, Vec::new()).await?;
-    let list = serde_json::from_slice::<List>(&list);
-    Ok(list.map_err(|e| Error::msg(format!("failed to decode the nodes: {e}")))?.items)
-}
-
 async fn read(http: &Http) -> Result<Option<ConfigMap>> {
     match http.get(&config_map_path()).await {
-        Err(Error::Status(status)) if status.code == 404 => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         map => serde_json::from_value(map?)
             .map_err(|e| Error::msg(format!("failed to decode the catalog of shared images: {e}"))),
     }

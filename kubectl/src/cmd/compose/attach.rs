@@ -83,7 +83,7 @@ pub async fn through_log(session: &Session<'_>, pod: &Info, streams: &Streams) -
     };
     let mut process = match attached {
         Ok(process) => process,
-        Err(error) if super::session::is_forbidden(&error) => return Err(error),
+        Err(error) if error.is_forbidden() => return Err(error),
         Err(_) => return print_log(session, pod, streams, true).await,
     };
     // The log has only complete lines, so a prompt needs the attached stream.

@@ -51,7 +51,7 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
     let http = ctx.http().await?;
     let nodes = match http.get("/api/v1/nodes").await {
         // Such a user can still mount paths of the node. An upload reports the missing permission.
-        Err(error) if error.status().is_some_and(|status| status.code == 403) => Value::Null,
+        Err(error) if error.is_forbidden() => Value::Null,
         nodes => nodes?,
     };
     let here = list(&nodes["items"]).iter();

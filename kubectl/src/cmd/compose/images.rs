@@ -3,7 +3,7 @@
 use super::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
 use super::exec::variables;
 use super::project::Checked;
-use super::session::{Session, is_forbidden};
+use super::session::Session;
 use crate::build::{self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -74,7 +74,7 @@ pub async fn obtain(
     };
     let found = match resolved.await {
         Err(error)
-            if is_forbidden(&error)
+            if error.is_forbidden()
                 && sources.values().all(|(_, s)| *s == Source::Resolve(PullPolicy::Missing)) =>
         {
             ctx.io.warn(

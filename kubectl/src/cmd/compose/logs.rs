@@ -233,7 +233,7 @@ impl<'a> Printer<'a> {
         let mut reported = None;
         loop {
             match self.print_attempts(&mut source, true).await {
-                Err(error) if super::session::is_forbidden(&error) => return Err(error),
+                Err(error) if error.is_forbidden() => return Err(error),
                 // The pod may be gone, or its node unreachable. The pod's status decides what happens next.
                 _ => {}
             }

@@ -2,7 +2,7 @@
 
 use super::binds;
 use super::decide::{pod_of, reference, unused};
-use super::session::{Kind, Session, annotation, is_deleting, is_forbidden, name};
+use super::session::{Kind, Session, annotation, is_deleting, name};
 use super::tracker::Tracker;
 use crate::describe::list;
 use crate::error::{Error, Result};
@@ -38,7 +38,7 @@ impl Namespace {
                 session.namespace
             ))),
             Ok(Some(object)) if session.owns(&object) => Ok(Namespace::Own),
-            Err(error) if !is_forbidden(&error) => Err(error),
+            Err(error) if !error.is_forbidden() => Err(error),
             _ => Ok(Namespace::Foreign),
         }
     }

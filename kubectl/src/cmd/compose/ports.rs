@@ -3,7 +3,7 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Kind, Session, annotation, is_forbidden, label, name};
+use super::session::{Kind, Session, annotation, label, name};
 use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use crate::context::Context;
@@ -56,7 +56,7 @@ fn ports_of(service: &Value) -> impl Iterator<Item = (u16, Protocol)> {
 /// balancer reports a conflict later, in [`await_balancers`].
 pub async fn holders(session: &Session<'_>) -> Result<Holders> {
     let services = match session.http.get(&Kind::Service.collection(None)).await {
-        Err(error) if is_forbidden(&error) => return Ok(Holders::new()),
+        Err(error) if error.is_forbidden() => return Ok(Holders::new()),
         other => Kind::Service.items(other?),
     };
     let mut holders = Holders::new();
@@ -177,7 +177,7 @@ impl Forwarded {
             .get(&format!("{}/{name}", Kind::ConfigMap.collection(Some(namespace))))
             .await
         {
-            Err(error) if error.is_not_found() || is_forbidden(&error) => {
+            Err(error) if error.is_not_found() || error.is_forbidden() => {
                 Ok(Forwarded(Value::Null))
             }
             other => other.map(Forwarded),

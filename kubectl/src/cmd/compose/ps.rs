@@ -3,7 +3,7 @@
 use super::args::{LsArgs, ProjectFlags, PsArgs};
 use super::ports::Forwarded;
 use super::project::Deployed;
-use super::session::{Kind, annotation, is_forbidden, label, name, printable};
+use super::session::{Kind, annotation, label, name, printable};
 use super::state::{Container, Snapshot, State, last_exit};
 use crate::client::escape;
 use crate::context::Context;
@@ -203,7 +203,7 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
             escape(labels::PROJECT)
         );
         match http.get(&path).await {
-            Err(error) if kind == Kind::Namespace && is_forbidden(&error) => Ok(Vec::new()),
+            Err(error) if kind == Kind::Namespace && error.is_forbidden() => Ok(Vec::new()),
             list => list.map(|list| kind.items(list)),
         }
     };

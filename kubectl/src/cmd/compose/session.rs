@@ -108,10 +108,6 @@ pub fn is_deleting(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
-pub fn is_forbidden(error: &Error) -> bool {
-    error.status().is_some_and(|status| status.code == 403)
-}
-
 /// Turns NotFound into `None`.
 pub fn found(result: Result<Value>) -> Result<Option<Value>> {
     match result {

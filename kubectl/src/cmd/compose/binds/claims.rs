@@ -21,15 +21,14 @@ const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 /// Creates the class [`DIRECTORY_CLASS`], unless it exists.
 pub async fn ensure_directory_class(ctx: &Context) -> Result<()> {
     let http = ctx.http().await?;
-    let is_forbidden = |error: &Error| error.status().is_some_and(|status| status.code == 403);
     match http.get(&format!("{CLASSES}/{DIRECTORY_CLASS}")).await {
         Err(error) if error.is_not_found() => {}
         // The user of one namespace may use a class without being allowed to read it.
-        Err(error) if !is_forbidden(&error) => return Err(error),
+        Err(error) if !error.is_forbidden() => return Err(error),
         _ => return Ok(()),
     }
     match http.post(CLASSES, &directory_class()).await {
-        Err(error) if is_forbidden(&error) => Err(Error::msg(format!(
+        Err(error) if error.is_forbidden() => Err(Error::msg(format!(
             "volumes need the StorageClass {DIRECTORY_CLASS}, which only an administrator can create; see \
              docs/storage.md"
         ))),
