@@ -1,0 +1,1 @@
+//! The fields in which two versions of an object differ.

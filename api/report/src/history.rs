@@ -1,0 +1,1 @@
+//! The history API: who changed which object, and when.

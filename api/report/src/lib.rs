@@ -1,0 +1,6 @@
+//! The types in which the API server, the scheduler and nodes report history, plans and diagnostics to clients.
+
+pub mod diagnostics;
+pub mod diff;
+pub mod history;
+pub mod plan;

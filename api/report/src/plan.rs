@@ -1,0 +1,1 @@
+//! The plan API: what a set of requests would do to the cluster.

@@ -1,0 +1,1 @@
+//! Finds the cause of a fault in a cluster, and its remedy.

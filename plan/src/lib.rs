@@ -1,0 +1,1 @@
+//! Runs the controllers and the scheduler on a copy of the state, and reports the outcome.
