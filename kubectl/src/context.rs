@@ -45,6 +45,16 @@ impl Context {
         Context { http: OnceCell::new_with(Some(http)), ..Context::new(flags, io) }
     }
 
+    /// Returns a context for another view of the cluster. See [`Http::with_path_prefix`].
+    pub async fn with_path_prefix(&self, prefix: &str) -> Result<Self> {
+        let http = self.http().await?.with_path_prefix(prefix);
+        Ok(Context {
+            kubeconfig: self.kubeconfig.clone(),
+            now: self.now,
+            ..Context::with_http(self.flags.clone(), self.io.clone(), http)
+        })
+    }
+
     /// Fixes the current time.
     pub fn at(self, now: Timestamp) -> Self {
         Context { now: Some(now), ..self }

@@ -1,13 +1,15 @@
 //! Requests to the API server over any `kube::Client`, with kubectl's messages for connection errors.
 
+mod config;
+mod follow;
+
 use crate::error::{Error, Result, Status};
 use crate::flags::GlobalFlags;
 use crate::io::Io;
-use crate::kubeconfig::{Chosen, Kubeconfig};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::kubeconfig::Kubeconfig;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use config::{in_cluster, kube_config};
+use follow::is_gone;
 use futures::{Stream, StreamExt};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
@@ -16,16 +18,13 @@ use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
 use rkube_client::{Endpoints, Protocol, Route, chain, members};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 pub use rkube_api::uri::escape;
 
 /// The connect timeout when there are other servers to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many times an interrupted watch is retried: enough to outlast a leader election.
-const WATCH_RETRIES: u32 = 30;
-const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The `Accept` header for plain JSON.
 pub const JSON: &str = "application/json";
@@ -72,6 +71,8 @@ pub struct Http {
     advice: String,
     verbosity: u8,
     timeout: Option<Duration>,
+    /// See [`Http::with_path_prefix`].
+    prefix: String,
 }
 
 impl Http {
@@ -80,7 +81,16 @@ impl Http {
         let servers: Endpoints = client.into();
         let (upgrades, server) = (servers.clone(), server.to_owned());
         let advice = CONNECTION_REFUSED_ADVICE.to_owned();
-        Http { servers, upgrades, io, server, advice, verbosity: 0, timeout: None }
+        Http {
+            servers,
+            upgrades,
+            io,
+            server,
+            advice,
+            verbosity: 0,
+            timeout: None,
+            prefix: String::new(),
+        }
     }
 
     /// Creates a client from the kubeconfig and the flags.
@@ -126,16 +136,34 @@ impl Http {
         })?;
         let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));
         let timeout = request_timeout(flags)?;
-        Ok(Http { servers, upgrades, io, server, advice, verbosity: flags.verbosity, timeout })
+        let (verbosity, prefix) = (flags.verbosity, String::new());
+        Ok(Http { servers, upgrades, io, server, advice, verbosity, timeout, prefix })
     }
 
-    /// The underlying client, for exec and port-forward.
+    /// Returns a client that sends the requests for `/api` and `/apis` to another view of the cluster: a time in the
+    /// past, or the copy of a plan. The prefix replaces an earlier one.
+    pub fn with_path_prefix(&self, prefix: &str) -> Self {
+        Http { prefix: prefix.to_owned(), ..self.clone() }
+    }
+
+    fn prefixed(&self, mut request: Request<Body>) -> Result<Request<Body>> {
+        let root = request.uri().path().split('/').nth(1);
+        if !self.prefix.is_empty() && matches!(root, Some("api" | "apis")) {
+            let uri = format!("{}{}", self.prefix, request.uri());
+            *request.uri_mut() =
+                uri.parse().map_err(|e| Error::msg(format!("invalid request {uri:?}: {e}")))?;
+        }
+        Ok(request)
+    }
+
+    /// The underlying client, for exec and port-forward. It does not use the path prefix.
     pub fn kube(&self) -> kube::Client {
         self.upgrades.client()
     }
 
     /// Sends one request. A response with an error status becomes an error.
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>> {
+        let request = self.prefixed(request)?;
         let what = format!("{} {}{}", request.method(), self.server, request.uri());
         let response = self.servers.send(request).await.map_err(|e| self.unreachable(&e))?;
         if self.verbosity >= 6 {
@@ -156,12 +184,12 @@ impl Http {
 
     /// Forwards a request and returns the response unchanged, even with an error status.
     pub async fn forward(&self, request: Request<Body>) -> Result<Response<Body>> {
-        self.servers.send(request).await.map_err(|e| self.unreachable(&e))
+        self.servers.send(self.prefixed(request)?).await.map_err(|e| self.unreachable(&e))
     }
 
     /// Forwards a request for an upgrade, over HTTP/1.1.
     pub async fn forward_upgrade(&self, request: Request<Body>) -> Result<Response<Body>> {
-        self.upgrades.send(request).await.map_err(|e| self.unreachable(&e))
+        self.upgrades.send(self.prefixed(request)?).await.map_err(|e| self.unreachable(&e))
     }
 
     /// Sends one request and returns the body of the response.
@@ -318,25 +346,6 @@ impl Http {
             .right_stream())
     }
 
-    /// Starts a watch that fails over to another server and resumes from its last revision. If that revision has
-    /// expired, it continues with the objects that have changed since. `path` must not have a revision. With only one
-    /// server, or without a revision, the watch ends when the server closes it.
-    pub async fn follow(
-        &self,
-        path: &str,
-        accept: &str,
-        revision: String,
-    ) -> Result<impl Stream<Item = Result<Value>> + use<>> {
-        let (path, accept) = (path.to_owned(), accept.to_owned());
-        let mut follow =
-            ResumingWatch { http: self.clone(), path, accept, revision, known: 0, events: None };
-        follow.open().await?;
-        Ok(futures::stream::unfold(follow, |mut follow| async move {
-            let event = follow.next().await?;
-            Some((event, follow))
-        }))
-    }
-
     /// Upgrades a connection to another protocol.
     pub async fn upgrade(
         &self,
@@ -350,7 +359,7 @@ impl Http {
             .header("x-stream-protocol-version", stream_protocol)
             .body(Body::empty())
             .map_err(|e| Error::msg(format!("invalid request {path:?}: {e}")))?;
-        let response = self.upgrades.send(request).await.map_err(|e| self.unreachable(&e))?;
+        let response = self.forward_upgrade(request).await?;
         if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {
             let code = response.status();
             let body =
@@ -419,96 +428,6 @@ impl Http {
         };
         Error::Unreachable(text)
     }
-}
-
-/// See [`Http::follow`].
-struct ResumingWatch {
-    http: Http,
-    path: String,
-    accept: String,
-    /// The revision of the last event.
-    revision: String,
-    /// After a restart, objects that have not changed since this revision are skipped.
-    known: u64,
-    events: Option<BoxStream<'static, Result<Value>>>,
-}
-
-impl ResumingWatch {
-    async fn open(&mut self) -> Result<()> {
-        let path = match self.revision.as_str() {
-            "" => self.path.clone(),
-            revision => format!("{}&resourceVersion={revision}", self.path),
-        };
-        self.events = Some(self.http.watch(&path, &self.accept).await?.boxed());
-        Ok(())
-    }
-
-    /// Records the event's revision as the resume point. Returns false if the object was seen before.
-    fn advance(&mut self, event: &Value) -> bool {
-        let Some(revision) = revision_of(&event["object"]) else { return true };
-        let number = |revision: &str| revision.parse::<u64>().ok();
-        // A watch without a revision first sends all objects in name order, so revisions may decrease.
-        if number(&revision).is_none_or(|new| number(&self.revision).is_none_or(|old| new > old)) {
-            self.revision.clone_from(&revision);
-        }
-        number(&revision).is_none_or(|number| number > self.known)
-    }
-
-    /// Makes the next watch start without a revision, so that it sends all existing objects.
-    fn restart(&mut self) {
-        let revision = std::mem::take(&mut self.revision);
-        self.known = revision.parse().unwrap_or(0);
-        self.http.io.note(
-            "Warning: the watch was interrupted for too long: objects that changed in the meantime follow, \
-             but deletions are not shown",
-        );
-    }
-
-    async fn next(&mut self) -> Option<Result<Value>> {
-        let mut tries = 0;
-        loop {
-            let event = match &mut self.events {
-                Some(events) => events.next().await,
-                None => None,
-            };
-            let may_resume = self.http.servers.urls().len() > 1 && !self.revision.is_empty();
-            match event {
-                Some(Ok(event)) => {
-                    if self.advance(&event) {
-                        return Some(Ok(event));
-                    }
-                    continue;
-                }
-                Some(Err(e)) if is_gone(&e) && !self.revision.is_empty() => self.restart(),
-                Some(Err(Error::Unreachable(_))) | None if may_resume => {}
-                end => return end,
-            }
-            self.events = None;
-            // During a leader election, no server may be available.
-            if tries > 0 {
-                tokio::time::sleep(WATCH_RETRY_DELAY).await;
-            }
-            match self.open().await {
-                Err(e) if tries >= WATCH_RETRIES || !is_transient(&e) => return Some(Err(e)),
-                _ => tries += 1,
-            }
-        }
-    }
-}
-
-/// Whether the error reports that a watch's revision has expired (410 Gone).
-fn is_gone(e: &Error) -> bool {
-    e.status().is_some_and(|status| status.code == 410)
-}
-
-fn is_transient(e: &Error) -> bool {
-    matches!(e, Error::Unreachable(_)) || e.status().is_some_and(|s| s.code == 503)
-}
-
-/// The revision of an object, or of a table of one row.
-fn revision_of(object: &Value) -> Option<String> {
-    let of = |object: &Value| object["metadata"]["resourceVersion"].as_str().map(str::to_owned);
-    of(object).filter(|r| !r.is_empty()).or_else(|| of(&object["rows"][0]["object"]))
 }
 
 /// The error for a failed upgrade, from an API server's `Status` or a kubelet's plain text.
@@ -594,85 +513,6 @@ pub fn request_timeout(flags: &GlobalFlags) -> Result<Option<Duration>> {
     }
 }
 
-fn in_cluster() -> bool {
-    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
-}
-
-async fn kube_config(
-    chosen: &Chosen,
-    flags: &GlobalFlags,
-    configured: bool,
-) -> Result<kube::Config> {
-    if !configured
-        && in_cluster()
-        && let Ok(config) = kube::Config::incluster()
-    {
-        return Ok(config);
-    }
-    let mut cluster = chosen.cluster.clone();
-    if !configured {
-        cluster["server"] = "http://localhost:8080".into();
-    }
-    let mut user = chosen.user.clone();
-    inline_files(&mut cluster, &mut user);
-    let whole = json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": "it",
-        "clusters": [{"name": "it", "cluster": cluster}],
-        "users": [{"name": "it", "user": user}],
-        "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}],
-    });
-    let wrong = |e: &(dyn std::error::Error + 'static)| {
-        Error::msg(format!("invalid configuration of context {:?}: {}", chosen.context, chain(e)))
-    };
-    let whole = serde_json::from_value(whole).map_err(|e| wrong(&e))?;
-    let mut config = rkube_client::load(whole).await.map_err(|e| wrong(&e))?;
-    // Ten seconds are enough to connect on any working network.
-    config.connect_timeout = Some(Duration::from_secs(10));
-    impersonate(&mut config, flags)?;
-    Ok(config)
-}
-
-/// Replaces the paths of certificate, key and token files by their content, since kube reads them
-/// byte for byte: a byte order mark or a final line break would break them. Files that can't be
-/// read are left to kube, which reports the error.
-fn inline_files(cluster: &mut Value, user: &mut Value) {
-    let text = |entry: &Value, field: &str| {
-        let path = entry[field].as_str().filter(|path| !path.is_empty())?;
-        Some((std::fs::read(path).ok()?, crate::io::read_text(path).ok()?))
-    };
-    let inline = |entry: &mut Value, field: &str| {
-        let data = format!("{field}-data");
-        if entry[&data].is_null()
-            && let Some((_, pem)) = text(entry, field)
-        {
-            entry[data] = STANDARD.encode(pem).into();
-        }
-    };
-    inline(cluster, "certificate-authority");
-    inline(user, "client-certificate");
-    inline(user, "client-key");
-    // Inline the token only if the file needs cleaning up. Otherwise keep the path, so that kube rereads the file when
-    // the token expires.
-    if user["token"].is_null()
-        && let Some((bytes, token)) = text(user, "tokenFile")
-        && bytes != token.trim().as_bytes()
-    {
-        user["token"] = token.trim().into();
-    }
-}
-
-fn impersonate(config: &mut kube::Config, flags: &GlobalFlags) -> Result<()> {
-    let user = flags.as_user.iter().map(|u| ("impersonate-user", u));
-    let uid = flags.as_uid.iter().map(|u| ("impersonate-uid", u));
-    let groups = flags.as_group.iter().map(|g| ("impersonate-group", g));
-    for (name, value) in user.chain(uid).chain(groups) {
-        let value = http::HeaderValue::from_bytes(value.as_bytes())
-            .map_err(|_| Error::msg(format!("{value:?} can't be impersonated: not plain text")))?;
-        config.headers.push((http::HeaderName::from_static(name), value));
-    }
-    Ok(())
-}
-
 /// Builds an escaped query string with its leading `?`, or an empty string if there are no pairs.
 pub fn query(pairs: &[(&str, String)]) -> String {
     if pairs.is_empty() {
@@ -685,6 +525,7 @@ pub fn query(pairs: &[(&str, String)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn queries_are_escaped() {
@@ -727,64 +568,26 @@ mod tests {
         assert_eq!(shown, "error: unable to upgrade connection: 502 Bad Gateway");
     }
 
-    #[test]
-    fn credential_files_may_have_bom_utf16_or_trailing_newline() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = |name: &str, content: &[u8]| {
-            std::fs::write(dir.path().join(name), content).unwrap();
-            dir.path().join(name).display().to_string()
+    #[tokio::test]
+    async fn path_prefix_applies_only_to_the_resource_api() {
+        let echo = async |request: Request<Body>| {
+            Response::builder()
+                .body(Body::from(json!(request.uri().to_string()).to_string().into_bytes()))
         };
-        let wide: Vec<u8> = "\u{feff}pem\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let mut cluster = json!({"certificate-authority": file("ca", &wide)});
-        let mut user = json!({"client-certificate": file("crt", b"\xef\xbb\xbfpem\n"),
-            "client-key": "/nope", "tokenFile": file("token", b"abc\r\n")});
-        inline_files(&mut cluster, &mut user);
-        assert_eq!(cluster["certificate-authority-data"], STANDARD.encode("pem\r\n"));
-        assert_eq!(user["client-certificate-data"], STANDARD.encode("pem\n"));
-        assert_eq!((&user["client-key-data"], &user["token"]), (&Value::Null, &json!("abc")));
-        let mut clean = json!({"tokenFile": file("clean", b"abc")});
-        inline_files(&mut cluster, &mut clean);
-        assert!(clean["token"].is_null());
+        let client = kube::Client::new(tower::service_fn(echo), "default");
+        let http = Http::new(client, Io::memory("").0, "https://h").with_path_prefix("/copy");
+        for (path, sent) in [
+            ("/api", "/copy/api"),
+            ("/apis/apps/v1/deployments?limit=5", "/copy/apis/apps/v1/deployments?limit=5"),
+            ("/version", "/version"),
+        ] {
+            assert_eq!(http.get(path).await.unwrap(), sent);
+        }
     }
 
     #[test]
     fn warning_header_is_unquoted() {
         let text = warning_text(r#"299 - "unknown field \"spec.x\"""#);
         assert_eq!(text.as_deref(), Some("unknown field \"spec.x\""));
-    }
-
-    /// A server whose history begins after revision 4. It rejects older watches with an HTTP error or with an event.
-    fn server_with_short_history(uses_http_error: bool) -> kube::Client {
-        let send = move |request: Request<Body>| {
-            let too_old = request.uri().query().is_some_and(|q| q.contains("resourceVersion=3"));
-            let gone = json!({"kind": "Status", "status": "Failure", "reason": "Expired",
-                "message": "too old resource version: 3 (4)", "code": 410});
-            let event = |kind: &str, object: Value| json!({"type": kind, "object": object});
-            let object = |name: &str, revision: &str| {
-                event("ADDED", json!({"metadata": {"name": name, "resourceVersion": revision}}))
-            };
-            let (code, body) = match (too_old, uses_http_error) {
-                (true, true) => (410, format!("{gone}\n")),
-                (true, false) => (200, format!("{}\n", event("ERROR", gone))),
-                (false, _) => (200, format!("{}\n{}\n", object("new", "5"), object("old", "2"))),
-            };
-            let response = Response::builder().status(code).body(Body::from(body.into_bytes()));
-            async move { response }
-        };
-        kube::Client::new(tower::service_fn(send), "default")
-    }
-
-    #[tokio::test]
-    async fn expired_watch_resumes_with_changed_objects() {
-        for uses_http_error in [true, false] {
-            let (io, _, errors) = Io::memory("");
-            let http = Http::new(server_with_short_history(uses_http_error), io, "https://h");
-            let events = http.follow("/api/v1/pods?watch=true", JSON, "3".into()).await.unwrap();
-            let events: Vec<Value> = events.map(Result::unwrap).collect().await;
-            let names: Vec<&Value> =
-                events.iter().map(|e| &e["object"]["metadata"]["name"]).collect();
-            assert_eq!(names, ["new"]);
-            assert!(errors.text().contains("interrupted for too long"), "{}", errors.text());
-        }
     }
 }
