@@ -1,1 +1,0 @@
-//! The history API: who changed which object, and when.
