@@ -126,6 +126,12 @@ pub enum Verb {
     /// Explain why a resource is not ready (kubectl has no such command)
     #[command(after_help = examples::WHY)]
     Why(cmd::why::WhyArgs),
+    /// Show who changed which fields and when (kubectl has no such command)
+    #[command(after_help = examples::HISTORY)]
+    History(cmd::history::HistoryArgs),
+    /// Restore an earlier version of an object, or a deleted object (kubectl has no such command)
+    #[command(after_help = examples::UNDO)]
+    Undo(cmd::undo::UndoArgs),
     /// Build an image from a Dockerfile on a node (kubectl has no such command)
     #[command(after_help = examples::BUILD)]
     Build(cmd::build::BuildArgs),

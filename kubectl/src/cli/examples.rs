@@ -8,6 +8,9 @@ pub const GET: &str = "Examples:
   # Watch the pods that have the label app=web
   rkubectl get pods -l app=web --watch
 
+  # List the pods as they were ten minutes ago
+  rkubectl get pods --at 10m
+
   # Print one field of a deployment
   rkubectl get deploy/web -o jsonpath='{.status.readyReplicas}'";
 
@@ -184,6 +187,23 @@ pub const COMPOSE: &str = "Examples:
 pub const WHY: &str = "Examples:
   # Find out why a deployment is not ready
   rkubectl why deploy/web";
+
+pub const HISTORY: &str = "Examples:
+  # Show the changes of a deployment and of the ConfigMaps and Secrets that it uses
+  rkubectl history deploy/web
+
+  # Show what changed in a namespace during the last hour
+  rkubectl history -n shop --since 1h
+
+  # Show every write to a pod, which may be deleted
+  rkubectl history pod/web-0 --unfold";
+
+pub const UNDO: &str = "Examples:
+  # Revert the last change of a ConfigMap, or bring it back if it was deleted
+  rkubectl undo configmap/settings
+
+  # Restore a revision that `rkubectl history` shows, without confirmation
+  rkubectl undo deploy/web --to 412 --yes";
 
 pub const BUILD: &str = "Examples:
   # Build the Dockerfile of the current directory, for pods that name the image shop:1

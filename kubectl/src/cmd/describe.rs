@@ -1,5 +1,6 @@
 //! `describe`: fetches an object's related objects and formats them.
 
+use crate::at::AtFlag;
 use crate::client::escape;
 use crate::context::Context;
 use crate::describe::{
@@ -19,6 +20,8 @@ pub struct DescribeArgs {
     files: FileFlags,
     #[command(flatten)]
     select: SelectFlags,
+    #[command(flatten)]
+    at: AtFlag,
     /// Include all namespaces
     #[arg(long, short = 'A')]
     all_namespaces: bool,
@@ -31,6 +34,8 @@ pub struct DescribeArgs {
 }
 
 pub async fn run(ctx: &Context, args: &DescribeArgs) -> Result<()> {
+    let past = args.at.context(ctx).await?;
+    let ctx = past.as_ref().unwrap_or(ctx);
     let (infos, errors, by_prefix) = found(ctx, args).await?;
     for (i, info) in infos.iter().enumerate() {
         let text = describe(ctx, info, args.show_events).await?;

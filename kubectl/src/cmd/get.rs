@@ -1,5 +1,6 @@
 //! `get`: prints server-side tables or the objects themselves, and watches them.
 
+use crate::at::AtFlag;
 use crate::client::{JSON, TABLE, request_timeout};
 use crate::context::Context;
 use crate::discovery::ApiResource;
@@ -24,6 +25,8 @@ pub struct GetArgs {
     files: FileFlags,
     #[command(flatten)]
     select: SelectFlags,
+    #[command(flatten)]
+    at: AtFlag,
     #[command(flatten)]
     output: OutputFlags,
     /// Include all namespaces
@@ -79,6 +82,14 @@ struct Target {
 }
 
 pub async fn run(ctx: &Context, args: &GetArgs) -> Result<()> {
+    let needs_present = args.watch || args.watch_only || args.raw.is_some();
+    if args.at.is_set() && (needs_present || args.subresource.is_some()) {
+        return Err(Error::msg(
+            "--at cannot be used with --watch, --watch-only, --raw or --subresource",
+        ));
+    }
+    let past = args.at.context(ctx).await?;
+    let ctx = past.as_ref().unwrap_or(ctx);
     if let Some(path) = &args.raw {
         return raw(ctx, path).await;
     }

@@ -27,6 +27,7 @@ pub mod exec;
 pub mod explain;
 pub mod expose;
 pub mod get;
+pub mod history;
 pub mod kustomize;
 pub mod label;
 pub mod last_applied;
@@ -49,6 +50,7 @@ pub mod set_env;
 pub mod set_references;
 pub mod taint;
 pub mod top;
+pub mod undo;
 mod values;
 pub mod wait;
 pub mod why;
@@ -97,6 +99,8 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Proxy(args) => proxy::run(ctx, &args).await,
         Verb::Top(args) => top::run(ctx, &args).await,
         Verb::Why(args) => why::run(ctx, &args).await,
+        Verb::History(args) => history::run(ctx, &args).await,
+        Verb::Undo(args) => undo::run(ctx, &args).await,
         Verb::Build(args) => build::build(ctx, &args).await,
         Verb::Builder(args) => build::builder(ctx, &args).await,
         Verb::Version(args) => api::version(ctx, &args).await,

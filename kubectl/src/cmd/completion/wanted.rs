@@ -105,7 +105,7 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         (["logs"], [_]) => containers(line, ""),
         (["set", "image"], _) => containers(line, "=").or(objects(line, any_kind)),
         (["get" | "describe" | "delete" | "edit" | "patch" | "label" | "annotate"], _)
-        | (["wait" | "why"] | ["set", _], _)
+        | (["wait" | "why" | "history" | "undo"] | ["set", _], _)
         | (["apply", "edit-last-applied" | "view-last-applied"], _) => objects(line, any_kind),
         (["rollout", _], _) => objects(line, Words(ROLLOUT_KINDS)),
         (["scale" | "autoscale"], _) => objects(line, Words(SCALABLE_KINDS)),

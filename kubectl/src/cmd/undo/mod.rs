@@ -1,0 +1,297 @@
+//! `undo`: restores an earlier version of an object, or a deleted object, with a new conditional write.
+
+mod restore;
+
+use super::annotation::CONFLICT_RETRIES;
+use super::change::{ChangeFlags, DryRun};
+use super::history::{one_object, seconds};
+use crate::at;
+use crate::client::{PatchType, escape as escape_path};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::resource::Info;
+use restore::Restored;
+use rkube_api::meta::{metadata_str, str_at};
+use rkube_report::diff::{Diff, escape};
+use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
+use serde_json::{Value, json};
+
+const FIELD_MANAGER: &str = "kubectl-undo";
+/// How many pages of an object's history are searched for a user's change.
+const MAX_PAGES: usize = 100;
+
+/// Restore an earlier version of an object, or a deleted object.
+#[derive(clap::Args, Debug)]
+pub struct UndoArgs {
+    /// TYPE/NAME or TYPE NAME
+    resource: Vec<String>,
+    /// Revision to restore, as `rkubectl history` shows it; by default, the last change is reverted
+    #[arg(long, value_name = "REVISION")]
+    to: Option<u64>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Only show the difference; server also runs all checks without persisting
+    #[arg(long, value_name = "WHERE", num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "server")]
+    dry_run: DryRun,
+}
+
+/// One undo, from the first read to the write.
+struct Undo<'a> {
+    ctx: &'a Context,
+    info: Info,
+    /// `None` if the object is deleted.
+    live: Option<Value>,
+}
+
+/// What to write, and where it comes from.
+struct Target {
+    title: String,
+    /// The version from the history.
+    earlier: Value,
+    restored: Restored,
+}
+
+pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
+    let info = one_object(ctx, &args.resource).await?;
+    let live = match ctx.http().await?.get(&info.path()).await {
+        Err(error) if error.is_not_found() => None,
+        live => Some(live?),
+    };
+    let undo = Undo { ctx, info, live };
+    let Target { title, earlier, mut restored } = undo.target(args.to).await?;
+    undo.keep_autoscaled_replicas(&mut restored).await?;
+    let result = match args.dry_run {
+        DryRun::Client => restored.object.clone(),
+        _ => undo.check(&mut restored).await?,
+    };
+    let diff = Diff::between(undo.live.as_ref().unwrap_or(&Value::Null), &result);
+    if diff.is_empty() {
+        let why = format!("nothing that can be restored differs. {}", restored.notes.join(" "));
+        return Err(undo.error(why.trim_end_matches([' ', '.'])));
+    }
+    ctx.io.line(escape(&title));
+    diff.render().iter().for_each(|line| ctx.io.line(format!("    {line}")));
+    restored.notes.iter().for_each(|note| ctx.io.line(format!("Note: {}", escape(note))));
+    if args.dry_run == DryRun::None {
+        if !args.yes {
+            confirm(ctx)?;
+        }
+        let written = undo.write(restored.object, DryRun::None).await?;
+        undo.restore_managers(&earlier, written).await;
+    }
+    let flags = ChangeFlags { dry_run: args.dry_run, ..ChangeFlags::default() };
+    ctx.io.line(format!("{} restored{}", undo.info.shown(), flags.suffix()));
+    Ok(())
+}
+
+fn confirm(ctx: &Context) -> Result<()> {
+    if !ctx.io.stdin_is_terminal {
+        return Err(Error::msg(
+            "nothing was changed: stdin is not a terminal, so confirm with --yes",
+        ));
+    }
+    ctx.io.print("Do you want to continue? (y/n): ");
+    match ctx.io.read_line()?.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Error::Plain("Nothing was changed.".into())),
+    }
+}
+
+fn describe(change: &Change) -> String {
+    format!("revision {} by {} at {}", change.revision, change.author, seconds(change.time))
+}
+
+impl Undo<'_> {
+    fn error(&self, why: &str) -> Error {
+        Error::msg(escape(&format!("cannot undo {}: {why}", self.info.shown())))
+    }
+
+    async fn target(&self, to: Option<u64>) -> Result<Target> {
+        let name = self.info.shown();
+        if self.live.as_ref().is_some_and(|live| live["metadata"]["deletionTimestamp"].is_string())
+        {
+            return Err(self.error("it is being deleted. Wait until it is gone, then undo"));
+        }
+        let (revision, title) = match (to, &self.live) {
+            (Some(revision), _) => (revision, format!("Restoring revision {revision} of {name}:")),
+            (None, Some(_)) => {
+                let change = self.last_change().await?;
+                (change.revision, format!("Reverting {} in {name}:", describe(&change)))
+            }
+            (None, None) => {
+                let change = self.last_change().await?;
+                (change.revision, format!("Creating {name}, deleted in {}:", describe(&change)))
+            }
+        };
+        let path = versions_path(&self.info.path(), revision);
+        let Versions { before, after } = at::get(self.ctx, &path).await?;
+        let (earlier, undone) = match to {
+            Some(_) => (after.or(before), None),
+            None => (before, after),
+        };
+        let earlier = earlier.ok_or_else(|| self.error("the history lacks the earlier version"))?;
+        let restored = match (&self.live, undone) {
+            (None, _) => restore::recreate(&earlier).map_err(|why| self.error(&why))?,
+            (Some(live), None) => restore::reset(live, &earlier),
+            (Some(live), Some(undone)) => restore::revert(live, &earlier, &undone),
+        };
+        Ok(Target { title, earlier, restored })
+    }
+
+    /// Finds the deletion of a deleted object, or else the last change by a user.
+    async fn last_change(&self) -> Result<Change> {
+        let is_deleted = self.live.is_none();
+        let mut query = Query { alone: true, unfold: is_deleted, ..Query::default() };
+        for _ in 0..MAX_PAGES {
+            let page: History = at::get(self.ctx, &query.object_path(&self.info.path())).await?;
+            let mut changes = page.changes.into_iter();
+            if let Some(change) = changes.find(|c| is_deleted || c.origin == Origin::User) {
+                let is_before_gap = page.gaps.iter().any(|gap| gap.to > change.time);
+                return self.check_last(change, is_before_gap);
+            }
+            query.before = page.next;
+            if page.next.is_none() {
+                break;
+            }
+        }
+        Err(self.error(match is_deleted {
+            true => "it does not exist, and the history has no object of that name",
+            false => "the history has no change of it by a user",
+        }))
+    }
+
+    fn check_last(&self, change: Change, is_before_gap: bool) -> Result<Change> {
+        let choose = "Choose a revision from `rkubectl history` with --to";
+        let why = match (&self.live, change.operation) {
+            (None, Operation::Delete) => return Ok(change),
+            (None, _) => format!("the history lacks its deletion. {choose}"),
+            (Some(live), _) if metadata_str(live, "uid") != change.object.uid => {
+                format!("the last change by a user was to an earlier object of that name. {choose}")
+            }
+            (Some(live), _)
+                if is_before_gap
+                    && metadata_str(live, "resourceVersion") != change.revision.to_string() =>
+            {
+                format!("its last change may be in a gap of the history. {choose}")
+            }
+            (Some(_), Operation::Create) => {
+                "the last change created it. To remove it, use `rkubectl delete`".to_owned()
+            }
+            (Some(_), _) => return Ok(change),
+        };
+        Err(self.error(&why))
+    }
+
+    /// Leaves the number of replicas to a HorizontalPodAutoscaler that targets the object.
+    async fn keep_autoscaled_replicas(&self, restored: &mut Restored) -> Result<()> {
+        let replicas = self.live.as_ref().and_then(|live| live["spec"].get("replicas"));
+        let (Some(replicas), Some(namespace)) = (replicas, &self.info.namespace) else {
+            return Ok(());
+        };
+        // An autoscaler is inactive while its target has no replicas.
+        if *replicas == restored.object["spec"]["replicas"] || *replicas == 0 {
+            return Ok(());
+        }
+        let namespace = escape_path(namespace);
+        let path = format!("/apis/autoscaling/v2/namespaces/{namespace}/horizontalpodautoscalers");
+        let autoscalers = match self.ctx.http().await?.get(&path).await {
+            Err(error) if error.is_forbidden() => {
+                let note = "You may not list autoscalers; one may change spec.replicas again.";
+                restored.notes.push(note.into());
+                return Ok(());
+            }
+            list => list?,
+        };
+        let targets_object = |autoscaler: &&Value| {
+            let target = &autoscaler["spec"]["scaleTargetRef"];
+            target["kind"] == *self.info.resource.kind && target["name"] == *self.info.name
+        };
+        if let Some(found) =
+            autoscalers["items"].as_array().into_iter().flatten().find(targets_object)
+        {
+            restored.object["spec"]["replicas"] = replicas.clone();
+            restored.notes.push(format!(
+                "spec.replicas stays {replicas}, because horizontalpodautoscaler/{} sets it.",
+                str_at(found, &["metadata", "name"])
+            ));
+        }
+        Ok(())
+    }
+
+    /// Runs the write as a dry run and returns its result. Gives up addresses and ports that are no longer free.
+    async fn check(&self, restored: &mut Restored) -> Result<Value> {
+        loop {
+            let error = match self.write(restored.object.clone(), DryRun::Server).await {
+                Ok(result) => return Ok(result),
+                Err(error) => error,
+            };
+            let causes = error.status().map_or(&[][..], |status| &status.causes);
+            let mut taken = causes.iter().filter(|(_, message)| message.contains("allocate"));
+            let object = &mut restored.object;
+            if let Some(what) =
+                taken.find_map(|(field, _)| restore::release_allocation(object, field))
+            {
+                restored.notes.push(format!("Its {what} is no longer free, so it gets another."));
+            } else if causes.iter().any(|(_, message)| message.contains("immutable")) {
+                let hint = "To restore an immutable field, delete the object, then undo with --to.";
+                return Err(Error::Many(vec![error, Error::Plain(hint.into())]));
+            } else {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Creates the object, or replaces it unless a user has changed it since it was read.
+    async fn write(&self, mut object: Value, dry_run: DryRun) -> Result<Value> {
+        let http = self.ctx.http().await?;
+        let query = ChangeFlags { dry_run, ..ChangeFlags::default() }.query_text(FIELD_MANAGER);
+        let Some(live) = &self.live else {
+            return http.post(&format!("{}{query}", self.info.collection()), &object).await;
+        };
+        let path = self.info.path();
+        let patch = crate::threeway::json_merge_two_way(live, &object);
+        for _ in 0..CONFLICT_RETRIES {
+            match http.put(&format!("{path}{query}"), &object).await {
+                Err(error) if error.is_conflict() => object = http.get(&path).await?,
+                result => return result,
+            }
+            if !restore::is_same_intent(live, &object) {
+                break;
+            }
+            json_patch::merge(&mut object, &patch);
+        }
+        Err(self.error("it was changed in the meantime, so nothing was written. Run undo again"))
+    }
+
+    /// Returns the restored fields to their earlier managers. The write itself made this command their manager.
+    async fn restore_managers(&self, earlier: &Value, written: Value) {
+        if let Err(error) = self.patch_managers(earlier, written).await {
+            self.ctx.io.warn(&format!(
+                "failed to restore the field managers, so server-side apply may need --force-conflicts: {}",
+                error.unprefixed()
+            ));
+        }
+    }
+
+    async fn patch_managers(&self, earlier: &Value, written: Value) -> Result<()> {
+        let (http, path) = (self.ctx.http().await?, self.info.path());
+        let mut current = written.clone();
+        for _ in 0..CONFLICT_RETRIES {
+            let Some(managers) = restore::earlier_managers(earlier, &current) else {
+                return Ok(());
+            };
+            let version = metadata_str(&current, "resourceVersion");
+            let patch =
+                json!({"metadata": {"resourceVersion": version, "managedFields": managers}});
+            match http.patch(&path, PatchType::Merge, &patch).await {
+                Err(error) if error.is_conflict() => current = http.get(&path).await?,
+                result => return result.map(drop),
+            }
+            if !restore::is_same_intent(&written, &current) {
+                break;
+            }
+        }
+        Err(Error::msg("the object was changed in the meantime"))
+    }
+}
