@@ -9,6 +9,11 @@ use crate::config::ApiServerConfig;
 use crate::crd::served::Served;
 use crate::fairness::Fairness;
 use crate::fairness::heartbeats::Heartbeats;
+use crate::http::body::{Body, RequestBody};
+use crate::http::plan_path::PlanPath;
+use crate::http::query::Query;
+use crate::http::request_info::RequestInfo;
+use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::monitoring::diagnostics::Diagnostics;
 use crate::monitoring::health::CaughtUp;
@@ -20,11 +25,14 @@ use crate::outbound::kubelets::Kubelets;
 use crate::outbound::peers::PeerStatuses;
 use crate::outbound::webhook_client::WebhookClient;
 use crate::pki::Pki;
+use crate::sandbox::Sandbox;
 use crate::storage::Storage;
 use crate::storage::contact::Contact;
 use crate::storage::retention::Retention;
 use crate::storage::settings::Settings;
 use crate::usage::Usages;
+use futures::future::BoxFuture;
+use http::{Request, Response};
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Registry};
 use rkube_api::schema::Schema;
@@ -81,9 +89,36 @@ pub struct Core {
     pub caught_up: CaughtUp,
     /// Queries the status of other members. Set once the peer transport is running.
     pub peers: OnceLock<Arc<dyn PeerStatuses>>,
+    /// Set if plans are enabled.
+    pub plans: OnceLock<Box<dyn PlanRoutes>>,
+}
+
+/// Handles the requests of plans. It is a trait because each plan contains a [`Core`] of its own.
+pub trait PlanRoutes: Send + Sync {
+    /// Handles the request of an authenticated user.
+    fn handle<'a>(
+        &'a self,
+        api: &'a Core,
+        user: &'a Identity,
+        request: PlanRequest,
+    ) -> BoxFuture<'a, Result<Response<Body>, ApiError>>;
+}
+
+/// A request under `/rkube/v1/plans`.
+pub struct PlanRequest {
+    pub path: PlanPath,
+    /// For a request to the copy, the parsed path without the plan's prefix.
+    pub info: RequestInfo,
+    pub query: Query,
+    pub request: Request<RequestBody>,
 }
 
 impl Core {
+    /// The plan whose copy this is, or `None` for the real server.
+    pub fn sandbox(&self) -> Option<&Sandbox> {
+        self.webhooks.sandbox()
+    }
+
     /// The current CAs and certificates.
     pub fn pki(&self) -> Arc<Pki> {
         Arc::clone(&self.keys.now().pki)

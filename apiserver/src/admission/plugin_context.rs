@@ -4,6 +4,7 @@ use crate::authz::Authorizer;
 use crate::config::ApiServerConfig;
 use crate::crd::served::Served;
 use crate::outbound::webhook_client::WebhookClient;
+use crate::sandbox::Sandbox;
 use crate::storage::Storage;
 use std::sync::Arc;
 
@@ -15,4 +16,11 @@ pub struct PluginContext {
     pub served: Arc<Served>,
     /// Calls admission and conversion webhooks.
     pub webhooks: Arc<WebhookClient>,
+}
+
+impl PluginContext {
+    /// The plan whose copy is being written, if any.
+    pub fn sandbox(&self) -> Option<&Sandbox> {
+        self.webhooks.sandbox()
+    }
 }

@@ -29,7 +29,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
     let group = path.strip_prefix("/apis/");
     let mut others = remotes(&api.storage.view());
-    others.retain(|r| group.is_none_or(|g| r.group == g));
+    // A plan serves no aggregated API.
+    others.retain(|r| api.sandbox().is_none() && group.is_none_or(|g| r.group == g));
     if others.is_empty() || path != "/apis" && group.is_none_or(|g| g.contains('/')) {
         return api.served.refresh(&api.storage).discovery.response(path, headers);
     }

@@ -143,6 +143,9 @@ fn empty() -> RequestBody {
 }
 
 async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<RequestBody>, String> {
+    if api.sandbox().is_some() {
+        return Err("a plan does not connect to aggregated API servers".into());
+    }
     let work = async {
         let place = api.dialer.resolve(&remote.namespace, &remote.service, remote.port)?;
         let (stream, _) = api.dialer.connect(place).await?;

@@ -1,17 +1,38 @@
 //! Calls conversion webhooks for custom objects and validates their responses.
 
+use crate::crd::served::DEFINITIONS;
 use crate::ids;
 use crate::outbound::webhook_client::{Target, WebhookClient};
 use rkube_api::ApiError;
 use rkube_api::meta::{metadata_str, split_api_version};
 use rkube_api::patch::managed;
-use rkube_api::registry::custom::Webhook;
+use rkube_api::registry::custom::{Custom, Webhook};
+use rkube_store::Key;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The timeout of a conversion webhook call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const GROUP: &str = "apiextensions.k8s.io";
+
+/// The webhook that converts a kind, if it has one. A plan calls it only if the real cluster would call the same one,
+/// and otherwise changes only `apiVersion`.
+pub fn webhook<'a>(webhooks: &WebhookClient, custom: &'a Custom) -> Option<&'a Webhook> {
+    let webhook = custom.webhook.as_deref()?;
+    let Some(sandbox) = webhooks.sandbox() else { return Some(webhook) };
+    let real = sandbox.base().get(&Key::new(DEFINITIONS, "", &custom.definition));
+    let real: Value =
+        real.and_then(|real| serde_json::from_slice(&real.json()).ok()).unwrap_or_default();
+    let conversion = &real["spec"]["conversion"];
+    let is_real = conversion["strategy"] == "Webhook"
+        && conversion["webhook"]["clientConfig"] == webhook.client_config
+        && !Target::parse(&webhook.client_config).is_ok_and(|target| target.is_changed_by(sandbox));
+    if !is_real {
+        let what = format!("conversion webhook of {:?}", custom.definition);
+        sandbox.skip(what, "the plan creates or changes its configuration or its Service");
+    }
+    is_real.then_some(webhook)
+}
 
 /// Converts objects to another version in one webhook call.
 ///

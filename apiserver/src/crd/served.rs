@@ -73,6 +73,17 @@ impl Served {
         }
     }
 
+    /// Returns an independent copy that starts with the current snapshot.
+    pub fn fork(&self) -> Self {
+        Served {
+            builtin: self.builtin,
+            address: self.address.clone(),
+            current: RwLock::new(self.now()),
+            rebuilding: Mutex::default(),
+            changed: watch::Sender::new(()),
+        }
+    }
+
     /// Subscribes to changes of the served kinds.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()

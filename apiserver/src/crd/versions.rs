@@ -143,8 +143,9 @@ async fn converted(
     mut values: Vec<Value>,
     wanted: &str,
 ) -> Result<Vec<Value>, ApiError> {
-    let webhook = kind.custom.as_ref().and_then(|c| c.webhook.as_ref());
-    let Some(webhook) = webhook else {
+    let needs_webhook = values.iter().any(|value| value["apiVersion"] != wanted);
+    let custom = kind.custom.as_ref().filter(|_| needs_webhook);
+    let Some(webhook) = custom.and_then(|custom| conversion::webhook(webhooks, custom)) else {
         for value in &mut values {
             value["apiVersion"] = wanted.into();
         }

@@ -6,6 +6,7 @@ pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod gzip;
 pub(crate) mod negotiate;
+pub(crate) mod plan_path;
 pub(crate) mod pretty;
 pub(crate) mod query;
 pub(crate) mod request_info;

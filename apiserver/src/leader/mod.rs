@@ -73,6 +73,13 @@ async fn work(api: &Arc<Core>, term: u64) {
     supervise_all(api, term, &LOOPS).await;
 }
 
+/// Runs those tasks on the copy of a plan that affect nothing but objects.
+pub async fn run_in_plan(api: &Arc<Core>) {
+    // A forked store accepts every term.
+    const TERM: u64 = 1;
+    tokio::join!(definitions::run(api, TERM), ip_addresses::run(api, TERM));
+}
+
 type Loop = for<'a> fn(&'a Arc<Core>, u64) -> BoxFuture<'a, ()>;
 
 /// The tasks that run for the whole term.

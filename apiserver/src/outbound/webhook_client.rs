@@ -11,6 +11,7 @@ use crate::fairness;
 use crate::outbound::dial::{Backend, Dialer, Stream};
 use crate::outbound::webhook_pool::{Connection, Destination, Pool, Sender};
 use crate::pki::key_files::Pair;
+use crate::sandbox::Sandbox;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -149,6 +150,16 @@ impl Target {
         self.tls
     }
 
+    /// Whether the webhook is behind a Service that a plan has created, changed or deleted.
+    pub fn is_changed_by(&self, sandbox: &Sandbox) -> bool {
+        match &self.at {
+            Location::Host(..) => false,
+            Location::Service { namespace, name, .. } => {
+                sandbox.has_changed_service(namespace, name)
+            }
+        }
+    }
+
     fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
         let Credentials { certificate, key, .. } = self.credentials.clone();
         let has_own = !certificate.is_empty() || !key.is_empty();
@@ -184,11 +195,22 @@ impl Target {
 pub struct WebhookClient {
     dialer: Dialer,
     pool: Pool,
+    sandbox: Option<Arc<Sandbox>>,
 }
 
 impl WebhookClient {
     pub fn new(dialer: Dialer) -> Self {
-        WebhookClient { dialer, pool: Pool::default() }
+        WebhookClient { dialer, pool: Pool::default(), sandbox: None }
+    }
+
+    /// Creates the client of a plan. Its connections are its own, because they end with the plan's runtime.
+    pub fn sandboxed(dialer: Dialer, sandbox: Arc<Sandbox>) -> Self {
+        WebhookClient { sandbox: Some(sandbox), ..Self::new(dialer) }
+    }
+
+    /// The plan that this client belongs to, if any.
+    pub fn sandbox(&self) -> Option<&Sandbox> {
+        self.sandbox.as_deref()
     }
 
     /// Closes the connections to webhooks that are no longer called.
@@ -219,6 +241,7 @@ impl WebhookClient {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         fairness::release_seat();
+        let _pending = self.sandbox().map(Sandbox::pending_call);
         let method = if body.is_some() { "Post" } else { "Get" };
         let failed =
             |why| CallError::Failed { method, url: target.url(body.and(Some(timeout))), why };

@@ -349,6 +349,8 @@ impl Stream {
     async fn encode_batch(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
         let bytes = events.iter().map(|event| event.object.json_len()).sum();
         let delay = batch_delay(self.watch.watchers(), bytes);
+        // A plan counts as idle while its watches sleep.
+        let delay = delay.filter(|_| self.writer.api.sandbox().is_none());
         self.batch_until = delay.map(|pause| Instant::now() + pause);
         let events =
             versions::to_served_events(&self.writer.api.webhooks, &self.writer.kind, events)

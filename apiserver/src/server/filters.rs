@@ -5,13 +5,13 @@
 
 use crate::audit::Record;
 use crate::authn::{bearer, impersonate};
-use crate::core::Core;
+use crate::core::{Core, PlanRequest};
 use crate::fairness::{self, heartbeats};
 use crate::http::body::{Body, RequestBody};
 use crate::http::negotiate::PLAIN;
 use crate::http::query::Query;
 use crate::http::request_info::{self, RequestInfo};
-use crate::http::{pretty, response};
+use crate::http::{plan_path, pretty, response};
 use crate::identity::{Identity, Peer, unauthorized};
 use crate::membership::requests;
 use crate::monitoring::metrics::{
@@ -41,8 +41,11 @@ pub async fn handle(
     let method = request.method().clone();
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let indents = pretty::is_wanted(&query, request.headers());
-    let parsed = request_info::parse(&method, request.uri().path(), &query);
-    let (info, malformed) = match parsed {
+    // A request to a plan's copy is audited and throttled like the real one, so its Secrets stay out of the audit log.
+    let (plan, path) = plan_path::split(request.uri().path());
+    let is_plan = plan.is_some();
+    let parsed = request_info::parse(&method, path, &query);
+    let (mut info, malformed) = match parsed {
         Ok(info) => (info, None),
         Err(error) => (RequestInfo::default(), Some(error)),
     };
@@ -77,7 +80,13 @@ pub async fn handle(
         {
             api.heartbeats.gather().await;
         }
-        let handler = pin!(routes::route(api, &identity, info.clone(), query, request));
+        let handler = pin!(match plan {
+            None => routes::route(api, &identity, info.clone(), query, request).left_future(),
+            Some(path) => {
+                let request = PlanRequest { path, info: info.clone(), query, request };
+                routes::route_plan(api, &identity, request).right_future()
+            }
+        });
         // Unauthenticated clients are limited by the listener instead. As one user they could starve probes and joining
         // nodes.
         match is_remote && identity.is_authenticated() && !info.is_long_running() {
@@ -111,6 +120,8 @@ pub async fn handle(
     if method == Method::HEAD {
         *response.body_mut() = Body::Empty;
     }
+    // The metrics of a resource count only real requests.
+    info.is_resource &= !is_plan;
     record_metrics(api, &info, &identity, &audit_id, response.status(), started.elapsed());
     response
 }

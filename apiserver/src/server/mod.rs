@@ -11,7 +11,8 @@ mod connection;
 pub(crate) mod filters;
 mod issuer_discovery;
 pub mod local;
-mod routes;
+pub(crate) mod routes;
+mod sandboxed;
 
 use crate::admission::{self, Chain, PluginContext};
 use crate::audit::Audit;
@@ -67,7 +68,22 @@ pub struct ApiServer {
     /// The current Raft term while this member is the leader, otherwise `None`.
     terms: watch::Receiver<Option<u64>>,
     /// The background tasks.
-    tasks: TaskTracker,
+    pub(crate) tasks: TaskTracker,
+}
+
+/// The parts of a [`Core`] in which the real server and the copy of a plan differ.
+pub(crate) struct Parts {
+    pub config: Arc<ApiServerConfig>,
+    pub storage: Storage,
+    pub retention: Retention,
+    pub served: Arc<Served>,
+    pub keys: Keyring,
+    pub users: Users,
+    pub audit: Option<Audit>,
+    pub kubelets: Kubelets,
+    pub dialer: Dialer,
+    pub webhooks: Arc<WebhookClient>,
+    pub stopping: CancellationToken,
 }
 
 /// The large futures are boxed, because otherwise every crate that awaits one would compile it again.
@@ -99,51 +115,19 @@ impl ApiServer {
         let leadership = storage.leadership();
         let kubelets = Kubelets::new(storage.clone(), keys.clone());
         let dialer = Dialer::new(storage.clone(), kubelets.clone(), &config.cluster_domain);
-        let config = Arc::new(config);
-        let authorizer = Authorizer::new(storage.clone());
-        let served = Arc::new(Served::new(registry, address));
-        let webhooks = Arc::new(WebhookClient::new(dialer.clone()));
-        let authenticator = Authenticator {
-            keys: keys.clone(),
-            storage: storage.clone(),
-            users,
-            webhooks: Arc::clone(&webhooks),
-        };
-        let plugin_context = PluginContext {
-            config: Arc::clone(&config),
-            storage: storage.clone(),
-            authorizer: authorizer.clone(),
-            served: Arc::clone(&served),
-            webhooks: Arc::clone(&webhooks),
-        };
-        let core = Arc::new(Core {
-            authorizer,
-            settings: Settings::of(&storage.view()),
-            storage,
+        let core = Arc::new(Self::assemble(Parts {
             retention: Retention::open(&config.store_dir(), config.watch_history),
-            usages: Usages::new(kubelets.clone()),
-            kubelets,
-            registry,
-            schema: rkube_api::schema::builtin(),
-            admission: Chain::new(admission::plugins(), plugin_context),
-            aggregation: Aggregation::default(),
-            webhooks,
-            dialer,
-            audit,
-            fairness: Fairness::new(&config),
-            heartbeats: Heartbeats::default(),
-            authenticator,
-            metrics: Metrics::new(),
-            diagnostics: Diagnostics::default(),
+            served: Arc::new(Served::new(registry, address)),
+            webhooks: Arc::new(WebhookClient::new(dialer.clone())),
             stopping: CancellationToken::new(),
-            served,
-            openapi: OpenApi::new(),
-            contact: Contact::default(),
-            caught_up: CaughtUp::default(),
-            peers: OnceLock::new(),
+            config: Arc::new(config),
+            storage,
             keys,
-            config,
-        });
+            users,
+            audit,
+            kubelets,
+            dialer,
+        }));
         core.diagnostics.add_metrics(core.fairness.metrics());
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
@@ -157,6 +141,55 @@ impl ApiServer {
         let tasks = TaskTracker::new();
         background::spawn(&core, &tasks, leadership, (term_sender, terms.clone()));
         Ok(Arc::new(ApiServer { core, terms, tasks }))
+    }
+
+    /// Builds the shared state of a server. It starts no task and opens no file.
+    pub(crate) fn assemble(parts: Parts) -> Core {
+        let Parts { config, storage, retention, served, keys, users, audit, .. } = parts;
+        let Parts { kubelets, dialer, webhooks, stopping, .. } = parts;
+        let authorizer = Authorizer::new(storage.clone());
+        let authenticator = Authenticator {
+            keys: keys.clone(),
+            storage: storage.clone(),
+            users,
+            webhooks: Arc::clone(&webhooks),
+        };
+        let plugin_context = PluginContext {
+            config: Arc::clone(&config),
+            storage: storage.clone(),
+            authorizer: authorizer.clone(),
+            served: Arc::clone(&served),
+            webhooks: Arc::clone(&webhooks),
+        };
+        Core {
+            authorizer,
+            settings: Settings::of(&storage.view()),
+            storage,
+            retention,
+            usages: Usages::new(kubelets.clone()),
+            kubelets,
+            registry: rkube_api::registry::builtin(),
+            schema: rkube_api::schema::builtin(),
+            admission: Chain::new(admission::plugins(), plugin_context),
+            aggregation: Aggregation::default(),
+            webhooks,
+            dialer,
+            audit,
+            fairness: Fairness::new(&config),
+            heartbeats: Heartbeats::default(),
+            authenticator,
+            metrics: Metrics::new(),
+            diagnostics: Diagnostics::default(),
+            stopping,
+            served,
+            openapi: OpenApi::new(),
+            contact: Contact::default(),
+            caught_up: CaughtUp::default(),
+            peers: OnceLock::new(),
+            plans: OnceLock::new(),
+            keys,
+            config,
+        }
     }
 
     /// The current term while this member leads, and `None` otherwise. Leader scopes wait on it.

@@ -3,7 +3,7 @@
 use crate::audit::AuditContext;
 use crate::authz::Attributes;
 use crate::context::{Cx, LeaderTerm};
-use crate::core::Core;
+use crate::core::{Core, PlanRequest};
 use crate::fairness;
 use crate::http::body::{Body, RequestBody};
 use crate::http::negotiate::{self, PLAIN};
@@ -15,7 +15,7 @@ use crate::join::{self, renewal};
 use crate::membership::{requests, rotation, snapshot};
 use crate::monitoring::health::{self, CATCH_UP_CHECK, Check, DISK_CHECK};
 use crate::monitoring::metrics::KindLabels;
-use crate::server::issuer_discovery;
+use crate::server::{issuer_discovery, sandboxed};
 use crate::{aggregation, rest};
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
@@ -36,6 +36,9 @@ pub async fn route(
         Ok(requested) => requested.unwrap_or(Duration::MAX).min(api.config.request_timeout),
         Err(error) => return plain_error(&error),
     };
+    if let Some(Err(error)) = api.sandbox().map(|sandbox| sandboxed::check(api, sandbox, &info)) {
+        return plain_error(&error);
+    }
     if let Some(response) = route_anonymous(api, &info, &query, &request) {
         return response;
     }
@@ -64,7 +67,9 @@ pub async fn route(
     if let Err(denial) = authorized {
         return plain_error(&denial);
     }
-    if let Some(remote) = aggregation::remote_for_path(api, &info.path) {
+    if api.sandbox().is_none()
+        && let Some(remote) = aggregation::remote_for_path(api, &info.path)
+    {
         fairness::release_seat();
         return Box::pin(aggregation::proxy_request(api, identity, &remote, request)).await;
     }
@@ -99,6 +104,16 @@ pub async fn route(
     response::add_warnings(&mut response, &cx.take_warnings());
     gzip::compress(&mut response, cx.header(header::ACCEPT_ENCODING));
     response
+}
+
+/// Routes a request under `/rkube/v1/plans`, which [`crate::plans`] authorizes.
+pub async fn route_plan(api: &Core, identity: &Identity, request: PlanRequest) -> Response<Body> {
+    let result = match api.plans.get() {
+        _ if !identity.is_authenticated() => Err(unauthorized()),
+        Some(plans) => plans.handle(api, identity, request).await,
+        None => Err(ApiError::new(Reason::Forbidden, "plans are disabled on this server")),
+    };
+    result.unwrap_or_else(|error| response::error(&error, PLAIN))
 }
 
 /// Parses the `timeout` parameter. None if it is empty or not positive.

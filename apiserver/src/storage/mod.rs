@@ -9,8 +9,9 @@ use crate::ids::HexId;
 use graph::Graph;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{
-    Command, Interest, Leadership, Member, MemberChange, Object, Outcome, Precondition, Progress,
-    Scope, Status, Store, StoreConfig, StoreError, View, ViewError, Watch, WatchError, Write,
+    Command, ForkLimits, Interest, Leadership, Member, MemberChange, Object, Observer, Outcome,
+    Precondition, Progress, Scope, Status, Store, StoreConfig, StoreError, View, ViewError, Watch,
+    WatchError, Write,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,12 @@ impl Storage {
         let store = tokio::task::spawn_blocking(move || Store::open(settings)).await??;
         let leadership = store.leadership();
         Ok(Storage { store, leadership })
+    }
+
+    /// Returns a copy in memory; see [`Store::fork`].
+    pub fn fork(&self, limits: ForkLimits, observer: Observer) -> Self {
+        let store = self.store.fork(limits, observer);
+        Storage { leadership: store.leadership(), store }
     }
 
     pub fn store(&self) -> &Store {
@@ -228,6 +235,9 @@ pub(crate) fn store_error(error: &StoreError) -> ApiError {
             Reason::RequestEntityTooLarge,
             format!("etcdserver: request is too large: {error}"),
         ),
+        StoreError::ForkFull { .. } => {
+            ApiError::new(Reason::RequestEntityTooLarge, error.to_string())
+        }
         // The store has already waited for an election. Without `Retry-After`, the caller sees the error instead of its
         // client library retrying silently.
         StoreError::NoQuorum { .. } => ApiError::new(Reason::ServiceUnavailable, error.to_string()),

@@ -63,6 +63,12 @@ impl Retention {
         Retention { period, path, checkpoints: Mutex::new(checkpoints) }
     }
 
+    /// Keeps every revision from `revision` on readable, for a plan. It has no file and needs no checkpoints.
+    pub fn starting_at(revision: u64) -> Self {
+        let checkpoints = Mutex::new(vec![Checkpoint { time: SystemTime::UNIX_EPOCH, revision }]);
+        Retention { period: Duration::MAX, path: PathBuf::new(), checkpoints }
+    }
+
     /// The oldest revision at which a scope may be read, given the current state.
     pub fn oldest(&self, current: &View, scope: &Scope) -> u64 {
         let unexpired = self.oldest_unexpired(SystemTime::now()).unwrap_or(u64::MAX);

@@ -76,6 +76,9 @@ pub enum StoreError {
         bytes: usize,
         limit: usize,
     },
+    /// A fork has reached one of its [`crate::ForkLimits`], and accepts no more commands.
+    #[error("the copy of the cluster has reached its limit of {limit} {unit}")]
+    ForkFull { limit: usize, unit: &'static str },
     /// The store has stopped after a fatal error; the process must exit.
     #[error("the store has stopped: {0}")]
     Failed(Arc<StoreError>),

@@ -17,6 +17,7 @@ mod driver;
 pub mod error;
 pub mod event;
 mod files;
+mod fork;
 mod frame;
 mod lock;
 pub mod member;
@@ -52,6 +53,7 @@ pub use config::StoreConfig;
 pub use error::{Compacted, Lagged, StoreError, ViewError, WatchError};
 pub use event::{Event, EventKind, WatchType};
 pub use files::Bootstrap;
+pub use fork::{ForkLimits, Observer};
 pub use frame::FRAME_VERSION;
 pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,

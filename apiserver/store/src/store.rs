@@ -16,6 +16,7 @@ use crate::driver::receive_thread::{Destination, ReceiveThread};
 use crate::driver::shared::Shared;
 use crate::error::{StoreError, ViewError, WatchError, catch_panic};
 use crate::files::{self, Dirs, OpenConfig, Opened};
+use crate::fork::{Fork, ForkLimits, Observer};
 use crate::lock::DirLock;
 use crate::member::{Identity, Leadership, Member, MemberChange, Transport};
 use crate::metrics::{Metrics, add};
@@ -59,6 +60,8 @@ struct Handle {
     view_cache: Arc<ViewCache>,
     archive: Option<ArchiveReader>,
     links: tokio::runtime::Handle,
+    /// Applies the commands of a fork, which has no driver.
+    fork: Option<Fork>,
 }
 
 /// Maximum bytes of frames from other members that wait to be processed.
@@ -103,6 +106,34 @@ impl Store {
         start(config, disk, lock, opened)
     }
 
+    /// Returns a store in memory that continues from this one's current state. Takes constant time, and neither store
+    /// sees the later writes of the other. A fork has no members, no past and no leader terms.
+    pub fn fork(&self, limits: ForkLimits, observer: Observer) -> Store {
+        let (fork, shared) = Fork::new(self.view(), limits, observer);
+        let handle = Handle {
+            shared: Arc::new(shared),
+            // Without a receiver, requests to the driver fail with `StoreError::Closed`.
+            inputs: unbounded_channel().0,
+            permits: Arc::new(Semaphore::new(0)),
+            frame_permits: Arc::new(Semaphore::new(MAX_QUEUED_FRAME_BYTES)),
+            nonce: 0,
+            requests: AtomicU64::new(1),
+            identity: self.handle.identity,
+            pending_bytes: 0,
+            command_bytes: self.handle.command_bytes,
+            view_cache: Arc::default(),
+            archive: None,
+            links: self.handle.links.clone(),
+            fork: Some(fork),
+        };
+        Store { handle: Arc::new(handle) }
+    }
+
+    /// Returns [`StoreError::ForkFull`] once a fork has rejected a command with it.
+    pub fn fork_limit(&self) -> Option<StoreError> {
+        self.handle.fork.as_ref()?.full()
+    }
+
     /// Proposes a command and waits until it is durable and applied. Dropping the future does not cancel the command.
     ///
     /// # Errors
@@ -118,6 +149,9 @@ impl Store {
         if encoded.len() > handle.command_bytes {
             let (bytes, limit) = (encoded.len(), handle.command_bytes);
             return Err(StoreError::TooLarge { bytes, limit });
+        }
+        if let Some(fork) = &handle.fork {
+            return fork.apply(&handle.shared, command);
         }
         drop(command);
         let bytes = encoded.len().min(handle.pending_bytes) as u32;
@@ -427,6 +461,7 @@ fn start(
         view_cache,
         archive: reader,
         links,
+        fork: None,
     };
     Ok(Store { handle: Arc::new(handle) })
 }

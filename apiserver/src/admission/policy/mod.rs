@@ -53,11 +53,13 @@ impl Policies {
             true => ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings"),
             false => ("validatingadmissionpolicies", "validatingadmissionpolicybindings"),
         };
-        let view = context.storage.view();
-        let read = |plural: &str| -> Vec<_> {
-            view.range(&Scope::all(&format!("{plural}.{GROUP}")), None).collect()
+        let resources = [policies, bindings].map(|plural| format!("{plural}.{GROUP}"));
+        let view = match context.sandbox() {
+            Some(sandbox) => sandbox.policies(&resources),
+            None => context.storage.view(),
         };
-        let (policies, bindings) = (read(policies), read(bindings));
+        let [policies, bindings] =
+            resources.map(|resource| Vec::from_iter(view.range(&Scope::all(&resource), None)));
         let seen: Vec<(String, u64)> = policies
             .iter()
             .chain(&bindings)

@@ -6,6 +6,7 @@
 
 pub(super) mod hook;
 pub(super) mod review;
+mod sandboxed;
 
 use hook::Hook;
 
@@ -76,7 +77,11 @@ impl Webhooks {
             configs.iter().map(|o| (o.key.name.to_string(), o.revision)).collect();
         let mut cache = self.cache.lock();
         if cache.0 != seen {
-            let hooks = configs.iter().flat_map(|o| Hook::all(o)).collect();
+            let hooks = configs.iter().flat_map(|config| match context.sandbox() {
+                Some(sandbox) => sandboxed::hooks(sandbox, config),
+                None => Hook::all(config),
+            });
+            let hooks = hooks.collect();
             *cache = (seen, Arc::new(hooks));
         }
         Arc::clone(&cache.1)
@@ -279,7 +284,7 @@ pub(super) async fn namespace_object(
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
 }
 
-/// Calls a webhook. Returns `None` if the call failed and the webhook fails open.
+/// Calls a webhook. Returns `None` if the call failed and the webhook fails open, or if a plan skips it.
 async fn call(
     context: &PluginContext,
     a: &Attributes<'_>,
@@ -289,6 +294,9 @@ async fn call(
     if a.dry_run && !hook.dry_run_safe {
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
         return Err(ApiError::bad_request(why));
+    }
+    if context.sandbox().is_some_and(|sandbox| !sandboxed::may_call(sandbox, hook)) {
+        return Ok(None);
     }
     match try_call(context, a, (hook, kind), mutating).await {
         Ok(admission_response) => {
@@ -322,7 +330,10 @@ async fn try_call(
     let version =
         known.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
     let objects = converted_objects(context, a, kind).await.map_err(|e| e.message)?;
-    let (uid, body) = review::request(a, kind, version, objects);
+    let (uid, mut body) = review::request(a, kind, version, objects);
+    if context.sandbox().is_some() {
+        sandboxed::mark_dry_run(&mut body);
+    }
     let calling = |e: &CallError| format!("failed to call webhook: {e}");
     let target = hook.target.as_ref().map_err(calling)?;
     let response =

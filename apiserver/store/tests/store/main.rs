@@ -3,6 +3,7 @@
 mod admin;
 mod cluster;
 mod common;
+mod fork;
 mod guarantees;
 mod kill;
 mod watch;
