@@ -12,10 +12,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
-const LOG_ALL_POLICY: &str = "omitStages: [RequestReceived]\nrules: [{level: RequestResponse}]";
+pub const LOG_ALL_POLICY: &str = "omitStages: [RequestReceived]\nrules: [{level: RequestResponse}]";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-async fn audited(policy: &str, webhook: Option<Value>) -> Harness {
+pub async fn audited(policy: &str, webhook: Option<Value>) -> Harness {
     Harness::with(|config| {
         let write = |name: &str, text: String| {
             // Use a BOM and CRLF line endings, as PowerShell does.
@@ -37,7 +37,7 @@ async fn audited(policy: &str, webhook: Option<Value>) -> Harness {
     .await
 }
 
-async fn events(harness: Harness) -> Vec<Value> {
+pub async fn events(harness: Harness) -> Vec<Value> {
     let dir = harness.stop().await;
     let path = dir.path().join("logs/audit.log");
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// Converts between v1, which has `host: a:1`, and v2, which has `host: a` and `port: 1`.
-fn convert(review: &Value) -> Value {
+pub fn convert(review: &Value) -> Value {
     let request = &review["request"];
     let wanted = request["desiredAPIVersion"].as_str().unwrap_or("");
     let objects = request["objects"].as_array().cloned().unwrap_or_default();
@@ -31,7 +31,7 @@ fn convert(review: &Value) -> Value {
         "uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted}})
 }
 
-fn definition(client_config: &Value) -> Value {
+pub fn definition(client_config: &Value) -> Value {
     let version = |name: &str, storage: bool| {
         json!({"name": name, "served": true, "storage": storage,
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {
@@ -48,7 +48,7 @@ fn definition(client_config: &Value) -> Value {
     })
 }
 
-async fn established(client: &Client) {
+pub async fn established(client: &Client) {
     let mut events = client.watch(&format!("{DEFINITIONS}?watch=1"), "application/json").await;
     loop {
         let object = events.next().await.expect("an event")["object"].take();

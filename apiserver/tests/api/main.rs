@@ -26,6 +26,7 @@ mod limits;
 mod local;
 mod membership;
 mod objects;
+mod plans;
 mod policies;
 mod proxy;
 mod rbac;
