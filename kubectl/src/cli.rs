@@ -42,6 +42,9 @@ pub enum Verb {
     /// Diff the live version against a would-be applied version
     #[command(after_help = examples::DIFF)]
     Diff(cmd::diff::DiffArgs),
+    /// Show what an apply would do to objects, pods and volumes (kubectl has no such command)
+    #[command(after_help = examples::PLAN)]
+    Plan(Box<cmd::plan::PlanArgs>),
     /// Delete resources by file names, stdin, names, or by label selector
     #[command(after_help = examples::DELETE)]
     Delete(cmd::delete::DeleteArgs),
@@ -298,6 +301,11 @@ pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<Strin
             Some(format!("error: {first}\n{see}"))
         }
     }
+}
+
+/// The exit code of a usage error. For `diff` and `plan`, 1 means that there are differences.
+pub fn usage_error_code(args: &[String]) -> u8 {
+    if matches!(verb_path(args).split(' ').nth(1), Some("diff" | "plan")) { 2 } else { 1 }
 }
 
 /// Whether the command accepts `-f`.

@@ -90,6 +90,26 @@ pub fn well_known() -> impl Iterator<Item = ApiResource> {
     })
 }
 
+/// The types that a CustomResourceDefinition serves. Empty for any other object.
+pub fn defined_by(object: &Value) -> Vec<ApiResource> {
+    if object["kind"] != "CustomResourceDefinition" {
+        return Vec::new();
+    }
+    let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
+    let (spec, names) = (&object["spec"], &object["spec"]["names"]);
+    let versions = spec["versions"].as_array().into_iter().flatten();
+    let resource = |version: &Value| ApiResource {
+        group: text(&spec["group"]),
+        version: text(&version["name"]),
+        plural: text(&names["plural"]),
+        singular: text(&names["singular"]),
+        kind: text(&names["kind"]),
+        namespaced: spec["scope"] == "Namespaced",
+        ..ApiResource::default()
+    };
+    versions.filter(|version| version["served"] == true).map(resource).collect()
+}
+
 /// Finds a resource by what a user typed: `pods`, `po`, `deployments.apps`, `deploy.v1.apps`, `Pod`.
 pub fn find(resources: &[ApiResource], typed: &str) -> Option<ApiResource> {
     let typed = typed.to_lowercase();

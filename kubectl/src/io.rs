@@ -85,6 +85,11 @@ impl Io {
         (io, out, err)
     }
 
+    /// The same streams, except that stdout is discarded.
+    pub fn without_stdout(&self) -> Self {
+        Io { out: sink(io::sink()), ..self.clone() }
+    }
+
     /// Prints to stdout verbatim. A broken pipe ends the process silently.
     pub fn print(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();

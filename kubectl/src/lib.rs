@@ -28,6 +28,7 @@ mod pods;
 mod printers;
 mod progress;
 mod resource;
+mod simulation;
 mod stream;
 mod threeway;
 mod why;
@@ -79,7 +80,7 @@ pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
         match cli::explain_usage_error(&e, &texts) {
             Some(text) => {
                 io.note(text);
-                1
+                cli::usage_error_code(&texts)
             }
             // Help goes to stdout. A command group without a subcommand also exits with an error.
             None => {

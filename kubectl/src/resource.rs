@@ -2,7 +2,7 @@
 
 use crate::client::query;
 use crate::context::Context;
-use crate::discovery::ApiResource;
+use crate::discovery::{self, ApiResource};
 use crate::error::{Error, Result};
 use crate::manifest::{self, FileFlags, Manifest};
 use serde_json::Value;
@@ -138,13 +138,23 @@ pub async fn from_files(ctx: &Context, flags: &FileFlags) -> Result<Vec<Info>> {
 /// Returns the named objects from manifests, and errors for the rest: without a name, an object's path would be its
 /// collection's.
 pub async fn valid_from_files(ctx: &Context, flags: &FileFlags) -> Result<(Vec<Info>, Vec<Error>)> {
-    let (infos, mut errors) = from_files_unnamed(ctx, flags).await?;
+    Ok(only_named(from_files_unnamed(ctx, flags).await?))
+}
+
+/// Like [`valid_from_files`], but also accepts objects of the kinds that the manifests define.
+pub async fn to_apply(ctx: &Context, flags: &FileFlags) -> Result<(Vec<Info>, Vec<Error>)> {
+    let (manifests, errors) = manifest::read(flags, &ctx.io).await?;
+    let defined = Vec::from_iter(manifests.iter().flat_map(|m| discovery::defined_by(&m.object)));
+    Ok(only_named(resolve_all(ctx, manifests, &defined, errors).await))
+}
+
+fn only_named((infos, mut errors): (Vec<Info>, Vec<Error>)) -> (Vec<Info>, Vec<Error>) {
     let (named, nameless): (Vec<_>, Vec<_>) = infos.into_iter().partition(|i| !i.name.is_empty());
     errors.extend(nameless.iter().map(|i| {
         let kind = &i.resource.kind;
         Error::msg(format!("{}: {kind}: resource name may not be empty", i.source()))
     }));
-    Ok((named, errors))
+    (named, errors)
 }
 
 /// Returns the objects from manifests, with resource and namespace resolved, and errors for the invalid ones. An object
@@ -153,15 +163,24 @@ pub async fn from_files_unnamed(
     ctx: &Context,
     flags: &FileFlags,
 ) -> Result<(Vec<Info>, Vec<Error>)> {
-    let (manifests, mut errors) = manifest::read(flags, &ctx.io).await?;
+    let (manifests, errors) = manifest::read(flags, &ctx.io).await?;
+    Ok(resolve_all(ctx, manifests, &[], errors).await)
+}
+
+async fn resolve_all(
+    ctx: &Context,
+    manifests: Vec<Manifest>,
+    defined: &[ApiResource],
+    mut errors: Vec<Error>,
+) -> (Vec<Info>, Vec<Error>) {
     let mut infos = Vec::new();
     for manifest in manifests {
-        match from_manifest(ctx, manifest).await {
+        match resolve(ctx, manifest, defined).await {
             Ok(info) => infos.push(info),
             Err(e) => errors.push(e),
         }
     }
-    Ok((infos, errors))
+    (infos, errors)
 }
 
 /// Keeps the objects whose labels match the selector.
@@ -179,16 +198,24 @@ pub fn only_selected(mut infos: Vec<Info>, selector: Option<&str>) -> Result<Vec
 
 /// Resolves the resource and namespace of a manifest's object.
 pub async fn from_manifest(ctx: &Context, manifest: Manifest) -> Result<Info> {
+    resolve(ctx, manifest, &[]).await
+}
+
+/// `defined` has types that the server may not serve yet.
+async fn resolve(ctx: &Context, manifest: Manifest, defined: &[ApiResource]) -> Result<Info> {
     let mut object = manifest.object.clone();
     let text = |field: &str| object[field].as_str().unwrap_or("").to_owned();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
     check_name_types(&manifest)?;
     let name = rkube_api::meta::metadata_str(&object, "name").to_owned();
     let own = rkube_api::meta::metadata_str(&object, "namespace").to_owned();
-    let resource = ctx
-        .resource_of_kind(&api_version, &kind, &manifest.source)
-        .await
-        .map_err(|e| fill_names(e, &name, &own))?;
+    let resource = match defined.iter().find(|r| r.kind == kind && r.api_version() == api_version) {
+        Some(resource) => resource.clone(),
+        None => ctx
+            .resource_of_kind(&api_version, &kind, &manifest.source)
+            .await
+            .map_err(|e| fill_names(e, &name, &own))?,
+    };
     let namespace = if resource.namespaced {
         let wanted = ctx.namespace().await?;
         if !own.is_empty() && ctx.flags.namespace.is_some() && own != wanted {
@@ -292,7 +319,7 @@ pub struct ObjectQuery<'a> {
 }
 
 /// The arguments and flags that specify the objects of a command.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug, Default)]
 pub struct TargetFlags {
     /// TYPE NAME… or TYPE/NAME…
     pub resources: Vec<String>,

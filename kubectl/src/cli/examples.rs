@@ -42,6 +42,21 @@ pub const DIFF: &str = "Examples:
   # Preview the changes that apply would make
   rkubectl diff -f app.yaml";
 
+pub const PLAN: &str = "Examples:
+  # Show which fields, pods and volumes an apply would change
+  rkubectl plan -f manifests/
+
+  # Check whether the pods of a node fit elsewhere
+  rkubectl plan drain node-2 --ignore-daemonsets
+
+  # Preview compose up
+  rkubectl plan compose up
+
+  # List the volumes that would be lost with a namespace
+  rkubectl plan delete namespace shop
+
+Exit status: 0 without changes, 1 with changes, 2 after an error.";
+
 pub const DELETE: &str = "Examples:
   # Delete the objects of a manifest
   rkubectl delete -f app.yaml

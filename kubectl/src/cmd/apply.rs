@@ -1,7 +1,7 @@
 //! `apply`: a client-side three-way merge, or server-side apply.
 
 use super::prune::{PruneFlags, prune};
-use super::{last_applied, migrate};
+use super::{last_applied, migrate, prerequisites};
 use crate::client::{PatchType, query};
 use crate::cmd::annotation::{CONFLICT_RETRIES, LAST_APPLIED, modified, patch_for};
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
@@ -17,9 +17,32 @@ use serde_json::{Value, json};
 #[derive(clap::Args, Debug)]
 pub struct ApplyArgs {
     #[command(flatten)]
-    files: FileFlags,
+    flags: ApplyFlags,
     #[command(flatten)]
     change: ChangeFlags,
+    /// Ignored; accepted for compatibility with kubectl: the manifest always takes precedence
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
+    overwrite: bool,
+    /// Ignored; accepted for compatibility with kubectl: patches are computed from the built-in
+    /// types
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
+    openapi_patch: bool,
+    #[command(subcommand)]
+    sub: Option<ApplySub>,
+}
+
+impl ApplyArgs {
+    pub fn new(flags: ApplyFlags, field_manager: Option<String>) -> Self {
+        let change = ChangeFlags { field_manager, ..ChangeFlags::default() };
+        ApplyArgs { flags, change, overwrite: true, openapi_patch: true, sub: None }
+    }
+}
+
+// The flags that `apply` and `plan` share.
+#[derive(clap::Args, Clone, Debug)]
+pub struct ApplyFlags {
+    #[command(flatten)]
+    files: FileFlags,
     #[command(flatten)]
     validate: ValidateFlag,
     /// Use server-side apply
@@ -39,15 +62,20 @@ pub struct ApplyArgs {
     /// Subresource to apply to; requires --server-side
     #[arg(long, value_name = "NAME")]
     subresource: Option<String>,
-    /// Ignored; accepted for compatibility with kubectl: the manifest always takes precedence
-    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
-    overwrite: bool,
-    /// Ignored; accepted for compatibility with kubectl: patches are computed from the built-in
-    /// types
-    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
-    openapi_patch: bool,
-    #[command(subcommand)]
-    sub: Option<ApplySub>,
+}
+
+impl ApplyFlags {
+    /// Whether the command may wait for a deletion.
+    pub fn waits(&self) -> bool {
+        self.force || self.prune.wait
+    }
+
+    /// Whether a flag selects objects or changes how they are written.
+    pub fn is_set(&self) -> bool {
+        let switches =
+            [self.server_side, self.force_conflicts, self.force, self.prune.prune, self.prune.all];
+        switches.contains(&true) || !self.files.is_empty() || self.selector.is_some()
+    }
 }
 
 #[derive(clap::Subcommand, Debug)]
@@ -65,32 +93,49 @@ enum ApplySub {
 
 pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
     match &args.sub {
-        Some(ApplySub::Edit(args)) => return last_applied::edit(ctx, args).await,
-        Some(ApplySub::Set(args)) => return last_applied::set(ctx, args).await,
-        Some(ApplySub::View(args)) => return last_applied::view(ctx, args).await,
-        None => {}
+        Some(ApplySub::Edit(args)) => last_applied::edit(ctx, args).await,
+        Some(ApplySub::Set(args)) => last_applied::set(ctx, args).await,
+        Some(ApplySub::View(args)) => last_applied::view(ctx, args).await,
+        None => apply_all(ctx, args, read(ctx, args).await?).await,
     }
-    if args.files.is_empty() {
+}
+
+/// The objects to apply, in order, and the errors of invalid manifests.
+pub struct Input {
+    infos: Vec<Info>,
+    errors: Vec<Error>,
+}
+
+/// Checks the flags and reads the manifests.
+pub async fn read(ctx: &Context, args: &ApplyArgs) -> Result<Input> {
+    if args.flags.files.is_empty() {
         return Err(Error::msg("must specify one of -f and -k"));
     }
-    if args.force_conflicts && !args.server_side {
+    if args.flags.force_conflicts && !args.flags.server_side {
         return Err(Error::msg("--force-conflicts only works with --server-side"));
     }
-    if args.force && args.server_side {
+    if args.flags.force && args.flags.server_side {
         return Err(Error::msg("--force cannot be used with --server-side"));
     }
-    if args.server_side && args.change.dry_run == DryRun::Client {
+    if args.flags.server_side && args.change.dry_run == DryRun::Client {
         return Err(Error::msg(
             "--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)",
         ));
     }
-    let format = args.change.output.format(true)?;
-    args.prune.check(args.selector.as_deref())?;
-    let (infos, mut errors) = resource::valid_from_files(ctx, &args.files).await?;
-    let infos = resource::only_selected(infos, args.selector.as_deref())?;
+    args.change.output.format(true)?;
+    args.flags.prune.check(args.flags.selector.as_deref())?;
+    let (infos, errors) = resource::to_apply(ctx, &args.flags.files).await?;
+    let mut infos = resource::only_selected(infos, args.flags.selector.as_deref())?;
     if infos.is_empty() && errors.is_empty() {
         return Err(Error::msg("no objects passed to apply"));
     }
+    prerequisites::move_ahead(ctx, &mut infos).await?;
+    Ok(Input { infos, errors })
+}
+
+pub async fn apply_all(ctx: &Context, args: &ApplyArgs, input: Input) -> Result<()> {
+    let Input { infos, mut errors } = input;
+    let format = args.change.output.format(true)?;
     // As in kubectl, formats that print whole objects print multiple objects as one List.
     let as_list = infos.len() > 1 && !matches!(format, Format::Human { .. } | Format::Name);
     let (mut applied, mut items) = (Vec::new(), Vec::new());
@@ -99,6 +144,11 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
             Ok((object, outcome)) => {
                 let uid = object["metadata"]["uid"].as_str().unwrap_or("");
                 applied.push((info.clone(), uid.to_owned()));
+                if args.change.dry_run == DryRun::None {
+                    errors.extend(
+                        prerequisites::await_served(ctx, info, &object, &infos).await.err(),
+                    );
+                }
                 match as_list {
                     true => items.push(object),
                     false => errors.extend(args.change.report(ctx, info, &object, outcome).err()),
@@ -113,9 +163,9 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
         errors.extend(args.change.report(ctx, &infos[0], &list, "").err());
     }
     // Do not prune after an error: objects of the manifests could be mistaken for removed ones.
-    if args.prune.prune && errors.is_empty() {
+    if args.flags.prune.prune && errors.is_empty() {
         let dry_run = args.change.dry_run;
-        prune(ctx, &args.prune, &applied, args.selector.as_deref(), dry_run).await?;
+        prune(ctx, &args.flags.prune, &applied, args.flags.selector.as_deref(), dry_run).await?;
     }
     Error::collect(errors)
 }
@@ -124,7 +174,7 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
 type Applied = (Value, &'static str);
 
 async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
-    if args.server_side {
+    if args.flags.server_side {
         return server_side(ctx, args, info).await;
     }
     let http = ctx.http().await?;
@@ -147,7 +197,7 @@ async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Ap
         warn(ctx, info, &current);
         match update(ctx, args, info, &modified, &current).await {
             Err(e) if e.is_conflict() && left > 0 => left -= 1,
-            Err(e) if args.force && needs_recreation(&e) => {
+            Err(e) if args.flags.force && needs_recreation(&e) => {
                 return recreate(ctx, args, info, &modified).await;
             }
             other => return other,
@@ -179,7 +229,7 @@ async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) 
     let mut object = modified.clone();
     if args.change.dry_run != DryRun::Client {
         let mut pairs = args.change.query("kubectl-client-side-apply");
-        pairs.push(args.validate.pair()?);
+        pairs.push(args.flags.validate.pair()?);
         let path = format!("{}{}", info.collection(), query(&pairs));
         let response = ctx.http().await?.post(&path, modified).await;
         object = response
@@ -206,7 +256,7 @@ async fn update(
         json_patch::merge(&mut object, modified);
     } else {
         let mut pairs = args.change.query("kubectl-client-side-apply");
-        pairs.push(args.validate.pair()?);
+        pairs.push(args.flags.validate.pair()?);
         let path = format!("{}{}", info.path(), query(&pairs));
         let patched = ctx.http().await?.patch(&path, kind, &patch).await;
         object = patched.map_err(|e| {
@@ -252,14 +302,14 @@ async fn server_side(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<App
         annotations.remove(LAST_APPLIED);
     }
     let mut pairs = args.change.query(migrate::MANAGER);
-    pairs.push(("force", args.force_conflicts.to_string()));
-    pairs.push(args.validate.pair()?);
-    let sub = args.subresource.as_ref().map(|s| format!("/{s}")).unwrap_or_default();
+    pairs.push(("force", args.flags.force_conflicts.to_string()));
+    pairs.push(args.flags.validate.pair()?);
+    let sub = args.flags.subresource.as_ref().map(|s| format!("/{s}")).unwrap_or_default();
     let path = format!("{}{sub}{}", info.path(), query(&pairs));
     let http = ctx.http().await?;
     let applied = http.patch(&path, PatchType::Apply, &object).await;
     let mut applied = applied.map_err(|e| explain_conflict(e, info))?;
-    if args.subresource.is_none() {
+    if args.flags.subresource.is_none() {
         let transferred = migrate::take_over(ctx, info, &args.change, &applied).await;
         let again = match transferred {
             Ok(true) => http.patch(&path, PatchType::Apply, &object).await,

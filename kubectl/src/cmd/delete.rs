@@ -6,12 +6,13 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::progress::until_gone;
 use crate::resource::{self, Info, ObjectQuery, TargetFlags};
+use crate::simulation::Simulation;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Delete resources by file names, stdin, names, or by label selector.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub struct DeleteArgs {
     #[command(flatten)]
     target: TargetFlags,
@@ -91,6 +92,31 @@ impl DeleteArgs {
         }
         Ok((self.grace_period >= 0).then_some(self.grace_period))
     }
+}
+
+#[derive(clap::Args, Debug)]
+#[group(skip)]
+pub struct PlanArgs {
+    #[command(flatten)]
+    target: TargetFlags,
+    /// Include all namespaces
+    #[arg(long, short = 'A')]
+    all_namespaces: bool,
+    /// Deletion policy for dependents: background, foreground or orphan
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "background", default_missing_value = "background", value_name = "HOW")]
+    cascade: String,
+}
+
+/// Deletes the objects in the copy of a plan, without waiting for them.
+pub async fn simulate(simulation: &Simulation<'_>, args: &PlanArgs) -> Result<()> {
+    let args = DeleteArgs {
+        target: args.target.clone(),
+        all_namespaces: args.all_namespaces,
+        cascade: args.cascade.clone(),
+        grace_period: -1,
+        ..DeleteArgs::default()
+    };
+    run(&simulation.copy, &args).await
 }
 
 /// Maps `--cascade` to a propagation policy.

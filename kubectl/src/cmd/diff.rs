@@ -1,5 +1,6 @@
 //! `diff`: shows what apply would change, using a server-side dry run and `diff -u -N`.
 
+use super::prerequisites;
 use super::prune::candidates;
 use crate::client::{PatchType, query};
 use crate::cmd::annotation::{CONFLICT_RETRIES, patch_for, unannotated};
@@ -11,6 +12,7 @@ use crate::manifest::FileFlags;
 use crate::platform::create_private_dir;
 use crate::printers::yaml;
 use crate::resource::{self, Info};
+use crate::simulation::Simulation;
 use futures::StreamExt;
 use serde_json::Value;
 use std::path::Path;
@@ -51,12 +53,17 @@ pub struct DiffArgs {
 
 /// Exits like `diff`: 1 means that something differs, and a higher code means an error.
 pub async fn run(ctx: &Context, args: &DiffArgs) -> Result<()> {
-    match differences(ctx, args).await {
+    exit_like_diff(ctx, differences(ctx, args).await)
+}
+
+/// Converts an exit code or an error to the result of a command. An error is printed, and has a code above 1.
+pub fn exit_like_diff(ctx: &Context, result: Result<u8>) -> Result<()> {
+    match result {
         Ok(0) => Ok(()),
-        Ok(code) => Err(Error::Exit(code)),
+        Ok(code) | Err(Error::Exit(code)) => Err(Error::Exit(code)),
         Err(e) => {
             ctx.io.note(e.to_string());
-            Err(Error::Exit(e.exit_code().max(2)))
+            Err(Error::Exit(2))
         }
     }
 }
@@ -71,16 +78,14 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
         create_private_dir(&root)?;
         create_private_dir(&live)?;
         create_private_dir(&merged)?;
-        let infos = resource::from_files(ctx, &args.files).await?;
-        let infos = resource::only_selected(infos, args.selector.as_deref())?;
-        let looks = infos.into_iter().map(|info| async {
-            let (now, then) = live_and_merged(ctx, args, &info).await?;
-            Ok::<_, Error>((info, now, then))
-        });
-        let mut looks = futures::stream::iter(looks).buffered(args.concurrency.max(1));
+        let (infos, errors) = resource::to_apply(ctx, &args.files).await?;
+        Error::collect(errors)?;
+        let mut infos = resource::only_selected(infos, args.selector.as_deref())?;
+        prerequisites::move_ahead(ctx, &mut infos).await?;
+        let versions = all_versions(ctx, args, &infos).await?;
         let mut applied = Vec::new();
-        while let Some(look) = looks.next().await {
-            let (info, now, then) = look?;
+        for (info, versions) in infos.into_iter().zip(versions) {
+            let (now, then) = displayed(args, &info, versions);
             if let Some(now) = &now {
                 write(&live, &info, now)?;
             }
@@ -102,33 +107,111 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
     result
 }
 
-/// Returns the live object, if it exists, and the result of applying the manifest.
-async fn live_and_merged(
-    ctx: &Context,
+/// The live object, if it exists, and the result of applying the manifest.
+type Versions = (Option<Value>, Value);
+
+/// A dry run creates nothing, so it fails for an object that needs a new namespace, definition, role or service account
+/// of the same input. Such objects are tried again on a copy of the cluster.
+async fn all_versions(ctx: &Context, args: &DiffArgs, infos: &[Info]) -> Result<Vec<Versions>> {
+    let dry_runs = futures::stream::iter(infos).map(|info| versions(ctx, args, info, Mode::DryRun));
+    let mut dry_runs = dry_runs.buffered(args.concurrency.max(1));
+    let (mut results, mut has_new_object) = (Vec::new(), false);
+    while let Some(result) = dry_runs.next().await {
+        match result {
+            Err(e) if !has_new_object || !(e.is_not_found() || e.is_forbidden()) => return Err(e),
+            Ok((None, _)) => has_new_object = true,
+            _ => {}
+        }
+        results.push(result);
+    }
+    if results.iter().all(Result::is_ok) {
+        return results.into_iter().collect();
+    }
+    let on_copy = Simulation::run(ctx, async |simulation| {
+        Ok(retry_on_copy(&simulation.copy, args, infos, &mut results).await)
+    });
+    match on_copy.await {
+        Ok(result) => result?,
+        Err(error @ Error::Exit(_)) => return Err(error),
+        Err(error) => use_manifests(ctx, infos, &mut results, &error),
+    }
+    results.into_iter().collect()
+}
+
+/// Writes the new objects and those that failed to a copy of the cluster, and replaces the errors by the results.
+async fn retry_on_copy(
+    copy: &Context,
     args: &DiffArgs,
-    info: &Info,
-) -> Result<(Option<Value>, Value)> {
+    infos: &[Info],
+    results: &mut [Result<Versions>],
+) -> Result<()> {
+    let needed =
+        infos.iter().zip(results).filter(|(_, result)| !matches!(result, Ok((Some(_), _))));
+    for (info, result) in needed {
+        let (live, mut then) = versions(copy, args, info, Mode::Write).await?;
+        prerequisites::await_served(copy, info, &then, infos).await?;
+        if result.is_err() {
+            // As in a dry run, the object keeps its version, or has none.
+            match (&live, then["metadata"].as_object_mut()) {
+                (Some(live), _) => {
+                    then["metadata"]["resourceVersion"] =
+                        live["metadata"]["resourceVersion"].clone();
+                }
+                (None, metadata) => _ = metadata.and_then(|m| m.remove("resourceVersion")),
+            }
+            *result = Ok((live, then));
+        }
+    }
+    Ok(())
+}
+
+/// Without a copy, the objects in a new namespace or of a new kind are shown as they are written.
+fn use_manifests(ctx: &Context, infos: &[Info], results: &mut [Result<Versions>], cause: &Error) {
+    let new = infos.iter().zip(&*results).filter(|(_, result)| matches!(result, Ok((None, _))));
+    let new = Vec::from_iter(new.map(|(info, _)| info));
+    for (info, result) in infos.iter().zip(results) {
+        if result.is_err() && new.iter().any(|other| prerequisites::needs(info, other)) {
+            ctx.io.warn(&format!(
+                "objects in a new namespace or of a new kind are shown without defaults and are not validated: {}",
+                cause.unprefixed()
+            ));
+            *result = Ok((None, unannotated(&info.object)));
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    DryRun,
+    /// Only for a copy of the cluster.
+    Write,
+}
+
+async fn versions(ctx: &Context, args: &DiffArgs, info: &Info, mode: Mode) -> Result<Versions> {
     let http = ctx.http().await?;
     let mut left = CONFLICT_RETRIES;
-    let (live, then) = loop {
+    loop {
         let live = match http.get(&info.path()).await {
             Ok(live) => Some(live),
             Err(e) if e.is_not_found() => None,
             Err(e) => return Err(e),
         };
-        match merged(ctx, args, info, live.as_ref()).await {
-            Ok(then) => break (live, then),
+        match merged(ctx, args, info, live.as_ref(), mode).await {
+            Ok(then) => return Ok((live, then)),
             // The object changed after it was read. Retry, or the diff would include that change.
             Err(e) if e.is_conflict() && !args.server_side && left > 0 => left -= 1,
             Err(e) => return Err(with_places(e, info)),
         }
-    };
+    }
+}
+
+fn displayed(args: &DiffArgs, info: &Info, (live, then): Versions) -> Versions {
     let clean = |o: Value| if args.show_managed_fields { o } else { without_managed_fields(o) };
     let (mut live, mut then) = (live.map(clean), clean(then));
     if info.resource.kind == "Secret" {
         mask(live.as_mut(), &mut then);
     }
-    Ok((live, then))
+    (live, then)
 }
 
 async fn merged(
@@ -136,6 +219,7 @@ async fn merged(
     args: &DiffArgs,
     info: &Info,
     live: Option<&Value>,
+    mode: Mode,
 ) -> Result<Value> {
     let http = ctx.http().await?;
     let manager = args.field_manager.as_deref().unwrap_or(if args.server_side {
@@ -143,8 +227,8 @@ async fn merged(
     } else {
         "kubectl-client-side-apply"
     });
-    let mut pairs =
-        vec![("fieldManager", manager.to_owned()), ("dryRun", "All".into()), args.validate.pair()?];
+    let mut pairs = vec![("fieldManager", manager.to_owned()), args.validate.pair()?];
+    pairs.extend((mode == Mode::DryRun).then(|| ("dryRun", "All".into())));
     if args.server_side {
         pairs.push(("force", args.force_conflicts.to_string()));
         let path = format!("{}{}", info.path(), query(&pairs));
@@ -177,6 +261,10 @@ fn without_managed_fields(mut object: Value) -> Value {
 
 /// Hides a Secret's values, and shows only whether they differ.
 fn mask(live: Option<&mut Value>, then: &mut Value) {
+    // Only a manifest has `stringData`.
+    for value in then.get_mut("stringData").and_then(Value::as_object_mut).into_iter().flatten() {
+        *value.1 = "***".into();
+    }
     let before = live.as_ref().map(|l| l["data"].clone()).unwrap_or(Value::Null);
     let after = then["data"].clone();
     let hide = |object: &mut Value, other: &Value, word: &str| {

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info, ObjectQuery, SelectFlags};
+use crate::simulation::Simulation;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -182,24 +183,73 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
 pub async fn drain(ctx: &Context, args: &DrainArgs) -> Result<()> {
     let change = ChangeFlags { dry_run: args.dry_run, ..Default::default() };
     for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {
-        mark(ctx, &change, &node, true).await?;
-        let plan = plan(args, pods_on(ctx, args, &node.name).await?, ctx.now());
-        if !plan.warnings.is_empty() {
-            ctx.io.note(format!("Warning: {}", plan.warnings.join("; ")));
-        }
-        if !plan.errors.is_empty() {
-            return Err(Error::Plain(format!(
-                "error: unable to drain node {:?} due to error: {}, continuing command...\nThere are pending nodes to be drained:\n {}\n{}",
-                node.name,
-                plan.errors.join(", "),
-                node.name,
-                plan.errors.join("\n")
-            )));
-        }
-        evict_all(ctx, args, &plan.evict).await?;
+        let pods = begin(ctx, args, &node).await?;
+        evict_all(ctx, args, &pods).await?;
         change.report(ctx, &node, &node.object, "drained")?;
     }
     Ok(())
+}
+
+/// Drains nodes in the copy of a plan. Where `drain` would wait indefinitely, this fails.
+pub async fn simulate(simulation: &Simulation<'_>, args: &DrainArgs) -> Result<()> {
+    if args.dry_run != DryRun::None {
+        return Err(Error::msg("--dry-run cannot be used with plan"));
+    }
+    let ctx = &simulation.copy;
+    for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {
+        let stuck = |pod: &Info, cause: &str| {
+            let (node, namespace) = (&node.name, pod.namespace.as_deref().unwrap_or(""));
+            let pod = pod.shown();
+            Error::msg(format!("draining {node} would not complete: {pod} in {namespace} {cause}"))
+        };
+        let pods = begin(ctx, args, &node).await?;
+        let mut pending = Vec::from_iter(&pods);
+        while !pending.is_empty() {
+            let mut blocked = Vec::new();
+            for &pod in &pending {
+                blocked.extend(try_evict(ctx, args, pod).await?.map(|cause| (pod, cause)));
+            }
+            if blocked.len() == pending.len() {
+                let errors = blocked.iter().map(|(pod, cause)| {
+                    stuck(pod, &format!("cannot be evicted: {}", budget_message(cause)))
+                });
+                return Error::collect(errors.collect());
+            }
+            simulation.settle().await?;
+            pending = blocked.into_iter().map(|(pod, _)| pod).collect();
+        }
+        let uid = |pod: &Info| pod.object["metadata"]["uid"].clone();
+        let left = pods_on(ctx, args, &node.name).await?;
+        let left = left.iter().filter(|left| pods.iter().any(|pod| uid(pod) == uid(left)));
+        let cause = "does not terminate, because of a finalizer or because the node is not ready";
+        Error::collect(left.map(|pod| stuck(pod, cause)).collect())?;
+    }
+    Ok(())
+}
+
+/// The server's explanation of a blocked eviction. Its causes name the budget.
+fn budget_message(error: &Error) -> String {
+    let cause = error.status().and_then(|status| status.causes.first());
+    cause.map_or_else(|| error.unprefixed(), |(_, message)| message.clone())
+}
+
+/// Cordons a node, and returns the pods to remove from it.
+async fn begin(ctx: &Context, args: &DrainArgs, node: &Info) -> Result<Vec<Info>> {
+    mark(ctx, &ChangeFlags { dry_run: args.dry_run, ..Default::default() }, node, true).await?;
+    let plan = plan(args, pods_on(ctx, args, &node.name).await?, ctx.now());
+    if !plan.warnings.is_empty() {
+        ctx.io.note(format!("Warning: {}", plan.warnings.join("; ")));
+    }
+    if !plan.errors.is_empty() {
+        return Err(Error::Plain(format!(
+            "error: unable to drain node {:?} due to error: {}, continuing command...\nThere are pending nodes to be drained:\n {}\n{}",
+            node.name,
+            plan.errors.join(", "),
+            node.name,
+            plan.errors.join("\n")
+        )));
+    }
+    Ok(plan.evict)
 }
 
 async fn pods_on(ctx: &Context, args: &DrainArgs, node: &str) -> Result<Vec<Info>> {
@@ -231,41 +281,13 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
     if args.dry_run != DryRun::None {
         return Ok(());
     }
-    let http = ctx.http().await?;
-    let grace = (args.grace_period >= 0).then_some(args.grace_period);
-    let mut options = json!({});
-    if let Some(seconds) = grace {
-        options["gracePeriodSeconds"] = seconds.into();
-    }
-    let eviction = json!({
-        "apiVersion": "policy/v1", "kind": "Eviction",
-        "metadata": {"name": pod.name, "namespace": namespace}, "deleteOptions": options,
-    });
-    loop {
-        let result = match args.disable_eviction {
-            true => http.delete(&pod.path(), &options).await,
-            false => http.post(&format!("{}/eviction", pod.path()), &eviction).await,
-        };
-        match result {
-            Ok(_) => break,
-            Err(e) if e.is_not_found() => break,
-            // A PodDisruptionBudget currently blocks the eviction.
-            Err(e) if e.status().is_some_and(|s| s.code == 429) => {
-                ctx.io.note(format!(
-                    "error when evicting pods/{:?} -n {namespace:?} (will retry after 5s): {}",
-                    pod.name,
-                    e.unprefixed()
-                ));
-                tokio::time::sleep(Duration::from_secs(5)).await;
-            }
-            Err(e) => {
-                return Err(Error::msg(format!(
-                    "error when evicting pods/{:?} -n {namespace:?}: {}",
-                    pod.name,
-                    e.unprefixed()
-                )));
-            }
-        }
+    while let Some(blocked) = try_evict(ctx, args, pod).await? {
+        ctx.io.note(format!(
+            "error when evicting pods/{:?} -n {namespace:?} (will retry after 5s): {}",
+            pod.name,
+            blocked.unprefixed()
+        ));
+        tokio::time::sleep(Duration::from_secs(5)).await;
     }
     let uid = text(&pod.object["metadata"]["uid"]);
     super::delete::wait_gone(ctx, pod, uid, Duration::from_secs(7 * 24 * 3600)).await?;
@@ -275,4 +297,30 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
         if args.disable_eviction { "deleted" } else { "evicted" }
     ));
     Ok(())
+}
+
+/// Evicts or deletes a pod. Returns the server's error if a PodDisruptionBudget currently blocks the eviction.
+async fn try_evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<Option<Error>> {
+    let (http, namespace) = (ctx.http().await?, pod.namespace.as_deref().unwrap_or(""));
+    let mut options = json!({});
+    if args.grace_period >= 0 {
+        options["gracePeriodSeconds"] = args.grace_period.into();
+    }
+    let eviction = json!({
+        "apiVersion": "policy/v1", "kind": "Eviction",
+        "metadata": {"name": pod.name, "namespace": namespace}, "deleteOptions": options,
+    });
+    let result = match args.disable_eviction {
+        true => http.delete(&pod.path(), &options).await,
+        false => http.post(&format!("{}/eviction", pod.path()), &eviction).await,
+    };
+    match result {
+        Err(e) if e.status().is_some_and(|s| s.code == 429) => Ok(Some(e)),
+        Err(e) if !e.is_not_found() => Err(Error::msg(format!(
+            "error when evicting pods/{:?} -n {namespace:?}: {}",
+            pod.name,
+            e.unprefixed()
+        ))),
+        _ => Ok(None),
+    }
 }

@@ -34,8 +34,10 @@ pub mod last_applied;
 pub mod logs;
 mod migrate;
 pub mod patch;
+pub mod plan;
 pub mod plugin;
 pub mod port_forward;
+mod prerequisites;
 pub mod proxy;
 pub mod prune;
 pub mod raw;
@@ -67,6 +69,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Create(args) => create::run(ctx, &args).await,
         Verb::Apply(args) => apply::run(ctx, &args).await,
         Verb::Diff(args) => diff::run(ctx, &args).await,
+        Verb::Plan(args) => plan::run(ctx, &args).await,
         Verb::Delete(args) => delete::run(ctx, &args).await,
         Verb::Edit(args) => edit::run(ctx, &args).await,
         Verb::Replace(args) => replace::run(ctx, &args).await,

@@ -28,7 +28,7 @@ const DEFAULT_ALLOWLIST: [(&str, &str, &str); 16] = [
     ("apps", "v1", "StatefulSet"),
 ];
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 pub struct PruneFlags {
     /// Delete previously applied objects that are not in the files
     #[arg(long)]

@@ -12,6 +12,21 @@ pub struct ComposeArgs {
     pub(super) verb: Verb,
 }
 
+#[derive(Args, Debug)]
+#[group(skip)]
+pub struct PlanArgs {
+    #[command(flatten)]
+    pub(super) project: ProjectFlags,
+    #[command(subcommand)]
+    pub(super) verb: PlanVerb,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum PlanVerb {
+    /// Show what `compose up --detach` would do
+    Up(UpArgs),
+}
+
 /// The flags before the subcommand.
 #[derive(Args, Debug, Default)]
 pub struct ProjectFlags {

@@ -8,11 +8,13 @@ use crate::build::{self, BuildOptions, ContextSource, DockerfileSource, Progress
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::images::{self, PullPolicy};
+use crate::simulation::Simulation;
 use futures::future::{join_all, try_join_all};
 use rkube_compose_planner::model::{self, Build, Service};
 use rkube_compose_planner::{Image, Model};
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::ExtraHost;
+use rkube_report::plan::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -55,7 +57,7 @@ pub async fn obtain(
     services: &BTreeSet<String>,
     flags: ImageFlags,
 ) -> Result<Obtained> {
-    let (ctx, model) = (session.ctx, &checked.model);
+    let (ctx, model) = (session.cluster(), &checked.model);
     // Services may share an image, which only one of them needs to build.
     let mut sources = BTreeMap::<String, (&str, Source)>::new();
     for name in services {
@@ -86,6 +88,7 @@ pub async fn obtain(
         other => other?,
     };
     let missing = sources.values().zip(&found).filter(|(_, found)| found.is_none());
+    let missing = missing.filter(|_| session.simulation.is_none());
     let missing = BTreeSet::from_iter(missing.map(|((service, _), _)| (*service).to_owned()));
     let args = BuildArgs { quiet: flags.quiet_build, ..BuildArgs::default() };
     let built = build_all(session, checked, missing, &args).await?;
@@ -94,12 +97,45 @@ pub async fn obtain(
     let found = BTreeMap::from_iter(sources.keys().zip(found));
     for name in services {
         let image = model.image_name(name);
-        let image = found[&image].as_ref().unwrap_or_else(|| &built[sources[&image].0]);
+        let (builder, source) = sources[&image];
+        let Some(image) = found[&image].as_ref().or_else(|| built.get(builder)) else {
+            // Only a simulation lacks images.
+            obtained.pulled.extend(matches!(source, Source::Resolve(_)).then(|| name.clone()));
+            continue;
+        };
         let images::Image { reference, id, config, shared, .. } = image.clone();
         obtained.by_service.insert(name.clone(), Image { reference, digest: id, config });
         obtained.pulled.extend((!shared).then(|| name.clone()));
     }
     Ok(obtained)
+}
+
+/// Finds an image without pulling or building it, and records which of the two `up` would do.
+async fn find_for_plan(
+    simulation: &Simulation<'_>,
+    node: &str,
+    image: &str,
+    source: Source,
+) -> Result<Option<images::Image>> {
+    let found = images::find(simulation.cluster, node, image).await?;
+    let action = match (source, &found) {
+        (Source::Resolve(PullPolicy::Never), None) => return Err(no_such_image(image)),
+        (Source::Build, _) | (Source::BuildUnless(PullPolicy::Never), None) => "built",
+        (Source::Resolve(PullPolicy::Always), _) | (Source::Resolve(_), None) => "pulled",
+        (Source::BuildUnless(PullPolicy::Always), _) | (_, None) => "pulled or built",
+        (_, Some(_)) => return Ok(found),
+    };
+    let consequence = match found {
+        Some(_) => "If it changes, its services are replaced.",
+        None => "Its HEALTHCHECK and VOLUME are unknown.",
+    };
+    simulation
+        .skip(Topic::Containers, format!("The image {image} would be {action}. {consequence}"));
+    Ok(found)
+}
+
+fn no_such_image(image: &str) -> Error {
+    Error::msg(format!("no such image: {image}; it may be neither pulled nor built"))
 }
 
 /// Finds or pulls an image. `None` means that it must be built.
@@ -110,15 +146,14 @@ async fn resolve(
     source: Source,
     flags: ImageFlags,
 ) -> Result<Option<images::Image>> {
+    if let Some(simulation) = session.simulation {
+        return find_for_plan(simulation, node, image, source).await;
+    }
     let (Source::BuildUnless(policy) | Source::Resolve(policy)) = source else { return Ok(None) };
     let can_build = matches!(source, Source::BuildUnless(_));
     if policy != PullPolicy::Always {
         match images::find(session.ctx, node, image).await? {
-            None if policy == PullPolicy::Never && !can_build => {
-                return Err(Error::msg(format!(
-                    "no such image: {image}; it may be neither pulled nor built"
-                )));
-            }
+            None if policy == PullPolicy::Never && !can_build => return Err(no_such_image(image)),
             None if policy == PullPolicy::Missing => {}
             found => return Ok(found),
         }

@@ -71,6 +71,9 @@ impl<'a> Lifecycle<'a> {
         let workloads = Vec::from_iter(steps.iter().map(|step| step.workload.clone()));
         in_order(&workloads, Direction::DependenciesFirst, async |index| {
             let step = &steps[index];
+            if self.session.simulation.is_some() {
+                return self.execute(step).await.map(drop);
+            }
             self.await_dependencies(&step.workload, &workloads).await?;
             let live = self.execute(step).await?;
             for service in &live.record.services {

@@ -32,12 +32,13 @@ mod up;
 mod wait;
 mod watch;
 
-pub use args::{ComposeArgs, shadow_global_flags};
+pub use args::{ComposeArgs, PlanArgs, shadow_global_flags};
 pub use project::service_names;
 
 use crate::context::Context;
 use crate::error::Result;
-use args::Verb;
+use crate::simulation::Simulation;
+use args::{PlanVerb, Verb};
 
 /// The exit code after an interrupt, as in Docker Compose.
 const INTERRUPTED: u8 = 130;
@@ -65,4 +66,10 @@ pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
         Verb::Config(args) => config::config(ctx, flags, args),
         Verb::Convert(args) => config::convert(ctx, flags, args),
     }
+}
+
+/// Runs a command on the copy of a plan.
+pub async fn simulate(simulation: &Simulation<'_>, args: &PlanArgs) -> Result<()> {
+    let PlanVerb::Up(up) = &args.verb;
+    up::simulate(simulation, &args.project, up).await
 }

@@ -99,6 +99,9 @@ pub async fn await_balancers(
     tracker: &Tracker,
     applied: &[Value],
 ) -> Result<()> {
+    if session.simulation.is_some() {
+        return Ok(());
+    }
     for wanted in applied.iter().filter(|object| is_balancer(object)) {
         // `Err` holds the load balancer's objection, if it has one.
         let status = |snapshot: &Snapshot<'_>| {
@@ -234,7 +237,7 @@ pub async fn report(
     workloads: &[OwnedWorkload],
 ) -> Result<()> {
     let ports = Vec::from_iter(published(workloads).map(|(_, port)| port));
-    if ports.is_empty() {
+    if ports.is_empty() || session.simulation.is_some() {
         return Ok(());
     }
     let forwarded = Forwarded::read_with(session, &ports).await?;

@@ -19,6 +19,7 @@ use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
     Binds, External, Inputs, OneOff, Plan, Upload, labels, names, plan, plan_one_off,
 };
+use rkube_report::plan::Topic;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -162,7 +163,7 @@ impl<'a> Rollout<'a> {
             |path| draft.uploads.iter().any(|upload| Path::new(path).starts_with(&upload.source));
         binds::create_sources(
             sources.into_iter().filter(|source| is_live || is_uploaded(source.path)),
-            is_live,
+            is_live && session.simulation.is_none(),
         )?;
 
         let images = images::obtain(session, checked, &needed, request.images).await?;
@@ -260,15 +261,25 @@ impl<'a> Rollout<'a> {
         let created = created.chain(planned.one_off.iter().map(|(pod, _)| pod));
         objects::apply(session, &changed, &Vec::from_iter(created.map(Workload::value))).await?;
         ports::await_balancers(session, tracker, &changed).await?;
-        if !planned.uploads.is_empty() {
-            let runnables = planned.runnables();
-            let specs =
-                Vec::from_iter(runnables.iter().map(|workload| &pod_of(workload.value())["spec"]));
-            binds::upload(session.ctx, &session.namespace, &planned.uploads, &specs).await?;
-        }
+        self.upload().await?;
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;
         objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
         ports::report(session, tracker, &planned.workloads).await
+    }
+
+    async fn upload(&self) -> Result<()> {
+        let (session, planned) = (self.session, &self.planned);
+        if planned.uploads.is_empty() {
+            return Ok(());
+        }
+        if let Some(simulation) = session.simulation {
+            simulation.skip(Topic::Node, "The files of bind mounts would be uploaded.".into());
+            return Ok(());
+        }
+        let runnables = planned.runnables();
+        let specs =
+            Vec::from_iter(runnables.iter().map(|workload| &pod_of(workload.value())["spec"]));
+        binds::upload(session.ctx, &session.namespace, &planned.uploads, &specs).await
     }
 
     /// The workloads that will match the plan. With `--no-recreate`, others keep an earlier configuration.
@@ -337,7 +348,7 @@ pub async fn locate_binds(
     if !has_binds && !checked.model.uses_machine() {
         return Ok(Binds::AnyNode);
     }
-    match binds::local_nodes(session.ctx, &checked.project.directory).await {
+    match binds::local_nodes(session.cluster(), &checked.project.directory).await {
         Ok(nodes) if nodes.is_empty() => Ok(Binds::Upload { content_hashes: BTreeMap::new() }),
         // Loopback ports and the mounts of disabled services must not require access to nodes.
         Err(_) if !has_binds && checked.model.bind_sources().next().is_none() => Ok(Binds::AnyNode),

@@ -6,6 +6,7 @@ use crate::client::{Http, PatchType, escape};
 use crate::context::Context;
 use crate::describe::text;
 use crate::error::{Error, Result};
+use crate::simulation::Simulation;
 use rkube_compose_planner::{labels, names};
 use serde_json::{Value, json};
 
@@ -129,12 +130,19 @@ pub struct Session<'a> {
     pub flags: &'a ProjectFlags,
     pub project: String,
     pub namespace: String,
+    /// Set if `ctx` is the copy of a plan. Nothing is then pulled, built or uploaded, and no container is waited for.
+    pub simulation: Option<&'a Simulation<'a>>,
 }
 
 impl<'a> Session<'a> {
     pub async fn new(ctx: &'a Context, flags: &'a ProjectFlags, project: &str) -> Result<Self> {
         let (http, namespace) = (ctx.http().await?, namespace_of(ctx, project));
-        Ok(Session { ctx, http, flags, project: project.to_owned(), namespace })
+        Ok(Session { ctx, http, flags, project: project.to_owned(), namespace, simulation: None })
+    }
+
+    /// The real cluster, whose nodes have the images and the files.
+    pub fn cluster(&self) -> &'a Context {
+        self.simulation.map_or(self.ctx, |simulation| simulation.cluster)
     }
 
     /// Whether an object belongs to the project.
@@ -204,7 +212,7 @@ impl<'a> Session<'a> {
 
     /// Prints a line of progress on stderr, such as ` Container shop-web-1  Started`.
     pub fn report(&self, kind: &str, name: &str, event: &str) {
-        if self.flags.progress != Progress::Quiet {
+        if self.flags.progress != Progress::Quiet && self.simulation.is_none() {
             self.ctx.io.note(printable(&format!(" {kind} {name}  {event}")));
         }
     }

@@ -13,6 +13,7 @@ use super::{INTERRUPTED, ports, watch};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::platform::interrupted;
+use crate::simulation::Simulation;
 use rkube_compose_planner::model::Condition;
 use rkube_compose_planner::{Plan, labels};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,21 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
         true => rollout.execute(args.wait).await,
         false => attached(&session, &checked, &request, &rollout, args).await,
     }
+}
+
+/// Runs `up --detach` on the copy of a plan.
+pub async fn simulate(
+    simulation: &Simulation<'_>,
+    flags: &ProjectFlags,
+    args: &UpArgs,
+) -> Result<()> {
+    check_flags(args).map_err(Error::msg)?;
+    let checked = Checked::load(simulation.cluster, flags, &args.services.names)?;
+    let request = request(&checked, args)?;
+    let session = Session::new(&simulation.copy, flags, &checked.project.name).await?;
+    let session = Session { simulation: Some(simulation), ..session };
+    let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    simulation.while_settling(rollout.execute(WaitFlags::default())).await
 }
 
 pub fn check_flags(args: &UpArgs) -> Result<(), String> {

@@ -1,0 +1,224 @@
+//! Formats the report of a plan as text.
+
+use rkube_report::diff::escape;
+use rkube_report::plan::{
+    Action, Blocked, Cause, Change, DeletedVolume, NotRestarted, NotSimulated, ObjectRef,
+    Preemption, Report, Unblocked, Workload,
+};
+
+/// The lines of a report. Objects in `namespace` are shown without it.
+pub fn lines(report: &Report, namespace: &str) -> Vec<String> {
+    let text = Text { namespace };
+    let mut lines = Vec::from_iter(report.changes.iter().flat_map(|change| text.change(change)));
+    let mut section = |title: &str, entries: Vec<String>| {
+        if !entries.is_empty() {
+            lines.extend([String::new(), format!("{title}:")]);
+            lines.extend(entries.iter().map(|entry| format!("  {}", escape(entry))));
+        }
+    };
+    section("Also deleted", text.each(&report.deleted, Text::name));
+    section("Pods", text.each(&report.workloads, Text::workload));
+    section("Would not run", text.each(&report.blocked, Text::blocked));
+    section("No longer pending", text.each(&report.unblocked, Text::unblocked));
+    section("Preemptions", text.each(&report.preemptions, Text::preemption));
+    section("Volumes", text.each(&report.volumes, Text::volume));
+    section("Not restarted", text.each(&report.not_restarted, Text::not_restarted));
+    section("Not simulated", text.each(&report.not_simulated, Text::not_simulated));
+    let left_out = [
+        (report.hidden, "because you may not read the objects"),
+        (report.omitted, "because the report is too long"),
+    ];
+    let left_out = left_out.iter().filter(|(count, _)| *count > 0);
+    let noun = |count| if count == 1 { "entry" } else { "entries" };
+    section("Not shown", left_out.map(|(n, why)| format!("{n} {}, {why}", noun(*n))).collect());
+    if !lines.is_empty() {
+        lines.push(String::new());
+    }
+    lines.push(summary(report));
+    lines
+}
+
+fn summary(report: &Report) -> String {
+    let actions = [
+        (Action::Create, "to create"),
+        (Action::Update, "to change"),
+        (Action::Replace, "to replace"),
+        (Action::Delete, "to delete"),
+    ];
+    let count = |action| report.changes.iter().filter(|change| change.action == action).count();
+    match nonzero(actions.map(|(action, what)| (count(action), what))) {
+        counts if counts.is_empty() => "No changes.".into(),
+        counts => format!("Plan: {counts}."),
+    }
+}
+
+/// Joins the counts that are not zero: `2 created, 1 deleted`.
+fn nonzero<N: Default + PartialEq + std::fmt::Display>(counts: [(N, &str); 4]) -> String {
+    let counts = counts.iter().filter(|(count, _)| *count != N::default());
+    Vec::from_iter(counts.map(|(count, what)| format!("{count} {what}"))).join(", ")
+}
+
+fn pods(count: u32) -> String {
+    format!("{count} pod{}", if count == 1 { "" } else { "s" })
+}
+
+struct Text<'a> {
+    namespace: &'a str,
+}
+
+impl Text<'_> {
+    fn each<T>(&self, entries: &[T], format: fn(&Self, &T) -> String) -> Vec<String> {
+        entries.iter().map(|entry| format(self, entry)).collect()
+    }
+
+    fn name(&self, object: &ObjectRef) -> String {
+        match object.namespace.is_empty() || object.namespace == self.namespace {
+            true => object.to_string(),
+            false => format!("{object} in {}", object.namespace),
+        }
+    }
+
+    fn change(&self, change: &Change) -> Vec<String> {
+        let verb = match change.action {
+            Action::Create => "create",
+            Action::Update => "change",
+            Action::Replace => "replace",
+            Action::Delete => "delete",
+        };
+        let mut lines = vec![escape(&format!("{verb} {}", self.name(&change.object)))];
+        lines.extend(change.diff.render().iter().map(|line| format!("  {line}")));
+        if change.diff_hidden {
+            lines.push("  (you may not read its fields)".into());
+        }
+        lines
+    }
+
+    fn workload(&self, workload: &Workload) -> String {
+        let Workload { before, after, fewest_available: fewest, .. } = workload;
+        let counts = nonzero([
+            (workload.created, "created"),
+            (workload.replaced, "replaced"),
+            (workload.moved, "moved"),
+            (workload.deleted, "deleted"),
+        ]);
+        let counts = if counts.is_empty() { "no pod changes" } else { &counts };
+        let mut line = format!("{}: {counts}", self.name(&workload.object));
+        if after.desired > 0 {
+            line += &format!("; {} of {} available at the end", after.available, after.desired);
+            if before.available > 0 {
+                line += &match fewest {
+                    0 => ", none at times".into(),
+                    _ => format!(", never fewer than {fewest}"),
+                };
+            }
+        }
+        if workload.in_progress {
+            line += " (after the rollout that is in progress)";
+        }
+        line
+    }
+
+    fn blocked(&self, blocked: &Blocked) -> String {
+        let cause = match blocked.cause {
+            Cause::Rejected => "cannot be created",
+            Cause::Unschedulable => "cannot be scheduled",
+            Cause::MissingReference => "cannot start",
+            Cause::NodeNotReady => "cannot start or terminate",
+        };
+        let (name, pods) = (self.name(&blocked.workload), pods(blocked.pods));
+        format!("{name}: {pods} {cause}: {}", blocked.message)
+    }
+
+    fn unblocked(&self, unblocked: &Unblocked) -> String {
+        format!("{}: {}", self.name(&unblocked.workload), pods(unblocked.pods))
+    }
+
+    fn preemption(&self, preemption: &Preemption) -> String {
+        let preemptor = preemption.preemptor.as_ref().map(|preemptor| self.name(preemptor));
+        let preemptor = preemptor.as_deref().unwrap_or("a pod of higher priority");
+        format!(
+            "{} is evicted from {} for {preemptor}",
+            self.name(&preemption.victim),
+            preemption.node
+        )
+    }
+
+    fn volume(&self, volume: &DeletedVolume) -> String {
+        let name = match (&volume.claim, &volume.volume) {
+            (Some(claim), _) => self.name(claim),
+            (None, name) => format!("persistentvolume/{}", name.as_deref().unwrap_or("")),
+        };
+        let capacity =
+            volume.capacity.as_ref().map(|size| format!(" ({size})")).unwrap_or_default();
+        let when = if volume.deferred { " once it is no longer in use" } else { "" };
+        let data = match (volume.data_deleted, &volume.volume) {
+            (true, _) => "its data is lost",
+            (false, Some(_)) => "its data is kept",
+            (false, None) => "it has no volume",
+        };
+        format!("{name}{capacity} is deleted{when}; {data}")
+    }
+
+    fn not_restarted(&self, entry: &NotRestarted) -> String {
+        let (name, source) = (self.name(&entry.workload), &entry.source);
+        match entry.keeps_old_values {
+            true => format!("{name} keeps the old values of {source} in {}", pods(entry.pods)),
+            false => format!("{name} has to reread the files of {source} in {}", pods(entry.pods)),
+        }
+    }
+
+    fn not_simulated(&self, entry: &NotSimulated) -> String {
+        match &entry.object {
+            Some(object) => format!("{}: {}", self.name(object), entry.message),
+            None => entry.message.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn report_is_rendered_without_control_characters() {
+        let web =
+            json!({"namespace": "shop", "group": "apps", "kind": "Deployment", "name": "web"});
+        let claim = json!({"namespace": "shop", "kind": "PersistentVolumeClaim", "name": "data"});
+        let victim = json!({"namespace": "batch", "kind": "Pod", "name": "low"});
+        let report = json!({
+            "changes": [{"object": web, "action": "Update", "diffHidden": true},
+                {"object": claim, "action": "Delete"}],
+            "workloads": [{"object": web, "replaced": 3, "created": 1, "fewestAvailable": 2,
+                "before": {"desired": 3, "available": 3}, "after": {"desired": 4, "available": 3}}],
+            "blocked": [{"workload": web, "pods": 1, "cause": "Rejected", "message": "no\u{1b}[2J"}],
+            "preemptions": [{"victim": victim, "workload": victim, "node": "node-1"}],
+            "volumes": [{"claim": claim, "volume": "pv", "capacity": "1Gi", "dataDeleted": true, "deferred": false}],
+            "hidden": 1,
+        });
+        let text = lines(&serde_json::from_value(report).unwrap(), "shop").join("\n");
+        insta::assert_snapshot!(text, @r"
+        change deployment.apps/web
+          (you may not read its fields)
+        delete persistentvolumeclaim/data
+
+        Pods:
+          deployment.apps/web: 1 created, 3 replaced; 3 of 4 available at the end, never fewer than 2
+
+        Would not run:
+          deployment.apps/web: 1 pod cannot be created: no\u{1b}[2J
+
+        Preemptions:
+          pod/low in batch is evicted from node-1 for a pod of higher priority
+
+        Volumes:
+          persistentvolumeclaim/data (1Gi) is deleted; its data is lost
+
+        Not shown:
+          1 entry, because you may not read the objects
+
+        Plan: 1 to change, 1 to delete.
+        ");
+        assert_eq!(lines(&Report::default(), "shop"), ["No changes."]);
+    }
+}
