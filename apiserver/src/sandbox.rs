@@ -61,15 +61,15 @@ pub struct Skipped {
 #[derive(Default)]
 struct Log {
     changes: Vec<Change>,
-    /// The UIDs of the objects that the user's requests created.
-    created_by_user: HashSet<Box<str>>,
+    /// The revisions that the user's requests wrote.
+    by_user: HashSet<u64>,
 }
 
 impl Log {
     fn add(&mut self, event: &Event, by_user: bool) {
         let object = Arc::clone(&event.object);
-        if by_user && event.previous.is_none() && !object.header.uid.is_empty() {
-            self.created_by_user.insert(object.header.uid.clone());
+        if by_user {
+            self.by_user.insert(event.revision);
         }
         let after = (event.kind == EventKind::Put).then(|| Arc::clone(&object));
         let before = event.previous.clone();
@@ -128,7 +128,7 @@ impl Sandbox {
 
     /// Whether a request of the user created the object.
     pub fn is_created_by_user(&self, object: &Object) -> bool {
-        self.log.lock().created_by_user.contains(&object.header.uid)
+        self.log.lock().by_user.contains(&object.created_revision)
     }
 
     /// Whether this version of an object was copied from the real cluster.

@@ -20,7 +20,7 @@ use crate::object::key_of;
 use crate::sandbox::Sandbox;
 use crate::storage::Storage;
 use rkube_api::ApiError;
-use rkube_store::{Key, Object, View};
+use rkube_store::{Key, Object, Scope, View};
 use std::sync::Arc;
 
 /// The group of join tokens.
@@ -113,8 +113,15 @@ impl Access {
         self.real_authorizer.decide(&self.user, &Attributes { namespace, ..*request }).is_ok()
     }
 
+    /// Whether the real cluster has neither this namespace nor objects that its forced removal has left behind.
     fn is_new_namespace(&self, namespace: &str) -> bool {
-        !namespace.is_empty() && creation_of(self.sandbox.base(), namespace).is_none()
+        let base = self.sandbox.base();
+        let has_objects = |resource: &str| {
+            base.range(&Scope::namespace(resource, namespace), None).next().is_some()
+        };
+        !namespace.is_empty()
+            && creation_of(base, namespace).is_none()
+            && !base.resources().iter().any(|(resource, _)| has_objects(resource))
     }
 
     fn concerns_only_the_plan(&self, copy: &Core, info: &RequestInfo) -> bool {

@@ -6,6 +6,7 @@ use super::limits::PlanLimits;
 use super::runtime::Runtime;
 use crate::audit::AuditContext;
 use crate::authn::users::Users;
+use crate::config::ApiServerConfig;
 use crate::config::access::UsersConfig;
 use crate::core::Core;
 use crate::crd::served;
@@ -70,7 +71,7 @@ impl Plan {
             stopping: ended.clone(),
         }));
         let access = Arc::new(Access::new(real, user.clone(), Arc::clone(&sandbox)));
-        let runtime = Runtime::start(Arc::clone(&sandbox), limits, ended, held).await?;
+        let runtime = Runtime::start(Arc::downgrade(&sandbox), limits, ended, held).await?;
         let fork = Fork { core, sandbox, access };
         let started = fork.clone();
         let start = async move {
@@ -104,22 +105,25 @@ impl Plan {
         query: Query,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, ApiError> {
-        let fork = self.fork.clone();
-        let (mut head, body) = request.into_parts();
-        let body = body::read_up_to(body, fork.config().limits.body_bytes);
-        let body = tokio::time::timeout(fork.config().request_timeout, body).await;
-        let body = body.map_err(|_| {
-            ApiError::new(Reason::Timeout, "Timeout: the request body was not received in time")
-        })??;
-        // The other extensions give access to the connection.
-        let audit: AuditContext = head.extensions.remove().unwrap_or_default();
-        head.extensions.clear();
-        head.extensions.insert(audit);
-        let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
-        let request = Request::from_parts(head, body);
-        let response = self.runtime.run(handle(fork, info, query, request)).await?;
+        let response = self.runtime.run(handle(self.fork.clone(), info, query, request)).await?;
         Ok(response.map(|body| self.runtime.relay(body)))
     }
+}
+
+/// Receives the whole request, and removes the extensions that give access to its connection.
+async fn receive(
+    config: &ApiServerConfig,
+    request: Request<RequestBody>,
+) -> Result<Request<RequestBody>, ApiError> {
+    let (mut head, body) = request.into_parts();
+    let body = body::read_up_to(body, config.limits.body_bytes);
+    let body = tokio::time::timeout(config.request_timeout, body).await.map_err(|_| {
+        ApiError::new(Reason::Timeout, "Timeout: the request body was not received in time")
+    })??;
+    let audit: AuditContext = head.extensions.remove().unwrap_or_default();
+    head.extensions.clear();
+    head.extensions.insert(audit);
+    Ok(Request::from_parts(head, Full::new(body).map_err(|never| match never {}).boxed_unsync()))
 }
 
 async fn handle(
@@ -128,6 +132,8 @@ async fn handle(
     query: Query,
     request: Request<RequestBody>,
 ) -> Result<Response<Body>, ApiError> {
+    // First, so that a client cannot stall between the check and the handler.
+    let request = receive(fork.config(), request).await?;
     let selector = query.get("fieldSelector").unwrap_or("").to_owned();
     let check = || fork.access.check(&fork.core, &info, &selector);
     check().inspect_err(|_| {

@@ -8,7 +8,7 @@ use crate::http::body::{Body, BoxError};
 use crate::sandbox::Sandbox;
 use futures::{StreamExt, stream};
 use rkube_api::{ApiError, Reason};
-use std::sync::Arc;
+use std::sync::Weak;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -27,7 +27,7 @@ pub struct Runtime {
 impl Runtime {
     /// Starts the thread, which runs until `ended` is cancelled or the plan expires. It drops `held` last.
     pub async fn start(
-        sandbox: Arc<Sandbox>,
+        sandbox: Weak<Sandbox>,
         limits: PlanLimits,
         ended: CancellationToken,
         held: impl Send + 'static,
@@ -39,7 +39,9 @@ impl Runtime {
             let _held = held;
             // The log would report simulated events as real ones.
             let _silence = tracing::subscriber::set_default(NoSubscriber::new());
-            let parked = move || sandbox.notify_parked();
+            // The reference is weak, because a stalled response keeps the runtime's callbacks alive.
+            let parked =
+                move || sandbox.upgrade().iter().for_each(|sandbox| sandbox.notify_parked());
             match Builder::new_current_thread().enable_all().on_thread_park(parked).build() {
                 Err(error) => drop(reply.send(Err(error))),
                 Ok(runtime) => {

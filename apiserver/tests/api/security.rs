@@ -40,6 +40,13 @@
 //! | The same for OIDC tokens; unverified email addresses | src/authn/users | users.rs |
 //! | Guessed join tokens | src/authn/join_token.rs, 128 bits, compared in constant time | access.rs joining_requires_a_valid_token |
 //! | Webhooks that block their own removal | src/admission/webhook/mod.rs | webhook_configurations_bypass_webhooks |
+//! | Using another user's plan; plans of nodes and join tokens | src/plans/mod.rs `find`, src/plans/access.rs `check_may_plan` | plans/access.rs a_plan_belongs_to_the_identity_that_created_it, machines_cannot_plan |
+//! | Reading real objects through a binding in a plan, or after a revocation | src/plans/access.rs | plans/access.rs a_binding_in_the_plan_reveals_no_real_object, a_removed_namespace_with_leftovers_is_not_new, real_permissions_count_as_they_are_now |
+//! | The same through the message of an admission policy | src/sandbox.rs `policies` | plans/access.rs a_policy_in_the_plan_quotes_no_real_object |
+//! | Tokens, exec, proxies and aggregated servers through a plan | src/server/sandboxed.rs, src/aggregation/proxy.rs `connect` | plans/side_effects.rs credentials_nodes_members_and_aggregated_apis_are_out_of_reach |
+//! | Connections to webhooks that a plan defines; side effects of real ones | src/admission/webhook/sandboxed.rs, src/crd/conversion.rs `webhook` | plans/side_effects.rs webhooks_that_the_plan_defines_or_redirects_are_not_called, real_webhooks_are_called_as_dry_runs |
+//! | Secrets of a plan in the audit log | src/server/filters.rs: the path is parsed without the prefix | plans/side_effects.rs only_the_users_requests_are_audited_and_secrets_stay_out |
+//! | Plans that exhaust memory, CPU or all slots | src/plans/limits.rs, src/plans/runtime.rs, store/src/fork.rs | plans/limits.rs, queued_plans_of_one_tenant_do_not_starve_another |
 //! | Ephemeral containers that bypass Pod Security (2023-2727) | src/admission/pod_security | policies.rs |
 //! | Annotations that bypass Pod Security, also when added by a status update or a Binding | src/admission/pod_security, api/src/docker.rs `validate_pod_update`, kubelet/src/pod/options.rs | their unit tests, e2e annotations_cannot_bypass_admission |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |

@@ -105,6 +105,19 @@ async fn a_binding_in_the_plan_reveals_no_real_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removed_namespace_with_leftovers_is_not_new() {
+    let h = server(&[]).await;
+    let (admin, secrets) = (h.admin(), "/api/v1/namespaces/shop/secrets");
+    admin.post(NAMESPACES, &named("shop")).await.expect(201);
+    admin.post(secrets, &named("left")).await.expect(201);
+    admin.delete("/api/v1/namespaces/shop").await.expect(200);
+    admin.put("/api/v1/namespaces/shop/finalize", &named("shop")).await.expect(200);
+    let plan = plan_as_administrator(&h).await;
+    plan.post(NAMESPACES, &named("shop")).await.expect(201);
+    plan.get(secrets).await.rejected(403, "Forbidden");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_copy_enforces_its_own_roles() {
     let h = server(&[]).await;
     let plan = Plan::of(&binder(&h).await).await;

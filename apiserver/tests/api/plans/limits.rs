@@ -77,3 +77,15 @@ async fn a_million_replicas_end_at_the_limit() {
     let rejected = plan.post(MAPS, &config_map("m")).await;
     assert_eq!(rejected.rejected(413, "RequestEntityTooLarge"), limit);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_list_of_skipped_effects_is_bounded_and_reports_its_overflow() {
+    let h = Harness::start().await;
+    let simulator = enable(&h, &[], generous());
+    let plan = Plan::of(&h.admin()).await;
+    for number in 0..105 {
+        plan.get(&format!("{MAPS}/m/stream-{number}")).await.rejected(400, "BadRequest");
+    }
+    let skipped = simulator.last.lock().upgrade().unwrap().fork.skipped();
+    assert_eq!((skipped.len(), &*skipped[0].what), (101, "further side effects"));
+}
