@@ -42,6 +42,11 @@ impl FailedNodes {
         FailedNodes { count, summary, first: by_name.take(MAX_LISTED_NODES).collect() }
     }
 
+    /// Each of upstream's reasons, and the number of nodes to which it applies.
+    pub fn reasons(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.summary.counts()
+    }
+
     /// The number of nodes.
     pub fn len(&self) -> usize {
         self.count

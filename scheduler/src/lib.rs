@@ -40,6 +40,7 @@ mod runner;
 pub mod scoring;
 pub mod snapshot;
 pub mod topology;
+pub mod verdict;
 pub mod volumes;
 
 pub use configuration::Configuration;

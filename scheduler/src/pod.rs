@@ -16,6 +16,7 @@ use rkube_api::affinity::{self, NodeTerm};
 use rkube_api::claims::claim_name;
 use rkube_api::host_port::HostPort;
 use rkube_api::selector::{LabelSelector, Operator, Requirement};
+use rkube_report::diagnostics::Verdict;
 use rkube_runtime::pod::Spec;
 use rkube_runtime::{ObjectKey, Pod};
 use std::cell::LazyCell;
@@ -81,6 +82,8 @@ pub struct PodInfo {
     pub scheduling_gates: Vec<String>,
     /// The reason and message of the `PodScheduled` condition, if it is False.
     pub unscheduled: Option<(String, String)>,
+    /// The annotation with the scheduler's last verdict.
+    pub verdict: Option<Box<str>>,
 }
 
 /// A claim that a pod uses.
@@ -194,6 +197,9 @@ impl PodInfo {
             claims: claims_of(pod, &key.namespace),
             resource_claims: ClaimRef::all(pod, &key.namespace),
             unscheduled: unscheduled_condition(pod),
+            verdict: waiting
+                .and_then(|_| meta.annotations.as_ref()?.get(Verdict::ANNOTATION))
+                .map(|text| text.as_str().into()),
             generation: pod.metadata.generation,
             labels: labels.iter().map(|(key, value)| (key[..].into(), value[..].into())).collect(),
             profile: profile.clone(),
@@ -232,6 +238,7 @@ impl PodInfo {
             scheduling_gates: _,
             resource_claims: _,
             unscheduled: _,
+            verdict: _,
             generation: _,
         } = self;
         Arc::ptr_eq(profile, &other.profile)

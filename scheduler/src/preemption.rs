@@ -39,13 +39,17 @@ pub(crate) fn find(
     if !pod.preempts || !snapshot.has_pods_below(pod.priority) {
         return None;
     }
-    let cure = ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED);
-    let nodes = failures.from(snapshot.next).filter(|(_, m)| m.reason.helped_by().intersects(cure));
+    let nodes = failures.from(snapshot.next).filter(|(_, m)| may_help(&m.reason));
     let candidates = nodes.filter_map(|(i, failure)| {
         let compute = || on_node(pod, &snapshot.nodes()[i], plugins, snapshot);
         failure.preemption.get_or_insert_with(compute).as_ref()
     });
     candidates.take(wanted).min_by_key(|candidate| candidate.cost).cloned()
+}
+
+/// Whether evicting pods may remove the reason.
+pub(crate) fn may_help(reason: &Reason) -> bool {
+    reason.helped_by().intersects(ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED))
 }
 
 /// Whether lower-priority pods are still terminating on the pod's nominated node.
@@ -70,6 +74,19 @@ pub(crate) fn fits_beside_nominated(
     }
     // The nominated pods may never be bound, so the pod must also fit without them.
     plugins.filter(pod, node)
+}
+
+/// The plugins and the node with the competing nominated pods added, if there are any.
+pub(crate) fn with_nominees(
+    pod: &PodInfo,
+    node: &NodeState,
+    plugins: &Plugins,
+    snapshot: &Snapshot,
+) -> Option<(Plugins, NodeState)> {
+    competing_nominees(pod, node).next()?;
+    let mut simulation = NodeSimulation::new(pod, node, plugins, snapshot);
+    competing_nominees(pod, node).for_each(|other| simulation.add(other));
+    Some((simulation.plugins, simulation.node))
 }
 
 /// The other pods nominated for the node with equal or higher priority.

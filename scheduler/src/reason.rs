@@ -38,6 +38,11 @@ impl Summary {
         self.texts.iter().map(|(text, nodes)| format!("{nodes} {text}")).collect()
     }
 
+    /// Each reason and its number of nodes.
+    pub fn counts(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.texts.iter().map(|(text, nodes)| (text.as_str(), *nodes))
+    }
+
     /// The events that may make any node feasible.
     pub fn helped_by(&self) -> ClusterEvents {
         self.helped_by.keys().copied().fold(ClusterEvents::default(), ClusterEvents::or)

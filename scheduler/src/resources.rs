@@ -65,6 +65,16 @@ impl Resources {
         sum
     }
 
+    /// The amount of any resource.
+    pub fn get(&self, name: &str) -> i64 {
+        match name {
+            "cpu" => self.cpu_milli,
+            "memory" => self.memory,
+            "ephemeral-storage" => self.ephemeral_storage,
+            _ => self.extended(name),
+        }
+    }
+
     /// The amount of an extended resource.
     pub fn extended(&self, name: &str) -> i64 {
         let found = self.extended.binary_search_by(|(n, _)| (**n).cmp(name));
@@ -86,7 +96,8 @@ impl Resources {
         self.each_extended(other, i64::saturating_sub);
     }
 
-    fn raise_to(&mut self, other: &Resources) {
+    /// Raises each amount to at least that of `other`.
+    pub(crate) fn raise_to(&mut self, other: &Resources) {
         self.cpu_milli = self.cpu_milli.max(other.cpu_milli);
         self.memory = self.memory.max(other.memory);
         self.ephemeral_storage = self.ephemeral_storage.max(other.ephemeral_storage);

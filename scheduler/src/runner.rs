@@ -22,6 +22,7 @@ use crate::queue::{Backoff, Queue};
 use crate::reason::ClusterEvents;
 use crate::resize;
 use crate::snapshot::Snapshot;
+use crate::verdict::{Unschedulable, Verdicts};
 use crate::volumes::feed::{self, Feed};
 use claiming::{Claiming, WriteResult};
 use futures::future::{BoxFuture, join_all};
@@ -29,6 +30,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Patch;
+use rkube_report::diagnostics::Verdict;
 use rkube_runtime::{
     Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict, is_terminal,
 };
@@ -129,6 +131,7 @@ impl Scheduler {
             reserving: JoinSet::new(),
             snapshot: Snapshot::default(),
             planner: Planner::new(self.config.tuning),
+            verdicts: Verdicts::new(Instant::now()),
             queue: Queue::new(self.config.backoff),
             requests: JoinSet::new(),
             notices: Vec::new(),
@@ -160,6 +163,7 @@ struct Runner {
     reserving: JoinSet<Outcome>,
     snapshot: Snapshot,
     planner: Planner,
+    verdicts: Verdicts,
     queue: Queue,
     requests: JoinSet<Outcome>,
     /// Gated pods whose condition still has to be written. At most one entry per pod.
@@ -237,7 +241,7 @@ impl Runner {
         let notices = self.notices.len().min(free);
         for pod in self.notices.split_off(self.notices.len() - notices) {
             let gates = "Scheduling is blocked due to non-empty scheduling gates";
-            self.report_unscheduled(pod, "SchedulingGated", gates.into(), None);
+            self.report_unscheduled(pod, "SchedulingGated", gates);
         }
         let batch = self.queue.take((free - notices).min(self.scheduler.config.batch));
         if batch.is_empty() {
@@ -611,22 +615,25 @@ impl Runner {
         let known = pod.unscheduled.as_ref();
         let reported =
             known.is_some_and(|(reason, text)| reason == "Unschedulable" && *text == message);
-        if reported && pod.nominated == fit_error.nominated {
-            return;
+        let (attempt, now) =
+            (Unschedulable { pod: &pod, error: fit_error, message: &message }, Instant::now());
+        let verdict = if reported && pod.nominated == fit_error.nominated {
+            let Some(changed) = self.verdicts.refresh(attempt, &self.snapshot, now) else { return };
+            Some(changed)
+        } else {
+            self.record(&pod, &pod, EventType::Warning, "FailedScheduling", &message);
+            self.verdicts.annotation(attempt, &self.snapshot, now)
+        };
+        let mut patch = condition(&pod, "Unschedulable", &message, Timestamp::now());
+        if verdict.is_some() || pod.verdict.is_some() {
+            patch["metadata"]["annotations"] = json!({Verdict::ANNOTATION: verdict});
         }
-        self.record(&pod, &pod, EventType::Warning, "FailedScheduling", &message);
-        self.report_unscheduled(pod, "Unschedulable", message, fit_error.nominated.as_deref());
+        self.write_status(pod, patch, fit_error.nominated.as_deref());
     }
 
-    fn report_unscheduled(
-        &mut self,
-        pod: Arc<PodInfo>,
-        reason: &'static str,
-        message: String,
-        nominated: Option<&str>,
-    ) {
-        let patch = condition(&pod, reason, &message, Timestamp::now());
-        self.write_status(pod, patch, nominated);
+    fn report_unscheduled(&mut self, pod: Arc<PodInfo>, reason: &'static str, message: &str) {
+        let patch = condition(&pod, reason, message, Timestamp::now());
+        self.write_status(pod, patch, None);
     }
 
     fn write_status(
@@ -640,7 +647,16 @@ impl Runner {
             patch["status"]["nominatedNodeName"] = nominated.into();
         }
         self.requests.spawn(async move {
-            let patched = client.patch_status::<Pod>(&pod.key, Patch::Strategic(patch)).await;
+            let send = |patch| client.patch_status::<Pod>(&pod.key, Patch::Strategic(patch));
+            let mut patched = send(patch.clone()).await;
+            // A policy or the size limit of annotations may reject the verdict, which must not hide the condition.
+            if let Err(error) = &patched
+                && classify_write_failure(error) == WriteFailure::Rejected
+                && !error.is_not_found()
+                && patch["metadata"].as_object_mut().and_then(|m| m.remove("annotations")).is_some()
+            {
+                patched = send(patch).await;
+            }
             Outcome::StatusWritten(pod, patched.map(drop))
         });
     }

@@ -14,6 +14,7 @@ use http::{Response, StatusCode};
 use rkube_api::registry::Target;
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
 use rkube_api::{ApiError, FieldError, GroupVersionKind};
+use rkube_report::diagnostics::Verdict;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -137,6 +138,7 @@ async fn bind(
         if let Some(status) = new["status"].as_object_mut() {
             status.remove("nominatedNodeName");
         }
+        remove_verdict(&mut new);
         set_scheduled(&mut new, &metadata::time(cx.now));
         if carry_metadata(binding, &mut new) {
             let mut errors = kind.strategy.validate(&new);
@@ -161,6 +163,17 @@ fn carry_metadata(binding: &Value, pod: &mut Value) -> bool {
         }
     }
     any
+}
+
+/// Removes the annotation that explained why the pod was unschedulable.
+fn remove_verdict(pod: &mut Value) {
+    let metadata = metadata::of(pod);
+    if let Some(Value::Object(annotations)) = metadata.get_mut("annotations")
+        && annotations.remove(Verdict::ANNOTATION).is_some()
+        && annotations.is_empty()
+    {
+        metadata.remove("annotations");
+    }
 }
 
 /// Sets the condition `PodScheduled`.

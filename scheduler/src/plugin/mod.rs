@@ -118,6 +118,18 @@ macro_rules! plugins {
                 Ok(())
             }
 
+            /// Runs every filter. Returns the set of those that reject the node as a bit mask, and their reasons.
+            pub(crate) fn failures(&self, pod: &PodInfo, node: &NodeState) -> (u32, Vec<Reason>) {
+                let (mut filters, mut reasons) = (0, Vec::new());
+                $(if is_on(pod, PluginIndex::$Plugin)
+                    && let Err(reason) = self.$module.filter(pod, node).map_err(Reason::$Plugin)
+                {
+                    filters |= 1 << PluginIndex::$Plugin as u32;
+                    reasons.push(reason);
+                })+
+                (filters, reasons)
+            }
+
             /// See [`Plugin::is_local`].
             pub fn are_local(&self) -> bool {
                 $(self.$module.is_local())&&+

@@ -240,7 +240,7 @@ impl Runner {
         now: Instant,
     ) -> ClusterEvents {
         self.record(pod, pod, EventType::Warning, "FailedScheduling", &message);
-        self.report_unscheduled(pod.clone(), "SchedulerError", message, None);
+        self.report_unscheduled(pod.clone(), "SchedulerError", &message);
         self.count_error(pod);
         self.queue.failed(&pod.uid, now);
         self.forget(&pod.uid).or(ClusterEvents::VOLUMES_CHANGED)

@@ -85,6 +85,12 @@ impl Fake {
                 if version.is_some() && version != live.metadata.resource_version.as_deref() {
                     return Some((409, status("Conflict", 409)));
                 }
+                if let Some(annotations) = sent["metadata"].get("annotations") {
+                    if key.name == "guarded" {
+                        return Some((422, status("Invalid", 422)));
+                    }
+                    live.metadata.annotations = serde_json::from_value(annotations.clone()).ok();
+                }
                 live.status = serde_json::from_value(sent["status"].clone()).unwrap();
                 self.patches.lock().push(sent);
                 Some((200, serde_json::to_value(self.next(live)).unwrap()))
@@ -384,8 +390,22 @@ async fn unschedulable_pod_gets_a_condition_and_is_bound_once_it_fits() {
         (&json!("False"), &json!("Unschedulable"))
     );
     assert_eq!(condition["message"], event.message);
+    let annotations = r.fake.patches.lock()[0]["metadata"]["annotations"].clone();
+    let verdict = Verdict::of(&serde_json::from_value(annotations).unwrap()).unwrap();
+    assert_eq!(verdict.groups[0].closest, "n");
     r.add_node("m", "2");
     assert_eq!(r.bound_to("a").await, "m");
+    r.end().await;
+}
+
+#[tokio::test]
+async fn condition_is_written_if_the_verdict_is_rejected() {
+    let r = start(&[]);
+    r.add_pod(pod("guarded", "1"));
+    while r.fake.patches.lock().is_empty() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(r.fake.patches.lock()[0]["status"]["conditions"][0]["reason"], "Unschedulable");
     r.end().await;
 }
 

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 /// Why a pod is unschedulable, with the numbers from which a client derives a remedy.
 ///
 /// The scheduler writes it in the same request as the `PodScheduled` condition, and the API server removes it when it
-/// binds the pod. Its size does not depend on the number of nodes. A pod whose volumes or devices failed after it was
-/// assigned a node has a condition with another reason than `Unschedulable`, and the verdict does not apply.
+/// binds the pod. It applies only while that condition has the reason `Unschedulable`. Its size does not depend on the
+/// number of nodes. When a large cluster has many different pending pods, some get their verdict only at a later
+/// scheduling attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Verdict {
