@@ -15,6 +15,7 @@ use crate::http::query::Query;
 use crate::http::request_info::RequestInfo;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
+use crate::monitoring::denials::Denials;
 use crate::monitoring::diagnostics::Diagnostics;
 use crate::monitoring::health::CaughtUp;
 use crate::monitoring::metrics::Metrics;
@@ -77,6 +78,8 @@ pub struct Core {
     pub metrics: Metrics,
     /// The health and metrics of other components in this process.
     pub diagnostics: Diagnostics,
+    /// The requests that were denied to pods and are yet to be recorded.
+    pub denials: Denials,
     /// Cancelled when watches must end.
     pub stopping: CancellationToken,
     /// The served kinds, including custom ones, and their discovery documents.

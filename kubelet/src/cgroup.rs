@@ -10,7 +10,7 @@ mod systemd;
 mod usage;
 
 pub use statistics::{DeviceIo, Statistics};
-pub use usage::{Limits, Usage};
+pub use usage::{Limits, MemoryPeak, Usage};
 
 use crate::pod::resize;
 use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};

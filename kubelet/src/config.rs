@@ -14,6 +14,8 @@ pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
     imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
 const DEFAULT_BUILD_CACHE_MIB: u64 = 10 << 10;
+const DELETED_POD_LOG_MAX_AGE_SECONDS: u64 = 24 * 3600;
+const DELETED_POD_LOG_MAX_BYTES: u64 = 256 << 20;
 /// The highest PID limit that the kernel accepts.
 const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods terminate last; both stages fit into systemd's stop timeout for a service.
@@ -195,6 +197,14 @@ pub struct KubeletConfig {
     #[arg(long, default_value_t = 5)]
     #[arg(value_name = "N", help_heading = "Container logs")]
     pub container_log_max_files: usize,
+    /// Time in seconds for which the logs of a deleted pod are kept; 0 keeps none
+    #[arg(long, default_value_t = DELETED_POD_LOG_MAX_AGE_SECONDS)]
+    #[arg(value_name = "SECONDS", help_heading = "Container logs")]
+    pub deleted_pod_log_max_age: u64,
+    /// Size in bytes of all the logs of deleted pods that the node keeps; 0 keeps none
+    #[arg(long, default_value_t = DELETED_POD_LOG_MAX_BYTES)]
+    #[arg(value_name = "BYTES", help_heading = "Container logs")]
+    pub deleted_pod_log_max_size: u64,
     /// Interval in seconds between renewals of the node's lease
     #[arg(long, default_value_t = 10)]
     #[arg(value_name = "SECONDS", help_heading = "Node")]
@@ -247,6 +257,8 @@ impl Default for KubeletConfig {
             shutdown_check: None,
             container_log_max_size: 10 << 20,
             container_log_max_files: 5,
+            deleted_pod_log_max_age: DELETED_POD_LOG_MAX_AGE_SECONDS,
+            deleted_pod_log_max_size: DELETED_POD_LOG_MAX_BYTES,
             lease_renew_seconds: 10,
         }
     }

@@ -2,10 +2,11 @@
 
 use crate::allocations::Allocations;
 use crate::builds::Builds;
-use crate::cgroup::Cgroups;
+use crate::cgroup::{Cgroups, names};
 use crate::config::KubeletConfig;
 use crate::csi::Csi;
 use crate::devices::Devices;
+use crate::diagnostics::Diagnostics;
 use crate::dra::Dra;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
@@ -119,6 +120,8 @@ pub struct Context {
     pub prober: Prober,
     /// Results of probes, for `/metrics/probes`.
     pub probe_results: ProbeResults,
+    /// What `rkubectl why` reads from the node.
+    pub diagnostics: Diagnostics,
     /// The node's addresses and allocatable resources.
     pub place: Placement,
     /// The resources allocated to pods.
@@ -168,6 +171,7 @@ impl Context {
             allocations: Allocations::default(),
             owners: Mutex::default(),
             probe_results: ProbeResults::default(),
+            diagnostics: Diagnostics::default(),
             config,
             client,
             runtime,
@@ -184,6 +188,15 @@ impl Context {
     /// true if the exit was already reported.
     pub fn own(&self, id: &str, uid: &str) -> bool {
         self.owners.lock().own(id, uid)
+    }
+
+    /// Reads the memory of a container in which a process was OOM-killed, before the runtime removes its cgroup.
+    pub fn on_oom_kill(&self, id: &str) {
+        let Some(uid) = self.owners.lock().owner(id).map(str::to_owned) else { return };
+        let cgroup = names::of_container(&self.config.cgroup_of(&uid), id);
+        if let Some(sample) = self.cgroups.memory_peak(&cgroup) {
+            self.diagnostics.oom_samples.record(id, sample);
+        }
     }
 
     /// Removes the owner entries of a pod's containers and sandboxes.

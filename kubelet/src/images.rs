@@ -8,6 +8,7 @@ use crate::keyed_locks::KeyedLocks;
 use crate::node::images::reported;
 use crate::objects::Objects;
 use crate::pod::mounted;
+use crate::push::{Registry, hosts};
 use crate::recorder::Recorder;
 use crate::sharing::{self, SharedImage, Sharing};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
@@ -20,6 +21,7 @@ use rkube_cri::config::AuthConfig;
 use rkube_cri::store::PlatformImage;
 use rkube_cri::{CriError, Image, Runtime, Store};
 use rkube_runtime::EventType;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -50,6 +52,8 @@ pub struct Images {
     pub store: Store,
     pub sharing: Sharing,
     runtime: Arc<dyn Runtime>,
+    /// The runtime's socket.
+    socket: PathBuf,
     objects: Arc<Objects>,
     recorder: Recorder,
     pull_locks: KeyedLocks,
@@ -75,6 +79,7 @@ impl Images {
             store,
             sharing,
             runtime,
+            socket: endpoint.into(),
             objects,
             recorder,
             pull_locks: KeyedLocks::default(),
@@ -276,6 +281,12 @@ impl Images {
             }
         }
         Err(joined(failures, image))
+    }
+
+    /// The repository of a pod's image, with the first credentials that a pull tries.
+    pub async fn registry(&self, pod: &Pod, image: &str) -> sharing::Result<Registry> {
+        let credentials = self.credentials(pod, image).await.into_iter().next();
+        Registry::for_pull(&hosts::directory(&self.socket), image, credentials.unwrap_or_default())
     }
 
     async fn credentials(&self, pod: &Pod, image: &str) -> Vec<AuthConfig> {

@@ -15,7 +15,9 @@ pub mod context;
 mod credentials;
 mod csi;
 mod ctr;
+mod deleted_logs;
 mod devices;
+mod diagnostics;
 mod dra;
 mod eviction;
 mod file_sync;
@@ -169,6 +171,8 @@ async fn run_node(
     });
     let (followed, shared) = (context.clone(), context.clone());
     let _catalog = tasks.spawn("image-catalog", move || sharing::upkeep::watch(followed.clone()));
+    let deleted_logs = deleted_logs::DeletedLogs::new(&context.config);
+    let _deleted_logs = tasks.spawn("deleted-logs", move || deleted_logs.clone().run());
     let status_context = context.clone();
     let _node = tasks
         .spawn("node-status", move || node::register::run(status_context.clone(), machine.clone()));

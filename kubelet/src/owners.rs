@@ -24,6 +24,11 @@ impl Owners {
         place.and_then(|place| self.ended.remove(place)).is_some()
     }
 
+    /// The pod that `id` belongs to.
+    pub fn owner(&self, id: &str) -> Option<&str> {
+        self.pods.get(id).map(String::as_str)
+    }
+
     /// The pod to notify that `id` has exited. If there is none, the exit is buffered for the future owner.
     pub fn on_ended(&mut self, id: &str) -> Option<String> {
         let owner = self.pods.get(id).cloned();

@@ -61,6 +61,10 @@ impl Known {
         named.next_back().cloned()
     }
 
+    pub fn get(&self, uid: &str) -> Option<Arc<Pod>> {
+        self.pods.read().get(uid).cloned()
+    }
+
     pub fn all(&self) -> Vec<Arc<Pod>> {
         self.pods.read().values().cloned().collect()
     }
@@ -402,6 +406,7 @@ impl Pods {
                 }
             }
             RuntimeMessage::Event(Event::OutOfMemory { id }) => {
+                self.context.on_oom_kill(&id);
                 tracing::warn!(container = id, "a process in the container was OOM-killed");
             }
         }

@@ -17,6 +17,7 @@ mod csi;
 mod custom;
 mod definitions;
 mod devices;
+mod diagnostics;
 mod dns;
 mod docker_pods;
 mod docker_volumes;
@@ -108,6 +109,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("kinds", kinds::TESTS),
         ("node", node::TESTS),
         ("containers", containers::TESTS),
+        ("diagnostics", diagnostics::TESTS),
         ("pod_fields", pod_fields::TESTS),
         ("pod_network", pod_network::TESTS),
         ("policies", policies::TESTS),

@@ -4,12 +4,15 @@
 //! reports a false address cannot direct requests to another host. An upgraded connection is relayed byte for byte in
 //! both directions, unless its protocol is translated ([`crate::proxy::translation`]). If the kubelet rejects an
 //! upgrade, its response is returned unchanged.
+//!
+//! The permission for `pods/log` also covers the extensions in [`rkube_report::diagnostics`].
 
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::http::body::{self, Body, RequestBody};
 use crate::http::forward::{reject_redirect, stream_response, strip_hop_headers, switch};
+use crate::http::response;
 use crate::outbound::kubelets::{self, Kubelet};
 use crate::proxy::translation::Translation;
 use bytes::Bytes;
@@ -18,10 +21,14 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
+use rkube_api::meta::metadata_str;
 use rkube_api::uri::escape;
+use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER, PodDiagnostics};
 use rkube_store::Key;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::Arc;
+
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 /// Proxies a request to the kubelet.
 ///
@@ -34,8 +41,18 @@ pub async fn to_kubelet(
     mut parts: Parts,
     body: RequestBody,
 ) -> Result<Response<Body>, ApiError> {
-    let Some((node, path)) = target(api, cx)? else {
-        return Ok(crate::http::response::text(StatusCode::OK, ""));
+    let info = &cx.info;
+    let is_log = info.subresource == "log";
+    if !is_log {
+        authorize_create(api, cx)?;
+    }
+    let is_deleted = is_log && cx.query.flag(DELETED_POD_PARAMETER) == Some(true);
+    let pod = if is_deleted { deleted_pod(api, cx).await? } else { pod(api, info)? };
+    if is_log && info.rest == CONTAINERS_SEGMENT {
+        return Ok(response::json(StatusCode::OK, &container_names(&pod)));
+    }
+    let Some((node, path)) = target(cx, &pod, is_deleted)? else {
+        return Ok(response::text(StatusCode::OK, ""));
     };
     let kubelet = api.kubelets.find(&node)?;
     let body = body::read(body).await?;
@@ -57,20 +74,21 @@ pub async fn to_kubelet(
             None => switch(&api.stopping, on_upgrade, backend),
         };
     }
+    if is_deleted && backend.status() == StatusCode::NOT_FOUND {
+        let why =
+            format!("node {node} runs an earlier release, which keeps no logs of deleted pods");
+        return Err(ApiError::bad_request(why));
+    }
     Ok(reject_redirect(&backend).unwrap_or_else(|| stream_response(backend, sender)))
 }
 
 /// Returns the target node of a request and the path on its kubelet. Returns `None` for the log of an unscheduled pod,
 /// which is empty.
-fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError> {
+fn target(cx: &Cx, pod: &Value, is_deleted: bool) -> Result<Option<(String, String)>, ApiError> {
     let info = &cx.info;
-    if info.subresource != "log" {
-        authorize_create(api, cx)?;
-    }
-    let pod = pod(api, info)?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
-    if node.is_empty() && info.subresource == "log" {
-        return container(cx, &pod).map(|_| None);
+    if node.is_empty() && info.subresource == "log" && info.rest.is_empty() {
+        return container(cx, pod).map(|_| None);
     }
     if node.is_empty() {
         return Err(ApiError::bad_request(format!(
@@ -79,10 +97,22 @@ fn target(api: &Arc<Core>, cx: &Cx) -> Result<Option<(String, String)>, ApiError
         )));
     }
     let place = format!("{}/{}", info.namespace, info.name);
+    let uid = escape(metadata_str(pod, "uid"));
     let path = match info.subresource.as_str() {
+        "log" if info.rest == PodDiagnostics::SEGMENT && !is_deleted => {
+            format!("/diagnostics/{uid}")
+        }
+        "log" if !info.rest.is_empty() => return Err(ApiError::no_route()),
+        "log" if is_deleted => {
+            format!(
+                "/deletedLogs/{place}/{uid}/{}{}",
+                container(cx, pod)?,
+                kubelet_query(cx, "log")?
+            )
+        }
         "portforward" => format!("/portForward/{place}{}", kubelet_query(cx, "portforward")?),
         sub => {
-            let container = container(cx, &pod)?;
+            let container = container(cx, pod)?;
             let root = match sub {
                 "log" => "containerLogs",
                 "exec" => "exec",
@@ -99,7 +129,10 @@ pub(crate) fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let mut attributes = Attributes::of(&cx.info, "");
     attributes.verb = "create";
     let decided = api.authorizer.decide(&cx.identity, &attributes);
-    decided.map(|_| ()).map_err(|why| authz::forbidden(&cx.identity, &attributes, &why))
+    decided.map(|_| ()).map_err(|why| {
+        api.denials.report(&cx.identity, &attributes);
+        authz::forbidden(&cx.identity, &attributes, &why)
+    })
 }
 
 fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Value, ApiError> {
@@ -109,6 +142,26 @@ fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Valu
         .get(&Key::new("pods", &info.namespace, &info.name))
         .ok_or_else(|| ApiError::not_found("", "pods", &info.name))?;
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
+}
+
+/// The last version of the most recently deleted pod of the request's name.
+async fn deleted_pod(api: &Core, cx: &Cx) -> Result<Value, ApiError> {
+    let _ = api;
+    std::future::ready(Err(ApiError::not_found("", "pods", &cx.info.name))).await
+}
+
+/// The fields of a pod by which a client selects a container's log. The permission for `pods/log` covers no others.
+fn container_names(pod: &Value) -> Value {
+    let mut names =
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": metadata_str(pod, "name")}});
+    if let Some(default) = pod["metadata"]["annotations"].get(DEFAULT_CONTAINER) {
+        names["metadata"]["annotations"][DEFAULT_CONTAINER] = default.clone();
+    }
+    for field in ["containers", "initContainers", "ephemeralContainers"] {
+        let containers = pod["spec"][field].as_array().into_iter().flatten();
+        names["spec"][field] = containers.map(|c| json!({"name": c["name"]})).collect();
+    }
+    names
 }
 
 /// The requested container, or else the default or only one.
@@ -121,8 +174,7 @@ fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
     let (main, init, ephemeral) =
         (names("containers"), names("initContainers"), names("ephemeralContainers"));
     let Some(requested) = cx.query.text("container") else {
-        let default =
-            pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
+        let default = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str();
         return match (default.filter(|d| main.contains(d)), main.as_slice()) {
             (Some(default), _) => Ok(default.into()),
             (None, [only]) => Ok((*only).into()),

@@ -109,7 +109,12 @@ async fn create_absent(
 /// 403 without it.
 pub async fn authorize_create(api: &Core, cx: &Cx) -> Result<(), ApiError> {
     let info = RequestInfo { verb: "create", ..cx.info.clone() };
-    api.authorizer.authorize(&cx.identity, &authz::Attributes::of(&info, "")).await
+    let attributes = authz::Attributes::of(&info, "");
+    api.authorizer.authorize(&cx.identity, &attributes).await.inspect_err(|error| {
+        if error.reason == Reason::Forbidden {
+            api.denials.report(&cx.identity, &attributes);
+        }
+    })
 }
 
 fn no_revision(kind: &Kind, name: &str) -> ApiError {

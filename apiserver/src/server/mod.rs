@@ -8,6 +8,7 @@ mod background;
 #[cfg(test)]
 mod cluster_tests;
 mod connection;
+mod denials;
 pub(crate) mod filters;
 mod issuer_discovery;
 pub mod local;
@@ -29,6 +30,7 @@ use crate::ids::HexId;
 use crate::join::{self, NewToken};
 use crate::keyring::Keyring;
 use crate::membership::{requests, snapshot, store_setup};
+use crate::monitoring::denials::Denials;
 use crate::monitoring::diagnostics::Diagnostics;
 use crate::monitoring::health::CaughtUp;
 use crate::monitoring::metrics::Metrics;
@@ -180,6 +182,7 @@ impl ApiServer {
             authenticator,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
+            denials: Denials::default(),
             stopping,
             served,
             openapi: OpenApi::new(),

@@ -65,6 +65,9 @@ pub async fn route(
         audit.annotate("authorization.k8s.io/reason", &reason);
     }
     if let Err(denial) = authorized {
+        if denial.reason == Reason::Forbidden {
+            api.denials.report(identity, &attributes);
+        }
         return plain_error(&denial);
     }
     if api.sandbox().is_none()

@@ -118,6 +118,9 @@ pub const LOGS: &str = "Examples:
   # Read the log of a container from before its last restart
   rkubectl logs db-0 -c postgres --previous
 
+  # Read the log of the pod that a StatefulSet has replaced
+  rkubectl logs db-0 --deleted
+
   # Print the last ten minutes of all pods that have a label
   rkubectl logs -l app=web --since=10m --tail=-1 --prefix";
 

@@ -4,9 +4,10 @@ use crate::client::query;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pods;
-use crate::resource::Info;
+use crate::resource::{self, Info};
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
+use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER};
 use std::time::Duration;
 
 /// Print the logs of a container in a pod.
@@ -20,6 +21,9 @@ pub struct LogsArgs {
     /// Print the log of the container's previous instance
     #[arg(long, short = 'p')]
     previous: bool,
+    /// Print the log of the most recently deleted pod of this name, even if a new pod has the name
+    #[arg(long, conflicts_with = "selector")]
+    deleted: bool,
     /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
@@ -71,11 +75,11 @@ struct Source {
 }
 
 pub async fn run(ctx: &Context, args: &LogsArgs) -> Result<()> {
-    let pods = chosen_pods(ctx, args).await?;
+    let (pods, is_deleted) = chosen_pods(ctx, args).await?;
     let mut sources = Vec::new();
     for pod in &pods {
         for container in chosen_containers(ctx, args, pod)? {
-            sources.push(source(args, pod, &container));
+            sources.push(source(args, pod, &container, is_deleted));
         }
     }
     if args.follow && sources.len() > args.max_log_requests {
@@ -95,7 +99,8 @@ pub async fn run(ctx: &Context, args: &LogsArgs) -> Result<()> {
     Ok(())
 }
 
-async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<Vec<Info>> {
+/// The pods, and whether they are deleted.
+async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<(Vec<Info>, bool)> {
     if let Some(selector) = &args.selector {
         if !args.args.is_empty() {
             return Err(Error::msg("only a selector (-l) or a POD name is allowed"));
@@ -104,13 +109,25 @@ async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<Vec<Info>> {
         if found.is_empty() {
             ctx.io.note(format!("No resources found in {} namespace.", ctx.namespace().await?));
         }
-        return Ok(found);
+        return Ok((found, false));
     }
     let Some(first) = args.args.first() else {
         return Err(Error::Plain("error: expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]'.\nPOD or TYPE/NAME is a required argument for the logs command\nSee 'rkubectl logs -h' for help and examples".into()));
     };
     let namespace = ctx.namespace().await?;
+    if args.deleted {
+        return Ok((vec![deleted_pod(ctx, first).await?], true));
+    }
     let found = pods::resolve(ctx, first, args.pod_running_timeout).await;
+    if found.as_ref().is_err_and(Error::is_not_found)
+        && let Ok(pod) = deleted_pod(ctx, first).await
+    {
+        ctx.io.note(format!(
+            "Pod {:?} was deleted; showing the log that its node has kept.",
+            pod.name
+        ));
+        return Ok((vec![pod], true));
+    }
     let mut found = found.map_err(|e| match e.is_not_found() {
         true => Error::msg(format!(
             "error from server (NotFound): {} in namespace {namespace:?}",
@@ -122,7 +139,26 @@ async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<Vec<Info>> {
         ctx.io.note(format!("Found {} pods, using pod/{}", found.len(), found[0].name));
         found.truncate(1);
     }
-    Ok(found)
+    Ok((found, false))
+}
+
+/// The most recently deleted pod of a name, with the names of its containers.
+async fn deleted_pod(ctx: &Context, typed: &str) -> Result<Info> {
+    let (kind, name) = typed.split_once('/').unwrap_or(("pods", typed));
+    let mut pod = resource::bare(ctx, ctx.resource(kind).await?, name).await?;
+    if pod.resource.plural != "pods" || !pod.resource.group.is_empty() {
+        return Err(Error::msg(format!("--deleted requires the name of a pod, not {typed}")));
+    }
+    // No container has this name, so a server without the feature sends no log of a new pod.
+    let options = query(&[(DELETED_POD_PARAMETER, "true".into()), ("container", "-".into())]);
+    let path = format!("{}/log/{CONTAINERS_SEGMENT}{options}", pod.path());
+    pod.object = ctx.http().await?.get(&path).await.map_err(|error| match error.status() {
+        Some(status) if status.code == 400 => {
+            Error::msg("this server keeps no logs of deleted pods")
+        }
+        _ => error,
+    })?;
+    Ok(pod)
 }
 
 fn chosen_containers(ctx: &Context, args: &LogsArgs, pod: &Info) -> Result<Vec<String>> {
@@ -136,13 +172,14 @@ fn chosen_containers(ctx: &Context, args: &LogsArgs, pod: &Info) -> Result<Vec<S
     Ok(vec![name])
 }
 
-fn source(args: &LogsArgs, pod: &Info, container: &str) -> Source {
+fn source(args: &LogsArgs, pod: &Info, container: &str, is_deleted: bool) -> Source {
     let mut pairs = vec![("container", container.to_owned())];
     let mut switch = |name, on: bool| {
         if on {
             pairs.push((name, "true".to_owned()));
         }
     };
+    switch(DELETED_POD_PARAMETER, is_deleted);
     switch("follow", args.follow);
     switch("previous", args.previous);
     switch("timestamps", args.timestamps);

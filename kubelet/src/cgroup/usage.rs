@@ -41,6 +41,19 @@ pub struct Limits {
     pub memory: Option<u64>,
 }
 
+/// The highest memory usage of a cgroup and its descendants, and their OOM kills.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryPeak {
+    /// In bytes; `None` on v2 before Linux 5.19.
+    pub peak: Option<u64>,
+    /// In bytes; `None` if unlimited.
+    pub limit: Option<u64>,
+    /// How often a limit caused an OOM; `None` on v1.
+    pub limit_ooms: Option<u64>,
+    /// The processes that the OOM killer terminated for any reason. v1 does not count those of descendants.
+    pub kills: u64,
+}
+
 /// v1 reports "no limit" as the largest whole number of pages, which is above this value.
 const UNLIMITED: u64 = 1 << 62;
 
@@ -56,6 +69,25 @@ impl Cgroups {
         let dir = below(self.v2.as_deref()?, cgroup);
         let cpu = field(&dir, "cpu.stat", "usage_usec")? * 1000;
         usage(cpu, &dir, ["memory.current", "inactive_file", "anon"])
+    }
+
+    /// The memory peak of a cgroup; `None` if it does not exist.
+    pub fn memory_peak(&self, cgroup: &str) -> Option<MemoryPeak> {
+        if let Some(dir) = self.v1_dir("memory", cgroup) {
+            return Some(MemoryPeak {
+                peak: Some(number(&dir, "memory.max_usage_in_bytes")?),
+                limit: number(&dir, "memory.limit_in_bytes").filter(|bytes| *bytes < UNLIMITED),
+                limit_ooms: None,
+                kills: field(&dir, "memory.oom_control", "oom_kill").unwrap_or(0),
+            });
+        }
+        let dir = below(self.v2.as_deref()?, cgroup);
+        Some(MemoryPeak {
+            peak: number(&dir, "memory.peak"),
+            limit: number(&dir, "memory.max"),
+            limit_ooms: Some(field(&dir, "memory.events", "oom")?),
+            kills: field(&dir, "memory.events", "oom_kill").unwrap_or(0),
+        })
     }
 
     /// The limits of a cgroup; `None` if it does not exist.
@@ -129,12 +161,16 @@ mod tests {
             ("cpu.max", "max 100000\n"),
             ("cpu.weight", "39\n"),
             ("memory.max", "max\n"),
+            ("memory.peak", "950\n"),
+            ("memory.events", "max 7\noom 1\noom_kill 2\n"),
         ];
         write(&root.path().join("podx"), &files);
         let found = Cgroups { v1: Vec::new(), v2: Some(root.path().to_owned()) };
         assert_eq!(found.usage("/podx"), Some(USAGE));
         let limits = Limits { shares: 998, quota: None, period: 100_000, memory: None };
         assert_eq!(found.limits("/podx"), Some(limits));
+        let peak = MemoryPeak { peak: Some(950), limit: None, limit_ooms: Some(1), kills: 2 };
+        assert_eq!((found.memory_peak("/podx"), found.memory_peak("/gone")), (Some(peak), None));
         assert_eq!((found.usage("/gone"), found.limits("/gone")), (None, None));
     }
 

@@ -156,9 +156,11 @@ impl Manager {
             recorder.node(&config.node_name, EventType::Warning, "EvictionThresholdMet", text);
         }
         if threshold.signal.is_disk_signal() {
+            if reclaim::deleted_logs(&self.context).await && self.is_relieved() {
+                return None;
+            }
             reclaim::reclaim(&self.context, &pods).await;
-            let seen = self.observe();
-            if !self.thresholds.iter().any(|threshold| is_met(threshold, &seen, true)) {
+            if self.is_relieved() {
                 return None;
             }
         }
@@ -174,6 +176,12 @@ impl Manager {
         self.orders.send((first.uid.clone(), PodEvent::Evicted(eviction))).await.ok()?;
         crate::metrics::count_eviction(threshold.signal.to_string());
         Some(first.uid)
+    }
+
+    /// Whether reclaiming has freed enough, so that no pod needs to be evicted.
+    fn is_relieved(&self) -> bool {
+        let seen = self.observe();
+        !self.thresholds.iter().any(|threshold| is_met(threshold, &seen, true))
     }
 
     /// Evicts pods that exceed their ephemeral storage limits.

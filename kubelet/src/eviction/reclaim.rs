@@ -1,7 +1,8 @@
-//! Frees disk space before any pod is evicted: removes the build cache, unused images, and the containers and volumes
-//! of terminated pods. Their logs are kept.
+//! Frees disk space before any pod is evicted: removes the logs of deleted pods, the build cache, unused images, and
+//! the containers and volumes of terminated pods. The logs of terminated pods are kept.
 
 use crate::context::Context;
+use crate::deleted_logs::DeletedLogs;
 use crate::gc::uses_image;
 use crate::images::is_collectable;
 use crate::pod::containers::specs;
@@ -13,6 +14,12 @@ use kube::ResourceExt;
 use rkube_cri::{Container, ContainerState, Image};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Removes the logs of deleted pods, and returns whether there were any.
+pub async fn deleted_logs(context: &Context) -> bool {
+    let logs = DeletedLogs::new(&context.config);
+    tokio::task::spawn_blocking(move || logs.clear()).await.unwrap_or(false)
+}
 
 /// Reclaims disk space. A failed removal is retried at the next call.
 pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {

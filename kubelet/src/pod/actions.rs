@@ -13,7 +13,7 @@ use super::{demands, layer, lifecycle, mounted, resize, stray_task, views, volum
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
-use crate::files::remove_dir_if_exists;
+use crate::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
 use crate::mounts::unmount_below;
 use crate::node::machine::max_tasks;
@@ -713,7 +713,8 @@ pub async fn clean(
         context.volumes.detach_unused_devices()?;
         if let Some((namespace, name)) = name {
             let logs = config.log_dir(&namespace, &name, &uid);
-            remove_dir_if_exists(&logs)
+            DeletedLogs::new(config)
+                .keep(&logs)
                 .map_err(|e| format!("failed to remove {}: {e}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);

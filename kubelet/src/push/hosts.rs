@@ -1,4 +1,4 @@
-//! Selects the server for a push from containerd's `hosts.toml` files.
+//! Selects the server for a push or a pull from containerd's `hosts.toml` files.
 
 use http::Uri;
 use std::io::ErrorKind;
@@ -30,6 +30,15 @@ pub fn directory(socket: &Path) -> PathBuf {
 
 /// Reads the configuration for pushes to a registry, as it appears in image names.
 pub fn for_push(root: &Path, registry: &str) -> Result<Host, String> {
+    read(root, registry, "push")
+}
+
+/// Like [`for_push`], for the first server at which a pull resolves a name.
+pub fn for_pull(root: &Path, registry: &str) -> Result<Host, String> {
+    read(root, registry, "resolve")
+}
+
+fn read(root: &Path, registry: &str, capability: &str) -> Result<Host, String> {
     let escaped = registry.rsplit_once(':').map(|(host, port)| format!("{host}_{port}_"));
     let names = escaped.as_deref().into_iter().chain([registry, "_default"]);
     let Some(dir) = names.map(|name| root.join(name)).find(|dir| dir.is_dir()) else {
@@ -42,23 +51,23 @@ pub fn for_push(root: &Path, registry: &str) -> Result<Host, String> {
         }
         text => text
             .map_err(|error| error.to_string())
-            .and_then(|text| select(&text, &dir, registry))
+            .and_then(|text| select(&text, &dir, registry, capability))
             .map_err(|why| format!("{}: {why}", file.display())),
     }
 }
 
-/// The first host that has the capability `push`. Pushes bypass mirrors that lack it.
-fn select(text: &str, dir: &Path, registry: &str) -> Result<Host, String> {
+/// The first host that has the capability. Mirrors that lack it are bypassed.
+fn select(text: &str, dir: &Path, registry: &str, capability: &str) -> Result<Host, String> {
     // The full message would quote the line, which may hold a header with credentials.
     let document: DocumentMut =
         text.parse().map_err(|e: toml_edit::TomlError| e.message().to_owned())?;
-    let can_push = |table: &dyn TableLike| {
-        table.get("capabilities").is_none_or(|list| strings(list).contains(&"push"))
+    let is_capable = |table: &dyn TableLike| {
+        table.get("capabilities").is_none_or(|list| strings(list).contains(&capability))
     };
     let hosts =
         document.get("host").and_then(Item::as_table_like).into_iter().flat_map(|all| all.iter());
     let mut hosts = hosts.filter_map(|(url, table)| Some((url, table.as_table_like()?)));
-    if let Some((url, table)) = hosts.find(|(_, table)| can_push(*table)) {
+    if let Some((url, table)) = hosts.find(|(_, table)| is_capable(*table)) {
         return host(url, table, dir);
     }
     let default = default_url(registry);
@@ -67,7 +76,7 @@ fn select(text: &str, dir: &Path, registry: &str) -> Result<Host, String> {
     // `--registry-mirror` also names a registry itself, for plain HTTP, and the registry of `rkube up`.
     let is_registry =
         host_name(server) == host_name(&default) || registry.ends_with(".rkube.local");
-    match can_push(document.as_table()) || is_registry {
+    match is_capable(document.as_table()) || is_registry {
         true => Ok(configured),
         false => Ok(Host { url: default, ..Host::default() }),
     }
@@ -170,9 +179,11 @@ mod tests {
             ),
             ("localhost:5000", String::new(), "http://localhost:5000/v2"),
         ] {
-            assert_eq!(select(&text, Path::new("/d"), registry).unwrap().url, expected);
+            assert_eq!(select(&text, Path::new("/d"), registry, "push").unwrap().url, expected);
         }
-        select("server = ", Path::new("/d"), "r.x").unwrap_err();
+        let pulled = select(&mirror("https://m.x"), Path::new("/d"), "docker.io", "resolve");
+        assert_eq!(pulled.unwrap().url, "https://m.x/v2");
+        select("server = ", Path::new("/d"), "r.x", "push").unwrap_err();
     }
 
     #[test]
@@ -186,7 +197,7 @@ mod tests {
             skip_verify: true,
             headers: vec![("x-team".into(), "a".into()), ("x-team".into(), "b".into())],
         };
-        assert_eq!(select(text, Path::new("/d"), "r.x").unwrap(), expected);
+        assert_eq!(select(text, Path::new("/d"), "r.x", "push").unwrap(), expected);
     }
 
     #[test]

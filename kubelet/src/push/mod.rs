@@ -1,12 +1,13 @@
 //! Pushes an image to a registry. `ctr` could do that too, but takes credentials only on its command line.
 
 mod connection;
-mod hosts;
+pub mod hosts;
 mod registry;
+
+pub use registry::Registry;
 
 use crate::sharing::{Error, Result};
 use async_compression::tokio::bufread::GzipEncoder;
-use registry::Registry;
 use rkube_api::images::{registry_and_path, repository};
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor, Manifest};

@@ -1,7 +1,7 @@
-//! The upload half of the OCI distribution protocol, with basic and token authentication.
+//! The uploads and the listings of the OCI distribution protocol, with basic and token authentication.
 
 use super::connection::{self, Content};
-use super::hosts::Host;
+use super::hosts::{self, Host};
 use crate::sharing::{Error, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,15 +12,19 @@ use http::header::{
 };
 use http::request::Builder;
 use http::{Method, Request, Response, StatusCode, Uri};
+use rkube_api::images::{qualified, registry_and_path, repository};
 use rkube_api::uri::escape;
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 const MAX_REDIRECTS: usize = 5;
+/// The largest page of the catalog that registries accept by default.
+const MAX_LISTED_REPOSITORIES: usize = 1000;
 
 /// A request body that can be sent again.
 struct Body<'a> {
@@ -34,6 +38,8 @@ pub struct Registry {
     host: Host,
     tls: Arc<ClientConfig>,
     repository: String,
+    /// The access for which tokens are requested.
+    scope: String,
     credentials: AuthConfig,
     /// The response to the registry's last challenge.
     authorization: Option<String>,
@@ -42,7 +48,47 @@ pub struct Registry {
 impl Registry {
     pub fn new(host: Host, repository: &str, credentials: AuthConfig) -> Result<Self> {
         let tls = connection::tls_config(&host).map_err(Error)?;
-        Ok(Self { host, tls, repository: repository.to_owned(), credentials, authorization: None })
+        let (scope, repository) =
+            (format!("repository:{repository}:pull,push"), repository.to_owned());
+        Ok(Self { host, tls, repository, scope, credentials, authorization: None })
+    }
+
+    /// The repository from which an image is pulled. `settings` is the directory of containerd's registry configuration.
+    pub fn for_pull(settings: &Path, image: &str, credentials: AuthConfig) -> Result<Self> {
+        let image = qualified(image);
+        let (host, path) = registry_and_path(repository(&image));
+        Self::new(hosts::for_pull(settings, host).map_err(Error)?, path, credentials)
+    }
+
+    /// Switches to another repository of the registry, for [`tags`](Self::tags).
+    pub fn set_repository(&mut self, repository: &str) {
+        repository.clone_into(&mut self.repository);
+    }
+
+    /// The first page of the repository's tags.
+    pub async fn tags(&mut self) -> Result<Vec<String>> {
+        let scope = format!("repository:{}:pull", self.repository);
+        self.list(self.url("tags/list")?, scope).await
+    }
+
+    /// The first page of the registry's repositories. Most public registries deny this request.
+    pub async fn catalog(&mut self) -> Result<Vec<String>> {
+        let url = parse(&format!("{}/_catalog?n={MAX_LISTED_REPOSITORIES}", self.host.url))?;
+        self.list(url, "registry:catalog:*".to_owned()).await
+    }
+
+    async fn list(&mut self, url: Uri, scope: String) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        struct Page {
+            #[serde(alias = "repositories")]
+            tags: Option<Vec<String>>,
+        }
+        (self.scope, self.authorization) = (scope, None);
+        let response = success(self.request(Method::GET, url, None).await?)?;
+        let page = serde_json::from_slice::<Page>(response.body());
+        let page =
+            page.map_err(|error| Error(format!("the registry sent an invalid list: {error}")))?;
+        Ok(page.tags.unwrap_or_default())
     }
 
     /// Whether the repository is known to have a blob. If the registry denies this request, the upload reports why.
@@ -145,8 +191,7 @@ impl Registry {
         if realm.scheme_str() != Some("https") && self.host.url.starts_with("https:") {
             return Err(Error(format!("the registry's token server {realm} does not use HTTPS")));
         }
-        let mut query =
-            format!("scope={}", escape(&format!("repository:{}:pull,push", self.repository)));
+        let mut query = format!("scope={}", escape(&self.scope));
         query.extend(
             parameters.get("service").map(|service| format!("&service={}", escape(service))),
         );

@@ -4,6 +4,7 @@
 //! rotated file to its end and then the newer ones, and waits for changes in the directory with inotify.
 
 use super::handler::{Body, Query, Shared, streamed, text, with_type};
+use crate::deleted_logs::DeletedLogs;
 use crate::inotify::DirWatcher;
 use crate::log_files::{self, Line, Segment};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
@@ -110,6 +111,60 @@ pub async fn serve(
     with_type(StatusCode::OK, "text/plain", streamed(ReceiverStream::new(receiver).boxed()))
 }
 
+/// Serves the log of a deleted pod, given as namespace, name, UID and container. `follow` has no effect.
+pub async fn serve_deleted(shared: &Shared, names: [&str; 4], query: &Query) -> Response<Body> {
+    let options = match Options::parse(query, Timestamp::now()) {
+        Ok(options) => Options { follow: false, ..options },
+        Err(message) => return text(StatusCode::BAD_REQUEST, message),
+    };
+    if !names.iter().all(|name| is_name(name)) {
+        return text(StatusCode::BAD_REQUEST, "the path contains an invalid name");
+    }
+    let ([namespace, pod, uid, container], config) = (names, &shared.context.config);
+    let live = config.log_dir(namespace, pod, uid);
+    let kept = DeletedLogs::new(config).kept(&live);
+    // The directory is moved at about the time at which the pod is deleted. Open files are not affected.
+    for dir in [live, kept] {
+        let Some((_, log)) = choose(&dir.join(container), options.previous) else { continue };
+        let segments = match open(&log, options.tail).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return text(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    format!("failed to open the log: {error}"),
+                );
+            }
+            Ok(segments) if !segments.is_empty() => segments,
+            _ => continue,
+        };
+        let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+        tokio::spawn(async move {
+            let sent =
+                send_from(segments, None, &log, &options, sender.clone(), || async { false });
+            if let Err(error) = sent.await {
+                let _ = sender.send(Err(error)).await;
+            }
+        });
+        return with_type(
+            StatusCode::OK,
+            "text/plain",
+            streamed(ReceiverStream::new(receiver).boxed()),
+        );
+    }
+    let which = if options.previous { "previous log" } else { "log" };
+    let message = format!(
+        "node {} has no {which} of container \"{container}\" in the deleted pod \"{pod}\": the container wrote none, \
+         or the node has removed it because of its age, its size or disk pressure",
+        config.node_name
+    );
+    text(StatusCode::BAD_REQUEST, message)
+}
+
+/// Whether the text can be an object's name or UID, and so is one path component.
+fn is_name(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.'))
+}
+
 async fn runs(shared: &Shared, uid: &str, container: &str, attempt: u32) -> bool {
     let Ok(containers) = shared.context.runtime.list_containers().await else { return true };
     containers.iter().any(|c| {
@@ -192,7 +247,21 @@ where
     // Watch before the first read, so that no change between reading and waiting is missed.
     let watcher =
         if options.follow { Some(DirWatcher::new(log.parent().unwrap_or(log))?) } else { None };
-    let mut segments = open(log, options.tail).await?;
+    send_from(open(log, options.tail).await?, watcher, log, options, to, still_runs).await
+}
+
+async fn send_from<F, R>(
+    mut segments: VecDeque<Segment>,
+    watcher: Option<DirWatcher>,
+    log: &Path,
+    options: &Options,
+    to: Sender,
+    still_runs: F,
+) -> io::Result<()>
+where
+    F: Fn() -> R,
+    R: Future<Output = bool>,
+{
     let mut filter = Filter::new(options);
     let mut ended = false;
     while let Some(segment) = segments.pop_front() {
@@ -405,6 +474,14 @@ mod tests {
         log_files::rotate(&dir.path().join("1.log"), Timestamp::UNIX_EPOCH, 5).unwrap();
         let (_, log) = choose(dir.path(), false).unwrap();
         assert_eq!(read(&log, Options { tail: Some(1), ..Options::default() }).await, "three\n");
+    }
+
+    #[test]
+    fn names_cannot_leave_the_log_directory() {
+        assert!(is_name("web-0.a"));
+        for name in ["", ".", "..", "a/b", "/a", "a_b"] {
+            assert!(!is_name(name), "{name}");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod access;
 mod build;
+mod diagnostics;
 mod files;
 mod handler;
 mod images;
@@ -158,6 +159,11 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             let query = Query::of(&request);
             logs::serve(&shared, namespace, pod, container, &query).await
         }
+        ["deletedLogs", namespace, pod, uid, container] if is_get => {
+            let query = Query::of(&request);
+            logs::serve_deleted(&shared, [*namespace, *pod, *uid, *container], &query).await
+        }
+        ["diagnostics", uid] if is_get => diagnostics::serve(&shared, uid).await,
         ["exec", namespace, pod, container] | ["exec", namespace, pod, _, container] => {
             let (namespace, pod, container) = (*namespace, *pod, *container);
             stream::exec(&shared, namespace, pod, container, request).await

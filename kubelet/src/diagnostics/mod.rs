@@ -1,0 +1,108 @@
+//! Collects the facts about a pod that only its node knows, for `rkubectl why`.
+//!
+//! The work is done for each request. The one exception is a container's peak memory, which is read when the runtime
+//! reports an OOM kill.
+
+pub mod images;
+pub mod oom;
+mod sockets;
+
+use crate::cgroup::{Cgroups, names};
+use crate::images::Images;
+use crate::pod::containers::specs;
+use crate::pod::labels::POD_UID;
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kube::ResourceExt;
+use rkube_cri::{ContainerState, Runtime};
+use rkube_report::diagnostics::{OomKill, Socket};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+/// A runtime that hangs must not hide the other facts.
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many containers of a pod get image suggestions.
+const MAX_IMAGE_LOOKUPS: usize = 4;
+
+/// The state that outlives a request.
+#[derive(Default)]
+pub struct Diagnostics {
+    pub oom_samples: oom::Samples,
+    suggestions: images::Suggestions,
+}
+
+impl Diagnostics {
+    /// The containers whose current or last instance was OOM-killed. `cgroup` is the pod's.
+    pub fn oom_kills(
+        &self,
+        pod: &Pod,
+        cgroups: &Cgroups,
+        cgroup: &str,
+    ) -> BTreeMap<String, OomKill> {
+        let pod_limit = oom::limit(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()));
+        let kills = specs(pod).filter_map(|(spec, _)| {
+            let status = status_of(pod, &spec.name)?;
+            let states = status.state.iter().chain(&status.last_state);
+            let mut ends = states.filter_map(|state| state.terminated.as_ref());
+            let end = ends.find(|end| end.reason.as_deref() == Some("OOMKilled"))?;
+            let id = end.container_id.as_deref().and_then(|id| id.rsplit('/').next());
+            let facts = oom::Facts {
+                limit: oom::limit(spec.resources.as_ref()),
+                pod_limit,
+                own: id.and_then(|id| self.oom_samples.get(id)),
+                pod: cgroups.memory_peak(cgroup),
+            };
+            Some((spec.name.clone(), facts.explain()))
+        });
+        kills.collect()
+    }
+
+    /// Similar images for the containers whose registry does not have their image.
+    pub async fn similar_images(
+        &self,
+        pod: &Pod,
+        images: &Images,
+    ) -> BTreeMap<String, Vec<String>> {
+        let mut lookups = Vec::new();
+        for (spec, _) in specs(pod) {
+            let waiting =
+                status_of(pod, &spec.name).and_then(|s| s.state.as_ref()?.waiting.as_ref());
+            if waiting.is_some_and(images::may_be_misspelt) && lookups.len() < MAX_IMAGE_LOOKUPS {
+                let image = spec.image.as_deref().unwrap_or_default();
+                lookups.push(async move {
+                    (spec.name.clone(), self.suggestions.similar(images, pod, image).await)
+                });
+            }
+        }
+        join_all(lookups).await.into_iter().filter(|(_, found)| !found.is_empty()).collect()
+    }
+}
+
+/// The sockets on which the running containers of a pod listen. `cgroup` is the pod's.
+pub async fn sockets(
+    pod: &Pod,
+    runtime: &dyn Runtime,
+    cgroups: &Cgroups,
+    cgroup: &str,
+) -> Option<Vec<Socket>> {
+    let listed = tokio::time::timeout(RUNTIME_TIMEOUT, runtime.list_containers()).await;
+    let (mut running, uid) = (listed.ok()?.ok()?, pod.uid()?);
+    running.retain(|c| c.state == ContainerState::Running && c.labels.get(POD_UID) == Some(&uid));
+    let (cgroups, cgroup) = (cgroups.clone(), cgroup.to_owned());
+    let read = move || {
+        let processes = |id: &str| cgroups.processes(&names::of_container(&cgroup, id));
+        let containers = running.iter().map(|c| (c.name.as_str(), processes(&c.id)));
+        sockets::listening(Path::new("/proc"), &Vec::from_iter(containers))
+    };
+    let found = tokio::task::spawn_blocking(read).await.ok()??;
+    // The sockets of a runtime with its own kernel, such as gVisor or Kata, are not in the node's tables.
+    let may_be_hidden = pod.spec.as_ref().is_some_and(|spec| spec.runtime_class_name.is_some());
+    (!(found.is_empty() && may_be_hidden)).then_some(found)
+}
+
+fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
+    let status = pod.status.as_ref()?;
+    let all = status.init_container_statuses.iter().chain(&status.container_statuses);
+    all.flatten().find(|status| status.name == container)
+}

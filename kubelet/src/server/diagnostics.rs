@@ -1,0 +1,21 @@
+//! Serves the facts about a pod that only its node knows.
+
+use super::handler::{Body, Shared, json, text};
+use crate::diagnostics::sockets;
+use http::{Response, StatusCode};
+use rkube_report::diagnostics::PodDiagnostics;
+
+/// The pod is selected by UID, because the node may still know an earlier pod of the same name.
+pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
+    let Some(pod) = shared.known.get(uid) else {
+        return text(StatusCode::NOT_FOUND, "the node does not know this pod yet\n");
+    };
+    let context = &shared.context;
+    let cgroup = context.config.cgroup_of(uid);
+    let (sockets, similar_images) = tokio::join!(
+        sockets(&pod, context.runtime.as_ref(), &context.cgroups, &cgroup),
+        context.diagnostics.similar_images(&pod, &context.images),
+    );
+    let oom_kills = context.diagnostics.oom_kills(&pod, &context.cgroups, &cgroup);
+    json(&PodDiagnostics { uid: uid.to_owned(), sockets, oom_kills, similar_images })
+}
