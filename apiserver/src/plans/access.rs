@@ -20,6 +20,7 @@ use crate::object::key_of;
 use crate::sandbox::Sandbox;
 use crate::storage::Storage;
 use rkube_api::ApiError;
+use rkube_report::plan::PLANS;
 use rkube_store::{Key, Object, Scope, View};
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ pub fn check_may_plan(user: &Identity) -> Result<(), ApiError> {
     if user.node_name().is_none() && !user.is_in(BOOTSTRAPPERS) {
         return Ok(());
     }
-    let request = Attributes { verb: "post", path: "/rkube/v1/plans", ..Attributes::default() };
+    let request = Attributes { verb: "post", path: PLANS, ..Attributes::default() };
     Err(authz::forbidden(user, &request, "nodes and join tokens cannot create plans"))
 }
 

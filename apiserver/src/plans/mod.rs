@@ -36,6 +36,7 @@ use limits::Slots;
 use parking_lot::Mutex;
 use plan::Plan;
 use rkube_api::{ApiError, Reason};
+use rkube_report::plan::Created;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -117,12 +118,7 @@ impl Plans {
         let plan = Arc::new(Plan::start(api, user, simulator, self.limits, held).await?);
         let id = ids::uuid();
         audit.annotate(AUDIT_ANNOTATION, &id);
-        let created = json!({
-            "id": id,
-            "revision": plan.fork.base().revision(),
-            "idleTimeoutSeconds": self.limits.idle_timeout.as_secs(),
-            "lifetimeSeconds": self.limits.lifetime.as_secs(),
-        });
+        let created = json!(Created { id: id.clone(), revision: plan.fork.base().revision() });
         self.running.lock().insert(id.clone(), Arc::clone(&plan));
         plan.runtime.keep(Registration { running: Arc::clone(&self.running), id });
         Ok(response::json(StatusCode::CREATED, &created))

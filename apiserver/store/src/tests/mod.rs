@@ -3,6 +3,7 @@
 mod crash;
 mod disk;
 mod fault;
+mod fork;
 mod format;
 mod full_disk;
 mod sim;

@@ -3,7 +3,6 @@
 mod admin;
 mod cluster;
 mod common;
-mod fork;
 mod guarantees;
 mod kill;
 mod watch;

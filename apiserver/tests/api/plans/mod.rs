@@ -11,6 +11,7 @@ use rkube_api::ApiError;
 use rkube_apiserver::Identity;
 use rkube_apiserver::plans::{Change, Fork, PlanLimits, Simulation, Simulator};
 use rkube_controller::{ControllersConfig, Parts};
+use rkube_report::plan::PLANS;
 use rkube_runtime::{Caches, Metrics, SystemClock, Tasks, TermScope};
 use serde_json::{Value, json};
 use std::sync::{Arc, Weak};
@@ -18,7 +19,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub const PLANS: &str = "/rkube/v1/plans";
 const NAMESPACES: &str = "/api/v1/namespaces";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

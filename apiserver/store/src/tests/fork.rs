@@ -1,18 +1,48 @@
 //! Forks: in-memory stores that continue from another store's state.
 
-use crate::common::{apply, config, create, delete, pod, put, value_of};
-use rkube_store::{
-    Command, ForkLimits, Outcome, Scope, Store, StoreError, ViewError, WatchError, WatchType,
+use crate::{
+    Command, ForkLimits, Header, Key, NewObject, Object, Outcome, Precondition, Scope, Store,
+    StoreConfig, StoreError, ViewError, WatchError, WatchType, Write,
 };
+use serde_json::{Value, json};
 use std::sync::mpsc;
 
 const UNLIMITED: ForkLimits = ForkLimits { writes: usize::MAX, bytes: usize::MAX };
 
+fn pod(name: &str) -> Key {
+    Key::new("pods", "ns", name)
+}
+
+fn put(key: &Key, value: &str) -> Command {
+    let json = json!({"metadata": {"name": &*key.name}, "value": value});
+    let object = NewObject::encode(&json, Header::default()).unwrap();
+    Command::unconditional(0, vec![Write::Put(key.clone(), object)])
+}
+
+fn create(key: &Key, value: &str) -> Command {
+    Command { preconditions: vec![Precondition::Absent(key.clone())], ..put(key, value) }
+}
+
+fn delete(key: &Key) -> Command {
+    Command::unconditional(0, vec![Write::Delete(key.clone())])
+}
+
+async fn apply(store: &Store, command: Command) -> u64 {
+    match store.propose(command).await.unwrap() {
+        Outcome::Applied { revision, .. } => revision,
+        other => panic!("not applied: {other:?}"),
+    }
+}
+
+fn value_of(object: &Object) -> Value {
+    serde_json::from_slice::<Value>(&object.json()).unwrap()["value"].take()
+}
+
 #[tokio::test]
 async fn fork_and_original_diverge_at_the_same_revisions() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(config(dir.path())).unwrap();
-    let (a, b) = (pod("ns", "a"), pod("ns", "b"));
+    let store = Store::open(StoreConfig::new(dir.path())).unwrap();
+    let (a, b) = (pod("a"), pod("b"));
     let base = apply(&store, put(&a, "base")).await;
     let fork = store.fork(UNLIMITED, Box::new(|_| {}));
     for round in 0..3 {
@@ -38,8 +68,8 @@ async fn fork_and_original_diverge_at_the_same_revisions() {
 #[tokio::test]
 async fn watches_and_the_observer_receive_the_changes_after_the_base() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(config(dir.path())).unwrap();
-    let (a, pods) = (pod("ns", "a"), Scope::all("pods"));
+    let store = Store::open(StoreConfig::new(dir.path())).unwrap();
+    let (a, pods) = (pod("a"), Scope::all("pods"));
     apply(&store, put(&a, "old")).await;
     let base = apply(&store, put(&a, "base")).await;
     let (sender, observed) = mpsc::channel();
@@ -62,12 +92,12 @@ async fn watches_and_the_observer_receive_the_changes_after_the_base() {
 #[tokio::test]
 async fn fork_rejects_writes_beyond_its_limits() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(config(dir.path())).unwrap();
+    let store = Store::open(StoreConfig::new(dir.path())).unwrap();
     let by_count = ForkLimits { writes: 2, ..UNLIMITED };
     let by_size = ForkLimits { bytes: 1500, ..UNLIMITED };
     for (limits, expected) in [(by_count, "2 writes"), (by_size, "1500 written bytes")] {
         let fork = store.fork(limits, Box::new(|_| {}));
-        let write = |name| put(&pod("ns", name), &"x".repeat(1000));
+        let write = |name| put(&pod(name), &"x".repeat(1000));
         // The second write changes nothing, so it does not count.
         for name in ["a", "a", "b"] {
             apply(&fork, write(name)).await;
