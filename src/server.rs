@@ -142,6 +142,8 @@ fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     config.api_address = args.api_address;
     config.extra_sans = args.tls_san.clone();
     config.watch_history = Duration::from_secs(args.watch_history);
+    config.history_max_age = args.history.history_max_age;
+    config.history_max_bytes = args.history.history_max_size;
     config.default_not_ready_toleration_seconds =
         args.node_failure.default_not_ready_toleration_seconds;
     config.default_unreachable_toleration_seconds =

@@ -5,6 +5,7 @@ use crate::http::negotiate::{self, Accepted};
 use crate::http::query::Query;
 use crate::http::request_info::RequestInfo;
 use crate::identity::Identity;
+use crate::storage::origin::{Origin, SERVER_USER};
 use http::{HeaderMap, HeaderValue, Request, header};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub struct Cx {
     pub info: RequestInfo,
     /// The requesting user.
     pub identity: Identity,
+    /// The user that the history names instead, if the server writes with its own identity on a user's request.
+    pub requester: Option<Identity>,
     pub query: Query,
     pub headers: HeaderMap,
     /// The negotiated response format.
@@ -67,9 +70,9 @@ impl Cx {
             namespace: namespace.into(),
             ..RequestInfo::default()
         };
-        let agent = HeaderValue::from_static("rkube-apiserver");
+        let agent = HeaderValue::from_static(SERVER_USER);
         let headers = HeaderMap::from_iter([(header::USER_AGENT, agent)]);
-        let identity = Identity::component("rkube-apiserver");
+        let identity = Identity::component(SERVER_USER);
         Cx::new(info, identity, Query::default(), headers, Timestamp::now())
     }
 
@@ -90,6 +93,7 @@ impl Cx {
         Ok(Cx {
             info,
             identity,
+            requester: None,
             query,
             headers,
             accepted,
@@ -117,6 +121,15 @@ impl Cx {
     /// Sets the leader term of the request.
     pub fn in_term(self, term: Option<u64>) -> Self {
         Cx { term, ..self }
+    }
+
+    /// The leader term and the author of the request's writes.
+    pub fn origin(&self) -> Origin {
+        let user = self.requester.as_ref().unwrap_or(&self.identity);
+        let mut client = self.field_manager();
+        // A deletion does not validate its field manager.
+        client.truncate(client.floor_char_boundary(MANAGER_MAX_LENGTH));
+        Origin::user(user, client, self.info.verb, &self.info.subresource).in_term(self.term)
     }
 
     /// Sets the audit context of the request.

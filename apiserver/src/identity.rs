@@ -42,6 +42,8 @@ pub struct Identity {
     pub uid: String,
     /// Extra attributes, such as the pod that a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,
+    /// The authenticated user who impersonates this one; otherwise empty.
+    pub impersonator: String,
 }
 
 /// The user that a service account authenticates as.

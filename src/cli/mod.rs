@@ -11,7 +11,7 @@ pub mod service_config;
 use access::AccessArgs;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use rkube_admin::args::{
-    AdminArgs, BackupCommand, BackupSchedule, ClusterNetwork, DataDir, ImageCommand,
+    AdminArgs, BackupCommand, BackupSchedule, ClusterNetwork, DataDir, HistoryLimits, ImageCommand,
     KubeconfigArgs, MemberCommand, RotateCommand, SchedulerFile, SnapshotCommand, TokenCommand,
 };
 use rkube_api::duration::parse_flag;
@@ -198,6 +198,8 @@ pub struct ServerArgs {
     pub watch_history: u64,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
+    #[command(flatten)]
+    pub history: HistoryLimits,
     #[command(flatten)]
     pub access: AccessArgs,
     /// Implementation of Services of type LoadBalancer; must be the same on all members

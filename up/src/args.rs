@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
-use rkube_admin::args::{ClusterNetwork, DataDir, SchedulerFile};
+use rkube_admin::args::{ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
 use rkube_api::family::Dual;
 use std::path::PathBuf;
 
@@ -46,6 +46,8 @@ pub struct UpArgs {
     pub node_monitor_grace_period: u64,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
+    #[command(flatten)]
+    pub history: HistoryLimits,
     /// Time in seconds before pods are evicted from a failed node; the Kubernetes default is 300
     #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS", default_value_t = 10)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]

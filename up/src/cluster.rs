@@ -117,6 +117,7 @@ impl Cluster {
         ] {
             command.push(format!("{flag}={value}"));
         }
+        command.extend(self.args.history.flags());
         if let Some(file) = &self.args.scheduler.scheduler_config {
             command.push(format!("--scheduler-config={}", file.display()));
         }

@@ -1,6 +1,7 @@
 //! The arguments of the administration commands, and arguments that several commands share.
 
 mod backup;
+mod history;
 mod image;
 mod member;
 mod network;
@@ -9,6 +10,7 @@ mod snapshot;
 mod token;
 
 pub use backup::{BackupCommand, BackupSchedule};
+pub use history::HistoryLimits;
 pub use image::ImageCommand;
 pub use member::{MemberCommand, MemberRecoverArgs, Removal};
 pub use network::ClusterNetwork;

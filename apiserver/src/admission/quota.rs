@@ -41,7 +41,7 @@ pub async fn propose(
     preconditions: Vec<Precondition>,
     write: Write,
 ) -> Result<Proposed, ApiError> {
-    let (context, term) = (&chain.context, a.cx.term);
+    let context = &chain.context;
     let _lock = chain.quota_locks.of(&a.namespace).await?;
     let own = preconditions.len();
     let mut fresh = false;
@@ -59,7 +59,7 @@ pub async fn propose(
         all.extend(charge.preconditions);
         let mut writes = vec![write.clone()];
         writes.extend(charge.writes);
-        match context.storage.propose(term, all, writes).await? {
+        match context.storage.propose(a.cx.origin(), all, writes).await? {
             Proposed::PreconditionFailed { precondition, .. } if precondition >= own => {
                 // Another member updated the quota first. Catch up with its write.
                 context.storage.fresh_view().await?;

@@ -103,7 +103,13 @@ impl Impersonation {
         if !groups.iter().any(|g| g == AUTHENTICATED || g == UNAUTHENTICATED) {
             groups.push(always.into());
         }
-        Identity { user: self.user, groups, uid: self.uid, extra: self.extra }
+        Identity {
+            user: self.user,
+            groups,
+            uid: self.uid,
+            extra: self.extra,
+            ..Identity::default()
+        }
     }
 }
 

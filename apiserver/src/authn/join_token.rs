@@ -14,7 +14,6 @@ use rkube_api::ApiError;
 use rkube_store::{Key, View};
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
 
 /// Length of a token's id.
 pub const ID_LENGTH: usize = 6;
@@ -136,7 +135,7 @@ fn bootstrap_identity(id: &str, groups: Vec<String>) -> Identity {
     let own = ["system:bootstrappers".to_owned()].into_iter();
     let groups = own.chain(groups).chain([AUTHENTICATED.to_owned()]).collect();
     let user = format!("system:bootstrap:{id}");
-    Identity { user, groups, uid: String::new(), extra: BTreeMap::new() }
+    Identity { user, groups, ..Identity::default() }
 }
 
 /// A token's extra groups must have the `system:bootstrappers:` prefix, so that it cannot claim a privileged group.

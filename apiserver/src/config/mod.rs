@@ -51,6 +51,10 @@ pub struct ApiServerConfig {
     pub min_request_timeout: Duration,
     /// How far back lists, continue tokens and watches may read.
     pub watch_history: Duration,
+    /// How long the history of changes is kept. Zero disables it.
+    pub history_max_age: Duration,
+    /// The disk space for the history of changes.
+    pub history_max_bytes: u64,
     /// The timeout of requests other than watches.
     pub request_timeout: Duration,
     /// How long an Event is kept.
@@ -89,6 +93,8 @@ impl ApiServerConfig {
             node_ports: (30000, 32767),
             min_request_timeout: Duration::from_secs(1800),
             watch_history: Duration::from_secs(300),
+            history_max_age: rkube_store::Retention::default().max_age,
+            history_max_bytes: rkube_store::Retention::default().max_bytes,
             request_timeout: Duration::from_secs(60),
             event_ttl: Duration::from_secs(3600),
             shutdown_grace: Duration::from_secs(10),

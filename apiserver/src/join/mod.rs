@@ -110,7 +110,11 @@ impl NewToken {
 }
 
 /// Creates and stores a token, and returns its full text including the CA hash.
-pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, ApiError> {
+pub async fn create_token(
+    api: &Arc<Core>,
+    new: &NewToken,
+    requester: Option<&Identity>,
+) -> Result<String, ApiError> {
     let now = Timestamp::now();
     let (id, secret) = (ids::token_part(ID_LENGTH), ids::token_part(SECRET_LENGTH));
     let b64 = |text: &str| STANDARD.encode(text);
@@ -139,14 +143,19 @@ pub async fn create_token(api: &Arc<Core>, new: &NewToken) -> Result<String, Api
         ..RequestInfo::default()
     };
     let identity = Identity::component("rkube-token");
-    let cx = Cx::new(info, identity, Query::default(), HeaderMap::new(), now)?;
+    let mut cx = Cx::new(info, identity, Query::default(), HeaderMap::new(), now)?;
+    cx.requester = requester.cloned();
     create_value(api, &cx, kind, object, false, false).await?;
     let hash = api.pki().ca_hash().map_err(ApiError::internal)?;
     Ok(format!("{id}.{secret}:sha256:{hash}"))
 }
 
 /// Handles `POST /rkube/v1/tokens`. The caller is already authorized.
-pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -> Response<Body> {
+pub async fn create_join_token(
+    api: &Arc<Core>,
+    identity: &Identity,
+    request: Request<RequestBody>,
+) -> Response<Body> {
     let work = async {
         let body = body::read(request.into_body()).await?;
         let spec: TokenRequest = if body.is_empty() {
@@ -156,7 +165,7 @@ pub async fn create_join_token(api: &Arc<Core>, request: Request<RequestBody>) -
                 ApiError::bad_request(format!("failed to decode the token request: {e}"))
             })?
         };
-        create_token(api, &spec.check()?).await
+        create_token(api, &spec.check()?, Some(identity)).await
     };
     match work.await {
         Ok(token) => response::json(StatusCode::CREATED, &json!({"token": token})),

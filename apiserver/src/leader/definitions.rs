@@ -7,6 +7,7 @@ use crate::context::Cx;
 use crate::core::Core;
 use crate::crd::served::{DEFINITIONS, KIND};
 use crate::rest::{self, metadata};
+use crate::storage::origin::Origin;
 use jiff::Timestamp;
 use rkube_api::meta::metadata_str;
 use rkube_api::registry::{Kind, crd};
@@ -155,7 +156,8 @@ impl Round<'_> {
                 Write::Put(object.key.clone(), marked(object, value, &now)?)
             };
             let condition = Precondition::RevisionIs(object.key.clone(), object.revision);
-            self.api.storage.propose(Some(self.term), vec![condition], vec![write]).await?;
+            let origin = Origin::task("definitions", "delete").in_term(Some(self.term));
+            self.api.storage.propose(origin, vec![condition], vec![write]).await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Deletes expired Events, join tokens and CertificateSigningRequests, one batch at a time.
 
 use crate::core::Core;
+use crate::storage::origin::Origin;
 use jiff::Timestamp;
 use rkube_store::{Object, Precondition, Scope, View, Write};
 use std::sync::Arc;
@@ -29,7 +30,8 @@ async fn sweep(api: &Core, term: u64, now: i64) {
         let preconditions =
             batch.iter().map(|o| Precondition::RevisionIs(o.key.clone(), o.revision)).collect();
         let writes = batch.iter().map(|o| Write::Delete(o.key.clone())).collect();
-        if let Err(error) = api.storage.propose(Some(term), preconditions, writes).await {
+        let origin = Origin::task("expiry", "delete").in_term(Some(term));
+        if let Err(error) = api.storage.propose(origin, preconditions, writes).await {
             tracing::warn!(%error, "failed to delete expired objects");
             return;
         }

@@ -84,6 +84,10 @@ pub struct MemberRequest {
     pub api_url: String,
     /// Its rkube version.
     pub version: String,
+    /// The newest log entry version that it reads. Earlier releases omit it, and writes have no stamps until such a
+    /// member has been upgraded.
+    #[serde(default)]
+    pub level: u8,
     /// Its cluster-wide settings.
     pub settings: ClusterSettings,
 }
@@ -94,13 +98,19 @@ impl MemberRequest {
         let MemberInfo { name, peer_address, api_url, version, .. } =
             crate::membership::store_setup::member_info(config);
         let settings = ClusterSettings::of(config);
-        MemberRequest { name, peer_address, api_url, version, settings }
+        MemberRequest {
+            name,
+            peer_address,
+            api_url,
+            version,
+            level: rkube_store::ENTRY_VERSION,
+            settings,
+        }
     }
 
     fn info(self) -> MemberInfo {
-        let MemberRequest { name, peer_address, api_url, version, .. } = self;
-        // The member reports its format level itself once it is running.
-        MemberInfo { name, peer_address, api_url, version, level: 0 }
+        let MemberRequest { name, peer_address, api_url, version, level, .. } = self;
+        MemberInfo { name, peer_address, api_url, version, level }
     }
 }
 

@@ -5,7 +5,7 @@ use crate::config::ApiServerConfig;
 use crate::pki::authority;
 use crate::pki::member_file::{ListedMember, MemberFile, State};
 use crate::start_error::StartError;
-use rkube_store::{Bootstrap, StoreConfig};
+use rkube_store::{Bootstrap, Retention, StoreConfig};
 
 pub use crate::membership::node_claims::heartbeats;
 pub use rkube_store::{
@@ -39,6 +39,8 @@ pub fn settings(config: &ApiServerConfig) -> Result<StoreConfig, StartError> {
     settings.encryption_key = config.encryption_key.clone();
     settings.info = member_info(config);
     settings.history_age = config.watch_history;
+    settings.journal =
+        Retention { max_age: config.history_max_age, max_bytes: config.history_max_bytes };
     Ok(settings)
 }
 

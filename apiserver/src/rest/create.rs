@@ -145,7 +145,7 @@ pub async fn create_value(
             quota::propose(&api.admission, &admitted, conditions.all.clone(), write).await?
         } else {
             admitted.object = Value::Null;
-            api.storage.propose(cx.term, conditions.all.clone(), vec![write]).await?
+            api.storage.propose(cx.origin(), conditions.all.clone(), vec![write]).await?
         };
         match settled {
             Proposed::Applied(objects) => {

@@ -136,7 +136,7 @@ fn subject(entry: &VirtualResource, spec: &Value) -> Result<Identity, ApiError> 
     }
     let extra = spec["extra"].as_object().into_iter().flatten();
     let extra: BTreeMap<_, _> = extra.map(|(k, list)| (k.clone(), strings(list))).collect();
-    Ok(Identity { user, groups, uid: text("uid"), extra })
+    Ok(Identity { user, groups, uid: text("uid"), extra, ..Identity::default() })
 }
 
 fn access(api: &Core, identity: &Identity, spec: &Value) -> Value {

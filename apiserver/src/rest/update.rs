@@ -322,7 +322,7 @@ async fn try_modify(
         match quota::measures(&api.admission.context, kind, change.subresource, &key.namespace) {
             false => {
                 drop((old, prepared.value));
-                api.storage.propose(cx.term, preconditions, vec![write]).await?
+                api.storage.propose(cx.origin(), preconditions, vec![write]).await?
             }
             true => {
                 let operation = (Operation::Update, change.subresource);
@@ -517,7 +517,7 @@ pub async fn remove(
     revision: u64,
 ) -> Result<Option<Arc<Object>>, ApiError> {
     let preconditions = vec![Precondition::RevisionIs(key.clone(), revision)];
-    match api.storage.propose(cx.term, preconditions, vec![Write::Delete(key.clone())]).await? {
+    match api.storage.propose(cx.origin(), preconditions, vec![Write::Delete(key.clone())]).await? {
         Proposed::Applied(objects) => Ok(objects.into_iter().next().flatten()),
         Proposed::PreconditionFailed { .. } => Ok(None),
     }
@@ -585,7 +585,7 @@ pub async fn store_at(
     let new = encode(kind, value, cx.now, api.config.event_ttl)?;
     let preconditions = vec![Precondition::RevisionIs(key.clone(), revision)];
     let writes = vec![Write::Put(key.clone(), new)];
-    match api.storage.propose(cx.term, preconditions, writes).await? {
+    match api.storage.propose(cx.origin(), preconditions, writes).await? {
         Proposed::Applied(objects) => Ok(objects.into_iter().next().flatten()),
         Proposed::PreconditionFailed { .. } => Ok(None),
     }

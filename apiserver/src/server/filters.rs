@@ -250,7 +250,7 @@ async fn apply_impersonation(
     if let Some(record) = record {
         record.impersonates(&other);
     }
-    *identity = other;
+    *identity = Identity { impersonator: std::mem::take(&mut identity.user), ..other };
     Ok(())
 }
 

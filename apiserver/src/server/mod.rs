@@ -131,6 +131,8 @@ impl ApiServer {
             dialer,
         }));
         core.diagnostics.add_metrics(core.fairness.metrics());
+        core.diagnostics
+            .add_metrics(crate::storage::metrics::registry(core.storage.store().clone()));
         let leads = leader::term_of(&leadership.borrow());
         if let Some(term) = leads {
             // This is most likely the only member, so no other would create them.
@@ -313,7 +315,7 @@ impl ApiServer {
 
     /// Creates a token with which any node can join, including the one in this process.
     pub async fn create_token(&self, ttl: Duration) -> Result<String, ApiError> {
-        join::create_token(&self.core, &NewToken::trusted(ttl)).await
+        join::create_token(&self.core, &NewToken::trusted(ttl), None).await
     }
 
     /// The store, for the peer transport that carries its Raft messages.

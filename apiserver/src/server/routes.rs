@@ -196,9 +196,9 @@ async fn route_path(
         }
         "/metrics/slis" if reads => health::metrics(|root| checks(api, root)),
         "/rkube/v1/tokens" if request.method() == Method::POST => {
-            join::create_join_token(api, request).await
+            join::create_join_token(api, identity, request).await
         }
-        rotation::PATH => rotation::handle(api, request).await,
+        rotation::PATH => rotation::handle(api, identity, request).await,
         snapshot::PATH if request.method() == Method::GET => snapshot::download(api).await,
         "/" if reads => response::json(
             StatusCode::OK,

@@ -230,7 +230,13 @@ fn identity(claims: &Claims) -> Identity {
     }
     let mut groups = service_account_groups(&claims.subject);
     groups.push(AUTHENTICATED.into());
-    Identity { user: claims.subject.clone(), groups, uid: claims.account_uid.clone(), extra }
+    Identity {
+        user: claims.subject.clone(),
+        groups,
+        uid: claims.account_uid.clone(),
+        extra,
+        ..Identity::default()
+    }
 }
 
 #[cfg(test)]

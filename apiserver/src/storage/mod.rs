@@ -2,16 +2,19 @@
 
 pub mod contact;
 pub mod graph;
+pub mod metrics;
+pub mod origin;
 pub mod retention;
 pub mod settings;
 
 use crate::ids::HexId;
 use graph::Graph;
+use origin::Origin;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{
     Command, ForkLimits, Interest, Leadership, Member, MemberChange, Object, Observer, Outcome,
-    Precondition, Progress, Scope, Status, Store, StoreConfig, StoreError, View, ViewError, Watch,
-    WatchError, Write,
+    Precondition, Progress, Scope, Stamp, Status, Store, StoreConfig, StoreError, View, ViewError,
+    Watch, WatchError, Write,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +92,7 @@ impl Storage {
         tokio::task::yield_now().await;
     }
 
-    /// Proposes writes under preconditions, fenced by a leader term if one is given. Callers on hot paths drop their
+    /// Proposes writes under preconditions, stamped with their author and the time. Callers on hot paths drop their
     /// decoded objects first, so that the next request gets that memory while it is in the CPU's cache.
     ///
     /// # Errors
@@ -97,7 +100,7 @@ impl Storage {
     /// 409 if the term has ended, or the store's error, such as 503. A failed precondition is not an error.
     pub async fn propose(
         &self,
-        term: Option<u64>,
+        Origin { term, author }: Origin,
         preconditions: Vec<Precondition>,
         writes: Vec<Write>,
     ) -> Result<Proposed, ApiError> {
@@ -106,7 +109,8 @@ impl Storage {
             return Err(term_ended(0, self.store.status().term));
         }
         let request_id = crate::ids::request_id();
-        let command = Command { request_id, term, preconditions, writes };
+        let stamp = Some(Arc::new(Stamp::now(author)));
+        let command = Command { request_id, term, preconditions, writes, stamp };
         // Let other ready requests run first, so that their writes are batched into one fsync.
         tokio::task::yield_now().await;
         match self.store.propose(command).await.map_err(|e| store_error(&e))? {

@@ -1,8 +1,8 @@
 //! Benchmarks the store on this machine's disk, next to the disk's raw sync latency.
 //!
-//! `cargo run --release -p rkube-store --example bench [DIR [no-archive]]`
+//! `cargo run --release -p rkube-store --example bench [DIR [no-journal]]`
 
-use rkube_store::{Command, Header, Key, NewObject, Scope, Store, StoreConfig, Write};
+use rkube_store::{Command, Header, Key, NewObject, Retention, Scope, Store, StoreConfig, Write};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -43,8 +43,9 @@ async fn measure(dir: &Path) {
 }
 
 fn config(dir: &Path) -> StoreConfig {
-    let archive = std::env::args().nth(2).is_none_or(|word| word != "no-archive");
-    StoreConfig { archive, ..StoreConfig::new(dir.join("store")) }
+    let has_journal = std::env::args().nth(2).is_none_or(|word| word != "no-journal");
+    let journal = if has_journal { Retention::default() } else { Retention::DISABLED };
+    StoreConfig { journal, ..StoreConfig::new(dir.join("store")) }
 }
 
 fn sync_floor(dir: &Path) {
@@ -172,7 +173,7 @@ async fn memory(store: &Store) {
         task.await.expect("join");
     }
     let grown = (rss() - before) as f64 * 1024.0 / count as f64;
-    println!("memory per object   {grown:>10.0} B of 1024 B JSON (history, log and archive in it)");
+    println!("memory per object   {grown:>10.0} B of 1024 B JSON (history, log and journal in it)");
     println!("snapshots           {:>10}", store.metrics().snapshots.load(Ordering::Relaxed));
 }
 

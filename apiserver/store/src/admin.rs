@@ -214,6 +214,12 @@ pub fn recover(dir: &Path, key: Option<PathBuf>) -> Result<Identity, StoreError>
     if temporary.exists() {
         std::fs::remove_dir_all(&temporary).map_err(|e| StoreError::io("remove", &temporary, e))?;
     }
+    if key.is_none() {
+        // The journal stays in place, so the recovered member keeps the key.
+        RealDisk.create_dir(&temporary).map_err(|e| StoreError::io("create", &temporary, e))?;
+        let source = KeySource { file: None, random: random_bytes() };
+        source.keep_only(&RealDisk, &temporary, &opened.cipher)?;
+    }
     create_member(state, identity, &temporary, key)?;
     // The commit point: if the process stops after this rename, the next open finishes the recovery.
     rename(&temporary, &dir.join(format!("{RECOVERED_DIR_PREFIX}{:x}", old.cluster_id)))?;

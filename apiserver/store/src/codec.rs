@@ -11,6 +11,7 @@
 use crate::command::{Command, Precondition, Write};
 use crate::member::{MemberChange, MemberInfo};
 use crate::object::{Header, Key, NewObject, Object};
+use crate::stamp::{Author, Micros, Stamp};
 use crate::state::StoredOutcome;
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -18,7 +19,9 @@ use std::sync::Arc;
 
 /// The newest version of log entries that this binary reads, and writes once all members read it. It is the first byte
 /// of every entry with items.
-pub(crate) const ENTRY_VERSION: u8 = 2;
+pub const ENTRY_VERSION: u8 = 3;
+/// The first version whose commands may have a stamp.
+const STAMP_VERSION: u8 = 3;
 /// The version assumed of members that have not published theirs.
 pub(crate) const OLDEST_ENTRY_VERSION: u8 = 2;
 /// Version 1 entries contain only commands, without kinds and lengths.
@@ -26,6 +29,8 @@ const FIRST_VERSION: u8 = 1;
 
 const ITEM_COMMAND: u8 = 1;
 const ITEM_CHANGE: u8 = 2;
+/// The body is a stamp, followed by the body of a command.
+const ITEM_STAMPED_COMMAND: u8 = 3;
 /// Offset of `since` in an item.
 const SINCE_OFFSET: usize = 17;
 /// The size of an item's kind, request id and `since`.
@@ -87,13 +92,13 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn put_key(out: &mut Vec<u8>, key: &Key) {
+pub(crate) fn put_key(out: &mut Vec<u8>, key: &Key) {
     put_bytes(out, key.resource.as_bytes());
     put_bytes(out, key.namespace.as_bytes());
     put_bytes(out, key.name.as_bytes());
 }
 
-fn put_header(out: &mut Vec<u8>, header: &Header) {
+pub(crate) fn put_header(out: &mut Vec<u8>, header: &Header) {
     put_bytes(out, header.uid.as_bytes());
     put_count(out, header.labels.len());
     for (name, value) in &header.labels {
@@ -111,6 +116,15 @@ fn put_header(out: &mut Vec<u8>, header: &Header) {
     }
 }
 
+/// Writes an author, as [`Reader::author`] reads it.
+pub(crate) fn put_author(out: &mut Vec<u8>, author: &Author) {
+    let Author { user, impersonator, client, verb, subresource } = author;
+    let texts: [_; AUTHOR_TEXTS] = [user, impersonator, client, verb, subresource];
+    texts.into_iter().for_each(|text| put_bytes(out, text.as_bytes()));
+}
+
+const AUTHOR_TEXTS: usize = 5;
+
 /// A request in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
@@ -126,8 +140,24 @@ fn write_item_head(out: &mut Vec<u8>, kind: u8, request_id: u128) {
 
 /// Writes an item with a command; `since` is stamped later.
 pub(crate) fn write_command(out: &mut Vec<u8>, command: &Command) {
-    write_item_head(out, ITEM_COMMAND, command.request_id);
+    let kind = if command.stamp.is_some() { ITEM_STAMPED_COMMAND } else { ITEM_COMMAND };
+    write_item_head(out, kind, command.request_id);
+    if let Some(stamp) = &command.stamp {
+        put_u64(out, stamp.time as u64);
+        put_author(out, &stamp.author);
+    }
     write_command_body(out, command);
+}
+
+/// Converts an item for members that read only entries up to `version`. Returns `None` if they can read it as it is.
+pub(crate) fn downgrade(item: &[u8], version: u8) -> Option<Vec<u8>> {
+    if version >= STAMP_VERSION || item.first() != Some(&ITEM_STAMPED_COMMAND) {
+        return None;
+    }
+    let (head, body) = item.split_at_checked(ITEM_HEADER_BYTES)?;
+    let mut body = Reader::new(body);
+    body.stamp().ok()?;
+    Some([&[ITEM_COMMAND], &head[1..], body.rest()].concat())
 }
 
 /// Encodes an item with a membership change.
@@ -165,7 +195,7 @@ pub(crate) fn put_item(data: &mut Vec<u8>, version: u8, item: &[u8]) {
     if data.is_empty() {
         data.push(version);
     }
-    put_bytes(data, item);
+    put_bytes(data, downgrade(item, version).as_deref().unwrap_or(item));
 }
 
 /// Writes a membership change in the format of [`Reader::change`].
@@ -346,7 +376,7 @@ impl<'a> Reader<'a> {
         Ok(Key { resource, namespace, name: self.text()?.into() })
     }
 
-    fn header(&mut self) -> Read<Header> {
+    pub(crate) fn header(&mut self) -> Read<Header> {
         let uid = self.text()?.into();
         let labels = self.list(|r| Ok((r.text()?.into(), r.text()?.into())))?.into();
         let fields = self.list(|r| Ok(r.text()?.into()))?.into();
@@ -365,6 +395,13 @@ impl<'a> Reader<'a> {
         let (kind, request_id, since) = (self.u8()?, self.u128()?, self.u64()?);
         let item = match kind {
             ITEM_COMMAND => Item::Command { since, command: self.command(request_id, names)? },
+            ITEM_STAMPED_COMMAND => {
+                let stamp = Some(Arc::new(self.stamp()?));
+                Item::Command {
+                    since,
+                    command: Command { stamp, ..self.command(request_id, names)? },
+                }
+            }
             ITEM_CHANGE => Item::Change { request_id, change: self.change()? },
             tag => return Err(CodecError::Tag(tag)),
         };
@@ -372,6 +409,23 @@ impl<'a> Reader<'a> {
             return Err(CodecError::Range);
         }
         Ok(item)
+    }
+
+    fn stamp(&mut self) -> Read<Stamp> {
+        Ok(Stamp { time: self.u64()? as Micros, author: self.author()? })
+    }
+
+    pub(crate) fn author(&mut self) -> Read<Author> {
+        let mut text = || self.text().map(str::to_owned);
+        let (user, impersonator, client) = (text()?, text()?, text()?);
+        Ok(Author { user, impersonator, client, verb: text()?, subresource: text()? })
+    }
+
+    /// Skips an author without allocating, and returns a reader that is positioned at it.
+    pub(crate) fn skip_author(&mut self) -> Read<Self> {
+        let author = Self::new(self.rest);
+        (0..AUTHOR_TEXTS).try_for_each(|_| self.bytes().map(drop))?;
+        Ok(author)
     }
 
     fn change(&mut self) -> Read<MemberChange> {
@@ -395,7 +449,7 @@ impl<'a> Reader<'a> {
         let term = Some(self.u64()?).filter(|term| *term != 0);
         let preconditions = self.list(|r| r.precondition(names))?;
         let writes = self.list(|r| r.write(names))?;
-        Ok(Command { request_id, term, preconditions, writes })
+        Ok(Command { request_id, term, preconditions, writes, stamp: None })
     }
 
     fn precondition(&mut self, names: &mut Interner) -> Read<Precondition> {
@@ -468,9 +522,12 @@ pub(crate) fn read_entry(data: &[u8], names: &mut Interner, newest: u8) -> Read<
                 let command = reader.command(request_id, names)?;
                 Item::Command { since: u64::MAX, command }
             }
-            OLDEST_ENTRY_VERSION.. if version <= newest => {
-                Reader::new(reader.bytes()?).item(names)?
-            }
+            OLDEST_ENTRY_VERSION.. if version <= newest => match reader.bytes()? {
+                [ITEM_STAMPED_COMMAND, ..] if version < STAMP_VERSION => {
+                    return Err(CodecError::Tag(ITEM_STAMPED_COMMAND));
+                }
+                item => Reader::new(item).item(names)?,
+            },
             version => return Err(CodecError::Version(version)),
         });
     }
@@ -523,17 +580,26 @@ pub(crate) mod tests {
             key.prop_map(Precondition::Live),
             text.prop_map(|term| Precondition::NoneIndexed { resource: "r".into(), term }),
         ];
+        let stamp = any::<(Micros, [String; AUTHOR_TEXTS])>().prop_map(|(time, texts)| {
+            let [user, impersonator, client, verb, subresource] = texts;
+            Arc::new(Stamp {
+                time,
+                author: Author { user, impersonator, client, verb, subresource },
+            })
+        });
         (
             any::<u128>(),
             any::<Option<std::num::NonZeroU64>>(),
             prop::collection::vec(precondition, 0..3),
             prop::collection::vec(write, 0..3),
+            prop::option::of(stamp),
         )
-            .prop_map(|(request_id, term, preconditions, writes)| Command {
+            .prop_map(|(request_id, term, preconditions, writes, stamp)| Command {
                 request_id,
                 term: term.map(Into::into),
                 preconditions,
                 writes,
+                stamp,
             })
     }
 
@@ -550,6 +616,22 @@ pub(crate) mod tests {
             let read = read_entry(&data, &mut Interner::default(), ENTRY_VERSION);
             let items = commands.into_iter().map(|command| Item::Command { since: 7, command });
             prop_assert_eq!(read, Ok(items.collect()));
+        }
+
+        #[test]
+        fn version_2_entries_have_no_stamps(command in command()) {
+            let unstamped = Command { stamp: None, ..command.clone() };
+            let [data, expected] = [&command, &unstamped].map(|command| {
+                let (mut item, mut data) = (Vec::new(), Vec::new());
+                write_command(&mut item, command);
+                put_item(&mut data, OLDEST_ENTRY_VERSION, &item);
+                data
+            });
+            prop_assert_eq!(data, expected);
+            let mut mislabeled = entry_data(std::slice::from_ref(&command), 0);
+            mislabeled[0] = OLDEST_ENTRY_VERSION;
+            let read = read_entry(&mislabeled, &mut Interner::default(), ENTRY_VERSION);
+            prop_assert_eq!(read.is_err(), command.stamp.is_some());
         }
 
         #[test]
@@ -586,7 +668,7 @@ pub(crate) mod tests {
         assert_eq!(read_entry(&data, names, ENTRY_VERSION), Err(CodecError::Tag(99)));
         assert_eq!(
             read_entry(&[ENTRY_VERSION + 1, 0], names, ENTRY_VERSION),
-            Err(CodecError::Version(3))
+            Err(CodecError::Version(4))
         );
         item.push(0);
         item[0] = ITEM_CHANGE;

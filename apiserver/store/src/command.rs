@@ -1,6 +1,7 @@
 //! Commands and their outcomes.
 
 use crate::object::{Key, NewObject, Object};
+use crate::stamp::Stamp;
 use std::sync::Arc;
 
 /// Preconditions and writes over any keys: evaluated in apply, applied at one revision, or not at all. A command that
@@ -16,6 +17,8 @@ pub struct Command {
     pub preconditions: Vec<Precondition>,
     /// Applied in order; the last write to a key wins. A put of an identical object does not change its revision.
     pub writes: Vec<Write>,
+    /// The time and author for the journal. It is dropped while some member cannot read stamps.
+    pub stamp: Option<Arc<Stamp>>,
 }
 
 impl Command {

@@ -1,6 +1,7 @@
 //! The store's settings.
 
 use crate::files::Bootstrap;
+use crate::journal::Retention;
 use crate::member::{Member, MemberInfo, TICK};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,12 +37,8 @@ pub struct StoreConfig {
     pub history_age: Duration,
     /// The number of log entries for which a request id is remembered. It must be the same on all members.
     pub remember_entries: u64,
-    /// Keep old versions of objects in `history/` for exact reads beyond the watch history.
-    pub archive: bool,
-    /// The minimum number of revisions that `history/` retains.
-    pub archive_revisions: u64,
-    /// The size of the archive's cache in bytes.
-    pub archive_cache_bytes: u64,
+    /// The limits of the journal in `history/`.
+    pub journal: Retention,
 }
 
 impl StoreConfig {
@@ -61,9 +58,7 @@ impl StoreConfig {
             history_bytes: 32 << 20,
             history_age: Duration::from_secs(300),
             remember_entries: 1 << 13,
-            archive: true,
-            archive_revisions: 100_000,
-            archive_cache_bytes: 1 << 20,
+            journal: Retention::default(),
         }
     }
 

@@ -330,6 +330,11 @@ impl Core {
         self.raw.report_snapshot(id, status);
     }
 
+    /// True while this leader's log may have a membership change that is not applied yet.
+    pub(crate) fn is_changing_members(&self) -> bool {
+        self.raw.raft.has_pending_conf()
+    }
+
     /// True while the leadership is being transferred.
     pub(crate) fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()

@@ -1,6 +1,7 @@
 //! Watch events: one change of one object, shared by all watchers.
 
 use crate::object::Object;
+use crate::stamp::Stamp;
 use std::sync::Arc;
 
 /// Whether the object exists after the event.
@@ -42,18 +43,20 @@ pub struct Event {
     pub object: Arc<Object>,
     /// The object before the change, or `None` if it was created.
     pub previous: Option<Arc<Object>>,
+    /// See [`crate::Command::stamp`].
+    pub stamp: Option<Arc<Stamp>>,
 }
 
 impl Event {
     /// Creates the event for a creation or modification.
     pub fn put(object: Arc<Object>, previous: Option<Arc<Object>>) -> Self {
-        Self { revision: object.revision, kind: EventKind::Put, object, previous }
+        Self { revision: object.revision, kind: EventKind::Put, object, previous, stamp: None }
     }
 
     /// Creates the event for a deletion. `object` carries the deletion's revision.
     pub fn delete(object: Arc<Object>, previous: Arc<Object>) -> Self {
         let previous = Some(previous);
-        Self { revision: object.revision, kind: EventKind::Delete, object, previous }
+        Self { revision: object.revision, kind: EventKind::Delete, object, previous, stamp: None }
     }
 
     /// The event type for a watcher that sees every object of its scope.

@@ -44,8 +44,10 @@ pub(crate) struct Opened {
     pub(crate) core: CoreConfig,
     /// The index of the last entry in the newest snapshot, 0 without one.
     pub(crate) snapshot_index: u64,
-    /// The cipher for snapshots and the archive.
+    /// The cipher for snapshots and the journal.
     pub(crate) cipher: Arc<Cipher>,
+    /// The cipher that the files had before this open, if it has re-encrypted them.
+    pub(crate) former_cipher: Option<Arc<Cipher>>,
 }
 
 /// What to do if the directory has no member yet.
@@ -119,7 +121,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
         config.key.keep_only(&*disk, config.dir, &cipher)?;
     }
     let core = core_config(&config, identity, recovered, snapshot);
-    Ok(Opened { wal, core, snapshot_index, cipher })
+    Ok(Opened { wal, core, snapshot_index, cipher, former_cipher: key.former })
 }
 
 fn make_dirs(disk: &dyn Disk, dir: &Path, dirs: &Dirs) -> Result<(), StoreError> {

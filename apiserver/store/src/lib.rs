@@ -6,7 +6,6 @@
 //! the threads.
 
 mod admin;
-mod archive;
 mod cipher;
 mod codec;
 pub mod command;
@@ -19,6 +18,7 @@ pub mod event;
 mod files;
 mod fork;
 mod frame;
+mod journal;
 mod lock;
 pub mod member;
 mod memlog;
@@ -32,6 +32,7 @@ mod roster;
 pub mod sim;
 mod snapshot;
 mod splitmix;
+mod stamp;
 mod state;
 mod status;
 mod store;
@@ -41,6 +42,7 @@ mod text;
 mod transfer;
 mod upkeep;
 mod view;
+mod view_cache;
 mod wal;
 mod watch;
 
@@ -48,6 +50,7 @@ pub use admin::{
     LogEnd, REVISIONS_SKIPPED, SnapshotInfo, SnapshotStream, add_key, check_key, existing,
     inspect_snapshot, log_end, recover, restore,
 };
+pub use codec::ENTRY_VERSION;
 pub use command::{Command, Outcome, Precondition, Write};
 pub use config::StoreConfig;
 pub use error::{Compacted, Lagged, StoreError, ViewError, WatchError};
@@ -55,12 +58,17 @@ pub use event::{Event, EventKind, WatchType};
 pub use files::Bootstrap;
 pub use fork::{ForkLimits, Observer};
 pub use frame::FRAME_VERSION;
+pub use journal::{
+    Change, Coverage, Gap, GapReason, JournalError, JournalReader, Operation, Retention, Selector,
+    Start, Versions,
+};
 pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,
     Role, TICK, Transport,
 };
 pub use metrics::Metrics;
 pub use object::{ENCODINGS, EncodeError, Header, Key, NewObject, Object, Scope};
+pub use stamp::{Author, Micros, Stamp};
 pub use status::{Progress, Status};
 pub use store::Store;
 pub use view::{Mark, View};

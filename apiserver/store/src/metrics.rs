@@ -28,8 +28,12 @@ pub struct Metrics {
     pub snapshots: AtomicU64,
     /// Snapshots that failed; the log grows until one succeeds.
     pub snapshot_failures: AtomicU64,
-    /// Old versions of objects that the archive left out because it could not keep up.
-    pub archive_skipped: AtomicU64,
+    /// Gaps that the journal has recorded.
+    pub journal_gaps: AtomicU64,
+    /// Not a counter: the size of the journal's files, measured every few seconds.
+    pub journal_bytes: AtomicU64,
+    /// Not a counter: the time of the oldest state in the journal, in microseconds since 1970.
+    pub journal_start: AtomicU64,
 }
 
 impl Metrics {

@@ -1,5 +1,6 @@
 //! An object in the store: the JSON that is served, and a small header.
 
+use crate::journal::is_confidential;
 use crate::text::Text;
 use bytes::Bytes;
 use rkube_api::patch::managed::Entries;
@@ -27,10 +28,10 @@ impl Key {
         Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
     }
 
-    /// The part of the key that replicas share: their names differ only after the last dash.
-    fn family(&self) -> (&str, &str, &str) {
+    /// Stores an object's JSON in the group of its replicas, whose names differ only after the last dash.
+    fn text(&self, json: Bytes) -> Text {
         let stem = self.name.rsplit_once('-').map_or("", |(stem, _)| stem);
-        (&self.resource, &self.namespace, stem)
+        Text::new((&self.resource, &self.namespace, stem), is_confidential(&self.resource), json)
     }
 }
 
@@ -197,7 +198,7 @@ impl Object {
     pub fn place(key: Key, new: &NewObject, created_revision: u64, revision: u64) -> Self {
         let (before, after) = new.json.split_at(new.splice_at as usize);
         Self {
-            json: Text::new(key.family(), splice(before, revision, after)),
+            json: key.text(splice(before, revision, after)),
             key,
             revision,
             created_revision,
@@ -214,7 +215,7 @@ impl Object {
             key: self.key.clone(),
             revision,
             created_revision: self.created_revision,
-            json: Text::new(self.key.family(), splice(&before, revision, &after)),
+            json: self.key.text(splice(&before, revision, &after)),
             splice_at: self.splice_at,
             header: self.header.clone(),
             encodings: OnceLock::new(),
@@ -232,7 +233,7 @@ impl Object {
     ) -> Option<Self> {
         let behind = (splice_at as usize).checked_add(spliced_len(revision))?;
         json.get(splice_at as usize..behind)?.starts_with(SPLICE_OPEN).then_some(())?;
-        let (json, encodings) = (Text::new(key.family(), json), OnceLock::new());
+        let (json, encodings) = (key.text(json), OnceLock::new());
         Some(Self { key, revision, created_revision, json, splice_at, header, encodings })
     }
 
@@ -244,6 +245,10 @@ impl Object {
     /// Appends [`Object::json`].
     pub fn write_json(&self, out: &mut Vec<u8>) {
         self.json.append_to(out);
+    }
+
+    pub(crate) fn text(&self) -> &Text {
+        &self.json
     }
 
     /// The length of [`Object::json`].

@@ -14,7 +14,9 @@ mod members;
 mod reads;
 mod transfers;
 
-use crate::codec::{Interner, Reader, change_item, change_of, put_item, request_id, stamp_since};
+use crate::codec::{
+    Interner, Reader, change_item, change_of, downgrade, put_item, request_id, stamp_since,
+};
 use crate::command::Outcome;
 use crate::core::{Core, ELECTION_TICKS, ItemResult, Output};
 use crate::error::StoreError;
@@ -196,6 +198,8 @@ impl<T> Replica<T> {
             return self.effects.push_back(Effect::Written(caller, Err(error)));
         }
         let Some(id) = request_id(&item) else { return };
+        // A leader of an earlier release would drop an item that it cannot read.
+        item = downgrade(&item, self.core.entry_version()).unwrap_or(item);
         stamp_since(&mut item, self.core.state().applied_index);
         self.requests += 1;
         let key = (id, self.requests);
@@ -607,7 +611,8 @@ impl<T> Replica<T> {
             return;
         }
         self.propose_changes();
-        if self.queue.items.is_empty() {
+        // The version of an entry must account for a member that is being added.
+        if self.queue.items.is_empty() || self.core.is_changing_members() {
             return;
         }
         let (count, bytes) = self.queue.batch(self.config.entry_bytes);

@@ -61,6 +61,8 @@ impl State {
             Some(outcome) => (outcome, Vec::new()),
             None => self.apply_writes(&command.writes),
         };
+        let stamped = |event| Arc::new(Event { stamp: command.stamp.clone(), ..event });
+        let events = events.into_iter().map(stamped).collect();
         self.remembered.add(command.request_id, self.applied_index, StoredOutcome::of(&outcome));
         Applied { outcome: Some(outcome), events }
     }
@@ -126,7 +128,7 @@ impl State {
         }
     }
 
-    fn apply_writes(&mut self, writes: &[Write]) -> (Outcome, Vec<Arc<Event>>) {
+    fn apply_writes(&mut self, writes: &[Write]) -> (Outcome, Vec<Event>) {
         let revision = self.root.revision + 1;
         let mut events = Vec::with_capacity(writes.len());
         let mut objects = Vec::with_capacity(writes.len());
@@ -155,23 +157,18 @@ impl State {
         (Outcome::Applied { revision: self.root.revision, objects }, events)
     }
 
-    fn put(&mut self, object: Arc<Object>, events: &mut Vec<Arc<Event>>) -> Arc<Object> {
+    fn put(&mut self, object: Arc<Object>, events: &mut Vec<Event>) -> Arc<Object> {
         self.hash_object(1, &object);
         let previous = self.root.put(object.clone());
-        events.push(Arc::new(Event::put(object.clone(), previous)));
+        events.push(Event::put(object.clone(), previous));
         object
     }
 
-    fn delete(
-        &mut self,
-        key: &Key,
-        revision: u64,
-        events: &mut Vec<Arc<Event>>,
-    ) -> Option<Arc<Object>> {
+    fn delete(&mut self, key: &Key, revision: u64, events: &mut Vec<Event>) -> Option<Arc<Object>> {
         let previous = self.root.remove(key)?;
         let object = Arc::new(previous.at_revision(revision));
         self.hash_object(2, &object);
-        events.push(Arc::new(Event::delete(object.clone(), previous)));
+        events.push(Event::delete(object.clone(), previous));
         Some(object)
     }
 
@@ -314,6 +311,7 @@ mod tests {
                 term,
                 preconditions,
                 writes,
+                stamp: None,
             })
     }
 
@@ -436,7 +434,7 @@ mod tests {
                     let object = (event.kind == crate::EventKind::Put).then(|| event.object.clone());
                     let known = watched.root.get(&event.object.key).map(|o| o.revision);
                     prop_assert_eq!(known, event.previous.as_ref().map(|o| o.revision));
-                    crate::archive::view_cache::set_object(&mut watched.root, &event.object.key, object);
+                    crate::view_cache::set_object(&mut watched.root, &event.object.key, object);
                 }
                 watched.root.revision = state.root.revision;
                 check(&watched, &model)?;

@@ -1,9 +1,7 @@
 //! The store's handle.
 
 use crate::admin::{self, SnapshotInfo, SnapshotStream};
-use crate::archive::view_cache::ViewCache;
-use crate::archive::{self, Archive, ArchiveReader};
-use crate::cipher::{Cipher, KeySource, random_bytes};
+use crate::cipher::{KeySource, random_bytes};
 use crate::codec::write_command;
 use crate::command::{Command, Outcome};
 use crate::config::StoreConfig;
@@ -17,15 +15,18 @@ use crate::driver::shared::Shared;
 use crate::error::{StoreError, ViewError, WatchError, catch_panic};
 use crate::files::{self, Dirs, OpenConfig, Opened};
 use crate::fork::{Fork, ForkLimits, Observer};
+use crate::journal::{self, GapReason, Journal, JournalError, JournalHandle, JournalReader, Queue};
 use crate::lock::DirLock;
 use crate::member::{Identity, Leadership, Member, MemberChange, Transport};
 use crate::metrics::{Metrics, add};
 use crate::replica::{Effect, Replica, ReplicaConfig};
 use crate::snapshot::Snapshot;
 use crate::snapshot::stream::Chunks;
+use crate::stamp;
 use crate::status::{Progress, Status};
 use crate::upkeep::{LogBytes, written_bytes};
 use crate::view::View;
+use crate::view_cache::ViewCache;
 use crate::wal::Wal;
 use crate::watch::Watch;
 use crate::watch::history::History;
@@ -58,7 +59,7 @@ struct Handle {
     pending_bytes: usize,
     command_bytes: usize,
     view_cache: Arc<ViewCache>,
-    archive: Option<ArchiveReader>,
+    journal: Option<JournalHandle>,
     links: tokio::runtime::Handle,
     /// Applies the commands of a fork, which has no driver.
     fork: Option<Fork>,
@@ -84,11 +85,11 @@ impl Store {
     /// Opens the store in its directory: locks it, recovers what was acknowledged, and leads at
     /// once if it is the only voter. Blocks for some milliseconds, more with a large log.
     pub fn open(config: StoreConfig) -> Result<Self, StoreError> {
-        archive::allocate_early();
+        journal::allocate_early();
         Self::open_on(config, Arc::new(RealDisk))
     }
 
-    /// Opens the store on the given disk. The lock and the archive always use the real disk.
+    /// Opens the store on the given disk. The lock and the journal always use the real disk.
     pub(crate) fn open_on(config: StoreConfig, disk: Arc<dyn Disk>) -> Result<Self, StoreError> {
         disk.create_dir(&config.dir)
             .map_err(|source| StoreError::io("create directory", &config.dir, source))?;
@@ -122,7 +123,7 @@ impl Store {
             pending_bytes: 0,
             command_bytes: self.handle.command_bytes,
             view_cache: Arc::default(),
-            archive: None,
+            journal: None,
             links: self.handle.links.clone(),
             fork: Some(fork),
         };
@@ -193,7 +194,21 @@ impl Store {
     /// Returns a view of one resource at a revision. Other resources in the view are at some later revision.
     pub async fn view_at(&self, revision: u64, resource: &str) -> Result<View, ViewError> {
         let handle = &*self.handle;
-        handle.view_cache.view_at(&handle.shared, handle.archive.as_ref(), revision, resource).await
+        handle.view_cache.view_at(&handle.shared, handle.journal.as_ref(), revision, resource).await
+    }
+
+    /// Runs a query of this member's journal on a blocking thread. The query sees every write that was acknowledged
+    /// before the call.
+    ///
+    /// # Errors
+    /// If the journal is disabled or cannot be opened, or there is no leader.
+    pub async fn read_journal<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&JournalReader) -> T + Send + 'static,
+    ) -> Result<T, JournalError> {
+        let journal = self.handle.journal.as_ref().ok_or(JournalError::Disabled)?;
+        self.read_barrier().await?;
+        journal.read(self.view(), query).await
     }
 
     /// Watches a scope. Every event after `from_revision` is delivered in order and exactly once.
@@ -368,7 +383,7 @@ fn encoded_len(command: &Command) -> usize {
         crate::command::Write::Put(_, new) => new.json.len() + 512,
         crate::command::Write::Delete(_) => 128,
     });
-    writes.sum::<usize>() + 128
+    writes.sum::<usize>() + 256
 }
 
 /// Recovers the state in the calling thread, then starts the store's threads.
@@ -384,7 +399,10 @@ fn start(
     let written = written_bytes(&opened.core.entries);
     let log_bytes = LogBytes::new(opened.snapshot_index, written);
     let view_cache = Arc::new(ViewCache::default());
-    let (mut archive, reader) = start_archive(&config, &opened.cipher, &shared, &view_cache)?;
+    // Only a restore or a recovery writes a snapshot at the first index.
+    let is_restored = opened.snapshot_index == 1 && base > 0;
+    let reason = if is_restored { GapReason::Restored } else { GapReason::NotRecorded };
+    let mut replayed = Queue::new(base, reason);
     let (identity, nonce) = (opened.core.identity, opened.core.nonce);
     // An entry must fit into one log file after the file's head.
     let command_bytes = (config.segment_bytes / 2) as usize;
@@ -400,7 +418,15 @@ fn start(
         space: wal.free_space(),
     };
     let mut replica = Replica::new(Core::new(opened.core)?, replica_config);
-    recover_and_campaign(&mut replica, &mut wal, &shared, archive.as_mut())?;
+    recover_and_campaign(&mut replica, &mut wal, &shared, &mut replayed)?;
+    let (watched, views) = (shared.clone(), view_cache.clone());
+    let expire = move || {
+        watched.history.trim(Instant::now());
+        views.expire();
+    };
+    let member = (identity.cluster_id, opened.cipher.clone(), opened.former_cipher);
+    let (journal, journal_handle) =
+        Journal::start(&config, member, shared.clone(), replayed, expire)?;
 
     let permits = Arc::new(Semaphore::new(config.pending_bytes));
     let frame_permits = Arc::new(Semaphore::new(MAX_QUEUED_FRAME_BYTES));
@@ -423,7 +449,7 @@ fn start(
         cipher: opened.cipher,
         inputs: received,
         own_inputs,
-        archive,
+        journal,
         log_bytes,
         snapshot: None,
         closing: None,
@@ -459,31 +485,11 @@ fn start(
         pending_bytes,
         command_bytes,
         view_cache,
-        archive: reader,
+        journal: journal_handle,
         links,
         fork: None,
     };
     Ok(Store { handle: Arc::new(handle) })
-}
-
-type StartedArchive = (Option<Archive>, Option<ArchiveReader>);
-
-fn start_archive(
-    config: &StoreConfig,
-    cipher: &Arc<Cipher>,
-    shared: &Arc<Shared>,
-    view_cache: &Arc<ViewCache>,
-) -> Result<StartedArchive, StoreError> {
-    if !config.archive {
-        return Ok((None, None));
-    }
-    let (shared, view_cache) = (shared.clone(), view_cache.clone());
-    let expire = move || {
-        shared.history.trim(Instant::now());
-        view_cache.expire();
-    };
-    let (archive, reader) = Archive::start(config, cipher.clone(), expire)?;
-    Ok((Some(archive), Some(reader)))
 }
 
 /// Applies the committed entries and, on the only voter, wins an election. The log thread does not
@@ -492,7 +498,7 @@ fn recover_and_campaign(
     replica: &mut Replica<Caller>,
     wal: &mut Wal,
     shared: &Shared,
-    mut archive: Option<&mut Archive>,
+    replayed: &mut Queue,
 ) -> Result<(), StoreError> {
     let mut run_effects = |replica: &mut Replica<Caller>| -> Result<(), StoreError> {
         while let Some(effect) = replica.step()? {
@@ -506,9 +512,7 @@ fn recover_and_campaign(
                     replica.prepared(prepared);
                 }
                 Effect::Publish { revisions, .. } => {
-                    if let Some(archive) = &mut archive {
-                        archive.enqueue(&revisions, &shared.metrics);
-                    }
+                    replayed.push(&revisions, stamp::now());
                     shared.history.publish(revisions, Instant::now());
                 }
                 Effect::Removed => return Err(StoreError::Removed),

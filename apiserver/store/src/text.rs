@@ -19,6 +19,8 @@ const MIN_COMPRESSION_RATIO: usize = 4;
 
 /// Groups that hash to the same slot evict each other, which only costs memory.
 const SLOTS: usize = 1 << 14;
+/// The first slots are reserved for confidential texts. The journal copies bases, so no other text may use theirs.
+const CONFIDENTIAL_SLOTS: usize = SLOTS / 8;
 /// The newest base of each group. A base is freed when no text refers to it.
 static BASES: Mutex<[Option<Weak<Bytes>>; SLOTS]> = Mutex::new([const { None }; SLOTS]);
 
@@ -33,12 +35,14 @@ pub(crate) struct Text {
 
 impl Text {
     /// Stores a text. Texts of the same `group` are expected to be similar.
-    pub(crate) fn new(group: impl Hash, whole: Bytes) -> Self {
+    pub(crate) fn new(group: impl Hash, is_confidential: bool, whole: Bytes) -> Self {
         let len = whole.len();
         if !SHARED_LENGTHS.contains(&len) {
             return Text { base: Arc::new(whole), difference: None, len };
         }
-        let slot = BuildHasherDefault::<DefaultHasher>::new().hash_one(group) as usize % SLOTS;
+        let slots = if is_confidential { 0..CONFIDENTIAL_SLOTS } else { CONFIDENTIAL_SLOTS..SLOTS };
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(group) as usize;
+        let slot = slots.start + hash % slots.len();
         let newest = BASES.lock()[slot].as_ref().and_then(Weak::upgrade);
         // A short text must not keep a long base in memory.
         if let Some(base) = newest.filter(|base| base.len() <= MIN_COMPRESSION_RATIO * len) {
@@ -54,6 +58,11 @@ impl Text {
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// The base, and the LZ4 block that has it as the dictionary unless the text is the base.
+    pub(crate) fn parts(&self) -> (&Arc<Bytes>, Option<&[u8]>) {
+        (&self.base, self.difference.as_deref())
     }
 
     /// Returns the original text.
@@ -89,7 +98,8 @@ mod tests {
     /// Tries several families, because a concurrent test may evict the base from its slot.
     fn share_a_base(first: &[u8], second: &[u8]) -> bool {
         (0..8).any(|family| {
-            let [a, b] = [first, second].map(|t| Text::new(("test", family), t.to_vec().into()));
+            let [a, b] =
+                [first, second].map(|t| Text::new(("test", family), false, t.to_vec().into()));
             Arc::ptr_eq(&a.base, &b.base)
         })
     }
@@ -103,8 +113,15 @@ mod tests {
     }
 
     #[test]
+    fn a_confidential_text_is_not_the_base_of_another() {
+        let whole = Bytes::from(noise(5, 1000));
+        let [secret, other] = [true, false].map(|flag| Text::new("same", flag, whole.clone()));
+        assert!(!Arc::ptr_eq(&secret.base, &other.base));
+    }
+
+    #[test]
     fn a_base_is_freed_with_its_last_text() {
-        let texts = [(); 2].map(|()| Text::new("going", noise(3, 1000).into()));
+        let texts = [(); 2].map(|()| Text::new("going", false, noise(3, 1000).into()));
         let bases = texts.each_ref().map(|text| Arc::downgrade(&text.base));
         drop(texts);
         assert!(bases.iter().all(|base| base.upgrade().is_none()));
@@ -121,7 +138,7 @@ mod tests {
             for (at, removed, added) in edits {
                 let at = at % (whole.len() + 1);
                 whole.splice(at..whole.len().min(at + removed), noise(at as u64, added));
-                kept.push((Text::new("edited", whole.clone().into()), whole.clone()));
+                kept.push((Text::new("edited", false, whole.clone().into()), whole.clone()));
             }
             for (text, whole) in kept {
                 let mut appended = vec![7];

@@ -12,7 +12,7 @@ use rkube_api::registry::Kind;
 use rkube_cel::Value as Cel;
 use rkube_cel::authz::{AccessChecker, AccessDecision, AccessRequest};
 use serde_json::Value;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The maximum number of compiled condition sets in the cache.
@@ -30,7 +30,7 @@ impl AccessChecker for CelAuthorizer {
             let user = service_account_user(namespace, name);
             let mut groups = service_account_groups(&user);
             groups.push("system:authenticated".into());
-            Identity { user, groups, uid: String::new(), extra: BTreeMap::new() }
+            Identity { user, groups, ..Identity::default() }
         });
         let attributes = authz::Attributes {
             is_resource: question.path.is_none(),

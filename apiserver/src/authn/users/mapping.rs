@@ -96,7 +96,7 @@ impl Mapping {
         );
         let made = json!({"username": user, "groups": groups, "uid": uid, "extra": extra});
         self.user_rules.iter().try_for_each(|rule| rule.check(&made))?;
-        Ok(Identity { user, groups, uid, extra })
+        Ok(Identity { user, groups, uid, extra, ..Identity::default() })
     }
 }
 

@@ -116,6 +116,7 @@ fn review_result(status: TokenReviewStatus) -> ReviewResult {
         groups: user.groups.unwrap_or_default(),
         uid: user.uid.unwrap_or_default(),
         extra: user.extra.unwrap_or_default(),
+        ..Identity::default()
     };
     Ok((identity, status.audiences.unwrap_or_default()))
 }

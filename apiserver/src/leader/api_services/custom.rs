@@ -10,6 +10,7 @@ use crate::crd::served::DEFINITIONS;
 use crate::leader::definitions::marked;
 use crate::object;
 use crate::rest::{self, metadata};
+use crate::storage::origin::Origin;
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{Object, Precondition, Scope, View, Write};
@@ -132,8 +133,9 @@ async fn execute(api: &Arc<Core>, term: u64, step: Step) -> Result<(), ApiError>
             .await;
         }
     };
+    let origin = Origin::task("api-services", "update").in_term(Some(term));
     // If the precondition failed, the object has changed and the next pass handles it.
-    api.storage.propose(Some(term), vec![condition], vec![write]).await.map(drop)
+    api.storage.propose(origin, vec![condition], vec![write]).await.map(drop)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::aggregation::remote::RESOURCE;
 use crate::core::Core;
 use crate::storage::Proposed;
+use crate::storage::origin::Origin;
 use crate::{ids, object};
 use jiff::Timestamp;
 use rkube_api::ApiError;
@@ -82,7 +83,8 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     if writes.is_empty() {
         return Ok(());
     }
-    match api.storage.propose(Some(term), preconditions, writes).await? {
+    let origin = Origin::task("api-services", "update").in_term(Some(term));
+    match api.storage.propose(origin, preconditions, writes).await? {
         Proposed::Applied(_) => Ok(()),
         Proposed::PreconditionFailed { .. } => Err(ApiError::internal(
             "failed to create the built-in APIServices: they were modified concurrently",

@@ -13,9 +13,11 @@ use crate::core::Core;
 use crate::http::body::{self, Body, RequestBody};
 use crate::http::negotiate::PLAIN;
 use crate::http::response;
+use crate::identity::Identity;
 use crate::pki::shared_keys::{self, SharedKeys, Stage};
 use crate::pki::{self, PkiError};
 use crate::storage::Proposed;
+use crate::storage::origin::Origin;
 use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
@@ -26,6 +28,8 @@ use std::time::Duration;
 
 /// A GET returns the [`Status`], and a POST takes a [`Step`].
 pub const PATH: &str = "/rkube/v1/keys";
+/// The client that the history names for a rotation's writes.
+const CLIENT: &str = "key-rotation";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A key that can be rotated.
@@ -63,7 +67,11 @@ pub struct Status {
 }
 
 /// Handles the request. The caller is already authorized.
-pub(crate) async fn handle(api: &Core, request: Request<RequestBody>) -> Response<Body> {
+pub(crate) async fn handle(
+    api: &Core,
+    identity: &Identity,
+    request: Request<RequestBody>,
+) -> Response<Body> {
     let work = async {
         match *request.method() {
             Method::GET => {
@@ -75,7 +83,8 @@ pub(crate) async fn handle(api: &Core, request: Request<RequestBody>) -> Respons
                     .map_err(|e| {
                         ApiError::bad_request(format!("failed to decode the rotation step: {e}"))
                     })?;
-                Ok(json!({"generation": advance(api, &step).await?}))
+                let origin = Origin::user(identity, CLIENT.into(), "update", "");
+                Ok(json!({"generation": advance(api, &step, origin).await?}))
             }
             _ => Err(response::method_not_allowed()),
         }
@@ -99,7 +108,7 @@ fn status(api: &Core, view: &View, keys: &SharedKeys) -> Result<Status, ApiError
 }
 
 /// Advances a rotation by one step and returns the new generation.
-async fn advance(api: &Core, step: &Step) -> Result<u64, ApiError> {
+async fn advance(api: &Core, step: &Step, origin: Origin) -> Result<u64, ApiError> {
     let conflict = |why: &str| Err(ApiError::new(Reason::Conflict, why));
     let changed = "the keys were changed concurrently";
     let view = api.storage.fresh_view().await?;
@@ -125,7 +134,7 @@ async fn advance(api: &Core, step: &Step) -> Result<u64, ApiError> {
         let tokens = view.range(&secrets, None).filter(|o| o.key.name.starts_with(&prefix));
         writes.extend(tokens.map(|token| Write::Delete(token.key.clone())));
     }
-    match api.storage.propose(None, vec![unchanged], writes).await? {
+    match api.storage.propose(origin, vec![unchanged], writes).await? {
         Proposed::Applied(_) => Ok(next.rotation.generation),
         Proposed::PreconditionFailed { .. } => conflict(changed),
     }
@@ -185,9 +194,8 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
         tracing::info!(generation = newest.generation, "adopted the rotated cluster keys");
     }
     if record::held_by(&view, own) < newest.generation {
-        api.storage
-            .propose(None, Vec::new(), vec![record::acknowledge(own, newest.generation)?])
-            .await?;
+        let writes = vec![record::acknowledge(own, newest.generation)?];
+        api.storage.propose(Origin::task(CLIENT, "update"), Vec::new(), writes).await?;
     }
     Ok(())
 }

@@ -12,7 +12,6 @@ pub mod log_thread;
 pub mod receive_thread;
 pub mod shared;
 
-use crate::archive::Archive;
 use crate::cipher::Cipher;
 use crate::command::Outcome;
 use crate::config::StoreConfig;
@@ -20,6 +19,7 @@ use crate::core::ExportedState;
 use crate::disk::Disk;
 use crate::error::{StoreError, catch_panic};
 use crate::files::Dirs;
+use crate::journal::Journal;
 use crate::lock::DirLock;
 use crate::member::{Identity, TICK, Transport};
 use crate::metrics::add;
@@ -60,7 +60,7 @@ pub(crate) struct Driver {
     pub(crate) log_full: bool,
     pub(crate) receive: ReceiveThread,
     pub(crate) own_inputs: UnboundedSender<Input>,
-    pub(crate) archive: Option<Archive>,
+    pub(crate) journal: Journal,
     pub(crate) log_bytes: LogBytes,
     pub(crate) snapshot: Option<JoinHandle<()>>,
     pub(crate) closing: Option<Closing>,
@@ -223,10 +223,8 @@ impl Driver {
                 Effect::Installed => self.snapshot_installed(),
                 Effect::Publish { revisions, batches, items } => {
                     if !revisions.is_empty() {
+                        self.journal.enqueue(&revisions);
                         self.publish_view();
-                        if let Some(archive) = &mut self.archive {
-                            archive.enqueue(&revisions, &self.shared.metrics);
-                        }
                         self.shared.history.publish(revisions, Instant::now());
                     }
                     add(&self.shared.metrics.batches, batches);
@@ -283,6 +281,7 @@ impl Driver {
 
     /// Ends watches, because this member lacks the events between its old state and the snapshot's.
     fn snapshot_installed(&mut self) {
+        self.journal.skip_to(self.replica.state().root.revision);
         self.publish_view();
         let state = self.replica.state();
         self.shared.history.restart(state.root.revision);
@@ -395,7 +394,6 @@ impl Driver {
         let abandoned: Vec<_> = self.replica.abort_writes().collect();
         abandoned.into_iter().for_each(|(caller, error)| self.respond(caller, Err(error)));
         let log_closed = self.log.close();
-        drop(self.archive.take());
         if let Err(error) = log_closed {
             self.shared.fail(error);
         }

@@ -114,7 +114,8 @@ struct Creating {
 
 pub(super) fn item(command: &Command) -> Vec<u8> {
     let mut item = Vec::with_capacity(ITEM_HEADER_BYTES + 256);
-    write_command(&mut item, command);
+    // Members of the earlier release stop if a stamp reaches their log.
+    write_command(&mut item, &Command { stamp: Some(Arc::default()), ..command.clone() });
     item
 }
 

@@ -3,7 +3,7 @@
 
 use super::plan::{Plan, TICK};
 use crate::cipher::{Cipher, KeySource};
-use crate::codec::ENTRY_VERSION;
+use crate::codec::{ENTRY_VERSION, OLDEST_ENTRY_VERSION};
 use crate::core::{Core, ExportedState};
 use crate::disk::Disk as _;
 use crate::disk::sim::{Fault, SimDisk};
@@ -181,8 +181,8 @@ pub(super) fn open(
         snapshot_bytes_per_tick: plan.bytes_per_tick,
         space: opened.wal.free_space(),
     };
-    // From boot `plan.upgrade` on, every process runs the next release, which simulates a rolling upgrade.
-    let release = ENTRY_VERSION + u8::from(boot >= plan.upgrade);
+    // From boot `plan.upgrade` on, every process runs this release, which simulates a rolling upgrade.
+    let release = if boot >= plan.upgrade { ENTRY_VERSION } else { OLDEST_ENTRY_VERSION };
     let core = Core::new(opened.core)?.with_keep_bytes(plan.keep_bytes).with_entry_version(release);
     let durable = Durable { index: core.last_index(), term: core.term() };
     let mut replica = Replica::new(core, config);

@@ -64,7 +64,7 @@ pub(super) struct Plan {
     pub(super) faults: Vec<(Fault, &'static str, u64)>,
     /// Faults that are injected first, as soon as possible. Each seed has two, so that eleven seeds cover all faults.
     pub(super) first: Vec<(Fault, &'static str)>,
-    /// The boot number from which processes run the next release.
+    /// The boot number from which processes run this release instead of one with the oldest entry version.
     pub(super) upgrade: u64,
     /// Mean time between two faults.
     pub(super) fault_interval: u64,
@@ -109,7 +109,7 @@ impl Plan {
         Self {
             faults,
             first,
-            upgrade: if seed.is_multiple_of(2) { random.between(1, 20) } else { u64::MAX },
+            upgrade: if seed.is_multiple_of(2) { random.between(1, 20) } else { 0 },
             fault_interval: random.between(300, 1800) * MS,
             drop,
             duplicate,

@@ -223,8 +223,8 @@ impl World {
                 if !p.replica.core().is_single_member() {
                     p.replica.tick();
                     let core = p.replica.core();
-                    if core.is_leader() && core.entry_version() > ENTRY_VERSION {
-                        self.count("entries of the next release");
+                    if core.is_leader() && core.entry_version() == ENTRY_VERSION {
+                        self.count("entries of the newest version");
                     }
                     if let Some(ticks) = &mut p.closing {
                         *ticks += 1;

@@ -14,7 +14,7 @@ const REQUIRED_EVENTS: [&str; 26] = [
     "died of its disk",
     "dropped frame",
     "duplicated frame",
-    "entries of the next release",
+    "entries of the newest version",
     "fenced write",
     "forwarded write",
     "install after a restart",

@@ -23,7 +23,11 @@ use std::time::Duration;
 use tokio::sync::mpsc::unbounded_channel;
 
 fn config(dir: &Path) -> StoreConfig {
-    StoreConfig { segment_bytes: 128 << 10, archive: false, ..StoreConfig::new(dir) }
+    StoreConfig {
+        segment_bytes: 128 << 10,
+        journal: crate::Retention::DISABLED,
+        ..StoreConfig::new(dir)
+    }
 }
 
 fn open(dir: &Path, disk: &SimDisk) -> Result<Store, StoreError> {

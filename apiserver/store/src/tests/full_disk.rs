@@ -175,7 +175,7 @@ fn open(net: &Net, dir: &Path, disk: &SimDisk, bootstrap: Bootstrap) -> Result<S
         bootstrap,
         info: MemberInfo { name, ..MemberInfo::default() },
         segment_bytes: 128 << 10,
-        archive: false,
+        journal: crate::Retention::DISABLED,
         ..StoreConfig::new(dir)
     };
     let store = Store::open_on(config, Arc::new(disk.clone()))?;

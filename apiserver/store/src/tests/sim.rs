@@ -238,7 +238,7 @@ fn random_command(random: &mut StdRng) -> Command {
     };
     // Few ids, so that some requests are repeated. The store never assigns the id 0.
     let request_id = random.random_range(1..400);
-    Command { request_id, term: None, preconditions, writes: vec![write] }
+    Command { request_id, term: None, preconditions, writes: vec![write], stamp: None }
 }
 
 fn random_batch(random: &mut StdRng) -> Vec<Command> {

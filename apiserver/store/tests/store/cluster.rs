@@ -6,8 +6,8 @@ mod net;
 use crate::common::{apply, config, create, pod, put, value_of};
 use net::Net;
 use rkube_store::{
-    Bootstrap, Command, Identity, Member, MemberChange, MemberInfo, Outcome, Role, Scope, Store,
-    StoreConfig, StoreError, Transport,
+    Author, Bootstrap, Command, ENTRY_VERSION, GapReason, Identity, Member, MemberChange,
+    MemberInfo, Outcome, Role, Scope, Selector, Stamp, Store, StoreConfig, StoreError, Transport,
 };
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -159,4 +159,27 @@ async fn commands_of_an_old_term_are_rejected() {
     assert!(third.view().get(&pod("x", "late")).is_none());
     second.shutdown().await.unwrap();
     third.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_members_record_the_same_stamp_and_new_ones_report_the_snapshot() {
+    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let stores = three_voters(&net, dir.path()).await;
+    let reads_stamps = |member: &Member| member.info.level == ENTRY_VERSION;
+    eventually("all levels", || stores.iter().all(|s| s.members().iter().all(reads_stamps))).await;
+    let stamp = Stamp::now(Author { user: "ada".into(), ..Author::default() });
+    let command = Command { stamp: Some(stamp.clone().into()), ..put(&pod("x", "a"), "1") };
+    apply(&stores[2], command).await;
+    let reasons = [None, Some(GapReason::Snapshot), Some(GapReason::Snapshot)];
+    for (store, reason) in stores.iter().zip(reasons) {
+        let read = store.read_journal(|journal| {
+            (journal.changes(&Selector::All, ..).next().unwrap().unwrap(), journal.coverage())
+        });
+        let (change, coverage) = read.await.unwrap();
+        assert_eq!((change.time, change.author), (stamp.time, Some(stamp.author.clone())));
+        assert_eq!(coverage.start.reason, reason);
+    }
+    for store in &stores {
+        store.shutdown().await.unwrap();
+    }
 }

@@ -225,9 +225,12 @@ async fn idle_watch_is_woken_by_a_write() {
 #[tokio::test]
 async fn a_watcher_that_falls_behind_gets_lagged() {
     let dir = tempfile::tempdir().unwrap();
-    let store =
-        Store::open(StoreConfig { history_bytes: 20_000, archive: false, ..config(dir.path()) })
-            .unwrap();
+    let store = Store::open(StoreConfig {
+        history_bytes: 20_000,
+        journal: rkube_store::Retention::DISABLED,
+        ..config(dir.path())
+    })
+    .unwrap();
     let quiet_key = pod("quiet", "q");
     apply(&store, create(&quiet_key, "1")).await;
     apply(&store, create(&pod("x", "a"), "0")).await;
@@ -277,10 +280,9 @@ async fn past_revisions_can_be_read() {
 }
 
 #[tokio::test]
-async fn the_archive_serves_revisions_older_than_the_history() {
+async fn the_journal_serves_revisions_older_than_the_history() {
     let dir = tempfile::tempdir().unwrap();
-    let small =
-        || StoreConfig { history_bytes: 3_000, archive_revisions: 50, ..config(dir.path()) };
+    let small = || StoreConfig { history_bytes: 3_000, ..config(dir.path()) };
     let store = Store::open(small()).unwrap();
     for round in 1..=40 {
         apply(&store, put(&pod("x", &format!("p{}", round % 4)), &format!("{round}"))).await;
@@ -302,10 +304,9 @@ async fn the_archive_serves_revisions_older_than_the_history() {
         apply(&store, put(&pod("x", &format!("p{}", round % 4)), &format!("{round}"))).await;
     }
     check(&store, 60).await;
-    assert!(matches!(store.view_at(20, "pods").await, Err(ViewError::Compacted(_))));
     store.shutdown().await.unwrap();
 
-    // Losing the archive's directory loses no current data, and a damaged archive just starts over.
+    // Losing the journal's directory loses no current data, and a damaged journal just starts over.
     std::fs::remove_dir_all(dir.path().join("history")).unwrap();
     std::fs::create_dir(dir.path().join("history")).unwrap();
     std::fs::write(dir.path().join("history/db"), "no database").unwrap();
@@ -317,7 +318,7 @@ async fn the_archive_serves_revisions_older_than_the_history() {
 }
 
 #[tokio::test]
-async fn archived_revisions_match_the_original_state() {
+async fn journaled_revisions_match_the_original_state() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig { history_bytes: 1, ..config(dir.path()) }).unwrap();
     let resources = ["pods", "podtemplates"];
@@ -349,7 +350,7 @@ async fn archived_revisions_match_the_original_state() {
 }
 
 #[tokio::test]
-async fn archive_does_not_recreate_a_removed_directory() {
+async fn journal_does_not_recreate_a_removed_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (path, store) = (dir.path().to_owned(), Store::open(config(dir.path())).unwrap());
     apply(&store, put(&pod("x", "a"), "1")).await;

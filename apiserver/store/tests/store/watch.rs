@@ -64,7 +64,11 @@ async fn write(store: &Store, writer: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaying_any_watch_stream_reproduces_the_state() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(StoreConfig { archive: false, ..config(dir.path()) }).unwrap();
+    let store = Store::open(StoreConfig {
+        journal: rkube_store::Retention::DISABLED,
+        ..config(dir.path())
+    })
+    .unwrap();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let store = store.clone();

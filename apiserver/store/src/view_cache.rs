@@ -1,13 +1,13 @@
 //! Views of old revisions, for exact reads and for the later pages of a list.
 //!
 //! A recent revision is reconstructed from the current state by undoing the events of the watch history, which carry
-//! the previous objects. Older revisions come from the archive. Views are cached for a while, so a paginated list
+//! the previous objects. Older revisions come from the journal. Views are cached for a while, so a paginated list
 //! reconstructs its view only once.
 
-use crate::archive::ArchiveReader;
 use crate::driver::shared::Shared;
 use crate::error::{Compacted, ViewError};
 use crate::event::Event;
+use crate::journal::{JournalError, JournalHandle};
 use crate::object::Key;
 use crate::root::Root;
 use crate::view::View;
@@ -38,7 +38,7 @@ impl ViewCache {
     pub(crate) async fn view_at(
         &self,
         shared: &Shared,
-        archive: Option<&ArchiveReader>,
+        journal: Option<&JournalHandle>,
         revision: u64,
         resource: &str,
     ) -> Result<View, ViewError> {
@@ -59,8 +59,8 @@ impl ViewCache {
         let resource: Arc<str> = resource.into();
         let found = match shared.history.between(&resource, revision, view.revision()) {
             Some(events) => Some(undo_events(&view.0, &events, revision)),
-            None => match archive {
-                Some(archive) => archive.root_at(&view, revision, &resource).await,
+            None => match journal {
+                Some(journal) => from_journal(journal, view, resource.clone(), revision).await,
                 None => None,
             },
         };
@@ -97,6 +97,21 @@ impl ViewCache {
     pub(crate) fn expire(&self) {
         self.views.lock().retain(|cached| cached.used.elapsed() < MAX_UNUSED);
     }
+}
+
+/// Returns `None` if the journal lacks some of the changes after the revision.
+async fn from_journal(
+    journal: &JournalHandle,
+    current: View,
+    resource: Arc<str>,
+    revision: u64,
+) -> Option<Root> {
+    let read = journal.read(current, move |reader| reader.exact_root(&resource, revision)).await;
+    let root = read.flatten();
+    if let Err(error @ (JournalError::Damaged(_) | JournalError::Unavailable(_))) = &root {
+        tracing::warn!(%error, "failed to read the history");
+    }
+    root.ok().flatten()
 }
 
 /// Undoes the events, newest first.

@@ -1,0 +1,121 @@
+//! The index that finds the records of an object, a resource, a namespace or an owner.
+//!
+//! One sled key per change would cost more than the rest of the journal, and would scatter writes over the database.
+//! So the index is built in immutable segments of some thousand changes. A segment lists the hash of each term with the
+//! records that have it, in buckets by hash. A query reads one bucket per segment, and the heads of the few records
+//! that are newer than the last segment. A collision of hashes only costs a read, because the heads are checked.
+
+use super::database::{Database, HEADS, INDEX, Summary, damaged, key};
+use super::record::Head;
+use super::types::{Result, Selector};
+use crate::codec::{Reader, put_u64};
+use crate::object::Scope;
+
+/// A segment is written once this many changes or records are not indexed.
+const SEGMENT_CHANGES: usize = if cfg!(test) { 40 } else { 8192 };
+const SEGMENT_RECORDS: usize = 256;
+const BUCKETS: u32 = 32;
+
+fn hash(kind: u8, parts: &[&str]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(kind.into());
+    for part in parts {
+        hasher.update(part.as_bytes());
+        hasher.update(&[0]);
+    }
+    hasher.finalize()
+}
+
+const SCOPE: u8 = 1;
+const NAMESPACE: u8 = 2;
+const OWNER: u8 = 3;
+
+impl Selector {
+    /// The term of all selected changes. `None` if every record has to be read.
+    pub(super) fn term(&self) -> Option<u32> {
+        Some(match self {
+            Self::All => return None,
+            Self::Namespace(namespace) => hash(NAMESPACE, &[namespace]),
+            Self::Owner(uid) => hash(OWNER, &[uid]),
+            Self::Scope(Scope { resource, namespace, name }) => match (namespace, name) {
+                (None, _) => hash(SCOPE, &[resource]),
+                (Some(namespace), None) => hash(SCOPE, &[resource, namespace]),
+                (Some(namespace), Some(name)) => hash(SCOPE, &[resource, namespace, name]),
+            },
+        })
+    }
+
+    pub(super) fn matches(&self, head: &Head<'_>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Namespace(namespace) => **namespace == *head.namespace,
+            Self::Owner(uid) => head.owners.contains(&&**uid),
+            Self::Scope(Scope { resource, namespace, name }) => {
+                **resource == *head.resource
+                    && namespace.as_deref().is_none_or(|namespace| namespace == head.namespace)
+                    && name.as_deref().is_none_or(|name| name == head.name)
+            }
+        }
+    }
+}
+
+/// The distinct terms of a record.
+fn terms(heads: &[Head<'_>]) -> Vec<u32> {
+    let (mut terms, mut previous) = (Vec::new(), None);
+    for Head { resource, namespace, name, owners, .. } in heads {
+        if previous.replace((resource, namespace)) != Some((resource, namespace)) {
+            let scopes = [hash(SCOPE, &[resource]), hash(SCOPE, &[resource, namespace])];
+            terms.extend(scopes.into_iter().chain([hash(NAMESPACE, &[namespace])]));
+        }
+        terms.push(hash(SCOPE, &[resource, namespace, name]));
+        terms.extend(owners.iter().map(|uid| hash(OWNER, &[uid])));
+    }
+    terms.sort_unstable();
+    terms.dedup();
+    terms
+}
+
+/// Adds the newest records to the index, if there are enough for a segment.
+pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
+    while summary.unindexed_changes >= SEGMENT_CHANGES
+        || summary.unindexed_records >= SEGMENT_RECORDS
+    {
+        let (mut buckets, mut changes) = (vec![Vec::new(); BUCKETS as usize], 0);
+        // The limit only matters after a migration, which writes many records at once.
+        while changes < 2 * SEGMENT_CHANGES {
+            let Some(id) = database.first_in(HEADS, summary.indexed + 1..=summary.last)? else {
+                (summary.unindexed_changes, summary.unindexed_records) = (0, 0);
+                break;
+            };
+            let heads = database.get(&key(HEADS, [id]))?;
+            let heads = heads.ok_or_else(|| damaged("a record is incomplete"))?;
+            let heads = Head::all(&heads)?;
+            for term in terms(&heads) {
+                let bucket = &mut buckets[(term % BUCKETS) as usize];
+                bucket.extend_from_slice(&term.to_le_bytes());
+                put_u64(bucket, id);
+            }
+            changes += heads.len();
+            summary.indexed = id;
+        }
+        let mut batch = sled::Batch::default();
+        for (number, bucket) in (0..).zip(buckets).filter(|(_, bucket)| !bucket.is_empty()) {
+            summary.bytes +=
+                database.put(&mut batch, &key(INDEX, [summary.indexed, number]), &bucket);
+        }
+        database.commit(batch, summary)?;
+    }
+    Ok(())
+}
+
+/// The records of a segment that may have a term, oldest first.
+pub(super) fn records(database: &Database, segment: u64, term: u32) -> Result<Vec<u64>> {
+    let bucket = database.get(&key(INDEX, [segment, (term % BUCKETS).into()]))?.unwrap_or_default();
+    let (mut reader, mut records) = (Reader::new(&bucket), Vec::new());
+    while !reader.is_empty() {
+        let (found, record) = (reader.u32()?, reader.u64()?);
+        if found == term {
+            records.push(record);
+        }
+    }
+    Ok(records)
+}

@@ -1,0 +1,59 @@
+//! The journal stays within its limits of age and size.
+
+use super::*;
+use crate::{JournalError, Retention, Scope, Start, splitmix};
+use std::time::Duration;
+
+#[test]
+fn old_changes_and_their_gaps_expire() {
+    let mut fixture = Fixture::new();
+    for n in 1..=100 {
+        let apply = if n == 10 { Fixture::miss } else { Fixture::apply };
+        apply(&mut fixture, vec![put(&pod("a"), n)]);
+        fixture.read();
+    }
+    let earlier = fixture.read();
+    let oldest = changes(&earlier, &Selector::All).pop().unwrap();
+    let retention = Retention { max_age: Duration::from_secs(50), ..Retention::default() };
+    fixture.writer.trim(retention, fixture.now).unwrap();
+    let reader = fixture.read();
+    let start = Start { revision: 49, time: 1049 * SECOND, reason: Some(GapReason::MaxAge) };
+    assert_eq!((reader.coverage().start, reader.coverage().gaps), (start, vec![]));
+    assert_eq!(changes(&reader, &Selector::Scope(Scope::all("pods"))).len(), 51);
+    assert_eq!(reader.object_at(&pod("a"), 49).unwrap().unwrap().revision, 49);
+    assert_eq!(reader.revision_at(start.time).unwrap(), 49);
+    // A reader from before the removal must not return an incomplete state either.
+    for reader in [&reader, &earlier] {
+        let errors = [
+            reader.view_at(&Scope::all("pods"), 48).unwrap_err(),
+            reader.object_at(&pod("a"), 48).unwrap_err(),
+            reader.revision_at(start.time - 1).unwrap_err(),
+            reader.versions(&oldest).unwrap_err(),
+        ];
+        assert!(errors.iter().all(|e| matches!(e, JournalError::BeforeStart(_))), "{errors:?}");
+    }
+
+    fixture.writer.trim(retention, fixture.now + 51 * SECOND).unwrap();
+    assert_eq!((fixture.writer.summary.bytes, fixture.writer.database.sled.len()), (0, 1));
+}
+
+#[test]
+fn the_files_stay_within_the_size_limit() {
+    const MAX_BYTES: u64 = 12 << 20;
+    let (mut fixture, mut seed) = (Fixture::new(), 1);
+    let retention = Retention { max_bytes: MAX_BYTES, ..Retention::default() };
+    for _ in 0..100 {
+        for n in 0..10 {
+            let noise = (0..512).map(|_| format!("{:016x}", splitmix::next(&mut seed)));
+            fixture.apply(vec![put(&pod(&format!("p{n}")), noise.collect::<String>())]);
+        }
+        fixture.read();
+        fixture.writer.trim(retention, fixture.now).unwrap();
+        let sled = &fixture.writer.database.sled;
+        sled.flush().unwrap();
+        assert!(sled.size_on_disk().unwrap() <= MAX_BYTES, "{:?}", sled.size_on_disk());
+    }
+    let start = fixture.read().coverage().start;
+    assert_eq!(start.reason, Some(GapReason::MaxSize));
+    assert!((500..900).contains(&start.revision), "{start:?}");
+}
