@@ -35,6 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         metrics: Metrics::default(),
         clock: Arc::new(SystemClock),
         authority: None,
+        timers: None,
     };
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();

@@ -1,6 +1,7 @@
 //! The shared handles that every controller is started with.
 
 use crate::ControllersConfig;
+use crate::timers::{Timed, Timers};
 use rkube_runtime::{Caches, Client, Clock, Controller, Metrics, Recorder, WorkQueue};
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ pub(crate) struct Context {
     pub metrics: Metrics,
     pub clock: Arc<dyn Clock>,
     pub config: Arc<ControllersConfig>,
+    pub timers: Option<Timers>,
 }
 
 impl Context {
@@ -29,6 +31,7 @@ impl Context {
         workers: usize,
     ) {
         let (clock, metrics) = (self.clock.clone(), self.metrics.clone());
+        let controller = Timed::new(controller, &queue, self.timers.as_ref());
         rkube_runtime::run(Arc::new(controller), queue, workers, clock, metrics).await;
     }
 }

@@ -45,9 +45,11 @@ pub mod shared_images;
 pub mod statefulset;
 #[cfg(test)]
 mod testing;
+mod timers;
 pub mod tokens;
 pub mod volume;
 
 pub use config::ControllersConfig;
 pub use resources::Resource;
 pub use run::{Parts, SERVICE_LB, run};
+pub use timers::{Timer, Timers, Wait};

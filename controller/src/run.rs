@@ -1,11 +1,11 @@
 //! Runs all controllers while this process is the leader.
 
 use crate::{
-    ControllersConfig, aggregation, attach, autoscaler, balancer, certificates, context::Context,
-    cronjob, daemonset, deployment, disruption, endpoints, endpointslice, garbage, gateway,
-    ingress, job, mirroring, namespace, node, podgc, policy, protection, quota, replicaset,
-    resourceclaim, rootca, service_cidr, serviceaccount, shared_images, statefulset, tokens,
-    volume,
+    ControllersConfig, Timers, aggregation, attach, autoscaler, balancer, certificates,
+    context::Context, cronjob, daemonset, deployment, disruption, endpoints, endpointslice,
+    garbage, gateway, ingress, job, mirroring, namespace, node, podgc, policy, protection, quota,
+    replicaset, resourceclaim, rootca, service_cidr, serviceaccount, shared_images, statefulset,
+    tokens, volume,
 };
 use futures::future::BoxFuture;
 use rkube_api::authority::Authority;
@@ -27,6 +27,8 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     /// The cluster's keys. If `None`, the controllers that need them do not run.
     pub authority: Option<Arc<dyn Authority>>,
+    /// Set by a simulation that decides when rechecks happen.
+    pub timers: Option<Timers>,
 }
 
 /// How a controller is started.
@@ -112,6 +114,7 @@ async fn lead_all(client: kube::Client, caches: Caches, parts: Parts, shutdown: 
             metrics: metrics.clone(),
             clock: parts.clock.clone(),
             config: config.clone(),
+            timers: parts.timers.clone(),
         };
         run_all(ctx, parts.authority.clone(), tasks.clone())
     };

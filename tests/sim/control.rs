@@ -136,6 +136,7 @@ impl ControlPlane {
             metrics: Metrics::default(),
             clock,
             authority: self.api.as_ref().map(|api| api.authority()),
+            timers: None,
         }
     }
 
