@@ -12,9 +12,11 @@ use rkube_admin::{backup, election};
 use rkube_api::family::{Family, OfFamily};
 use rkube_apiserver::membership::requests::two_voters_warning;
 use rkube_apiserver::membership::store_setup::Role;
+use rkube_apiserver::plans::PlanLimits;
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
 use rkube_net::devices;
+use rkube_plan::Planner;
 use rkube_process::{dir, host};
 use rkube_runtime::client::instrument;
 use rkube_runtime::leader::lead;
@@ -168,7 +170,8 @@ fn controllers(load_balancer: LoadBalancer) -> Vec<String> {
     }
 }
 
-/// Starts the controllers and the scheduler, which run while this member is the leader.
+/// Starts the controllers and the scheduler, which run while this member is the leader, and
+/// lets plans use their settings on any member.
 fn start_components(
     args: &ServerArgs,
     scheduler: SchedulerConfig,
@@ -195,6 +198,10 @@ fn start_components(
         metrics,
         scheduler_metrics,
     };
+    if !args.disable_plans {
+        let Components { controllers, scheduler, .. } = components.clone();
+        server.enable_plans(Arc::new(Planner { controllers, scheduler }), PlanLimits::default());
+    }
     let (scope, stop) = (TermScope::new(server.terms()), stop.clone());
     let owner = components.tasks.clone();
     tasks.spawn(async move {
@@ -240,6 +247,7 @@ impl Components {
             metrics: self.metrics.clone(),
             clock: Arc::new(SystemClock),
             authority: Some(self.server.authority()),
+            timers: None,
         };
         let client = local_client(&self.server, "system:kube-controller-manager");
         rkube_controller::run(client, caches.clone(), parts, term.lost.clone()).await;

@@ -196,6 +196,10 @@ pub struct ServerArgs {
     #[arg(long, env = "RKUBE_WATCH_HISTORY", default_value_t = 300, hide = true)]
     #[arg(value_name = "SECONDS", help_heading = "API server")]
     pub watch_history: u64,
+    /// Reject the requests of `rkubectl plan`, which run the controllers and the scheduler on an
+    /// in-memory copy of the state
+    #[arg(long, env = "RKUBE_DISABLE_PLANS", help_heading = "API server")]
+    pub disable_plans: bool,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
     #[command(flatten)]

@@ -37,8 +37,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-api",
             "rkube-apiserver",
             "rkube-controller",
-            "rkube-hollow",
-            "rkube-process",
             "rkube-report",
             "rkube-runtime",
             "rkube-scheduler",

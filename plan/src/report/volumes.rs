@@ -1,0 +1,52 @@
+//! The claims and volumes that would be deleted.
+
+use super::changes::deleted;
+use super::{Outcome, Writer};
+use crate::object::{self, CLAIMS, VOLUMES, reference, text, version_in};
+use rkube_apiserver::plans::Key;
+use rkube_report::plan::DeletedVolume;
+use serde_json::Value;
+use std::collections::{HashMap, HashSet};
+
+pub fn write(outcome: &Outcome, writer: &mut Writer) {
+    // The last version decides, because the plan may also change a reclaim policy.
+    let volumes = outcome.changes.iter().map(|change| change.object());
+    let volumes = volumes.filter(|object| *object.key.resource == *VOLUMES);
+    let last: HashMap<&str, _> = volumes.map(|volume| (&*volume.key.name, volume)).collect();
+    let deletes_data = |name: &str| {
+        let volume = match last.get(name) {
+            Some(volume) => object::json(volume),
+            None => object::get(&outcome.end, VOLUMES, "", name),
+        };
+        volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+    };
+    let capacity = |of: &Value| of["capacity"]["storage"].as_str().map(str::to_owned);
+
+    let mut listed = HashSet::new();
+    for claim in deleted(outcome, |key: &Key| *key.resource == *CLAIMS) {
+        let value = object::json(&claim);
+        let volume = Some(text(&value["spec"]["volumeName"]))
+            .filter(|_| value["status"]["phase"] == "Bound");
+        let entry = DeletedVolume {
+            claim: Some(reference(&claim)),
+            volume: volume.map(str::to_owned),
+            capacity: capacity(&value["status"]),
+            data_deleted: volume.is_some_and(deletes_data),
+            deferred: version_in(&outcome.end, &claim).is_some(),
+        };
+        listed.extend(entry.volume.clone());
+        writer.add(|report| &mut report.volumes, &[&claim], entry);
+    }
+    for volume in
+        deleted(outcome, |key: &Key| *key.resource == *VOLUMES && !listed.contains(&*key.name))
+    {
+        let entry = DeletedVolume {
+            claim: None,
+            volume: Some(volume.key.name.to_string()),
+            capacity: capacity(&object::json(&volume)["spec"]),
+            data_deleted: deletes_data(&volume.key.name),
+            deferred: version_in(&outcome.end, &volume).is_some(),
+        };
+        writer.add(|report| &mut report.volumes, &[&volume], entry);
+    }
+}
