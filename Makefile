@@ -19,7 +19,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 # The baselines that the benchmarks compare against, and a load generator.
 BENCH_NEEDED := buildah:buildah etcd:etcd-server haproxy:haproxy wrk:wrk
 
-.PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-members \
+.PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean
 
@@ -156,7 +156,11 @@ e2e: packages images clients
 # 32 concurrent simulations keep two cores busy. Data directories are in memory, because the disk is not under test.
 soak-control:
 	cargo test --release -p rkube-sim --no-run
-	TMPDIR=/dev/shm SIM_SEEDS=$(or $(SEEDS),10000) SIM_AT_ONCE=32 cargo test --release -p rkube-sim -- --nocapture
+	TMPDIR=/dev/shm SIM_SEEDS=$(or $(SEEDS),10000) SIM_AT_ONCE=32 cargo test --release -p rkube-sim -- --nocapture --skip plan::
+
+## Plan a change, apply it and compare the two, on one simulated cluster for each of SEEDS (default 1000)
+soak-plan:
+	TMPDIR=/dev/shm PLAN_SEEDS=$(or $(SEEDS),1000) SIM_AT_ONCE=8 cargo test -p rkube-sim -- --nocapture plan_agrees
 
 ## Run three real members under load, and kill, pause and partition the leader FAULTS times each
 FAULTS ?= 100

@@ -12,6 +12,8 @@
 //!
 //! `SIM_SEED=7` runs one seed, `SIM_SEEDS=100` the seeds 1 to 100, and `SIM_SEEDS=101-300` that range. `SIM_AT_ONCE`
 //! sets how many run concurrently, and `SIM_STEPS` the number of actions and faults.
+//!
+//! [`plan`] has separate seeds, which compare plans with what applying them does.
 
 mod cast;
 mod check;
@@ -20,6 +22,7 @@ mod control;
 mod history;
 mod load;
 mod nodes;
+mod plan;
 mod provisioner;
 mod rest;
 mod user;
@@ -45,16 +48,17 @@ const FIXED_SEEDS: u64 = 15;
 /// How long the cluster may take to converge; far more than it needs on a busy machine.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 
-fn seeds() -> Vec<u64> {
+/// The seeds that the variables `PREFIX_SEED` and `PREFIX_SEEDS` select, or the first `default` seeds.
+fn seeds(prefix: &str, default: u64) -> Vec<u64> {
     let seed = |text: &str| text.parse::<u64>().expect("a number of a seed");
-    let (one, many) = (std::env::var("SIM_SEED"), std::env::var("SIM_SEEDS"));
+    let [one, many] = ["SEED", "SEEDS"].map(|name| std::env::var(format!("{prefix}_{name}")));
     match (one.as_deref(), many.as_deref()) {
         (Ok(one), _) => vec![seed(one)],
         (_, Ok(range)) => {
             let (first, last) = range.split_once('-').unwrap_or(("1", range));
             (seed(first)..=seed(last)).collect()
         }
-        _ => (1..=FIXED_SEEDS).collect(),
+        _ => (1..=default).collect(),
     }
 }
 
@@ -78,7 +82,7 @@ fn cluster_keeps_its_invariants_under_random_faults() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut failed = Vec::new();
-        let runs = futures::stream::iter(seeds())
+        let runs = futures::stream::iter(seeds("SIM", FIXED_SEEDS))
             .map(|seed| async move { (seed, tokio::spawn(simulate(seed)).await) });
         let mut runs = runs.buffer_unordered(at_once());
         while let Some((seed, ended)) = runs.next().await {
