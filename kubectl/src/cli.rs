@@ -126,7 +126,7 @@ pub enum Verb {
     /// Display resource (CPU/memory) usage
     #[command(after_help = examples::TOP)]
     Top(cmd::top::TopArgs),
-    /// Explain why a resource is not ready (kubectl has no such command)
+    /// Find the cause of a fault and its remedy (kubectl has no such command)
     #[command(after_help = examples::WHY)]
     Why(cmd::why::WhyArgs),
     /// Show who changed which fields and when (kubectl has no such command)

@@ -31,7 +31,6 @@ mod resource;
 mod simulation;
 mod stream;
 mod threeway;
-mod why;
 
 use context::Context;
 use io::Io;

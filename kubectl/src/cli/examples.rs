@@ -203,8 +203,17 @@ pub const COMPOSE: &str = "Examples:
   rkubectl compose -p shop down -v";
 
 pub const WHY: &str = "Examples:
-  # Find out why a deployment is not ready
-  rkubectl why deploy/web";
+  # Find out why a deployment does not work, and how to fix it
+  rkubectl why deploy/web
+
+  # List everything that is wrong in the cluster, worst first
+  rkubectl why -A
+
+  # Explain the state of ten minutes ago
+  rkubectl why deploy/web --at 10m
+
+  # Fail a script if the objects of a directory have a fault
+  rkubectl why -f manifests/ --exit-code";
 
 pub const HISTORY: &str = "Examples:
   # Show the changes of a deployment and of the ConfigMaps and Secrets that it uses

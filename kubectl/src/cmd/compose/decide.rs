@@ -102,7 +102,7 @@ pub fn pod_of(object: &Value) -> &Value {
 pub fn references<'a>(users: impl IntoIterator<Item = &'a Value>) -> BTreeSet<(String, String)> {
     let mut found = BTreeSet::new();
     for pod in users.into_iter().map(pod_of) {
-        found.extend(crate::why::pod::needs(pod));
+        found.extend(rkube_why::rules::references::needs(pod));
         let pull_secrets = list(&pod["spec"]["imagePullSecrets"]).iter();
         found.extend(pull_secrets.map(|secret| ("secret".into(), text(&secret["name"]).into())));
     }

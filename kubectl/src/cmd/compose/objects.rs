@@ -70,7 +70,7 @@ pub async fn check_ownership(
             match session.get(Kind::of(object)?, name(object)).await? {
                 Some(other) if !session.owns(&other) => Err(Error::msg(format!(
                     "{} exists in the namespace {} and does not belong to the project {}",
-                    crate::why::shown(object),
+                    rkube_why::object::shown(object),
                     session.namespace,
                     session.project
                 ))),
@@ -121,7 +121,7 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
         let hash = format!("{:x}", Sha256::digest(object.to_string()));
         match existing.iter().find(|other| reference(other) == reference(object)) {
             Some(other) if is_deleting(other) => {
-                let shown = crate::why::shown(other);
+                let shown = rkube_why::object::shown(other);
                 return Err(Error::msg(format!(
                     "{shown} is being deleted; try again when it is gone"
                 )));

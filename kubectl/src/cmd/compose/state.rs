@@ -31,7 +31,7 @@ pub type OwnedWorkload = Workload<Value>;
 impl<T: std::borrow::Borrow<Value>> Workload<T> {
     pub fn new(object: T) -> Result<Self, String> {
         let value = object.borrow();
-        let failed = |error| format!("failed to read {}: {error}", crate::why::shown(value));
+        let failed = |error| format!("failed to read {}: {error}", rkube_why::object::shown(value));
         let record =
             Record::parse(annotation(value, labels::RECORD).unwrap_or_default()).map_err(failed)?;
         if record.services.is_empty() {

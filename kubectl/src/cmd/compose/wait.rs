@@ -6,7 +6,6 @@ use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use crate::client::{JSON, query};
 use crate::error::{Error, Result};
-use crate::resource;
 use http::Method;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -104,9 +103,18 @@ async fn findings(
         None => (Kind::of(workload.value())?, workload.name()),
     };
     let object = session.http.get(&session.path(kind, name)).await?;
-    let info = resource::from_item(&session.ctx.resource(kind.name()).await?, object);
-    let evidence = crate::cmd::why::gather(session.ctx, &info).await?;
-    Ok(crate::why::chain(&info.object, &evidence).lines())
+    let options = rkube_why::Options { now: session.ctx.now(), live: true };
+    let mut report = rkube_why::explain(session.ctx.http().await?, &[object], &options).await;
+    // The error has a longer excerpt of the log, and the next `up` would revert an edit of the workload.
+    for finding in &mut report.findings {
+        finding.log = None;
+        finding.change = None;
+        if finding.managed_by.take().is_some() {
+            finding.remedies.iter_mut().for_each(|remedy| remedy.commands.clear());
+        }
+    }
+    let text = report.findings_text();
+    Ok(text.lines().filter(|line| !line.is_empty()).map(Into::into).collect())
 }
 
 async fn last_lines(session: &Session<'_>, pod: &str, container: &str) -> Option<String> {

@@ -1,0 +1,301 @@
+//! What a rule can read. Every object that it returns has `apiVersion` and `kind`.
+
+use crate::cache::{Cache, EVENT_REASON, EVENT_SUBJECT, Format, Request, Response};
+use crate::engine::Options;
+use crate::kinds::{self, Kind, escape};
+use crate::nearest::nearest;
+use crate::object::{self, last_seen, name, namespace, text, time};
+use crate::source::ReadError;
+use jiff::{SignedDuration, Timestamp};
+use rkube_api::selector::LabelSelector;
+use rkube_report::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::cell::RefCell;
+
+/// The number of lines, and of bytes, that are read from the end of a log.
+const LOG_LINES: u32 = 50;
+const MAX_LOG_BYTES: u32 = 256 << 10;
+
+/// The outcome of a read.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Read<T> {
+    Found(T),
+    /// The server confirmed that the object does not exist.
+    Absent,
+    /// The read was forbidden, failed, or is still to be made. A rule must conclude nothing from it.
+    Unknown,
+}
+
+impl<T> Read<T> {
+    pub fn found(self) -> Option<T> {
+        match self {
+            Read::Found(value) => Some(value),
+            _ => None,
+        }
+    }
+
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Read::Absent)
+    }
+}
+
+/// The view of the cluster during one evaluation of a rule.
+pub struct Cluster<'a> {
+    cache: &'a Cache,
+    options: &'a Options,
+    /// The requests that the rule made and that have no response yet.
+    pub(crate) missing: RefCell<Vec<Request>>,
+    /// The requests that the rule made and that were forbidden or failed.
+    pub(crate) hidden: RefCell<Vec<(Request, ReadError)>>,
+}
+
+impl<'a> Cluster<'a> {
+    pub(crate) fn new(cache: &'a Cache, options: &'a Options) -> Self {
+        Cluster { cache, options, missing: RefCell::default(), hidden: RefCell::default() }
+    }
+
+    /// A view for one of several objects, whose [`Cluster::is_loading`] does not depend on the others.
+    pub(crate) fn fork(&self) -> Self {
+        Cluster::new(self.cache, self.options)
+    }
+
+    pub(crate) fn join(&self, fork: Self) {
+        self.missing.borrow_mut().extend(fork.missing.take());
+        self.hidden.borrow_mut().extend(fork.hidden.take());
+    }
+
+    pub fn now(&self) -> Timestamp {
+        self.options.now
+    }
+
+    /// The time since a timestamp field, or zero if it is not set.
+    pub fn age(&self, timestamp: &Value) -> SignedDuration {
+        time(timestamp).map_or(SignedDuration::ZERO, |then| self.now().duration_since(then))
+    }
+
+    /// Whether logs and the reports of nodes can be read. They cannot for the past or for a plan.
+    pub fn is_live(&self) -> bool {
+        self.options.live
+    }
+
+    /// Whether the run examines every object, and not only those that the user named. A rule then makes no request
+    /// for an object that looks healthy.
+    pub fn is_survey(&self) -> bool {
+        self.cache.is_survey()
+    }
+
+    /// Whether an earlier read of this evaluation is still to be made, so that the result will be discarded. A rule
+    /// checks this before an expensive read that is only a fallback.
+    pub fn is_loading(&self) -> bool {
+        !self.missing.borrow().is_empty()
+    }
+
+    /// Reads an object. The namespace is ignored for a cluster-scoped kind.
+    pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Read<&'a Value> {
+        if matches!(name, "" | "." | "..") {
+            return Read::Absent;
+        }
+        if let Some(known) = self.cache.object(kind, namespace, name) {
+            return known.map_or(Read::Absent, Read::Found);
+        }
+        self.json(Request::object(kind, namespace, name))
+    }
+
+    /// Lists a namespace, or all namespaces if it is empty. `None` corresponds to [`Read::Unknown`].
+    pub fn list(&self, kind: Kind, namespace: &str) -> Option<&'a [Value]> {
+        let known = self.cache.collection(kind, namespace).map(|all| all.within(namespace));
+        known.or_else(|| self.items(Request::list(kind, namespace, "", Format::List)))
+    }
+
+    /// Lists the objects that match a label selector.
+    pub fn select(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        selector: &LabelSelector,
+    ) -> Option<Vec<&'a Value>> {
+        if let Some(all) = self.cache.collection(kind, namespace) {
+            return Some(all.select(namespace, selector));
+        }
+        let query = format!("labelSelector={}", escape(&selector.to_string()));
+        let items = self.items(Request::list(kind, namespace, &query, Format::List))?;
+        Some(items.iter().filter(|item| selector.matches(&item["metadata"]["labels"])).collect())
+    }
+
+    /// Lists the objects that match a field selector, such as `spec.nodeName=a`.
+    pub fn list_where(&self, kind: Kind, namespace: &str, fields: &str) -> Option<&'a [Value]> {
+        let query = format!("fieldSelector={}", escape(fields));
+        self.items(Request::list(kind, namespace, &query, Format::List))
+    }
+
+    /// Lists objects of which only `metadata` is certain to be present.
+    pub fn metadata(&self, kind: Kind, namespace: &str) -> Option<&'a [Value]> {
+        let known = self.cache.collection(kind, namespace).map(|all| all.within(namespace));
+        known.or_else(|| self.items(Request::list(kind, namespace, "", Format::Metadata)))
+    }
+
+    /// The existing name that a misspelled name most likely means.
+    pub fn nearest(&self, kind: Kind, namespace: &str, wanted: &str) -> Option<&'a str> {
+        nearest(wanted, self.metadata(kind, namespace)?.iter().map(name))
+    }
+
+    /// The events of an object, newest first.
+    pub fn events(&self, object: &Value) -> Vec<&'a Value> {
+        let (kind, name, namespace) = (text(&object["kind"]), name(object), namespace(object));
+        let all = match self.cache.collection(kinds::EVENT, namespace) {
+            Some(all) => all.with_term(EVENT_SUBJECT, name).collect(),
+            None => {
+                let fields = format!("involvedObject.kind={kind},involvedObject.name={name}");
+                Vec::from_iter(self.list_where(kinds::EVENT, namespace, &fields).unwrap_or(&[]))
+            }
+        };
+        let is_about = |event: &&Value| {
+            let (about, uid) = (&event["involvedObject"], &object["metadata"]["uid"]);
+            // A kubelet puts the node's name into `uid`.
+            let is_same = about["uid"].is_null() || about["uid"] == *uid || about["uid"] == name;
+            about["kind"] == kind && text(&about["namespace"]) == namespace && is_same
+        };
+        let mut events = Vec::from_iter(all.into_iter().filter(is_about));
+        events.sort_by_key(|event| std::cmp::Reverse(last_seen(event)));
+        events
+    }
+
+    /// The events of a namespace that have a reason.
+    pub fn events_with_reason(&self, within: &str, reason: &str) -> Vec<&'a Value> {
+        let Some(all) = self.cache.collection(kinds::EVENT, within) else {
+            let events = self.list_where(kinds::EVENT, within, &format!("reason={reason}"));
+            return events.into_iter().flatten().filter(|e| e["reason"] == reason).collect();
+        };
+        all.with_term(EVENT_REASON, reason).filter(|event| namespace(event) == within).collect()
+    }
+
+    /// The newest Warning event of an object for each reason, newest first.
+    pub fn warnings(&self, object: &Value) -> Vec<&'a Value> {
+        let mut reasons = std::collections::HashSet::new();
+        let mut events = self.events(object);
+        events.retain(|event| event["type"] == "Warning" && reasons.insert(text(&event["reason"])));
+        events
+    }
+
+    /// The last lines of a container's log, or of the log of its previous run.
+    pub fn log(&self, pod: &Value, container: &str, previous: bool) -> Option<&'a str> {
+        self.read_log(namespace(pod), name(pod), container, &format!("previous={previous}"))
+    }
+
+    /// The last lines of the log of a pod that has been deleted.
+    pub fn deleted_log(&self, namespace: &str, pod: &str, container: &str) -> Option<&'a str> {
+        self.read_log(namespace, pod, container, &format!("{DELETED_POD_PARAMETER}=true"))
+    }
+
+    fn read_log(&self, namespace: &str, pod: &str, container: &str, run: &str) -> Option<&'a str> {
+        if !self.is_live() {
+            return None;
+        }
+        let path = format!(
+            "{}/log?container={}&{run}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}",
+            kinds::POD.path(namespace, pod),
+            escape(container)
+        );
+        let request = Request::other(&path, Format::Text, &log_permission(namespace));
+        match self.if_served(|| self.response(request)) {
+            Read::Found(Response::Text(log)) => Some(log),
+            _ => None,
+        }
+    }
+
+    /// What only a pod's node knows. `None` if the node or the server does not report it.
+    pub fn pod_diagnostics(&self, pod: &Value) -> Option<PodDiagnostics> {
+        if !self.is_live() || text(&pod["spec"]["nodeName"]).is_empty() {
+            return None;
+        }
+        let path = PodDiagnostics::path(namespace(pod), name(pod));
+        let report: PodDiagnostics =
+            self.if_served(|| self.typed(&path, &log_permission(namespace(pod))))?;
+        (pod["metadata"]["uid"] == report.uid).then_some(report)
+    }
+
+    /// Reads any other path. `what` completes "not permitted to …" in the report. A server without the path yields
+    /// [`Read::Absent`].
+    pub fn path(&self, path: &str, what: &str) -> Read<&'a Value> {
+        self.json(Request::other(path, Format::Json, what))
+    }
+
+    /// Reads a path as [`Cluster::path`] does, and decodes the response.
+    pub fn typed<T: DeserializeOwned>(&self, path: &str, what: &str) -> Option<T> {
+        let decoded = T::deserialize(self.path(path, what).found()?);
+        let report = |error: serde_json::Error| {
+            let request = Request::other(path, Format::Json, what);
+            self.hidden.borrow_mut().push((request, ReadError::Failed(error.to_string())));
+        };
+        decoded.map_err(report).ok()
+    }
+
+    /// Makes reads that can only refine a finding. The report does not mention their failure.
+    pub fn quietly<T>(&self, read: impl FnOnce() -> T) -> T {
+        let before = self.hidden.borrow().len();
+        let result = read();
+        self.hidden.borrow_mut().truncate(before);
+        result
+    }
+
+    /// Makes reads that many servers or nodes reject. The report mentions only a missing permission.
+    fn if_served<T>(&self, read: impl FnOnce() -> T) -> T {
+        let before = self.hidden.borrow().len();
+        let result = read();
+        let mut hidden = self.hidden.borrow_mut();
+        let added = hidden.split_off(before);
+        hidden.extend(added.into_iter().filter(|(_, error)| *error == ReadError::Forbidden));
+        result
+    }
+
+    /// The objects of a kind that match an owner's `spec.selector` and that it controls.
+    pub fn owned(&self, kind: Kind, owner: &Value) -> Option<Vec<&'a Value>> {
+        let selector = &owner["spec"]["selector"];
+        let mut found = match text(&owner["kind"]) {
+            "CronJob" => Vec::from_iter(self.list(kind, namespace(owner))?),
+            "ReplicationController" => self.select(kind, namespace(owner), &labels(selector))?,
+            _ => self.select(kind, namespace(owner), &LabelSelector::from_value(selector).ok()?)?,
+        };
+        let uid = &owner["metadata"]["uid"];
+        found.retain(|item| object::controller(item).is_some_and(|owner| owner["uid"] == *uid));
+        Some(found)
+    }
+
+    fn json(&self, request: Request) -> Read<&'a Value> {
+        match self.response(request) {
+            Read::Found(Response::Json(value)) => Read::Found(value),
+            Read::Absent => Read::Absent,
+            _ => Read::Unknown,
+        }
+    }
+
+    fn items(&self, request: Request) -> Option<&'a [Value]> {
+        match self.response(request) {
+            Read::Found(Response::List(collection)) => Some(collection.within("")),
+            // The server does not serve the kind.
+            Read::Absent => Some(&[]),
+            _ => None,
+        }
+    }
+
+    fn response(&self, request: Request) -> Read<&'a Response> {
+        match self.cache.response(&request) {
+            Some(Ok(response)) => return Read::Found(response),
+            Some(Err(ReadError::NotFound)) => return Read::Absent,
+            Some(Err(error)) => self.hidden.borrow_mut().push((request, error.clone())),
+            None => self.missing.borrow_mut().push(request),
+        }
+        Read::Unknown
+    }
+}
+
+/// The selector that requires all labels of a map, such as a Service's `spec.selector`.
+pub fn labels(map: &Value) -> LabelSelector {
+    let pairs = map.as_object().into_iter().flatten();
+    LabelSelector::from_map(pairs.map(|(key, value)| (key.as_str(), text(value))))
+}
+
+fn log_permission(namespace: &str) -> String {
+    format!("get pods/log in namespace {namespace}")
+}

@@ -1,0 +1,240 @@
+//! Evaluates rules until they have all that they read, and assembles the report.
+
+use crate::cache::{Cache, Request};
+use crate::cluster::Cluster;
+use crate::finding::{Diagnosis, Finding, Severity};
+use crate::kinds::{self, Kind};
+use crate::object::{ObjectRef, controller, list, namespace, text};
+use crate::report::{Hidden, Report, State, Subject};
+use crate::source::{ReadError, Source};
+use crate::{changes, rules};
+use jiff::Timestamp;
+use serde_json::Value;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
+
+/// The longest chain of reads that depend on each other.
+const MAX_ROUNDS: usize = 24;
+/// For more objects, listing their namespace is cheaper than fetching what each one needs.
+const MAX_SEPARATE_OBJECTS: usize = 30;
+/// The history is searched for this many of the worst findings.
+const MAX_FINDINGS_WITH_HISTORY: usize = 30;
+/// The kinds without which a report is inconclusive.
+const ESSENTIAL: [Kind; 7] = [
+    kinds::POD,
+    kinds::REPLICA_SET,
+    kinds::DEPLOYMENT,
+    kinds::STATEFUL_SET,
+    kinds::DAEMON_SET,
+    kinds::JOB,
+    kinds::SERVICE,
+];
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The time of the state that the source serves.
+    pub now: Timestamp,
+    /// Whether the source serves the present cluster, with its logs, and not the past or a plan.
+    pub live: bool,
+}
+
+/// Explains objects, each of which has `apiVersion` and `kind`.
+pub async fn explain(source: &impl Source, objects: &[Value], options: &Options) -> Report {
+    let mut run = Run { source, options, cache: Cache::default() };
+    if objects.len() > MAX_SEPARATE_OBJECTS {
+        let first = namespace(&objects[0]);
+        let scope = if objects.iter().all(|o| namespace(o) == first) { first } else { "" };
+        run.preload(scope).await;
+    }
+    objects.iter().for_each(|object| run.cache.insert(object));
+    let examine = |cluster: &Cluster, i: usize| vec![Examined::new(cluster, &objects[i])];
+    let outcomes = run.evaluate(objects.len(), examine).await;
+    run.report(outcomes, None).await
+}
+
+/// Finds everything that is wrong in a namespace, or in the cluster if `namespace` is empty. `custom` has the name and
+/// the collection path of each custom resource to examine.
+pub async fn survey(
+    source: &impl Source,
+    namespace: &str,
+    custom: &[(String, String)],
+    options: &Options,
+) -> Report {
+    let mut run = Run { source, options, cache: Cache::default() };
+    run.preload(namespace).await;
+    let examine = |cluster: &Cluster, i: usize| {
+        let objects: Vec<&Value> = match rules::SURVEYED.get(i) {
+            Some(kind) if kind.namespaced || namespace.is_empty() => {
+                cluster.list(*kind, namespace).into_iter().flatten().collect()
+            }
+            Some(&kinds::NAMESPACE) => Vec::from_iter(
+                cluster.quietly(|| cluster.get(kinds::NAMESPACE, "", namespace)).found(),
+            ),
+            Some(_) => Vec::new(),
+            None => {
+                let (resource, path) = &custom[i - rules::SURVEYED.len()];
+                let found = cluster.path(path, &format!("list {resource}")).found();
+                found.into_iter().flat_map(|found| list(&found["items"])).collect()
+            }
+        };
+        let roots = objects.into_iter().filter(|object| !has_examined_owner(cluster, object));
+        roots.map(|object| Examined::new(cluster, object)).collect()
+    };
+    let outcomes = run.evaluate(rules::SURVEYED.len() + custom.len(), examine).await;
+    run.report(outcomes, Some(namespace.into())).await
+}
+
+/// Whether the rule of a workload covers an object.
+fn has_examined_owner(cluster: &Cluster, object: &Value) -> bool {
+    let is_covered = |owner: &Value| {
+        let kind = Kind::find(text(&owner["apiVersion"]), text(&owner["kind"]))?;
+        let found = cluster.get(kind, namespace(object), text(&owner["name"])).found()?;
+        Some(rules::is_workload(found) && found["metadata"]["uid"] == owner["uid"])
+    };
+    matches!(text(&object["kind"]), "Pod" | "ReplicaSet" | "Job")
+        && controller(object).and_then(is_covered) == Some(true)
+}
+
+struct Examined(ObjectRef, Diagnosis);
+
+impl Examined {
+    fn new(cluster: &Cluster, object: &Value) -> Self {
+        let cluster_for_object = cluster.fork();
+        let diagnosis = rules::diagnose(&cluster_for_object, object);
+        cluster.join(cluster_for_object);
+        Examined(object.into(), diagnosis)
+    }
+}
+
+/// The result of an evaluation, and what was hidden from it.
+type Outcome<T> = (T, Vec<Hidden>);
+
+struct Run<'a, S> {
+    source: &'a S,
+    options: &'a Options,
+    cache: Cache,
+}
+
+impl<S: Source> Run<'_, S> {
+    async fn preload(&mut self, namespace: &str) {
+        let all = rules::SURVEYED.iter().chain(rules::PRELOADED).copied();
+        let kinds = Vec::from_iter(all.filter(|kind| kind.namespaced || namespace.is_empty()));
+        self.cache.preload(self.source, &kinds, namespace).await;
+    }
+
+    /// Evaluates `rule` for each index below `count`, and again after fetching what it missed.
+    async fn evaluate<T>(
+        &mut self,
+        count: usize,
+        rule: impl Fn(&Cluster, usize) -> T,
+    ) -> Vec<Outcome<T>> {
+        let mut outcomes = Vec::from_iter((0..count).map(|_| None));
+        for round in 1..=MAX_ROUNDS {
+            let mut requests = Vec::new();
+            for (i, outcome) in outcomes.iter_mut().enumerate().filter(|(_, o)| o.is_none()) {
+                let cluster = Cluster::new(&self.cache, self.options);
+                let result = rule(&cluster, i);
+                let (missing, mut failed) = (cluster.missing.take(), cluster.hidden.take());
+                if missing.is_empty() || round == MAX_ROUNDS {
+                    let error = || ReadError::Failed("too many dependent requests".into());
+                    failed.extend(missing.into_iter().map(|request| (request, error())));
+                    *outcome = Some((result, failed.into_iter().map(hidden).collect()));
+                } else {
+                    requests.extend(missing);
+                }
+            }
+            if requests.is_empty() {
+                break;
+            }
+            self.cache.fetch(self.source, requests).await;
+        }
+        outcomes.into_iter().flatten().collect()
+    }
+
+    async fn report(
+        mut self,
+        outcomes: Vec<Outcome<Vec<Examined>>>,
+        scope: Option<String>,
+    ) -> Report {
+        let mut report = Report { time: self.options.now, scope, ..Report::default() };
+        let (mut findings, mut all_hidden) = (Vec::new(), BTreeSet::new());
+        for (examined, hidden) in outcomes {
+            let is_conclusive = !hidden.iter().any(|hidden| hidden.essential);
+            for Examined(object, diagnosis) in examined {
+                let state = state(&diagnosis, is_conclusive);
+                let Diagnosis { summary, details, findings: found, .. } = diagnosis;
+                let is_named = report.scope.is_none();
+                findings
+                    .extend(found.into_iter().filter(|f| is_named || f.severity != Severity::Info));
+                if is_named || state == State::InProgress {
+                    report.objects.push(Subject { object, state, summary, details });
+                }
+                report.examined += 1;
+            }
+            all_hidden.extend(hidden);
+        }
+        let findings = merge(findings);
+        let annotate = |cluster: &Cluster, i: usize| {
+            changes::annotate(cluster, findings[i].clone(), i < MAX_FINDINGS_WITH_HISTORY)
+        };
+        for (finding, hidden) in self.evaluate(findings.len(), annotate).await {
+            report.findings.push(finding);
+            all_hidden.extend(hidden);
+        }
+        report.hidden = all_hidden.into_iter().collect();
+        report
+    }
+}
+
+fn state(diagnosis: &Diagnosis, is_conclusive: bool) -> State {
+    if diagnosis.findings.iter().any(|finding| finding.severity != Severity::Info) {
+        State::Faulty
+    } else if !is_conclusive {
+        State::Unknown
+    } else if diagnosis.in_progress {
+        State::InProgress
+    } else {
+        State::Healthy
+    }
+}
+
+fn hidden((request, error): (Request, ReadError)) -> Hidden {
+    let essential = request.kind.is_some_and(|kind| ESSENTIAL.contains(&kind));
+    let error = if let ReadError::Failed(message) = error { Some(message) } else { None };
+    Hidden { operation: request.what, error, essential }
+}
+
+/// Merges the findings of one fault, and sorts the worst first: by severity, then by the number of affected objects.
+fn merge(findings: Vec<Finding>) -> Vec<Finding> {
+    let (mut merged, mut positions) = (Vec::<Finding>::new(), HashMap::new());
+    for finding in findings {
+        match positions.entry((finding.code.clone(), finding.object.clone(), finding.part.clone()))
+        {
+            Entry::Vacant(entry) => {
+                entry.insert(merged.len());
+                merged.push(finding);
+            }
+            Entry::Occupied(entry) => {
+                let first = &mut merged[*entry.get()];
+                first.severity = first.severity.min(finding.severity);
+                first.since = first.since.into_iter().chain(finding.since).min();
+                first.log = first.log.take().or(finding.log);
+                first.affected.extend(finding.affected);
+            }
+        }
+    }
+    for Finding { affected, object, .. } in &mut merged {
+        affected.retain(|other| other.object != *object);
+        // Of an object's entries, one with a symptom is kept.
+        affected.sort_by(|a, b| {
+            (&a.object, a.symptom.is_empty()).cmp(&(&b.object, b.symptom.is_empty()))
+        });
+        affected.dedup_by(|a, b| a.object == b.object);
+    }
+    // A node or a namespace comes before the workloads that it may affect.
+    merged.sort_by_cached_key(|f| {
+        let reach = std::cmp::Reverse(f.affected.len());
+        (f.severity, !f.object.namespace.is_empty(), reach, f.object.clone())
+    });
+    merged
+}

@@ -1,0 +1,187 @@
+//! What a rule returns: the state of an object, and the faults behind it.
+
+use crate::object::ObjectRef;
+use crate::remedy::Remedy;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// How serious a finding is. The worst sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work.
+    Error,
+    /// Something works only in part, or is likely to fail.
+    Warning,
+    /// The object is idle on request, for example suspended. Reported only for an object that the user names.
+    Info,
+}
+
+/// One fault, with its cause and its remedy.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding {
+    pub severity: Severity,
+    /// A stable identifier of the type of fault. docs/why.md lists the codes.
+    pub code: String,
+    /// The object that has the fault: the Deployment, not its pod.
+    pub object: ObjectRef,
+    /// The container, port or reference that has the fault. Findings with equal code, object and part are merged.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub part: String,
+    /// One sentence without a final period. The output puts the object before it.
+    pub cause: String,
+    pub evidence: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Log>,
+    /// The preferred remedy, then its alternatives.
+    pub remedies: Vec<Remedy>,
+    /// The objects that show symptoms of the fault.
+    pub affected: Vec<Affected>,
+    /// When the fault began, as far as it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+    /// The change that is the likely cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<Change>,
+    /// The tool whose files define the object, and which would revert a direct edit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub managed_by: Option<String>,
+}
+
+/// The end of a container's log.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Log {
+    pub pod: String,
+    pub container: String,
+    pub lines: Vec<String>,
+}
+
+/// An object that shows a symptom of a fault.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Affected {
+    pub object: ObjectRef,
+    /// For example `no ready endpoints`. It may be empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub symptom: String,
+}
+
+/// A write from the cluster's history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Change {
+    pub object: ObjectRef,
+    pub user: String,
+    pub time: Timestamp,
+    /// `changed` or `deleted`.
+    pub action: String,
+    /// The changed fields, each with its old and new value where the history has them.
+    pub fields: Vec<String>,
+    /// The command that reverts the change.
+    pub undo: String,
+}
+
+impl Finding {
+    pub fn new(
+        severity: Severity,
+        code: &'static str,
+        object: impl Into<ObjectRef>,
+        cause: impl Into<String>,
+    ) -> Self {
+        Finding {
+            severity,
+            code: code.into(),
+            object: object.into(),
+            part: String::new(),
+            cause: cause.into(),
+            evidence: Vec::new(),
+            log: None,
+            remedies: Vec::new(),
+            affected: Vec::new(),
+            since: None,
+            change: None,
+            managed_by: None,
+        }
+    }
+
+    pub fn error(code: &'static str, on: impl Into<ObjectRef>, cause: impl Into<String>) -> Self {
+        Finding::new(Severity::Error, code, on, cause)
+    }
+
+    pub fn warning(code: &'static str, on: impl Into<ObjectRef>, cause: impl Into<String>) -> Self {
+        Finding::new(Severity::Warning, code, on, cause)
+    }
+
+    pub fn info(code: &'static str, on: impl Into<ObjectRef>, cause: impl Into<String>) -> Self {
+        Finding::new(Severity::Info, code, on, cause)
+    }
+
+    pub fn part(self, part: impl Into<String>) -> Self {
+        Finding { part: part.into(), ..self }
+    }
+
+    pub fn since(self, since: Option<Timestamp>) -> Self {
+        Finding { since, ..self }
+    }
+
+    /// Adds a line of evidence, unless it is empty or present.
+    pub fn evidence(mut self, line: impl Into<String>) -> Self {
+        let line = line.into();
+        if !line.is_empty() && !self.evidence.contains(&line) {
+            self.evidence.push(line);
+        }
+        self
+    }
+
+    /// Adds lines of evidence from an iterator or an `Option`.
+    pub fn all_evidence(self, lines: impl IntoIterator<Item = String>) -> Self {
+        lines.into_iter().fold(self, Finding::evidence)
+    }
+
+    /// Adds a remedy, or an `Option` of one.
+    pub fn remedy(mut self, remedy: impl Into<Option<Remedy>>) -> Self {
+        self.remedies.extend(remedy.into());
+        self
+    }
+
+    /// Attaches the end of a log, or an `Option` of it.
+    pub fn log(self, log: impl Into<Option<Log>>) -> Self {
+        Finding { log: log.into(), ..self }
+    }
+
+    /// Lowers the severity to a warning if `is_mild`.
+    pub fn warning_if(self, is_mild: bool) -> Self {
+        let limit = if is_mild { Severity::Warning } else { Severity::Error };
+        Finding { severity: self.severity.max(limit), ..self }
+    }
+
+    /// Folds the symptom of an object under this finding.
+    pub fn affects(mut self, object: impl Into<ObjectRef>, symptom: impl Into<String>) -> Self {
+        self.affected.push(Affected { object: object.into(), symptom: symptom.into() });
+        self
+    }
+}
+
+/// The result of examining one object.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Diagnosis {
+    /// The state in a few words: `2 of 3 replicas available`.
+    pub summary: String,
+    /// Facts that are not faults, such as the external address of a Service.
+    pub details: Vec<String>,
+    /// Whether the object is on its way to the desired state.
+    pub in_progress: bool,
+    pub findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    /// Creates a diagnosis without findings.
+    pub fn new(summary: impl Into<String>) -> Self {
+        Diagnosis { summary: summary.into(), ..Diagnosis::default() }
+    }
+
+    /// Takes over the findings and the progress of an object on which this one depends.
+    pub fn absorb(&mut self, other: Diagnosis) {
+        self.in_progress |= other.in_progress;
+        self.findings.extend(other.findings);
+    }
+}

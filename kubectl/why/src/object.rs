@@ -1,0 +1,206 @@
+//! Accessors for objects in JSON form, and references to objects.
+
+use crate::kinds::{Kind, group};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::fmt;
+
+/// Identifies an object. It is displayed as commands accept it: `deployment/web`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ObjectRef {
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    pub api_version: String,
+    pub kind: String,
+    pub name: String,
+}
+
+impl ObjectRef {
+    /// Refers to an object that need not exist.
+    pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
+        ObjectRef {
+            namespace: if kind.namespaced { namespace.into() } else { String::new() },
+            api_version: kind.api_version.into(),
+            kind: kind.name.into(),
+            name: name.into(),
+        }
+    }
+
+    /// The type as commands accept it. Only a kind that may be a custom resource has its group.
+    pub fn type_name(&self) -> String {
+        let (kind, group) = (self.kind.to_lowercase(), group(&self.api_version));
+        match group.is_empty() || Kind::find(&self.api_version, &self.kind).is_some() {
+            true => kind,
+            false => format!("{kind}.{group}"),
+        }
+    }
+}
+
+impl From<&Value> for ObjectRef {
+    fn from(object: &Value) -> Self {
+        ObjectRef {
+            namespace: namespace(object).into(),
+            api_version: text(&object["apiVersion"]).into(),
+            kind: text(&object["kind"]).into(),
+            name: name(object).into(),
+        }
+    }
+}
+
+impl From<&ObjectRef> for ObjectRef {
+    fn from(reference: &ObjectRef) -> Self {
+        reference.clone()
+    }
+}
+
+impl fmt::Display for ObjectRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.type_name(), self.name)
+    }
+}
+
+/// An object's type and name: `deployment/web`.
+pub fn shown(object: &Value) -> String {
+    ObjectRef::from(object).to_string()
+}
+
+/// A string, or `""`.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// An integer, or 0.
+pub fn number(value: &Value) -> i64 {
+    value.as_i64().unwrap_or_default()
+}
+
+/// The items of an array, or none.
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A string without quotes, or any other value as JSON.
+pub fn plain(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), Into::into)
+}
+
+pub fn time(value: &Value) -> Option<Timestamp> {
+    value.as_str()?.parse().ok()
+}
+
+pub fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+pub fn namespace(object: &Value) -> &str {
+    text(&object["metadata"]["namespace"])
+}
+
+pub fn is_terminating(object: &Value) -> bool {
+    !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// The condition of a type, or null.
+pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    list(&object["status"]["conditions"]).iter().find(|c| c["type"] == kind).unwrap_or(&Value::Null)
+}
+
+/// Formats a condition: `Ready=False (Reason): message`.
+pub fn condition_text(condition: &Value) -> String {
+    let [kind, status, reason, message] =
+        ["type", "status", "reason", "message"].map(|field| text(&condition[field]));
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    let colon = if message.is_empty() { "" } else { ": " };
+    format!("{kind}={status}{reason}{colon}{message}")
+}
+
+/// The owner reference of an object's controller.
+pub fn controller(object: &Value) -> Option<&Value> {
+    list(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)
+}
+
+/// Whether a pod is ready and not terminating.
+pub fn is_ready(pod: &Value) -> bool {
+    !is_terminating(pod) && condition(pod, "Ready")["status"] == "True"
+}
+
+/// Whether a pod has succeeded or failed.
+pub fn is_finished(pod: &Value) -> bool {
+    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
+}
+
+/// The init containers and containers of a pod spec.
+pub fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
+    list(&spec["initContainers"]).iter().chain(list(&spec["containers"]))
+}
+
+/// The names of the claims that a pod uses.
+pub fn claims_of(pod: &Value) -> Vec<String> {
+    let claim = |volume: &Value| match text(&volume["persistentVolumeClaim"]["claimName"]) {
+        "" if volume["ephemeral"].is_object() => {
+            Some(format!("{}-{}", name(pod), text(&volume["name"])))
+        }
+        "" => None,
+        claim => Some(claim.to_owned()),
+    };
+    list(&pod["spec"]["volumes"]).iter().filter_map(claim).collect()
+}
+
+/// When an event last occurred.
+pub fn last_seen(event: &Value) -> Option<Timestamp> {
+    let created = &event["metadata"]["creationTimestamp"];
+    [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"], created]
+        .into_iter()
+        .find_map(time)
+}
+
+/// Formats an event: `event Reason (x3): message`.
+pub fn event_text(event: &Value) -> String {
+    let count = number(&event["count"]).max(number(&event["series"]["count"]));
+    let times = if count > 1 { format!(" (x{count})") } else { String::new() };
+    format!("event {}{times}: {}", text(&event["reason"]), text(&event["message"]).trim())
+}
+
+/// Formats a count with its noun: `1 pod`, `2 pods`.
+pub fn counted<N: fmt::Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == N::from(1) { "" } else { "s" })
+}
+
+/// Joins items with commas. After the fifth, only their number is given.
+pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let first = Vec::from_iter(items.by_ref().take(5).map(|item| item.to_string())).join(", ");
+    match items.count() {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
+    }
+}
+
+/// Formats a duration in its largest unit: `40s`, `5m`, `3h`, `2d`.
+pub fn duration_text(duration: SignedDuration) -> String {
+    match duration.as_secs().max(0) {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..7200 => format!("{}m", seconds / 60),
+        seconds @ ..172_800 => format!("{}h", seconds / 3600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Formats thousandths of a resource for display: `700m`, `2`, `1.5Gi`.
+pub fn amount(resource: &str, milli: i64) -> String {
+    if resource.ends_with("cpu") && milli % 1000 != 0 {
+        return format!("{milli}m");
+    }
+    let whole = milli / 1000;
+    let is_bytes = ["memory", "storage", "hugepages-"].iter().any(|word| resource.contains(word));
+    let units = [("Gi", 1_i64 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)];
+    match units.into_iter().find(|(_, size)| is_bytes && whole >= *size) {
+        Some((unit, size)) => match whole.saturating_mul(10) / size {
+            tenths if tenths % 10 == 0 => format!("{}{unit}", tenths / 10),
+            tenths => format!("{}.{}{unit}", tenths / 10, tenths % 10),
+        },
+        None => whole.to_string(),
+    }
+}

@@ -1,0 +1,256 @@
+//! Remedies, and the commands in them. Commands are quoted for a POSIX shell.
+
+use crate::cluster::{Cluster, Read};
+use crate::kinds::Kind;
+use crate::object::{ObjectRef, controller, list, name, namespace, text};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// One way to fix a fault.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Remedy {
+    /// What to do, as an imperative phrase: `raise the memory limit to 256Mi`.
+    pub action: String,
+    /// The commands that do it, in order. A word in capitals stands for a value that only the user knows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub commands: Vec<String>,
+}
+
+impl Remedy {
+    /// Creates a remedy without a command.
+    pub fn new(action: impl Into<String>) -> Self {
+        Remedy { action: action.into(), commands: Vec::new() }
+    }
+
+    /// Adds the command `rkubectl -n NAMESPACE ARGUMENTS`. The namespace may be empty.
+    pub fn run(mut self, namespace: &str, arguments: &[&str]) -> Self {
+        self.commands.push(command(namespace, arguments));
+        self
+    }
+
+    /// Adds a command that patches an object: with a JSON patch if `patch` is an array, and otherwise with a strategic
+    /// merge patch, or a merge patch for a custom resource.
+    pub fn patch(self, object: impl Into<ObjectRef>, patch: &Value) -> Self {
+        let object = object.into();
+        let arguments = patch_arguments(&object, patch);
+        self.run(&object.namespace, &Vec::from_iter(arguments.iter().map(String::as_str)))
+    }
+
+    /// Adds a command that deletes an object and creates it with a patch applied, for fields that are immutable.
+    pub fn recreate(mut self, object: impl Into<ObjectRef>, patch: &Value) -> Self {
+        let object = object.into();
+        let arguments = patch_arguments(&object, patch);
+        let mut arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+        arguments.extend(["--dry-run=client", "-o", "json"]);
+        let replace = command(&object.namespace, &["replace", "--force", "-f", "-"]);
+        self.commands.push(format!("{} | {replace}", command(&object.namespace, &arguments)));
+        self
+    }
+}
+
+fn patch_arguments(object: &ObjectRef, patch: &Value) -> Vec<String> {
+    let is_custom = Kind::find(&object.api_version, &object.kind).is_none()
+        || object.api_version.starts_with(rkube_api::gateway::GROUP);
+    let mut arguments = vec!["patch".to_owned(), object.to_string()];
+    if patch.is_array() {
+        arguments.push("--type=json".into());
+    } else if is_custom {
+        arguments.push("--type=merge".into());
+    }
+    arguments.extend(["-p".into(), patch.to_string()]);
+    arguments
+}
+
+/// Formats `rkubectl -n NAMESPACE ARGUMENTS`.
+pub fn command(namespace: &str, arguments: &[&str]) -> String {
+    let scope = ["-n", namespace].into_iter().filter(|_| !namespace.is_empty());
+    let words = ["rkubectl"].into_iter().chain(scope).chain(arguments.iter().copied());
+    Vec::from_iter(words.map(quote)).join(" ")
+}
+
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+%".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.into(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+/// The object that the user edits in order to change a pod: its topmost built-in controller, or the pod itself.
+#[derive(Clone, Debug)]
+pub struct Workload<'a> {
+    pub reference: ObjectRef,
+    /// The object, or the nearest dependent that the user may read.
+    pub object: &'a Value,
+    /// The pod or controller from which the search began.
+    origin: &'a Value,
+}
+
+impl<'a> Workload<'a> {
+    /// Follows the owner references of a pod or a controller.
+    pub fn of(cluster: &Cluster<'a>, origin: &'a Value) -> Self {
+        let mut workload = Workload { reference: origin.into(), object: origin, origin };
+        // The longest chains have two owners, and the bound ends a cycle.
+        for _ in 0..2 {
+            let Some(owner) = controller(workload.object) else { break };
+            let kind = Kind::find(text(&owner["apiVersion"]), text(&owner["kind"]));
+            let Some(kind) = kind.filter(|kind| kind.namespaced) else { break };
+            let reference = ObjectRef::new(kind, namespace(origin), text(&owner["name"]));
+            match cluster.get(kind, &reference.namespace, &reference.name) {
+                Read::Found(object) => workload = Workload { reference, object, origin },
+                Read::Absent => break,
+                Read::Unknown => return Workload { reference, ..workload },
+            }
+        }
+        workload
+    }
+
+    pub fn namespace(&self) -> &str {
+        &self.reference.namespace
+    }
+
+    /// The pod spec of [`Workload::object`].
+    pub fn pod_spec(&self) -> &'a Value {
+        let spec = &self.object["spec"];
+        match text(&self.object["kind"]) {
+            "Pod" => spec,
+            "CronJob" => &spec["jobTemplate"]["spec"]["template"]["spec"],
+            _ => &spec["template"]["spec"],
+        }
+    }
+
+    /// A remedy that applies a strategic merge patch to the pod spec, in the way that the kind requires.
+    pub fn patch_spec(&self, action: impl Into<String>, spec: Value) -> Remedy {
+        let (remedy, target) = (Remedy::new(action), &self.reference);
+        let patch = json!({"template": {"spec": spec}});
+        match target.kind.as_str() {
+            "Pod" => remedy.recreate(target, &patch["template"]),
+            "Job" | "CronJob" => self.patch_job(remedy.action, patch),
+            _ => self.replacing_pod(remedy.patch(target, &json!({"spec": patch}))),
+        }
+    }
+
+    /// A remedy that patches the spec of a Job, which then runs again, or of a CronJob's future Jobs.
+    pub fn patch_job(&self, action: impl Into<String>, mut spec: Value) -> Remedy {
+        let (remedy, target) = (Remedy::new(action), &self.reference);
+        if target.kind == "CronJob" {
+            return remedy.patch(target, &json!({"spec": {"jobTemplate": {"spec": spec}}}));
+        }
+        if self.object["spec"]["manualSelector"] != true {
+            // The server generates these from the UID, and rejects those of the previous Job.
+            spec["selector"] = Value::Null;
+            spec["template"]["metadata"]["labels"] =
+                json!({"controller-uid": null, "batch.kubernetes.io/controller-uid": null});
+        }
+        remedy.recreate(target, &json!({"spec": spec}))
+    }
+
+    /// A remedy that applies what `change` does to the pod spec. `None` if that is nothing.
+    pub fn rewrite(
+        &self,
+        action: impl Into<String>,
+        change: impl FnOnce(&mut Value),
+    ) -> Option<Remedy> {
+        let (old, mut new) = (self.pod_spec(), self.pod_spec().clone());
+        change(&mut new);
+        (new != *old).then(|| self.patch_spec(action, difference("", old, &new)))
+    }
+
+    /// A remedy that applies a strategic merge patch to one container or init container.
+    pub fn patch_container(
+        &self,
+        action: impl Into<String>,
+        container: &str,
+        mut fields: Value,
+    ) -> Remedy {
+        let is_init =
+            list(&self.pod_spec()["initContainers"]).iter().any(|c| c["name"] == container);
+        fields["name"] = container.into();
+        let field = if is_init { "initContainers" } else { "containers" };
+        self.patch_spec(action, json!({field: [fields]}))
+    }
+
+    /// A remedy that changes the image of a container.
+    pub fn set_image(&self, action: impl Into<String>, container: &str, image: &str) -> Remedy {
+        if self.reference.kind == "Job" {
+            return self.patch_container(action, container, json!({"image": image}));
+        }
+        let (target, assignment) = (self.reference.to_string(), format!("{container}={image}"));
+        self.replacing_pod(
+            Remedy::new(action).run(self.namespace(), &["set", "image", &target, &assignment]),
+        )
+    }
+
+    /// A remedy for a change that only the user can specify.
+    pub fn edit(&self, action: impl Into<String>) -> Remedy {
+        let (action, target) = (action.into(), self.reference.to_string());
+        match self.reference.kind.as_str() {
+            "Pod" | "Job" => {
+                Remedy::new(format!("{action} in the manifest, and recreate {target}"))
+                    .run(self.namespace(), &["replace", "--force", "-f", "FILE"])
+            }
+            _ => self.replacing_pod(Remedy::new(action).run(self.namespace(), &["edit", &target])),
+        }
+    }
+
+    /// Adds the command that restarts the pods, so that they read their configuration again.
+    pub fn restart(&self, remedy: Remedy) -> Remedy {
+        match self.reference.kind.as_str() {
+            "Deployment" | "DaemonSet" => {
+                remedy.run(self.namespace(), &["rollout", "restart", &self.reference.to_string()])
+            }
+            "Job" => {
+                let again = self.patch_job("", json!({}));
+                Remedy { commands: [remedy.commands, again.commands].concat(), ..remedy }
+            }
+            "Pod" => remedy.recreate(&self.reference, &json!({})),
+            "CronJob" => remedy,
+            _ => self.replacing_pod(remedy),
+        }
+    }
+
+    /// Adds the deletion of the pod if its controller would not replace it after a change of the template.
+    fn replacing_pod(&self, remedy: Remedy) -> Remedy {
+        let keeps_pod = match self.reference.kind.as_str() {
+            "StatefulSet" | "ReplicaSet" | "ReplicationController" => true,
+            _ => self.object["spec"]["updateStrategy"]["type"] == "OnDelete",
+        };
+        match keeps_pod && self.origin["kind"] == "Pod" {
+            true => remedy.run(self.namespace(), &["delete", "pod", name(self.origin)]),
+            false => remedy,
+        }
+    }
+}
+
+impl From<&Workload<'_>> for ObjectRef {
+    fn from(workload: &Workload<'_>) -> Self {
+        workload.reference.clone()
+    }
+}
+
+/// The strategic merge patch between two values of a field that differ in scalars only.
+fn difference(field: &str, old: &Value, new: &Value) -> Value {
+    match new {
+        Value::Object(fields) => {
+            let changed = fields.iter().filter(|(key, value)| old[key] != **value);
+            changed.map(|(key, value)| (key.clone(), difference(key, &old[key], value))).collect()
+        }
+        Value::Array(items)
+            if matches!(field, "containers" | "initContainers" | "volumes" | "env") =>
+        {
+            let changed = list(old).iter().zip(items).filter(|(old, new)| old != new);
+            let item = |(old, new): (&Value, &Value)| {
+                let mut patch = difference("", old, new);
+                patch["name"] = new["name"].clone();
+                patch
+            };
+            changed.map(item).collect()
+        }
+        other => other.clone(),
+    }
+}
+
+/// Whether a name from a spec is safe as a positional argument, where it must not be taken for a flag.
+pub fn is_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+}

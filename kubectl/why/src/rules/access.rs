@@ -1,0 +1,196 @@
+//! Reports the requests that the API server denies to a pod, with the role that would allow them.
+
+use super::container::Container;
+use super::logs::pattern;
+use super::pod::Case;
+use crate::cluster::{Cluster, Read};
+use crate::finding::Finding;
+use crate::kinds;
+use crate::object::{is_ready, last_seen, list, text};
+use crate::remedy::Remedy;
+use jiff::SignedDuration;
+use rkube_report::diagnostics::Denial;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+/// How long a denial is reported if the user may not read the bindings that could have ended it.
+const MAX_UNVERIFIED_AGE: SignedDuration = SignedDuration::from_mins(5);
+
+/// The names of the pods in a namespace that have been denied a request.
+pub fn denied_pods<'a>(cluster: &Cluster<'a>, namespace: &str) -> HashSet<&'a str> {
+    let events = cluster.events_with_reason(namespace, Denial::EVENT_REASON);
+    events.into_iter().map(|event| text(&event["involvedObject"]["name"])).collect()
+}
+
+/// One finding for each resource to which the pod still lacks access.
+pub fn denials(case: &Case) -> Vec<Finding> {
+    let account = case.pod["spec"]["serviceAccountName"].as_str().unwrap_or("default");
+    let events = case.events.iter().filter(|event| event["reason"] == Denial::EVENT_REASON);
+    let mut denials = Vec::from_iter(events.filter_map(|event| {
+        let denial =
+            serde_json::from_str(text(&event["metadata"]["annotations"][Denial::ANNOTATION]));
+        let is_recent = case.cluster.now().duration_since(last_seen(event)?) < MAX_UNVERIFIED_AGE;
+        Some((denial.ok()?, is_recent))
+    }));
+    if denials.is_empty() {
+        denials.extend(logged(case, account).map(|denial| (denial, true)));
+    }
+    let mut groups = BTreeMap::<(String, String), Vec<Denial>>::new();
+    for (denial, is_recent) in denials.into_iter().filter(|(denial, _)| is_plausible(denial)) {
+        if is_allowed(case, account, &denial).map_or(is_recent, |is_allowed| !is_allowed) {
+            groups.entry((target(&denial), denial.namespace.clone())).or_default().push(denial);
+        }
+    }
+    groups.into_values().map(|denials| finding(case, account, &denials)).collect()
+}
+
+/// A user who can write events or logs must not be able to put wildcards or further resources into a remedy.
+fn is_plausible(denial: &Denial) -> bool {
+    let Denial { verb, group, resource, subresource, name, namespace, path, .. } = denial;
+    let is_plain = |part: &&String| !part.contains(['*', ',']) && !part.starts_with('-');
+    !verb.is_empty()
+        && [verb, group, resource, subresource, name, namespace, path].iter().all(is_plain)
+}
+
+/// Finds a denial in the log of a failing container, for servers that record none.
+fn logged(case: &Case, account: &str) -> Option<Denial> {
+    let message = pattern!(
+        r#"User "system:serviceaccount:([^"]+)" cannot (\w+) resource "([^"/]+)/?([^"]*)" in API group "([^"]*)"(?: in the namespace "([^"]+)")?"#
+    );
+    let failing = Container::all(case.pod).filter(|c| !c.is_ready() && !c.has_succeeded());
+    let mut logs = failing.filter(|c| !c.last_exit().is_null()).filter_map(|c| c.exit_log(case));
+    logs.find_map(|log| {
+        let log = log.replace('\\', "");
+        let found = message.captures_iter(&log).last()?;
+        let part = |i| found.get(i).map_or("", |part| part.as_str()).to_owned();
+        (part(1) == format!("{}:{account}", case.namespace())).then(|| Denial {
+            verb: part(2),
+            resource: part(3),
+            subresource: part(4),
+            group: part(5),
+            namespace: part(6),
+            ..Denial::default()
+        })
+    })
+}
+
+/// The resource as `create role --resource` takes it, or the path of a non-resource request.
+fn target(denial: &Denial) -> String {
+    let parts = [
+        ("", &denial.path),
+        ("", &denial.resource),
+        (".", &denial.group),
+        ("/", &denial.subresource),
+    ];
+    let present = parts.into_iter().filter(|(_, part)| !part.is_empty());
+    present.flat_map(|(separator, part)| [separator, part]).collect()
+}
+
+/// Whether RBAC allows a request now. `None` if a binding or role that might allow it is hidden.
+fn is_allowed(case: &Case, account: &str, denial: &Denial) -> Option<bool> {
+    let (cluster, home) = (case.cluster, case.namespace());
+    let groups = [
+        "system:authenticated".into(),
+        "system:serviceaccounts".into(),
+        format!("system:serviceaccounts:{home}"),
+    ];
+    let mut lists = vec![cluster.list(kinds::CLUSTER_ROLE_BINDING, "")];
+    if !denial.namespace.is_empty() {
+        lists.push(cluster.list(kinds::ROLE_BINDING, &denial.namespace));
+    }
+    let mut is_complete = lists.iter().all(Option::is_some);
+    for binding in lists.into_iter().flatten().flatten() {
+        let is_account = |subject: &Value| match (text(&subject["kind"]), text(&subject["name"])) {
+            ("ServiceAccount", name) => {
+                name == account
+                    && subject["namespace"].as_str().unwrap_or(crate::object::namespace(binding))
+                        == home
+            }
+            ("User", name) => name == format!("system:serviceaccount:{home}:{account}"),
+            (_, name) => groups.iter().any(|group: &String| group == name),
+        };
+        if !list(&binding["subjects"]).iter().any(is_account) {
+            continue;
+        }
+        let kind =
+            if binding["roleRef"]["kind"] == "Role" { kinds::ROLE } else { kinds::CLUSTER_ROLE };
+        match cluster.get(kind, &denial.namespace, text(&binding["roleRef"]["name"])) {
+            Read::Found(role) if list(&role["rules"]).iter().any(|rule| allows(rule, denial)) => {
+                return Some(true);
+            }
+            Read::Unknown => is_complete = false,
+            _ => {}
+        }
+    }
+    is_complete.then_some(false)
+}
+
+fn allows(rule: &Value, denial: &Denial) -> bool {
+    let has =
+        |field: &str, wanted: &str| list(&rule[field]).iter().any(|v| v == "*" || v == wanted);
+    if denial.resource.is_empty() {
+        let covers = |url: &str| {
+            url.strip_suffix('*').map_or(url == denial.path, |start| denial.path.starts_with(start))
+        };
+        return has("verbs", &denial.verb)
+            && list(&rule["nonResourceURLs"]).iter().map(text).any(covers);
+    }
+    let has_resource = match denial.subresource.as_str() {
+        "" => has("resources", &denial.resource),
+        sub => {
+            has("resources", &format!("{}/{sub}", denial.resource))
+                || has("resources", &format!("*/{sub}"))
+        }
+    };
+    let names = list(&rule["resourceNames"]);
+    has("verbs", &denial.verb)
+        && has("apiGroups", &denial.group)
+        && has_resource
+        && (names.is_empty() || names.iter().any(|name| *name == denial.name))
+}
+
+/// The finding for denials that differ only in verb and name.
+fn finding(case: &Case, account: &str, denials: &[Denial]) -> Finding {
+    let (first, home) = (&denials[0], case.namespace());
+    let verbs =
+        Vec::from_iter(BTreeSet::from_iter(denials.iter().map(|denial| denial.verb.as_str())));
+    let (target, scope) = (target(first), first.namespace.as_str());
+    let (role_kind, place) = match scope {
+        "" => ("clusterrole", "at the cluster scope".into()),
+        scope => ("role", format!("in namespace {scope}")),
+    };
+    // Access to Secrets is limited to those that were requested.
+    let names = BTreeSet::from_iter(denials.iter().map(|denial| denial.name.as_str()));
+    let names = Vec::from_iter(
+        names.iter().copied().filter(|_| target == "secrets" && !names.contains("")),
+    );
+    let words =
+        [home].into_iter().filter(|_| scope != home).chain([account]).chain(verbs.iter().copied());
+    let words = words
+        .chain(target.split(['/', '.']).filter(|word| !word.is_empty()))
+        .chain(names.iter().copied());
+    let role = Vec::from_iter(words).join("-");
+    let flag = if first.resource.is_empty() { "non-resource-url" } else { "resource" };
+    let mut flags = vec![format!("--verb={}", verbs.join(",")), format!("--{flag}={target}")];
+    flags.extend(names.iter().map(|name| format!("--resource-name={name}")));
+    let create = ["create", role_kind, &role].into_iter().chain(flags.iter().map(String::as_str));
+    let (binding_kind, role_flag) =
+        (format!("{role_kind}binding"), format!("--{role_kind}={role}"));
+    let subject = format!("--serviceaccount={home}:{account}");
+    let remedy = Remedy::new("if the application should have this access, grant it")
+        .run(scope, &Vec::from_iter(create))
+        .run(scope, &["create", &binding_kind, &role, &role_flag, &subject]);
+    let cause = format!(
+        "service account {account} is not permitted to {} {target} {place}",
+        verbs.join(", ")
+    );
+    let shared = (account == "default").then(|| {
+        "every pod of the namespace without its own service account shares `default`".into()
+    });
+    Finding::error("AccessDenied", &case.workload, cause)
+        .part(format!("{target} {scope}"))
+        .evidence("the API server responded 403 Forbidden to the pod, and no known role allows the request")
+        .all_evidence(shared)
+        .remedy(remedy)
+        .warning_if(is_ready(case.pod) && Container::all(case.pod).all(|c| c.restarts() == 0))
+}

@@ -1,0 +1,420 @@
+//! Explains each container of a pod by its state, and the failures that come before a container starts.
+
+use super::logs::{excerpt, pattern};
+use super::pod::Case;
+use super::{crash, image, probe, references};
+use crate::finding::{Diagnosis, Finding, Log};
+use crate::nearest::nearest;
+use crate::object::{counted, duration_text, is_finished, list, name, number, text};
+use crate::remedy::Remedy;
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+use std::fmt;
+
+/// How long an init container may run before it is suspected of waiting in vain.
+const INIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+/// How long a kubelet may fail to set up a pod. A first attempt often fails for a transient reason.
+const SETUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
+/// The user for an image that specifies none, by the convention of distroless images.
+pub const UNPRIVILEGED_USER: u32 = 65532;
+
+/// A container's spec and status.
+#[derive(Clone, Copy)]
+pub struct Container<'a> {
+    pub spec: &'a Value,
+    pub status: &'a Value,
+    /// Whether the container must finish before the others start. A sidecar does not.
+    pub is_init: bool,
+}
+
+impl<'a> Container<'a> {
+    /// The init containers and containers of a pod.
+    pub fn all(pod: &'a Value) -> impl Iterator<Item = Container<'a>> {
+        let lists =
+            [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")];
+        lists.into_iter().flat_map(move |(specs, statuses)| {
+            list(&pod["spec"][specs]).iter().map(move |spec| {
+                let status =
+                    list(&pod["status"][statuses]).iter().find(|s| s["name"] == spec["name"]);
+                let is_init = specs == "initContainers" && spec["restartPolicy"] != "Always";
+                Container { spec, status: status.unwrap_or(&Value::Null), is_init }
+            })
+        })
+    }
+
+    pub fn name(self) -> &'a str {
+        text(&self.spec["name"])
+    }
+
+    /// The state `waiting`, `running` or `terminated`, or null.
+    pub fn state(self, state: &str) -> &'a Value {
+        &self.status["state"][state]
+    }
+
+    pub fn waiting_reason(self) -> &'a str {
+        text(&self.state("waiting")["reason"])
+    }
+
+    pub fn waiting_message(self) -> &'a str {
+        text(&self.state("waiting")["message"])
+    }
+
+    /// The current or else the previous termination, or null.
+    pub fn last_exit(self) -> &'a Value {
+        match self.state("terminated") {
+            Value::Null => &self.status["lastState"]["terminated"],
+            exit => exit,
+        }
+    }
+
+    pub fn restarts(self) -> i64 {
+        number(&self.status["restartCount"])
+    }
+
+    pub fn limit(self, resource: &str) -> &'a Value {
+        &self.spec["resources"]["limits"][resource]
+    }
+
+    pub fn is_ready(self) -> bool {
+        self.status["ready"] == true
+    }
+
+    pub fn is_running(self) -> bool {
+        !self.state("running").is_null()
+    }
+
+    pub fn has_succeeded(self) -> bool {
+        self.state("terminated")["exitCode"] == 0
+    }
+
+    pub fn is_being_created(self) -> bool {
+        self.status.is_null()
+            || matches!(self.waiting_reason(), "ContainerCreating" | "PodInitializing")
+    }
+
+    /// A field of the container's security context, or else of the pod's.
+    pub fn security(self, pod: &'a Value, field: &str) -> &'a Value {
+        match &self.spec["securityContext"][field] {
+            Value::Null => &pod["spec"]["securityContext"][field],
+            value => value,
+        }
+    }
+
+    /// The log of the current run.
+    pub fn log(self, case: &Case<'_, 'a>) -> Option<&'a str> {
+        case.cluster.log(case.pod, self.name(), false)
+    }
+
+    /// The log of the run that [`Container::last_exit`] describes.
+    pub fn exit_log(self, case: &Case<'_, 'a>) -> Option<&'a str> {
+        let read = |previous| {
+            case.cluster.log(case.pod, self.name(), previous).filter(|log| !log.is_empty())
+        };
+        // The container may have restarted or exited since its status was written.
+        read(self.is_running()).or_else(|| {
+            match case.cluster.is_loading() || self.restarts() == 0 {
+                true => None,
+                false => read(!self.is_running()),
+            }
+        })
+    }
+
+    pub fn excerpt(self, case: &Case, log: Option<&str>) -> Option<Log> {
+        excerpt(name(case.pod), self.name(), log?)
+    }
+
+    /// The newest event about the container with a reason and a part of a message.
+    pub fn event(self, case: &Case<'_, 'a>, reason: &str, part: &str) -> Option<&'a Value> {
+        let field = format!("{{{}}}", self.name());
+        case.events.iter().copied().find(|event| {
+            let path = text(&event["involvedObject"]["fieldPath"]);
+            event["reason"] == reason
+                && text(&event["message"]).contains(part)
+                && (path.is_empty() || path.ends_with(&field))
+        })
+    }
+}
+
+impl fmt::Display for Container<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}container {}", if self.is_init { "init " } else { "" }, self.name())
+    }
+}
+
+/// Examines the containers of a pod that has a node.
+pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {
+    let containers = Vec::from_iter(Container::all(case.pod));
+    let is_blocked = |c: &Container| c.waiting_reason() == "CreateContainerConfigError";
+    let is_unprepared = containers.iter().all(|c| c.is_being_created());
+    if is_unprepared || containers.iter().any(is_blocked) {
+        let mount = case.event(&["FailedMount"]).map(|event| text(&event["message"]));
+        let messages = Vec::from_iter(containers.iter().map(|c| c.waiting_message()).chain(mount));
+        diagnosis.findings.extend(references::missing(case, &messages));
+    }
+    if is_unprepared {
+        if diagnosis.findings.is_empty() {
+            diagnosis.findings.extend(setup_failure(case));
+        }
+        if let Some(pull) = case.event(&["Pulling", "Pulled"]).filter(|e| e["reason"] == "Pulling")
+        {
+            diagnosis.in_progress = true;
+            diagnosis.details.push(text(&pull["message"]).into());
+        }
+        return;
+    }
+    for container in containers {
+        let found = diagnose(case, container, diagnosis);
+        let named = |f: Finding| if f.part.is_empty() { f.part(container.name()) } else { f };
+        diagnosis.findings.extend(found.map(named));
+    }
+}
+
+fn diagnose<'a>(
+    case: &Case<'_, 'a>,
+    container: Container<'a>,
+    diagnosis: &mut Diagnosis,
+) -> Option<Finding> {
+    let policy = [&container.spec["restartPolicy"], &case.pod["spec"]["restartPolicy"]];
+    let policy = policy.into_iter().find_map(Value::as_str).unwrap_or("Always");
+    let may_finish = container.is_init || policy != "Always";
+    // A sidecar is stopped when its pod finishes.
+    if container.has_succeeded() && may_finish || is_finished(case.pod) && !may_finish {
+        return None;
+    }
+    match container.waiting_reason() {
+        "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull"
+        | "ImageInspectError" => {
+            return Some(image::diagnose(case, container));
+        }
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {
+            return start_failure(case, container, container.waiting_message());
+        }
+        _ => {}
+    }
+    if let Some(finding) = crash::diagnose(case, container) {
+        return Some(finding);
+    }
+    if container.restarts() > 0 && !container.last_exit().is_null() {
+        let (exit, restarts) = (container.last_exit(), counted(container.restarts(), "time"));
+        let (age, code) = (duration_text(case.cluster.age(&exit["finishedAt"])), &exit["exitCode"]);
+        diagnosis.details.push(format!(
+            "{container} restarted {restarts}, last {age} ago after exit code {code}"
+        ));
+    }
+    if !container.is_running() || container.is_ready() && !container.is_init {
+        return None;
+    }
+    if !container.is_init {
+        return probe::unready(case, container, diagnosis);
+    }
+    let running = case.cluster.age(&container.state("running")["startedAt"]);
+    let state = format!("{container} has been running for {}", duration_text(running));
+    if running < INIT_TIMEOUT {
+        diagnosis.in_progress = true;
+        diagnosis.details.push(state);
+        return None;
+    }
+    let follow = Remedy::new("provide what the init container waits for; follow its log")
+        .run(case.namespace(), &["logs", "-f", name(case.pod), "-c", container.name()]);
+    let cause = format!("{state}, and the other containers wait for it");
+    let finding = Finding::warning("InitContainerWaits", &case.workload, cause);
+    Some(finding.log(container.excerpt(case, container.log(case))).remedy(follow))
+}
+
+/// Whether a message is about an object or key that [`references::missing`] checks. If that rule finds nothing, the
+/// object has been created since.
+fn is_about_reference(message: &str) -> bool {
+    pattern!(r#"(?i)(configmap|secret)s? "[^"]*" not found|couldn't find key|non-existent \w+ key"#)
+        .is_match(message)
+}
+
+/// Explains why the volumes, devices or network of a pod cannot be set up.
+fn setup_failure(case: &Case) -> Option<Finding> {
+    let is_progress = |e: &Value| matches!(text(&e["reason"]), "Pulling" | "Pulled" | "Created");
+    let event = case
+        .events
+        .iter()
+        .find(|e| e["type"] == "Warning" && e["reason"] != "FailedScheduling" || is_progress(e))?;
+    let (message, workload) = (text(&event["message"]), &case.workload);
+    let scheduled = &crate::object::condition(case.pod, "PodScheduled")["lastTransitionTime"];
+    let is_young = !scheduled.is_null() && case.cluster.age(scheduled) < SETUP_TIMEOUT;
+    if is_progress(event)
+        || is_about_reference(message)
+        || is_young && !message.contains("hostPath")
+    {
+        return None;
+    }
+    let node = text(&case.pod["spec"]["nodeName"]);
+    let check_node = Remedy::new("check the node, and its agent's log")
+        .run("", &["why", &format!("node/{node}")]);
+    if !matches!(text(&event["reason"]), "FailedMount" | "FailedAttachVolume" | "FailedMapVolume") {
+        let cause = format!("node {node} cannot set up the pod ({})", text(&event["reason"]));
+        return Some(
+            Finding::error("PodSetupFailed", workload, cause).evidence(message).remedy(check_node),
+        );
+    }
+    let mut volumes = list(&case.pod["spec"]["volumes"]).iter();
+    let volume = volumes
+        .find(|v| message.contains(&format!("volume {}", v["name"])))
+        .unwrap_or(&Value::Null);
+    let (name, host_path) = (text(&volume["name"]), &volume["hostPath"]);
+    let remedy = match text(&host_path["type"]) {
+        kind @ ("Directory" | "File") => {
+            let path = text(&host_path["path"]);
+            let patch = json!({"volumes": [{"name": name, "hostPath": {"type": format!("{kind}OrCreate")}}]});
+            workload
+                .patch_spec(format!("correct the path {path}, or let the node create it"), patch)
+        }
+        _ if message.contains("Multi-Attach") => Remedy::new(
+            "stop the pod that uses the volume on the other node; give a Deployment the strategy Recreate",
+        ),
+        _ => workload.edit("correct the volume, or repair the storage behind it"),
+    };
+    let what = if name.is_empty() { "a volume".into() } else { format!("volume {name}") };
+    let cause = format!("{what} cannot be mounted on node {node}");
+    Some(Finding::error("MountFailed", workload, cause).part(name).evidence(message).remedy(remedy))
+}
+
+/// Explains an error with which the kubelet or the runtime failed to start a container.
+pub fn start_failure(case: &Case, container: Container, message: &str) -> Option<Finding> {
+    let (workload, name) = (&case.workload, container.name());
+    if is_about_reference(message) {
+        return None;
+    }
+    let executable = pattern!(r#"exec:? \\?"([^"\\]+)\\?": (.*)"#).captures(message);
+    let (program, error) = executable.as_ref().map_or(("", ""), |c| (&c[1], &c[2]));
+    let finding = if message.contains("runAsNonRoot") || message.contains("non-root policy") {
+        let cause =
+            format!("{container} must run as non-root, but its user is root or is not numeric");
+        let action = format!(
+            "run it as user {UNPRIVILEGED_USER}, or as the numeric user that the image expects"
+        );
+        let patch = json!({"securityContext": {"runAsUser": UNPRIVILEGED_USER}});
+        Finding::error("RunsAsRoot", workload, cause)
+            .remedy(workload.patch_container(action, name, patch))
+    } else if message.contains("exec format error") {
+        crash::wrong_format(case, container)
+    } else if error.contains("permission denied") || error.contains("is a directory") {
+        not_executable(case, container, program)
+    } else if !program.is_empty() {
+        not_found(case, container, program)
+    } else if message.contains("no command specified") {
+        let cause = format!("{container} has no command, and neither has its image");
+        Finding::error("CommandNotFound", workload, cause)
+            .remedy(workload.edit("set the container's command"))
+    } else if message.contains("subPath") || message.contains("error mounting") {
+        bad_mount(case, container, message)
+    } else {
+        Finding::error(
+            "ContainerNotStarted",
+            workload,
+            format!("the node cannot start {container}"),
+        )
+        .remedy(workload.edit("correct what the message names"))
+    };
+    // The runtime's own prefixes say nothing.
+    Some(finding.evidence(message.rsplit("container process: ").next().unwrap_or(message)))
+}
+
+fn not_found(case: &Case, container: Container, program: &str) -> Finding {
+    let (workload, image) = (&case.workload, text(&container.spec["image"]));
+    let remedy = match list(&container.spec["command"]) {
+        [only] if program.contains(' ') => {
+            let action =
+                "run the command line in a shell, because `command` is not split at spaces";
+            workload.patch_container(
+                action,
+                container.name(),
+                json!({"command": ["sh", "-c", only]}),
+            )
+        }
+        [_, rest @ ..] if program.ends_with("bash") => {
+            let command = [&[json!("sh")], rest].concat();
+            workload.patch_container(
+                "use sh, or an image with bash",
+                container.name(),
+                json!({"command": command}),
+            )
+        }
+        _ => workload.edit("correct the command, or use an image that has it"),
+    };
+    let cause = format!("the command {program:?} of {container} does not exist in image {image}");
+    Finding::error("CommandNotFound", workload, cause).remedy(remedy)
+}
+
+pub fn not_executable(case: &Case, container: Container, program: &str) -> Finding {
+    let workload = &case.workload;
+    let remedy = mounted_volume(case.pod, container, program).and_then(|volume| {
+        let source =
+            ["configMap", "secret", "projected"].into_iter().find(|s| !volume[s].is_null())?;
+        let patch = json!({"volumes": [{"name": volume["name"], source: {"defaultMode": 0o755}}]});
+        Some(workload.patch_spec("mount the volume's files with mode 0755", patch))
+    });
+    let remedy = remedy.unwrap_or_else(|| {
+        workload.edit("correct the command, or make the file executable in the image")
+    });
+    let cause = format!("the command {program:?} of {container} is not executable");
+    Finding::error("CommandNotExecutable", workload, cause).remedy(remedy)
+}
+
+/// The volume that provides a path in a container.
+pub fn mounted_volume<'a>(pod: &'a Value, container: Container, path: &str) -> Option<&'a Value> {
+    let covers = |mount: &&Value| {
+        let rest = path.strip_prefix(text(&mount["mountPath"]).trim_end_matches('/'));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let mounts = list(&container.spec["volumeMounts"]).iter().filter(covers);
+    let mount = mounts.max_by_key(|mount| text(&mount["mountPath"]).len())?;
+    list(&pod["spec"]["volumes"]).iter().find(|volume| volume["name"] == mount["name"])
+}
+
+fn bad_mount(case: &Case, container: Container, message: &str) -> Finding {
+    let workload = &case.workload;
+    if let Some(finding) = unknown_sub_path(case, container) {
+        return finding;
+    }
+    let action = match message.contains("not a directory") {
+        true => "mount a single file with subPath, and a directory without it",
+        false => "correct the container's volumeMounts",
+    };
+    let cause = format!("a volume cannot be mounted in {container}");
+    Finding::error("MountFailed", workload, cause).remedy(workload.edit(action))
+}
+
+/// Finds a `subPath` that names no key of its ConfigMap or Secret. The kubelet mounts an empty directory for it.
+pub fn unknown_sub_path(case: &Case, container: Container) -> Option<Finding> {
+    list(&container.spec["volumeMounts"]).iter().find_map(|mount| {
+        let (wanted, path) = (mount["subPath"].as_str()?, text(&mount["mountPath"]));
+        let volume = mounted_volume(case.pod, container, path)?;
+        let (kind, source, field) = match &volume["configMap"] {
+            Value::Null => (crate::kinds::SECRET, &volume["secret"], "secretName"),
+            source => (crate::kinds::CONFIG_MAP, source, "name"),
+        };
+        let object = case.cluster.get(kind, case.namespace(), source[field].as_str()?).found()?;
+        let data = ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
+        let files: Vec<&str> = match list(&source["items"]) {
+            [] => data.flat_map(|data| data.keys()).map(String::as_str).collect(),
+            items => items.iter().map(|item| text(&item["path"])).collect(),
+        };
+        if wanted.is_empty()
+            || files.iter().any(|file| std::path::Path::new(file).starts_with(wanted))
+        {
+            return None;
+        }
+        let similar = nearest(wanted, files.iter().copied());
+        let remedy = match similar {
+            Some(file) => {
+                let patch = json!({"volumeMounts": [{"mountPath": path, "subPath": file}]});
+                case.workload.patch_container(format!("mount {file}"), container.name(), patch)
+            }
+            None => case.workload.edit("set subPath to one of the files"),
+        };
+        let (source, hint) = (crate::object::shown(object), references::suggestion(similar));
+        let cause =
+            format!("{container} mounts subPath {wanted}, which {source} does not have{hint}");
+        let finding = Finding::error("SubPathNotFound", &case.workload, cause);
+        Some(
+            finding.evidence(format!("its files: {}", crate::object::joined(files))).remedy(remedy),
+        )
+    })
+}

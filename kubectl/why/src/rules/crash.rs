@@ -1,0 +1,340 @@
+//! Explains why a container terminated: its memory, a probe, a hook, or its exit code and log.
+
+use super::container::{self, Container, mounted_volume};
+use super::logs::pattern;
+use super::pod::Case;
+use super::probe;
+use crate::finding::Finding;
+use crate::kinds;
+use crate::object::{
+    amount, counted, duration_text, last_seen, list, name, number, plain, text, time,
+};
+use crate::remedy::Remedy;
+use jiff::SignedDuration;
+use rkube_api::quantity::Quantity;
+use rkube_report::diagnostics::{OomCause, OomKill};
+use serde_json::{Value, json};
+
+/// How long an OOM kill is reported after the container has restarted.
+const OOM_REPORT_DURATION: SignedDuration = SignedDuration::from_hours(1);
+/// A container that ran longer did not terminate as part of a loop.
+const MAX_LOOP_RUN: SignedDuration = SignedDuration::from_hours(6);
+/// From this number of restarts, a container must run for [`LONG_PROBATION`] in order to count as recovered.
+const MANY_RESTARTS: i64 = 4;
+const SHORT_PROBATION: SignedDuration = SignedDuration::from_secs(10);
+const LONG_PROBATION: SignedDuration = SignedDuration::from_mins(10);
+/// The number of lines at the end of a log in which a known error is taken for the cause.
+const DECISIVE_LINES: usize = 6;
+const MIN_MEMORY_LIMIT_BYTES: i64 = 64 << 20;
+/// Directories that hold no files of an image, so that an empty volume can replace them.
+const SCRATCH_DIRECTORIES: [&str; 7] =
+    ["/tmp", "/run", "/var/run", "/var/tmp", "/var/cache", "/var/log", "/data"];
+
+/// Explains a container's last termination, unless the container has recovered from it.
+pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Finding> {
+    let exit = container.last_exit();
+    let running = &container.state("running")["startedAt"];
+    let uptime = case.cluster.age(running);
+    let probation =
+        if container.restarts() < MANY_RESTARTS { SHORT_PROBATION } else { LONG_PROBATION };
+    let is_recent = !container.is_running()
+        || run_time(exit) < MAX_LOOP_RUN && uptime < probation.max(run_time(exit) * 2);
+    // An event counts if it belongs to the last run, or to the current one.
+    let start = time(if exit.is_null() || !is_recent { running } else { &exit["startedAt"] });
+    let current =
+        |reason, part| container.event(case, reason, part).filter(|e| last_seen(e) >= start);
+    let finding = if exit["reason"] == "OOMKilled" && uptime < OOM_REPORT_DURATION {
+        out_of_memory(case, container)
+    } else if let Some(event) = current("FailedPostStartHook", "") {
+        Finding::error(
+            "HookFailed",
+            &case.workload,
+            format!("the postStart hook of {container} fails, so the node stops the container"),
+        )
+        .evidence(text(&event["message"]))
+        .evidence(format!("hook: {}", container.spec["lifecycle"]["postStart"]))
+        .remedy(case.workload.patch_container(
+            "correct the hook, or remove it",
+            container.name(),
+            json!({"lifecycle": {"postStart": null}}),
+        ))
+    } else if let Some(event) = current("Killing", " probe, will be restarted") {
+        probe::killed(case, container, text(&event["message"]).contains("startup probe"))
+    } else if exit.is_null() || !is_recent || container.is_running() && container.restarts() < 2 {
+        return None;
+    } else if matches!(text(&exit["reason"]), "StartError" | "ContainerCannotRun") {
+        return container::start_failure(case, container, text(&exit["message"]));
+    } else {
+        exited(case, container)
+    };
+    let restarts = (container.restarts() > 0).then(|| {
+        let age = duration_text(case.cluster.age(&exit["finishedAt"]));
+        format!(
+            "restarted {}; the last run ended {age} ago, after {}",
+            counted(container.restarts(), "time"),
+            duration_text(run_time(exit))
+        )
+    });
+    Some(finding.all_evidence(restarts).warning_if(is_serving(case, container)))
+}
+
+/// Whether a container is ready, and not just between two crashes.
+fn is_serving(case: &Case, container: Container) -> bool {
+    let uptime = case.cluster.age(&container.state("running")["startedAt"]);
+    container.is_ready() && uptime.max(run_time(container.last_exit())) >= SHORT_PROBATION
+}
+
+/// How long a terminated container ran.
+pub fn run_time(exit: &Value) -> SignedDuration {
+    let times =
+        time(&exit["startedAt"]).filter(|t| t.as_second() > 0).zip(time(&exit["finishedAt"]));
+    times.map_or(SignedDuration::ZERO, |(start, end)| end.duration_since(start))
+}
+
+/// A multiple of a quantity of bytes.
+pub fn scaled(quantity: &Value, factor: i64) -> String {
+    mebibytes(bytes(quantity).saturating_mul(factor))
+}
+
+fn bytes(quantity: &Value) -> i64 {
+    Quantity::from_value(quantity).map_or(0, |quantity| quantity.value())
+}
+
+fn mebibytes(bytes: i64) -> String {
+    match bytes.unsigned_abs().div_ceil(1 << 20) {
+        count if count % 1024 == 0 => format!("{}Gi", count / 1024),
+        count => format!("{count}Mi"),
+    }
+}
+
+fn out_of_memory<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
+    let (workload, own) = (&case.workload, container.limit("memory"));
+    let report = case.cluster.pod_diagnostics(case.pod);
+    let kill: OomKill =
+        report.and_then(|mut r| r.oom_kills.remove(container.name())).unwrap_or_default();
+    let shared = &case.pod["spec"]["resources"]["limits"]["memory"];
+    let is_shared = !shared.is_null() && (own.is_null() || kill.cause == OomCause::PodLimit);
+    let limit = if is_shared { shared } else { own };
+    let peak = kill.peak_bytes.and_then(|peak| i64::try_from(peak).ok());
+    let usage = peak.map(|peak| {
+        let whose = if kill.peak_is_of_pod { "the pod's" } else { "its" };
+        format!("{whose} memory usage peaked at {}", amount("memory", peak.saturating_mul(1000)))
+    });
+    let (cause, remedy) = if limit.is_null() || kill.cause == OomCause::Node {
+        let cause = format!(
+            "{container} was OOMKilled because node {} ran out of memory",
+            text(&case.pod["spec"]["nodeName"])
+        );
+        let request = peak.map_or_else(|| "AMOUNT".into(), |peak| mebibytes(peak.max(1)));
+        let patch = json!({"resources": {"requests": {"memory": request}}});
+        (
+            cause,
+            workload.patch_container("request as much memory as it uses", container.name(), patch),
+        )
+    } else {
+        let raised = mebibytes(bytes(limit).saturating_mul(2).max(MIN_MEMORY_LIMIT_BYTES));
+        let action =
+            format!("raise the limit to {raised}, or further if the application needs more");
+        let patch = json!({"resources": {"limits": {"memory": raised}}});
+        let (whose, remedy) = match is_shared {
+            true => ("the pod's", workload.patch_spec(action, patch)),
+            false => ("its", workload.patch_container(action, container.name(), patch)),
+        };
+        (format!("{container} was OOMKilled at {whose} memory limit of {}", plain(limit)), remedy)
+    };
+    Finding::error("OutOfMemory", workload, cause)
+        .all_evidence(usage)
+        .log(container.excerpt(case, container.exit_log(case)))
+        .remedy(remedy)
+}
+
+/// Explains a termination by its exit code and the end of the log.
+fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
+    let (workload, exit) = (&case.workload, container.last_exit());
+    let (code, log) = (number(&exit["exitCode"]), container.exit_log(case));
+    let mut last_lines = log.unwrap_or_default().lines().rev().take(DECISIVE_LINES);
+    let known = || last_lines.find_map(|line| known_error(case, container, line, code));
+    let known =
+        (code != 0).then(known).flatten().or_else(|| container::unknown_sub_path(case, container));
+    let finding = known.unwrap_or_else(|| {
+        let mut arguments = vec!["logs", name(case.pod), "-c", container.name()];
+        arguments.extend(container.is_running().then_some("--previous"));
+        let read =
+            Remedy::new("correct the error that the application reports; read its whole log")
+                .run(case.namespace(), &arguments);
+        let code_text = format!("exit code {code}{}", meaning(code));
+        if code == 0 {
+            let cause =
+                format!("{container} exits with code 0, and restartPolicy Always restarts it");
+            let action =
+                "keep the command running in the foreground, or use a Job for a task that ends";
+            Finding::error("ContainerExits", workload, cause).remedy(workload.edit(action))
+        } else if is_serving(case, container) {
+            let cause = format!("{container} is ready now, but keeps terminating with {code_text}");
+            Finding::warning("FrequentRestarts", workload, cause).remedy(read)
+        } else {
+            Finding::error(
+                "ContainerCrashed",
+                workload,
+                format!("{container} fails with {code_text}"),
+            )
+            .remedy(read)
+        }
+    });
+    let excerpt = container.excerpt(case, log);
+    let absent = (excerpt.is_none() && case.cluster.is_live())
+        .then(|| "its log is empty or unavailable".into());
+    let message = text(&exit["message"]).trim();
+    let message = (!message.is_empty()).then(|| format!("termination message: {message}"));
+    finding.all_evidence(message.or(absent)).log(excerpt)
+}
+
+fn meaning(code: i64) -> &'static str {
+    match code {
+        126 => " (a command is not executable)",
+        127 => " (a command was not found)",
+        132 => " (SIGILL: the CPU lacks an instruction)",
+        134 => " (SIGABRT: the program aborted)",
+        135 => " (SIGBUS: often a full /dev/shm)",
+        137 => " (SIGKILL)",
+        139 => " (SIGSEGV: segmentation fault)",
+        143 => " (SIGTERM)",
+        159 => " (SIGSYS: seccomp denied a system call)",
+        _ => "",
+    }
+}
+
+/// Recognizes an error of the operating system in a line of a log.
+fn known_error<'a>(
+    case: &Case<'_, 'a>,
+    container: Container<'a>,
+    line: &str,
+    code: i64,
+) -> Option<Finding> {
+    let (workload, lower) = (&case.workload, line.to_lowercase());
+    let path = pattern!(r#"(?:^|[ '"(‘])(/[\w.@+/-]+)"#).captures_iter(line).last();
+    let path = path.as_ref().map_or("", |path| &path[1]);
+    if lower.contains("exec format error") {
+        Some(wrong_format(case, container))
+    } else if lower.contains("read-only file system") {
+        Some(read_only(case, container, path))
+    } else if lower.contains("permission denied") && code == 126 {
+        Some(container::not_executable(case, container, path))
+    } else if lower.contains("permission denied") && (!path.is_empty() || lower.contains("bind")) {
+        Some(denied(case, container, path, lower.contains("bind")))
+    } else if lower.starts_with("exec /") && lower.ends_with("no such file or directory") {
+        let cause = format!(
+            "the interpreter or dynamic loader of {path} does not exist in the image of {container}"
+        );
+        let action = "correct the script's first line and its CRLF line endings, or build the program for the image's libc";
+        Some(Finding::error("CommandNotFound", workload, cause).remedy(Remedy::new(action)))
+    } else if code == 127 {
+        let command = &pattern!(r"([^\s:]+): (?:command )?not found").captures(line)?[1];
+        let cause = format!(
+            "{container} fails with exit code 127, because the command {command:?} does not exist in its image"
+        );
+        Some(
+            Finding::error("CommandNotFound", workload, cause)
+                .remedy(workload.edit("correct the command, or use an image that has it")),
+        )
+    } else if lower.contains("address already in use") || lower.contains("address in use") {
+        let cause = format!("{container} cannot listen, because its port is already in use");
+        let action = "use another port: the containers of a pod share their ports, and with hostNetwork those of the node";
+        Some(Finding::error("AddressInUse", workload, cause).remedy(workload.edit(action)))
+    } else {
+        None
+    }
+}
+
+pub fn wrong_format(case: &Case, container: Container) -> Finding {
+    let (cluster, image) = (case.cluster, text(&container.spec["image"]));
+    let node = cluster
+        .quietly(|| cluster.get(kinds::NODE, "", text(&case.pod["spec"]["nodeName"])))
+        .found();
+    let architecture = node.and_then(|node| node["status"]["nodeInfo"]["architecture"].as_str());
+    let platform = architecture
+        .map_or_else(|| "the node's architecture".into(), |name| format!("linux/{name}"));
+    let cause = format!(
+        "the command of {container} is built for another CPU architecture, or is a script without #!"
+    );
+    let action = format!("build {image} for {platform}, or start the script with #!/bin/sh");
+    Finding::error("ExecFormatError", &case.workload, cause).remedy(Remedy::new(action))
+}
+
+fn read_only(case: &Case, container: Container, path: &str) -> Finding {
+    let (workload, name) = (&case.workload, container.name());
+    let target = if path.is_empty() { "a file" } else { path };
+    let finding = |place: &str| {
+        let cause = format!("{container} cannot write {target}, because {place} is read-only");
+        Finding::error("ReadOnlyFileSystem", workload, cause)
+    };
+    if let Some(volume) = mounted_volume(case.pod, container, path) {
+        let action = "write to another volume, or remove readOnly; ConfigMaps and Secrets are always read-only";
+        return finding(&format!("volume {}", text(&volume["name"]))).remedy(workload.edit(action));
+    }
+    if container.spec["securityContext"]["readOnlyRootFilesystem"] != true {
+        return finding("its file system").remedy(workload.edit("mount a writable volume there"));
+    }
+    let scratch =
+        SCRATCH_DIRECTORIES.into_iter().find(|d| std::path::Path::new(path).starts_with(d));
+    let is_init = list(&case.pod["spec"]["initContainers"]).contains(container.spec);
+    let mount = scratch.map(|root| {
+        // Only the directory that is written is replaced, because the application may expect it to exist.
+        let directory = path
+            .rsplit_once('/')
+            .map(|(parent, _)| parent)
+            .filter(|p| p.len() > root.len())
+            .unwrap_or(root);
+        let volume = format!("scratch{}", root.replace('/', "-"));
+        let mounts =
+            json!([{"name": name, "volumeMounts": [{"name": volume, "mountPath": directory}]}]);
+        let field = if is_init { "initContainers" } else { "containers" };
+        let patch = json!({"volumes": [{"name": volume, "emptyDir": {}}], field: mounts});
+        workload.patch_spec(format!("mount an emptyDir volume at {directory}"), patch)
+    });
+    let writable = json!({"securityContext": {"readOnlyRootFilesystem": false}});
+    let remedy = mount.unwrap_or_else(|| {
+        workload.patch_container(
+            "mount a volume there, or allow writes to the root file system",
+            name,
+            writable,
+        )
+    });
+    finding("its root file system").remedy(remedy)
+}
+
+fn denied<'a>(case: &Case<'_, 'a>, container: Container<'a>, path: &str, is_bind: bool) -> Finding {
+    let (workload, user) = (&case.workload, container.security(case.pod, "runAsUser"));
+    let user = user.as_i64().or(container.status["user"]["linux"]["uid"].as_i64());
+    let who = user.map_or_else(|| "the image's user".into(), |user| format!("user {user}"));
+    let has_group = !case.pod["spec"]["securityContext"]["fsGroup"].is_null();
+    let volume =
+        mounted_volume(case.pod, container, path).filter(|v| !has_group && v["hostPath"].is_null());
+    let (what, remedy) = match volume {
+        _ if is_bind && path.is_empty() => {
+            let sysctl = json!({"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"});
+            let sysctls =
+                [list(&workload.pod_spec()["securityContext"]["sysctls"]), &[sysctl]].concat();
+            let patch = json!({"securityContext": {"sysctls": sysctls}});
+            (
+                "listen on a port below 1024".into(),
+                workload.patch_spec("allow any user to use such ports", patch),
+            )
+        }
+        Some(volume) => {
+            let action = format!("give the pod's group access to volume {}", text(&volume["name"]));
+            let patch = json!({"securityContext": {"fsGroup": user.unwrap_or(1000)}});
+            (format!("access {path}"), workload.patch_spec(action, patch))
+        }
+        None => (
+            format!("access {path}"),
+            workload.edit("run as the user who owns that path, or mount a writable volume there"),
+        ),
+    };
+    Finding::error(
+        "PermissionDenied",
+        workload,
+        format!("{container} runs as {who}, who may not {what}"),
+    )
+    .remedy(remedy)
+}

@@ -1,0 +1,354 @@
+//! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
+
+use super::container::{self, Container};
+use super::{access, generic, hosts, logs, references};
+use crate::cluster::Cluster;
+use crate::finding::{Diagnosis, Finding, Severity};
+use crate::object::{
+    condition, condition_text, controller, duration_text, event_text, is_ready, is_terminating,
+    joined, list, name, namespace, number, text, time,
+};
+use crate::remedy::{Remedy, Workload};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashSet};
+
+/// How long a pod may be unready without a visible cause.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+/// How long a gate may stay closed.
+const GATE_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
+/// How long a pod may outlast its grace period.
+const TERMINATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
+/// The longest delay between two restarts of a container, with some time for its run.
+const MAX_RESTART_SECONDS: i64 = 330;
+
+/// The findings that only describe how a container fails, and that a denial or an unresolved name explains.
+const SYMPTOMS: [&str; 5] = [
+    "ContainerCrashed",
+    "ContainerExits",
+    "FrequentRestarts",
+    "InitContainerWaits",
+    "ProbeFailing",
+];
+
+/// A pod under examination.
+pub struct Case<'c, 'a> {
+    pub cluster: &'c Cluster<'a>,
+    pub pod: &'a Value,
+    pub workload: Workload<'a>,
+    /// The pod's events, newest first.
+    pub events: Vec<&'a Value>,
+}
+
+impl<'a> Case<'_, 'a> {
+    pub fn namespace(&self) -> &'a str {
+        namespace(self.pod)
+    }
+
+    /// The newest event with one of these reasons.
+    pub fn event(&self, reasons: &[&str]) -> Option<&'a Value> {
+        self.events.iter().copied().find(|event| reasons.contains(&text(&event["reason"])))
+    }
+
+    fn age(&self) -> SignedDuration {
+        self.cluster.age(&self.pod["metadata"]["creationTimestamp"])
+    }
+}
+
+/// Examines pods. Of the replicas that are in the same state, only the oldest is examined.
+pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    let Some(first) = pods.first() else { return diagnosis };
+    let denied = access::denied_pods(cluster, namespace(first));
+    let mut groups = BTreeMap::<String, Vec<&Value>>::new();
+    for pod in pods {
+        groups.entry(signature(pod, &denied)).or_default().push(pod);
+    }
+    for group in groups.into_values() {
+        let oldest = group.iter().min_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]));
+        let Some(oldest) = oldest else { continue };
+        let found = diagnose(cluster, oldest);
+        if found.in_progress && found.findings.is_empty() {
+            let notes = found.details.iter().map(|line| format!("pod/{}: {line}", name(oldest)));
+            diagnosis.details.extend(notes);
+        }
+        diagnosis.in_progress |= found.in_progress;
+        for finding in found.findings {
+            let affect = |finding: Finding, pod: &&Value| finding.affects(*pod, "");
+            diagnosis.findings.push(group.iter().fold(finding, affect));
+        }
+    }
+    diagnosis
+}
+
+/// What replicas with the same findings have in common.
+fn signature(pod: &Value, denied: &HashSet<&str>) -> String {
+    let status = &pod["status"];
+    // A finding about a deletion names its pod, and each pod of a StatefulSet has its own claims.
+    let is_single = !list(&pod["metadata"]["finalizers"]).is_empty() && is_terminating(pod)
+        || !is_ready(pod)
+            && !pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"].is_null();
+    let owner = controller(pod).filter(|_| !is_single).unwrap_or(&pod["metadata"]);
+    let mut parts = vec![
+        text(&owner["uid"]).to_owned(),
+        text(&pod["metadata"]["labels"]["controller-revision-hash"]).to_owned(),
+        format!("{} {} {}", status["phase"], status["reason"], is_terminating(pod)),
+        denied.contains(name(pod)).to_string(),
+    ];
+    let conditions = list(&status["conditions"]).iter();
+    parts.extend(conditions.map(|c| format!("{}{}", text(&c["type"]), text(&c["status"]))));
+    let mut may_be_node = !is_ready(pod);
+    for container in Container::all(pod) {
+        let exit = container.last_exit();
+        let restarts = container.restarts().min(4);
+        let reason =
+            if exit.is_null() { container.waiting_reason() } else { text(&exit["reason"]) };
+        parts.push(format!("{reason} {} {restarts} {}", exit["exitCode"], container.is_ready()));
+        may_be_node &=
+            container.is_ready() || container.is_being_created() || container.has_succeeded();
+    }
+    if may_be_node || is_terminating(pod) {
+        parts.push(text(&pod["spec"]["nodeName"]).into());
+    }
+    parts.join("|")
+}
+
+/// Examines one pod.
+pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
+    let mut diagnosis = Diagnosis::new(summary(pod));
+    if pod["status"]["phase"] == "Succeeded" && !is_terminating(pod) {
+        return diagnosis;
+    }
+    let case =
+        Case { cluster, pod, workload: Workload::of(cluster, pod), events: cluster.events(pod) };
+    if is_terminating(pod) {
+        diagnosis.in_progress = true;
+        diagnosis.findings.extend(terminating(&case));
+    } else if let Some(finding) = stopped_by_node(&case) {
+        diagnosis.findings.push(finding);
+    } else if text(&pod["spec"]["nodeName"]).is_empty() {
+        unscheduled(&case, &mut diagnosis);
+    } else {
+        scheduled(&case, &mut diagnosis);
+    }
+    if !cluster.is_loading() {
+        logs::redact(cluster, namespace(pod), &pod["spec"], &mut diagnosis.findings);
+    }
+    let began = began(&case);
+    let complete =
+        |finding: Finding| Finding { since: finding.since.or(began), ..finding }.affects(pod, "");
+    diagnosis.findings = diagnosis.findings.into_iter().map(complete).collect();
+    diagnosis
+}
+
+fn summary(pod: &Value) -> String {
+    let state = match (pod["metadata"]["deletionTimestamp"].as_str(), text(&pod["status"]["phase"]))
+    {
+        (Some(_), _) => "Terminating".into(),
+        (_, phase @ ("Succeeded" | "Failed")) => phase.into(),
+        (_, phase) if is_ready(pod) => format!("{phase}, ready"),
+        (_, phase) => format!("{phase}, not ready"),
+    };
+    match text(&pod["spec"]["nodeName"]) {
+        "" => state,
+        node => format!("{state} on node {node}"),
+    }
+}
+
+/// When the pod's trouble began: at its creation, unless it has been ready for a long time.
+fn began(case: &Case) -> Option<Timestamp> {
+    let restarts =
+        Container::all(case.pod).map(|container| container.restarts()).max().unwrap_or(0);
+    let has_run = Container::all(case.pod).any(|container| !container.state("running").is_null());
+    let is_old = case.age().as_secs() > (restarts + 1).saturating_mul(MAX_RESTART_SECONDS);
+    let changed = time(&condition(case.pod, "Ready")["lastTransitionTime"]);
+    let created = time(&case.pod["metadata"]["creationTimestamp"]);
+    changed.filter(|_| is_old && (has_run || restarts > 0)).or(created)
+}
+
+fn unscheduled(case: &Case, diagnosis: &mut Diagnosis) {
+    let gates = list(&case.pod["spec"]["schedulingGates"]);
+    if !gates.is_empty() {
+        let held = format!(
+            "held by the scheduling gates {}",
+            joined(gates.iter().map(|g| text(&g["name"])))
+        );
+        if case.age() < GATE_TIMEOUT {
+            diagnosis.in_progress = true;
+            return diagnosis.details.push(held);
+        }
+        let open = Remedy::new("start the controller that removes the gates, or remove them")
+            .patch(case.pod, &json!([{"op": "remove", "path": "/spec/schedulingGates"}]));
+        let finding =
+            Finding::warning("SchedulingGated", &case.workload, format!("the pod is {held}"));
+        return diagnosis.findings.push(finding.remedy(open));
+    }
+    diagnosis.findings.extend(references::missing(case, &[]));
+    if diagnosis.findings.is_empty() {
+        unrecognized(case, diagnosis);
+    }
+}
+
+fn scheduled(case: &Case, diagnosis: &mut Diagnosis) {
+    let pod = case.pod;
+    container::diagnose_all(case, diagnosis);
+    let mut causes = access::denials(case);
+    causes.extend(hosts::unknown(case));
+    fold(&mut diagnosis.findings, causes);
+    if is_ready(pod) || !diagnosis.findings.is_empty() {
+        return;
+    }
+    match closed_gate(case) {
+        Some(finding) => diagnosis.findings.push(finding),
+        None => unrecognized(case, diagnosis),
+    }
+}
+
+/// Adds causes. The first one that is an error replaces the symptoms, and takes over their log.
+fn fold(findings: &mut Vec<Finding>, mut causes: Vec<Finding>) {
+    if let Some(cause) = causes.iter_mut().find(|cause| cause.severity == Severity::Error) {
+        for symptom in findings.extract_if(.., |finding| SYMPTOMS.contains(&finding.code.as_str()))
+        {
+            cause.evidence.push(symptom.cause);
+            cause.log = symptom.log.or(cause.log.take());
+        }
+    }
+    findings.extend(causes);
+}
+
+fn closed_gate(case: &Case) -> Option<Finding> {
+    let ready = condition(case.pod, "ContainersReady");
+    if ready["status"] != "True" || case.cluster.age(&ready["lastTransitionTime"]) < GATE_TIMEOUT {
+        return None;
+    }
+    let mut gates =
+        list(&case.pod["spec"]["readinessGates"]).iter().map(|g| text(&g["conditionType"]));
+    let gate = gates.find(|gate| condition(case.pod, gate)["status"] != "True")?;
+    let state = match condition(case.pod, gate) {
+        Value::Null => "no controller has set the condition".into(),
+        condition => condition_text(condition),
+    };
+    let others = list(&case.workload.pod_spec()["readinessGates"]).iter();
+    let others = Vec::from_iter(others.filter(|other| other["conditionType"] != gate));
+    let action = "start the controller that sets the condition, or remove the gate";
+    let cause = format!("the containers are ready, but readiness gate {gate} is not True");
+    let finding = Finding::error("ReadinessGateClosed", &case.workload, cause).evidence(state);
+    Some(finding.remedy(case.workload.patch_spec(action, json!({"readinessGates": others}))))
+}
+
+/// Handles an unready pod in which no rule found a fault.
+fn unrecognized(case: &Case, diagnosis: &mut Diagnosis) {
+    let (pod, status) = (case.pod, &case.pod["status"]);
+    let unready = case.cluster.age(&condition(pod, "Ready")["lastTransitionTime"]);
+    let unready = if unready.is_zero() { case.age() } else { unready };
+    let warnings = generic::recent_warnings(case.cluster, pod);
+    if status["phase"] != "Failed" && (unready < START_TIMEOUT || diagnosis.in_progress) {
+        diagnosis.in_progress = true;
+        if diagnosis.details.is_empty() {
+            diagnosis.details.extend(warnings.into_iter().filter(|line| !line.contains("probe")));
+        }
+        return;
+    }
+    let cause = match text(&status["phase"]) {
+        "Failed" => "the pod has failed for a reason that no rule recognizes".into(),
+        _ => format!(
+            "the pod has not been ready for {}, for a reason that no rule recognizes",
+            duration_text(unready)
+        ),
+    };
+    let conditions = list(&status["conditions"]).iter().filter(|c| c["status"] != "True");
+    let finding = Finding::error("PodNotReady", &case.workload, cause)
+        .evidence(text(&status["message"]))
+        .all_evidence(conditions.take(1).map(condition_text).chain(warnings));
+    diagnosis.findings.push(finding.remedy(generic::inspect(pod)));
+}
+
+fn terminating(case: &Case) -> Option<Finding> {
+    let (cluster, pod) = (case.cluster, case.pod);
+    // The timestamp is the end of the grace period.
+    let overdue = cluster.age(&pod["metadata"]["deletionTimestamp"]);
+    if let Some(finding) = generic::stuck_deletion(cluster, pod) {
+        return Some(finding);
+    }
+    if overdue < TERMINATION_TIMEOUT {
+        return None;
+    }
+    let node = text(&pod["spec"]["nodeName"]);
+    let cause = format!(
+        "node {node} has not confirmed the termination, {} after the grace period",
+        duration_text(overdue)
+    );
+    let event = case.event(&["FailedKillPod", "FailedUnmount", "FailedPreStopHook"]);
+    let force = Remedy::new(
+        "repair the node; if the pod's processes have certainly stopped, force the deletion",
+    )
+    .run(case.namespace(), &["delete", "pod", name(pod), "--force", "--grace-period=0"]);
+    Some(
+        Finding::error("PodStuckTerminating", pod, cause)
+            .all_evidence(event.map(event_text))
+            .remedy(force),
+    )
+}
+
+/// Explains a pod that its kubelet has evicted, rejected or stopped.
+fn stopped_by_node(case: &Case) -> Option<Finding> {
+    let (status, workload) = (&case.pod["status"], &case.workload);
+    let reason = status["reason"].as_str().filter(|_| status["phase"] == "Failed")?;
+    let (message, node) = (text(&status["message"]), text(&case.pod["spec"]["nodeName"]));
+    let finding = match reason {
+        "Evicted" => evicted(case, message),
+        "DeadlineExceeded" => {
+            let seconds = number(&case.pod["spec"]["activeDeadlineSeconds"]);
+            let cause = format!("the pod ran longer than its activeDeadlineSeconds of {seconds}");
+            let patch = json!({"activeDeadlineSeconds": seconds.saturating_mul(4)});
+            Finding::error("DeadlineExceeded", workload, cause)
+                .remedy(workload.patch_spec("raise the deadline", patch))
+        }
+        _ => Finding::error(
+            "PodRejected",
+            workload,
+            format!("node {node} stopped or rejected the pod: {reason}"),
+        )
+        .evidence(message)
+        .remedy(
+            workload.edit("change what the message names, or let the scheduler choose the node"),
+        ),
+    };
+    Some(finding)
+}
+
+fn evicted(case: &Case, message: &str) -> Finding {
+    let (workload, spec) = (&case.workload, &case.pod["spec"]);
+    let quadrupled = |limit: &Value| super::crash::scaled(limit, 4);
+    let volume =
+        list(&spec["volumes"]).iter().find(|v| message.contains(&format!("volume {}", v["name"])));
+    let limited = Container::all(case.pod).filter(|c| !c.limit("ephemeral-storage").is_null());
+    let container = limited.max_by_key(|c| message.contains(&format!("Container {} ", c.name())));
+    let (cause, remedy) = if let Some(volume) = volume {
+        let (name, limit) = (text(&volume["name"]), quadrupled(&volume["emptyDir"]["sizeLimit"]));
+        let patch = json!({"volumes": [{"name": name, "emptyDir": {"sizeLimit": limit}}]});
+        let cause = format!(
+            "the pod was evicted because it wrote more to volume {name} than its sizeLimit"
+        );
+        (cause, workload.patch_spec(format!("write less, or raise the limit to {limit}"), patch))
+    } else if let Some(container) = container.filter(|_| message.contains("exceed")) {
+        let limit = quadrupled(container.limit("ephemeral-storage"));
+        let patch = json!({"resources": {"limits": {"ephemeral-storage": limit}}});
+        let action =
+            format!("write less to the container's files and logs, or raise the limit to {limit}");
+        let cause = "the pod was evicted because it exceeded its ephemeral storage limit".into();
+        (cause, workload.patch_container(action, container.name(), patch))
+    } else {
+        let cause = format!(
+            "the pod was evicted because node {} ran short of a resource",
+            text(&spec["nodeName"])
+        );
+        (
+            cause,
+            workload.edit(
+                "free the resource on the node, or request as much of it as the containers use",
+            ),
+        )
+    };
+    Finding::error("PodEvicted", workload, cause).evidence(message).remedy(remedy)
+}

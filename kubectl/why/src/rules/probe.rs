@@ -1,0 +1,317 @@
+//! Explains a failing probe by comparing it with the addresses on which the container listens.
+
+use super::container::Container;
+use super::logs::pattern;
+use super::pod::Case;
+use super::{crash, sockets};
+use crate::finding::{Diagnosis, Finding};
+use crate::object::{duration_text, joined, list, number, plain, text};
+use serde_json::{Value, json};
+use std::fmt;
+use std::net::SocketAddr;
+
+/// How long after the initial delay a failure that looks like a mistake is reported, in seconds.
+const MISTAKE_DELAY_SECONDS: i64 = 5;
+/// How long after the initial delay any other failure is still taken for a slow start, in seconds.
+const MIN_START_SECONDS: i64 = 30;
+const FIELDS: [&str; 3] = ["startupProbe", "readinessProbe", "livenessProbe"];
+const NETWORK_HANDLERS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
+
+/// A probe of a container, and its last failure.
+struct Probe<'c, 'a> {
+    case: &'c Case<'c, 'a>,
+    container: Container<'a>,
+    field: &'static str,
+    spec: &'a Value,
+    /// The message of the last failure, or `""`.
+    failure: &'a str,
+}
+
+/// Explains a running container that is not ready.
+pub fn unready<'a>(
+    case: &Case<'_, 'a>,
+    container: Container<'a>,
+    diagnosis: &mut Diagnosis,
+) -> Option<Finding> {
+    let is_starting =
+        container.status["started"] != true && !container.spec["startupProbe"].is_null();
+    let probe =
+        Probe::new(case, container, if is_starting { "startupProbe" } else { "readinessProbe" });
+    if probe.spec.is_null() {
+        return None;
+    }
+    let running = case.cluster.age(&container.state("running")["startedAt"]);
+    let probed = running.as_secs() - number(&probe.spec["initialDelaySeconds"]);
+    let is_overdue = probed >= probe.window().max(MIN_START_SECONDS);
+    // An application may open another port first, and a startup probe states how long that can take.
+    let is_decidable =
+        is_overdue || probed >= MISTAKE_DELAY_SECONDS && !(is_starting && probe.is_port_declared());
+    let finding = is_decidable
+        .then(|| probe.mistake())
+        .flatten()
+        .or_else(|| is_overdue.then(|| probe.failing()));
+    if finding.is_none() {
+        diagnosis.in_progress = true;
+        diagnosis.details.push(format!(
+            "{container} started {} ago, and its {probe} has not succeeded yet",
+            duration_text(running)
+        ));
+    }
+    finding
+}
+
+/// Explains a container that the kubelet restarts because of its liveness or startup probe.
+pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: bool) -> Finding {
+    let probe =
+        Probe::new(case, container, if is_startup { "startupProbe" } else { "livenessProbe" });
+    if let Some(finding) = probe.mistake() {
+        return finding.evidence("the node restarts the container each time the probe gives up");
+    }
+    let allowed = number(&probe.spec["initialDelaySeconds"]) + probe.window();
+    let grace = case.pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(30);
+    let ran = match container.last_exit() {
+        Value::Null => case.cluster.age(&container.state("running")["startedAt"]),
+        exit => crash::run_time(exit),
+    };
+    let never_succeeded =
+        ran.as_secs() <= (allowed + probe.period()).saturating_add(grace) + MISTAKE_DELAY_SECONDS;
+    let has_startup = !container.spec["startupProbe"].is_null();
+    if !is_startup && (has_startup || !never_succeeded || probe.is_timeout()) {
+        return probe
+            .failing()
+            .evidence("the node restarts the container each time the probe gives up");
+    }
+    let seconds = allowed.saturating_mul(4).max(300);
+    let mut startup =
+        json!({"periodSeconds": probe.period(), "failureThreshold": seconds / probe.period()});
+    for field in NETWORK_HANDLERS.into_iter().chain(["exec", "timeoutSeconds"]) {
+        if !is_startup && !probe.spec[field].is_null() {
+            startup[field] = probe.spec[field].clone();
+        }
+    }
+    let action = format!(
+        "if the application needs longer to start, allow it {seconds}s with a startup probe"
+    );
+    let cause = format!(
+        "the {probe} restarts {container}, which has not passed it within {allowed}s of its start"
+    );
+    Finding::error("ProbeKillsSlowStart", &case.workload, cause)
+        .evidence(probe.failure)
+        .log(container.excerpt(case, container.exit_log(case)))
+        .remedy(case.workload.patch_container(
+            action,
+            container.name(),
+            json!({"startupProbe": startup}),
+        ))
+}
+
+impl<'c, 'a> Probe<'c, 'a> {
+    fn new(case: &'c Case<'c, 'a>, container: Container<'a>, field: &'static str) -> Self {
+        // The message starts with `Readiness probe`, for example.
+        let start = format!("{} probe ", &field.trim_end_matches("Probe")[1..]);
+        let failure =
+            container.event(case, "Unhealthy", &start).map_or("", |e| text(&e["message"]));
+        Probe { case, container, field, spec: &container.spec[field], failure: failure.trim() }
+    }
+
+    fn period(&self) -> i64 {
+        self.spec["periodSeconds"].as_i64().unwrap_or(10).max(1)
+    }
+
+    /// The seconds for which the probe may fail.
+    fn window(&self) -> i64 {
+        self.period().saturating_mul(self.spec["failureThreshold"].as_i64().unwrap_or(3))
+    }
+
+    fn is_timeout(&self) -> bool {
+        pattern!("(?i)timed out|timeout|deadline exceeded").is_match(self.failure)
+    }
+
+    /// The port as the probe gives it: a number, a name, or null.
+    fn port(&self) -> &'a Value {
+        NETWORK_HANDLERS
+            .iter()
+            .map(|h| &self.spec[h]["port"])
+            .find(|p| !p.is_null())
+            .unwrap_or(&Value::Null)
+    }
+
+    fn port_number(&self) -> Option<u16> {
+        let named = list(&self.container.spec["ports"])
+            .iter()
+            .find(|p| p["name"].is_string() && p["name"] == *self.port());
+        named.map_or(self.port(), |port| &port["containerPort"]).as_u64()?.try_into().ok()
+    }
+
+    fn declared_ports(&self) -> Vec<u16> {
+        let tcp = list(&self.container.spec["ports"]).iter().filter(|p| p["protocol"] != "UDP");
+        tcp.filter_map(|port| port["containerPort"].as_u64()?.try_into().ok()).collect()
+    }
+
+    fn is_port_declared(&self) -> bool {
+        self.port_number().is_some_and(|port| self.declared_ports().contains(&port))
+    }
+
+    fn listeners(&self) -> Option<Vec<SocketAddr>> {
+        let is_own = NETWORK_HANDLERS.iter().all(|handler| self.spec[handler]["host"].is_null());
+        let is_useful = is_own && !self.port().is_null() && self.container.is_running();
+        is_useful.then(|| sockets::listeners(self.case.cluster, self.case.pod)).flatten()
+    }
+
+    /// Recognizes a probe that can never succeed.
+    fn mistake(&self) -> Option<Finding> {
+        let (workload, container) = (&self.case.workload, self.container);
+        if let Some(finding) = self.wrong_address() {
+            return Some(finding);
+        }
+        let status = pattern!(r"statuscode: (40[0-5])").captures(self.failure);
+        let (cause, remedy) = if let Some(status) = status {
+            let passing =
+                FIELDS.iter().map(|field| &container.spec[field]["httpGet"]).find(|other| {
+                    other["port"] == *self.port() && other["path"] != self.spec["httpGet"]["path"]
+                });
+            let (action, patch) = match passing {
+                Some(other) => (
+                    format!("probe a path that the application serves, such as {} of the other probe", text(&other["path"])),
+                    json!({"httpGet": {"path": other["path"]}}),
+                ),
+                None => (
+                    "probe a path that the application serves without authentication, or only check the port".into(),
+                    json!({"httpGet": null, "tcpSocket": {"port": self.port()}}),
+                ),
+            };
+            let same = FIELDS
+                .iter()
+                .filter(|field| container.spec[field]["httpGet"] == self.spec["httpGet"]);
+            let patch = same.map(|field| (*field, patch.clone())).collect();
+            let cause = format!("the {self} of {container} gets status {}", &status[1]);
+            let finding = Finding::error("ProbeWrongPath", workload, cause);
+            return Some(finding.remedy(workload.patch_container(action, container.name(), patch)));
+        } else if self.failure.contains("executable file not found") {
+            (
+                format!("the {self} of {container} needs a program that the image lacks"),
+                workload.edit("probe with httpGet or tcpSocket, or add the program to the image"),
+            )
+        } else if self.failure.contains("HTTP response to HTTPS client") {
+            let patch = json!({self.field: {"httpGet": {"scheme": "HTTP"}}});
+            (
+                format!("the {self} of {container} uses HTTPS, but the port serves HTTP"),
+                workload.patch_container("probe with HTTP", container.name(), patch),
+            )
+        } else {
+            return None;
+        };
+        Some(Finding::error("ProbeFailing", workload, cause).evidence(self.failure).remedy(remedy))
+    }
+
+    fn wrong_address(&self) -> Option<Finding> {
+        let (workload, container, port) = (&self.case.workload, self.container, self.port_number());
+        if self.port().is_null() {
+            return None;
+        }
+        let (listeners, declared) = (self.listeners().unwrap_or_default(), self.declared_ports());
+        let on_port = Vec::from_iter(listeners.iter().filter(|a| Some(a.port()) == port));
+        if let Some(address) = on_port.first() {
+            let is_local = on_port.iter().all(|address| address.ip().is_loopback());
+            let finding = || sockets::loopback(workload, container.name(), **address);
+            return is_local.then(|| {
+                finding().evidence(format!("the {self} connects to the pod's IP address"))
+            });
+        }
+        // The ports of other containers are no candidates.
+        let foreign =
+            Container::all(self.case.pod).filter(|other| other.name() != container.name());
+        let foreign = Vec::from_iter(
+            foreign
+                .flat_map(|other| list(&other.spec["ports"]))
+                .map(|p| number(&p["containerPort"])),
+        );
+        let open = listeners
+            .iter()
+            .filter(|a| !a.ip().is_loopback() && !foreign.contains(&a.port().into()));
+        let (actual, fact) = match open.min_by_key(|address| !declared.contains(&address.port())) {
+            Some(address) => (address.port(), format!("listens on {}", joined(&listeners))),
+            None if port.is_none()
+                || self.failure.contains("refused") && !self.is_port_declared() =>
+            {
+                (*declared.first()?, format!("declares only port {}", joined(&declared)))
+            }
+            None => return None,
+        };
+        let patch = match (self.port().as_str(), port) {
+            // A Service may use the name too.
+            (Some(name), Some(old)) => {
+                json!({"ports": [{"containerPort": old, "$patch": "delete"}, {"containerPort": actual, "name": name}]})
+            }
+            _ => {
+                let handlers = FIELDS
+                    .iter()
+                    .flat_map(|field| NETWORK_HANDLERS.map(|handler| (*field, handler)));
+                let same = handlers.filter(|(field, handler)| {
+                    container.spec[field][handler]["port"] == *self.port()
+                });
+                same.map(|(field, handler)| (field, json!({handler: {"port": actual}}))).collect()
+            }
+        };
+        let shown = port.map_or_else(|| plain(self.port()), |port| port.to_string());
+        let kind = self.field.trim_end_matches("Probe");
+        let cause = format!("the {kind} probe checks port {shown}, but {container} {fact}");
+        let remedy =
+            workload.patch_container(format!("probe port {actual}"), container.name(), patch);
+        Some(
+            Finding::error("ProbeWrongPort", workload, cause).evidence(self.failure).remedy(remedy),
+        )
+    }
+
+    /// The finding for a probe that looks right and fails.
+    fn failing(&self) -> Finding {
+        let (case, container) = (self.case, self.container);
+        let timeout = self.spec["timeoutSeconds"].as_i64().unwrap_or(1);
+        let log = container.excerpt(case, container.log(case));
+        if self.is_timeout() {
+            let raised = timeout.saturating_mul(5);
+            let patch = json!({self.field: {"timeoutSeconds": raised}});
+            let action = format!("raise the timeout to {raised}s, unless the application hangs");
+            let cpu = container
+                .limit("cpu")
+                .as_str()
+                .map(|limit| format!("its CPU limit of {limit} may slow it down"));
+            let cause = format!("the {self} of {container} gets no response within {timeout}s");
+            let remedy = case.workload.patch_container(action, container.name(), patch);
+            return Finding::error("ProbeTimeout", &case.workload, cause)
+                .all_evidence(cpu)
+                .log(log)
+                .remedy(remedy);
+        }
+        let listeners = self.listeners().map(|listeners| match listeners.as_slice() {
+            [] => "the pod listens on no TCP port".into(),
+            addresses => format!("the pod listens on {}", joined(addresses)),
+        });
+        let remedy = case
+            .workload
+            .edit("correct what keeps the application from passing the probe, or the probe itself");
+        Finding::error("ProbeFailing", &case.workload, format!("the {self} of {container} fails"))
+            .evidence(self.failure)
+            .all_evidence(listeners)
+            .log(log)
+            .remedy(remedy)
+    }
+}
+
+impl fmt::Display for Probe<'_, '_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} probe ", self.field.trim_end_matches("Probe"))?;
+        let port = plain(self.port());
+        match NETWORK_HANDLERS.into_iter().find(|handler| !self.spec[handler].is_null()) {
+            Some("httpGet") => {
+                write!(f, "(GET {} on port {port})", text(&self.spec["httpGet"]["path"]))
+            }
+            Some("tcpSocket") => write!(f, "(connection to port {port})"),
+            Some(_) => write!(f, "(gRPC on port {port})"),
+            None => {
+                let words = Vec::from_iter(list(&self.spec["exec"]["command"]).iter().map(text));
+                write!(f, "(command {:?})", words.join(" "))
+            }
+        }
+    }
+}
