@@ -18,6 +18,7 @@ mod crd;
 mod discovery;
 mod fairness;
 pub mod fuzzing;
+mod history;
 pub mod http;
 pub mod identity;
 mod ids;

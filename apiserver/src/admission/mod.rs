@@ -24,6 +24,7 @@ mod policy;
 mod priority;
 pub mod protection;
 pub mod quota;
+mod redacted_secrets;
 mod resize;
 mod service_families;
 pub mod services;
@@ -146,6 +147,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(foreign_settings::ForeignSettings),
         Box::new(admin_access::DeviceAdminAccess),
         Box::new(shared_images::SharedImages),
+        Box::new(redacted_secrets::RedactedSecrets),
         Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),
         Box::new(Webhooks::new(true, Arc::clone(&conditions))),

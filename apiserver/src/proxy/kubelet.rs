@@ -10,6 +10,7 @@
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
 use crate::core::Core;
+use crate::history::last_deleted;
 use crate::http::body::{self, Body, RequestBody};
 use crate::http::forward::{reject_redirect, stream_response, strip_hop_headers, switch};
 use crate::http::response;
@@ -47,7 +48,7 @@ pub async fn to_kubelet(
         authorize_create(api, cx)?;
     }
     let is_deleted = is_log && cx.query.flag(DELETED_POD_PARAMETER) == Some(true);
-    let pod = if is_deleted { deleted_pod(api, cx).await? } else { pod(api, info)? };
+    let pod = if is_deleted { last_deleted(api, cx).await? } else { pod(api, info)? };
     if is_log && info.rest == CONTAINERS_SEGMENT {
         return Ok(response::json(StatusCode::OK, &container_names(&pod)));
     }
@@ -142,12 +143,6 @@ fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Valu
         .get(&Key::new("pods", &info.namespace, &info.name))
         .ok_or_else(|| ApiError::not_found("", "pods", &info.name))?;
     serde_json::from_slice(&object.json()).map_err(ApiError::internal)
-}
-
-/// The last version of the most recently deleted pod of the request's name.
-async fn deleted_pod(api: &Core, cx: &Cx) -> Result<Value, ApiError> {
-    let _ = api;
-    std::future::ready(Err(ApiError::not_found("", "pods", &cx.info.name))).await
 }
 
 /// The fields of a pod by which a client selects a container's log. The permission for `pods/log` covers no others.

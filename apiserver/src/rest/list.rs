@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The contents of a continue token. It is opaque to clients; the version is for the server's use.
 #[derive(Serialize, Deserialize)]
-struct ContinueToken {
+pub(super) struct ContinueToken {
     v: String,
     /// The revision of the first page, or -1 to continue at the current revision.
     rv: i64,
@@ -56,7 +56,12 @@ const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
 const MAX_SECONDS: i64 = 300;
 
 impl ContinueToken {
-    fn encode(revision: i64, last: &Key, since: i64, remaining: Option<usize>) -> String {
+    pub(super) fn encode(
+        revision: i64,
+        last: &Key,
+        since: i64,
+        remaining: Option<usize>,
+    ) -> String {
         let token = ContinueToken {
             v: CONTINUE_VERSION.into(),
             rv: revision,
@@ -108,11 +113,11 @@ pub fn read_continue(text: &str, scope: &Scope) -> Result<(i64, Key), ApiError> 
 }
 
 /// One page of a paginated list.
-struct Page {
-    objects: Vec<Arc<Object>>,
-    revision: u64,
-    continue_token: Option<String>,
-    remaining: Option<usize>,
+pub(super) struct Page {
+    pub objects: Vec<Arc<Object>>,
+    pub revision: u64,
+    pub continue_token: Option<String>,
+    pub remaining: Option<usize>,
 }
 
 impl Page {
@@ -132,10 +137,7 @@ impl Page {
 /// Handles a list.
 pub async fn list(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body>, ApiError> {
     let options = ListOptions::parse(kind, cx, false)?;
-    if cx.accepted.shape == Shape::Metadata {
-        let list_kind = format!("{}List", kind.kind);
-        return Err(negotiate::shape_mismatch("PartialObjectMetadata", &list_kind, true));
-    }
+    check_shape(cx, kind)?;
     if options.stale {
         options::warn_stale(api, cx);
     }
@@ -152,6 +154,25 @@ pub async fn list(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response
     } else {
         page(api, cx, kind, &options, &scope).await?
     };
+    respond_page(api, cx, kind, page)
+}
+
+/// Rejects a request for the metadata of a single object.
+pub(super) fn check_shape(cx: &Cx, kind: &Kind) -> Result<(), ApiError> {
+    if cx.accepted.shape == Shape::Metadata {
+        let list_kind = format!("{}List", kind.kind);
+        return Err(negotiate::shape_mismatch("PartialObjectMetadata", &list_kind, true));
+    }
+    Ok(())
+}
+
+/// Responds with a page in the negotiated format.
+pub(super) fn respond_page(
+    api: &Core,
+    cx: &Cx,
+    kind: &Arc<Kind>,
+    page: Page,
+) -> Result<Response<Body>, ApiError> {
     match cx.accepted.shape {
         Shape::Table => respond_table(cx, kind, page),
         shape => match cx.accepted.encoding {

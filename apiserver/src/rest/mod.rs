@@ -13,6 +13,7 @@ mod kinds_tests;
 mod list;
 pub mod metadata;
 mod options;
+pub mod past;
 mod patch;
 mod resource_metrics;
 mod respond;

@@ -7,6 +7,7 @@ use crate::audit::Record;
 use crate::authn::{bearer, impersonate};
 use crate::core::{Core, PlanRequest};
 use crate::fairness::{self, heartbeats};
+use crate::history::Target;
 use crate::http::body::{Body, RequestBody};
 use crate::http::negotiate::PLAIN;
 use crate::http::query::Query;
@@ -67,7 +68,10 @@ pub async fn handle(
             identity = Identity::rejected();
         }
         if let Some(audit) = &api.audit {
-            record = audit.begin((&audit_id, started), &identity, &info, &mut request).await;
+            let past = Target::parse(&method, request.uri(), &query);
+            let past = past.and_then(|target| target.ok()?.into_resource());
+            let info = past.as_ref().unwrap_or(&info);
+            record = audit.begin((&audit_id, started), &identity, info, &mut request).await;
         }
         malformed.map_or(authenticated, Err)?;
         if !is_join(&info) {

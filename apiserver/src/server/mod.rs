@@ -10,6 +10,7 @@ mod cluster_tests;
 mod connection;
 mod denials;
 pub(crate) mod filters;
+mod history;
 mod issuer_discovery;
 pub mod local;
 pub(crate) mod routes;

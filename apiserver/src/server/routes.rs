@@ -5,6 +5,7 @@ use crate::authz::Attributes;
 use crate::context::{Cx, LeaderTerm};
 use crate::core::{Core, PlanRequest};
 use crate::fairness;
+use crate::history::Target;
 use crate::http::body::{Body, RequestBody};
 use crate::http::negotiate::{self, PLAIN};
 use crate::http::query::Query;
@@ -54,6 +55,11 @@ pub async fn route(
     if !identity.is_authenticated() {
         return plain_error(&unauthorized());
     }
+    if let Some(target) = Target::parse(request.method(), request.uri(), &query) {
+        let work = super::history::route(api, identity, target, query, request.into_parts().0);
+        let response = tokio::time::timeout(timeout, Box::pin(work)).await;
+        return response.unwrap_or_else(|_| Err(timed_out())).unwrap_or_else(|e| plain_error(&e));
+    }
     let selector = query.get("fieldSelector").unwrap_or("");
     let attributes = Attributes::of(&info, selector);
     let audit: AuditContext = request.extensions().get().cloned().unwrap_or_default();
@@ -95,13 +101,7 @@ pub async fn route(
     let result = if long {
         work.await
     } else {
-        match tokio::time::timeout(timeout, work).await {
-            Ok(result) => result,
-            Err(_) => Err(ApiError::new(
-                Reason::Timeout,
-                "Timeout: request did not complete within the allotted timeout",
-            )),
-        }
+        tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(timed_out()))
     };
     let mut response = result.unwrap_or_else(|error| response::error(&error, accepted));
     response::add_warnings(&mut response, &cx.take_warnings());
@@ -117,6 +117,10 @@ pub async fn route_plan(api: &Core, identity: &Identity, request: PlanRequest) -
         None => Err(ApiError::new(Reason::Forbidden, "plans are disabled on this server")),
     };
     result.unwrap_or_else(|error| response::error(&error, PLAIN))
+}
+
+fn timed_out() -> ApiError {
+    ApiError::new(Reason::Timeout, "Timeout: request did not complete within the allotted timeout")
 }
 
 /// Parses the `timeout` parameter. None if it is empty or not positive.

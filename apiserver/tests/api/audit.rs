@@ -241,3 +241,20 @@ async fn a_webhook_that_failed_once_gets_all_events() {
         all.iter().flat_map(|list| list["items"].as_array().unwrap().clone()).collect();
     assert_eq!((sent.len(), sent), (3, logged));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_the_past_match_the_rules_of_their_resource() {
+    let policy = "omitStages: [RequestReceived]\n\
+        rules: [{level: Metadata, resources: [{resources: [configmaps]}]}]";
+    let harness = audited(policy, None).await;
+    let at = format!("{}{MAPS}", rkube_report::history::at_prefix(jiff::Timestamp::now()));
+    let history = format!("{}{MAPS}/a", rkube_report::history::PATH);
+    harness.admin().get(&at).await.expect(200);
+    harness.user("jane", None).get(&history).await.expect(403);
+
+    let events = events(harness).await;
+    let seen = events.iter().map(|event| {
+        json!([event["requestURI"], event["annotations"]["authorization.k8s.io/decision"]])
+    });
+    assert_eq!(seen.collect::<Value>(), json!([[at, "allow"], [history, "forbid"]]));
+}

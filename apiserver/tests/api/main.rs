@@ -19,6 +19,7 @@ mod deployments;
 mod dual_stack;
 mod endpoints;
 mod gateways;
+mod history;
 mod jobs;
 mod joining;
 mod kubectl;

@@ -14,6 +14,8 @@
 //! | Path injection in the node proxy (`%3F`, `%2F`, `..`) | src/http/request_info.rs `segments`; what follows `proxy` is forwarded unchanged | proxy.rs node_proxy_keeps_escapes_and_rejects_traversal, access.rs ambiguous_and_unknown_paths_are_rejected |
 //! | Authorized for one object, given another (2019-11247, 2022-3162) | src/http/request_info.rs | request_info: the_authorizers_input_is_the_storage_key |
 //! | Deleted objects, read at an old revision | src/storage/retention.rs | retention.rs |
+//! | The history of other users' objects, or of an earlier namespace | src/history/access.rs | history.rs reading_takes_present_access_and_the_history_verb, history_stops_at_the_creation_of_the_namespace |
+//! | Values of Secrets in the history | the journal of the store, src/history/state.rs | history.rs secrets_of_the_past_have_keys_but_no_values |
 //! | Names that are paths | api/src/registry/names.rs | names_that_are_paths_are_rejected |
 //! | Parser bombs (2019-11253, 2019-11254, 2019-1002100) | api/src/yaml, schema/decode.rs, patch/json.rs, schema/protobuf.rs | scenario bad_input, patch::json oversized_patches_are_rejected, fuzz/ |
 //! | Compressed bodies | never decompressed | compressed_bodies_are_not_unpacked |

@@ -138,7 +138,7 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
     let gaps = history.gaps.iter().rev().filter(|gap| start.is_none_or(|start| gap.to >= start));
     let mut gaps = gaps.map(|gap| {
         let (from, to) = (seconds(gap.from), seconds(gap.to));
-        (gap.from, format!("-- gap: the changes from {from} to {to} were not recorded --"))
+        (gap.from, format!("-- gap from {from} to {to}: {} --", escape(&gap.reason)))
     });
     let mut gap = gaps.next();
     for (change, row) in history.changes.iter().rev().zip(rows) {
@@ -167,15 +167,15 @@ fn notes(history: &History, since: Option<Timestamp>) -> Vec<String> {
     if history.next.is_some() {
         notes.push("There may be earlier changes. Use --limit or --until to see them.".into());
     } else if let Some(start) = start {
-        notes.push(format!(
-            "The history of member {} starts at {}.",
-            history.member,
-            seconds(start)
-        ));
+        let (member, start) = (&history.member, seconds(start));
+        notes.push(match history.start_reason.as_str() {
+            "" => format!("The history of member {member} starts at {start}."),
+            why => format!("The history of member {member} starts at {start}; before that, {why}."),
+        });
     }
     if let Some(time) = history.dependents_since {
         notes.push(format!(
-            "The objects that it owns have too many writes: those before {} are not included. Use --until to see them.",
+            "The objects that it owns or uses have too many writes: some before {} are not included. Use --until to see them.",
             seconds(time)
         ));
     }
@@ -206,24 +206,25 @@ mod tests {
             ..Change::default()
         };
         let pods = Effect { resource: "pods".into(), created: 3, deleted: 3, ..Effect::default() };
+        let gap = |from, to| Gap { from: time(from), to: time(to), reason: "overload".into() };
         let diff = Diff::between(&json!({"a": 1}), &json!({"a": 2}));
         let history = History {
             changes: vec![
                 Change { diff, effects: vec![pods], ..change(30, "e\tve") },
                 change(10, ""),
             ],
-            gaps: vec![Gap { from: time(40), to: time(50) }, Gap { from: time(10), to: time(20) }],
+            gaps: vec![gap(40, 50), gap(10, 20)],
             ..History::default()
         };
         assert_eq!(
             render(&history, false, time(60)),
             r"REVISION   TIME                   AGE   USER        CHANGE
 10         1970-01-01T00:00:10Z   50s   <unknown>   changed job/a
--- gap: the changes from 1970-01-01T00:00:10Z to 1970-01-01T00:00:20Z were not recorded --
+-- gap from 1970-01-01T00:00:10Z to 1970-01-01T00:00:20Z: overload --
 30         1970-01-01T00:00:30Z   30s   e\tve       changed job/a
     a: 1 -> 2
     then controllers replaced 3 pods
--- gap: the changes from 1970-01-01T00:00:40Z to 1970-01-01T00:00:50Z were not recorded --
+-- gap from 1970-01-01T00:00:40Z to 1970-01-01T00:00:50Z: overload --
 "
         );
     }

@@ -103,6 +103,9 @@ pub struct History {
     /// The time from which this member has the history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained_since: Option<Timestamp>,
+    /// Why earlier writes are missing. Empty if the history starts with the cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub start_reason: String,
     /// The periods whose writes this member lacks, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<Gap>,
@@ -119,6 +122,8 @@ pub struct History {
 pub struct Gap {
     pub from: Timestamp,
     pub to: Timestamp,
+    /// Why the writes are missing.
+    pub reason: String,
 }
 
 /// A write, and the writes of controllers that followed from it.

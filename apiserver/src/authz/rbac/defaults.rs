@@ -1,4 +1,4 @@
-//! The default roles and bindings: upstream's, read from a table, and those that let nodes obtain their certificates.
+//! The default roles and bindings, read from a table: upstream's, and rkube's own for node certificates and history.
 
 use crate::authz::rbac::Rule;
 use rkube_api::meta::metadata_str;

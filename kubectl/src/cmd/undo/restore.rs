@@ -2,8 +2,6 @@
 
 use crate::threeway;
 use rkube_api::meta::{self, metadata_str, str_at};
-use rkube_report::diff::LAST_APPLIED;
-use rkube_report::history::REDACTED_ANNOTATION;
 use serde_json::Value;
 
 /// The fields of `metadata` that belong to one incarnation of an object.
@@ -73,6 +71,7 @@ fn specified(object: &Value) -> Value {
     }
     if is_secret {
         remove(&mut object, &[], "data");
+        remove(&mut object, &["metadata"], "annotations");
     }
     // Both maps are always present, so that a patch removes single keys and never a whole map.
     for field in ["annotations", "labels"] {
@@ -81,10 +80,8 @@ fn specified(object: &Value) -> Value {
         }
     }
     if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
-        annotations.retain(|key, _| {
-            let is_redacted = is_secret && [LAST_APPLIED, REDACTED_ANNOTATION].contains(&&**key);
-            !is_redacted && !CONTROLLER_ANNOTATIONS.iter().any(|start| key.starts_with(start))
-        });
+        annotations
+            .retain(|key, _| !CONTROLLER_ANNOTATIONS.iter().any(|start| key.starts_with(start)));
     }
     object
 }
@@ -108,7 +105,9 @@ pub fn revert(live: &Value, before: &Value, after: &Value) -> Restored {
     json_patch::merge(&mut object, &patch);
     let mut notes = Vec::new();
     if builtin_kind(live) == "Secret" {
-        notes.push("The history has no values of Secrets, so the present data stays.".to_owned());
+        notes.push(
+            "The history has no values of Secrets, so its data and annotations stay.".to_owned(),
+        );
     }
     if let Some(owner) = controller_of(live) {
         notes.push(format!("The object is controlled by {owner}, which may overwrite the result."));
@@ -161,7 +160,9 @@ pub fn recreate(deleted: &Value) -> Result<Restored, String> {
                 secret_keys(deleted)
             ));
         }
-        "Namespace" => note("The objects in the namespace are not restored. Undo each of them."),
+        "Namespace" => note(
+            "The objects in the namespace are not restored, and creating it hides their history. Save them first with `rkubectl get TYPE -n NAME --at TIME -o yaml`.",
+        ),
         "CustomResourceDefinition" => {
             note("Its custom objects are not restored. Undo each of them.")
         }
@@ -249,6 +250,7 @@ pub fn is_same_intent(a: &Value, b: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_report::history::REDACTED_ANNOTATION;
     use serde_json::json;
 
     fn object(api_version: &str, kind: &str, mut rest: Value) -> Value {
@@ -283,9 +285,9 @@ mod tests {
 
     #[test]
     fn redacted_values_are_never_written() {
-        let metadata = json!({"annotations": {LAST_APPLIED: "{}"}});
+        let metadata = json!({"annotations": {"owner": "ann"}});
         let live = object("v1", "Secret", json!({"metadata": metadata, "data": {"a": "YQ=="}}));
-        let metadata = json!({"annotations": {REDACTED_ANNOTATION: "true"}, "labels": {"x": "y"}});
+        let metadata = json!({"annotations": {REDACTED_ANNOTATION: "true", "owner": ""}, "labels": {"x": "y"}});
         let earlier =
             object("v1", "Secret", json!({"metadata": metadata, "data": {"a": "", "b": ""}}));
         let mut expected = live.clone();

@@ -1,0 +1,167 @@
+//! Converts the journal's changes to those of the API: who is behind a write, and which fields it changed.
+
+use super::access::time_of;
+use rkube_report::diff::{Diff, HIDDEN};
+use rkube_report::history::{Author, Change, ObjectRef, Operation, Origin};
+use rkube_store::{self as store, JournalError, JournalReader, Object, Versions};
+use serde_json::Value;
+
+/// The users that the control plane writes as.
+const CONTROL_PLANE: [&str; 3] =
+    ["system:kube-controller-manager", "system:kube-scheduler", "rkube-apiserver"];
+
+/// Converts a change without reading its object. [`add_fields`] may still find that a controller is its origin.
+pub fn outline(change: &store::Change, kind: &str) -> Change {
+    let key = &change.key;
+    let (resource, group) = key.resource.split_once('.').unwrap_or((&key.resource, ""));
+    let author = change.author.as_ref().map(|author| Author {
+        user: author.user.clone(),
+        impersonator: author.impersonator.clone(),
+        client: author.client.clone(),
+    });
+    Change {
+        revision: change.revision,
+        time: time_of(change.time),
+        author: author.unwrap_or_default(),
+        origin: origin(change.author.as_ref(), !change.owners.is_empty()),
+        operation: match change.operation {
+            store::Operation::Create => Operation::Create,
+            store::Operation::Update => Operation::Update,
+            store::Operation::Delete => Operation::Delete,
+        },
+        object: ObjectRef {
+            group: group.into(),
+            resource: resource.into(),
+            kind: kind.into(),
+            namespace: key.namespace.to_string(),
+            name: key.name.to_string(),
+            uid: change.uid.clone(),
+        },
+        ..Change::default()
+    }
+}
+
+fn origin(author: Option<&store::Author>, is_owned: bool) -> Origin {
+    let Some(author) = author else {
+        return if is_owned { Origin::Controller } else { Origin::User };
+    };
+    // A person must not be able to hide a change among those of a controller.
+    let is_component = author.impersonator.is_empty()
+        && (CONTROL_PLANE.contains(&&*author.user) || author.user.starts_with("system:node:"));
+    match (is_component, author.subresource.as_str()) {
+        (true, "scale") => Origin::Autoscaler,
+        (true, _) | (_, "status") => Origin::Controller,
+        (false, _) => Origin::User,
+    }
+}
+
+/// Decodes an object of the journal; null for none.
+pub fn decode(object: Option<&Object>) -> Result<Value, JournalError> {
+    let Some(object) = object else { return Ok(Value::Null) };
+    serde_json::from_slice(&object.json()).map_err(|error| {
+        JournalError::Damaged(format!("failed to decode {:?}: {error}", object.key))
+    })
+}
+
+/// Completes an outline with the changed fields. Returns the object before and after the change.
+pub fn add_fields(
+    journal: &JournalReader,
+    stored: &store::Change,
+    change: &mut Change,
+) -> Result<[Value; 2], JournalError> {
+    let versions = journal.versions(stored)?;
+    let (before, mut after) =
+        (decode(versions.before.as_deref())?, decode(versions.after.as_deref())?);
+    let is_terminating = |object: &Value| object["metadata"]["deletionTimestamp"].is_string();
+    if change.operation != Operation::Update {
+        return Ok([before, after]);
+    }
+    if is_terminating(&after) && !is_terminating(&before) {
+        change.operation = Operation::Terminate;
+        return Ok([before, after]);
+    }
+    mark_changed_values(&mut after, &versions);
+    change.diff = Diff::between(&before, &after);
+    if change.diff.is_empty() {
+        change.origin = Origin::Controller;
+        change.diff = Diff::with_status(&before, &after);
+    }
+    if &*stored.key.resource == "secrets" {
+        let fields = change.diff.fields.iter_mut();
+        for field in fields.filter(|field| field.path.starts_with("metadata.annotations")) {
+            field.old.iter_mut().chain(&mut field.new).for_each(|value| *value = HIDDEN.into());
+        }
+    }
+    Ok([before, after])
+}
+
+/// Makes the values of a Secret differ where they differed before the journal emptied them.
+fn mark_changed_values(after: &mut Value, versions: &Versions) {
+    for key in &versions.changed_keys {
+        after["data"][key] = HIDDEN.into();
+    }
+    for key in &versions.changed_annotations {
+        after["metadata"]["annotations"][key] = HIDDEN.into();
+    }
+}
+
+/// Adds the resource and name of each ConfigMap and Secret that a pod spec or a template in `spec` refers to.
+pub fn references<'a>(spec: &'a Value, found: &mut Vec<(&'static str, &'a str)>) {
+    for item in spec.as_array().into_iter().flatten() {
+        references(item, found);
+    }
+    for (key, inner) in spec.as_object().into_iter().flatten() {
+        let name = |value: &'a Value| value["name"].as_str().or(value["secretName"].as_str());
+        match key.as_str() {
+            "configMap" | "configMapRef" | "configMapKeyRef" => {
+                found.extend(name(inner).map(|name| ("configmaps", name)));
+            }
+            "secret" | "secretRef" | "secretKeyRef" => {
+                found.extend(name(inner).map(|name| ("secrets", name)));
+            }
+            "imagePullSecrets" | "tls" => {
+                let names = inner.as_array().into_iter().flatten().filter_map(name);
+                found.extend(names.map(|name| ("secrets", name)));
+            }
+            _ => references(inner, found),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_components_and_status_writes_count_as_controllers() {
+        let of = |user: &str, impersonator: &str, subresource: &str| {
+            let [user, impersonator, subresource] =
+                [user, impersonator, subresource].map(Into::into);
+            origin(
+                Some(&store::Author { user, impersonator, subresource, ..Default::default() }),
+                true,
+            )
+        };
+        assert_eq!(of("system:kube-controller-manager", "", ""), Origin::Controller);
+        assert_eq!(of("system:kube-controller-manager", "", "scale"), Origin::Autoscaler);
+        assert_eq!(of("system:kube-controller-manager", "eve", ""), Origin::User);
+        assert_eq!(of("system:serviceaccount:db:operator", "", ""), Origin::User);
+        assert_eq!(of("system:serviceaccount:db:operator", "", "status"), Origin::Controller);
+    }
+
+    #[test]
+    fn references_are_found_at_any_depth() {
+        let spec = json!({"template": {"spec": {
+            "containers": [{"name": "x", "env": [{"valueFrom": {"secretKeyRef": {"name": "a"}}}]}],
+            "imagePullSecrets": [{"name": "b"}],
+            "volumes": [{"configMap": {"name": "c"}}, {"secret": {"secretName": "d"}}],
+        }}});
+        let mut found = Vec::new();
+        references(&spec, &mut found);
+        assert_eq!(
+            found,
+            [("secrets", "a"), ("secrets", "b"), ("configmaps", "c"), ("secrets", "d")]
+        );
+    }
+}
