@@ -94,8 +94,13 @@ async fn patch_object(
 
 fn apply_locally(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
     let mut object = info.object.clone();
-    match kind {
-        PatchType::Json => {
+    let (schema, resource) = (rkube_api::schema::builtin(), &info.resource);
+    match (kind, schema.id_of_kind(&resource.group, &resource.version, &resource.kind)) {
+        (PatchType::Strategic, Some(root)) => {
+            object = rkube_api::patch::strategic::apply(schema, root, object, patch)
+                .map_err(|e| Error::msg(format!("failed to apply the patch: {}", e.message)))?;
+        }
+        (PatchType::Json, _) => {
             let patch: json_patch::Patch = serde_json::from_value(patch.clone())
                 .map_err(|e| Error::msg(format!("invalid JSON patch: {e}")))?;
             json_patch::patch(&mut object, &patch)
@@ -104,4 +109,25 @@ fn apply_locally(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
         _ => json_patch::merge(&mut object, patch),
     }
     Ok(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::discovery::ApiResource;
+    use serde_json::json;
+
+    #[test]
+    fn local_strategic_patch_merges_lists_by_key() {
+        let resource =
+            ApiResource { version: "v1".into(), kind: "Pod".into(), ..Default::default() };
+        let pod = json!({"spec": {"containers": [{"name": "a", "image": "a:1"}]}});
+        let patch = json!({"spec": {"containers": [{"name": "a", "args": ["x"]}]}});
+        let info = crate::resource::from_item(&resource, pod);
+        let patched = apply_locally(&info, PatchType::Strategic, &patch).unwrap();
+        assert_eq!(
+            patched["spec"]["containers"],
+            json!([{"name": "a", "image": "a:1", "args": ["x"]}])
+        );
+    }
 }

@@ -88,9 +88,13 @@ async fn recreated(
     ctx: &Context,
     args: &ReplaceArgs,
     info: &Info,
-    object: Value,
+    mut object: Value,
     query: &str,
 ) -> Result<Value> {
+    // The output of `get` has a version, with which the creation would fail after the deletion.
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("resourceVersion");
+    }
     let http = ctx.http().await?;
     let grace = (args.grace_period >= 0).then_some(args.grace_period);
     let how = super::delete::propagation(&args.cascade)?;
