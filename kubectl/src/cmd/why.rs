@@ -118,3 +118,72 @@ impl Source for Http {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::Io;
+    use http::{Request, Response};
+    use kube::client::Body;
+    use serde_json::{Value, json};
+
+    /// The pod `ok` is ready and `bad` was evicted. Nothing can be listed in the namespace `closed`.
+    fn respond(path: &str) -> (u16, Value) {
+        let pod = |name: &str, status: Value| {
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "t"},
+                "spec": {"nodeName": "n"}, "status": status})
+        };
+        let ok = pod(
+            "ok",
+            json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}),
+        );
+        let bad = pod("bad", json!({"phase": "Failed", "reason": "Evicted"}));
+        let pods = json!({"name": "pods", "singularName": "pod", "kind": "Pod", "namespaced": true, "verbs": ["get"]});
+        let status =
+            |code: u16| (code, json!({"kind": "Status", "code": code, "message": "rejected"}));
+        match path {
+            "/api" => (200, json!({"versions": ["v1"]})),
+            "/apis" => (200, json!({"groups": []})),
+            "/api/v1" => (200, json!({"groupVersion": "v1", "resources": [pods]})),
+            "/api/v1/namespaces/t" => (200, json!({"metadata": {"name": "t"}})),
+            "/api/v1/namespaces/t/pods" => (200, json!({"items": [ok, bad]})),
+            "/api/v1/namespaces/t/pods/ok" => (200, ok),
+            "/api/v1/namespaces/t/pods/bad" => (200, bad),
+            _ if path.contains("/namespaces/closed") => status(403),
+            _ => status(404),
+        }
+    }
+
+    async fn rkubectl(line: &str) -> (u8, String) {
+        let send = |request: Request<Body>| {
+            let (code, body) = respond(request.uri().path());
+            let body = Body::from(body.to_string().into_bytes());
+            std::future::ready(Response::builder().status(code).body(body))
+        };
+        let (io, out, err) = Io::memory("");
+        let args = Vec::from_iter(["rkubectl"].into_iter().chain(line.split(' ')).map(Into::into));
+        let cli = crate::parse(&args, &io).unwrap();
+        let http =
+            Http::new(kube::Client::new(tower::service_fn(send), "t"), io.clone(), "https://h");
+        let code = crate::run(&Context::with_http(cli.global.clone(), io, http), cli.verb).await;
+        (code, out.text() + &err.text())
+    }
+
+    #[tokio::test]
+    async fn exit_code_reflects_findings_only_on_request() {
+        for (line, expected, part) in [
+            ("-n t why pod/ok pod/bad", 0, "error: pod/bad: the pod was evicted"),
+            ("-n t why pod/ok --exit-code", 0, "No problem found."),
+            ("-n t why pod/bad --exit-code -o json", 1, r#""code": "PodEvicted""#),
+            ("-n t why --exit-code", 1, "1 error and 0 warnings in namespace t"),
+            ("-n t why pod/bad pod/gone", 1, "evicted"),
+            ("-n t why pod/gone --exit-code", 2, "rejected"),
+            ("-n typo why --exit-code", 2, "rejected"),
+            ("-n closed why --exit-code", 2, "inconclusive"),
+            ("-n t why -l app=web", 1, "a selector needs a type"),
+        ] {
+            let (code, output) = rkubectl(line).await;
+            assert!(code == expected && output.contains(part), "{line}: {code}: {output}");
+        }
+    }
+}

@@ -150,8 +150,16 @@ impl Page<'_> {
     }
 
     fn hidden(&mut self, hidden: &[Hidden]) {
-        let forbidden = hidden.iter().filter(|hidden| hidden.error.is_none());
-        let forbidden = joined(forbidden.map(|hidden| &hidden.operation));
+        // Operations that differ only in their resource are joined: `list jobs, pods in namespace a`.
+        let mut groups = BTreeMap::<(&str, &str), Vec<&str>>::new();
+        for hidden in hidden.iter().filter(|hidden| hidden.error.is_none()) {
+            let (verb, rest) = hidden.operation.split_once(' ').unwrap_or((&hidden.operation, ""));
+            let (resource, place) = rest.split_at(rest.find(" in ").unwrap_or(rest.len()));
+            groups.entry((verb, place)).or_default().push(resource);
+        }
+        let groups =
+            groups.iter().map(|((verb, place), all)| format!("{verb} {}{place}", all.join(", ")));
+        let forbidden = Vec::from_iter(groups).join("; ");
         if !forbidden.is_empty() {
             self.line(0, &format!("Not examined: the user is not permitted to {forbidden}."));
         }

@@ -195,6 +195,7 @@ fn diagnose<'a>(
         return Some(finding);
     }
     if container.restarts() > 0 && !container.last_exit().is_null() {
+        diagnosis.in_progress |= !crash::is_serving(case, container);
         let (exit, restarts) = (container.last_exit(), counted(container.restarts(), "time"));
         let (age, code) = (duration_text(case.cluster.age(&exit["finishedAt"])), &exit["exitCode"]);
         diagnosis.details.push(format!(

@@ -39,10 +39,14 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         if container.restarts() < MANY_RESTARTS { SHORT_PROBATION } else { LONG_PROBATION };
     let is_recent = !container.is_running()
         || run_time(exit) < MAX_LOOP_RUN && uptime < probation.max(run_time(exit) * 2);
-    // An event counts if it belongs to the last run, or to the current one.
-    let start = time(if exit.is_null() || !is_recent { running } else { &exit["startedAt"] });
-    let current =
-        |reason, part| container.event(case, reason, part).filter(|e| last_seen(e) >= start);
+    // Events are rate-limited, so in a loop the newest one may be of an earlier run. It then counts only if the exit
+    // code is that of a container that was told to stop.
+    let is_looping = !exit.is_null() && is_recent;
+    let was_stopped = is_looping && matches!(number(&exit["exitCode"]), 0 | 137 | 143);
+    let start = time(if is_looping { &exit["startedAt"] } else { running });
+    let current = |reason, part| {
+        container.event(case, reason, part).filter(|e| was_stopped || last_seen(e) >= start)
+    };
     let finding = if exit["reason"] == "OOMKilled" && uptime < OOM_REPORT_DURATION {
         out_of_memory(case, container)
     } else if let Some(event) = current("FailedPostStartHook", "") {
@@ -64,6 +68,8 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         return None;
     } else if matches!(text(&exit["reason"]), "StartError" | "ContainerCannotRun") {
         return container::start_failure(case, container, text(&exit["message"]));
+    } else if let Some(is_startup) = probe::likely_killer(container) {
+        probe::killed(case, container, is_startup)
     } else {
         exited(case, container)
     };
@@ -79,7 +85,7 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
 }
 
 /// Whether a container is ready, and not just between two crashes.
-fn is_serving(case: &Case, container: Container) -> bool {
+pub fn is_serving(case: &Case, container: Container) -> bool {
     let uptime = case.cluster.age(&container.state("running")["startedAt"]);
     container.is_ready() && uptime.max(run_time(container.last_exit())) >= SHORT_PROBATION
 }

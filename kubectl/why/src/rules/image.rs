@@ -129,41 +129,28 @@ fn denied(case: &Case, image: &str, hint: &str, switch: Option<Remedy>) -> Findi
             Finding::error("PullSecretNotFound", workload, cause).part(format!("secret/{absent}"));
         return finding.remedy(rename).remedy(create("create it".into(), absent));
     }
-    let (state, remedy) = if secrets.is_empty() {
-        let fields = format!("type={}", PULL_SECRET_TYPES[0]);
-        let existing = cluster.quietly(|| cluster.list_where(kinds::SECRET, within, &fields));
-        let existing = existing.and_then(<[_]>::first).map(name);
-        let secret = existing.unwrap_or("registry");
-        let mut remedy = workload.patch_spec(
-            format!("if the image is private, use the pull secret {secret}"),
-            json!({"imagePullSecrets": [{"name": secret}]}),
-        );
-        if existing.is_none() {
-            remedy.commands.splice(..0, create(String::new(), secret).commands);
-        }
-        ("the pod has no imagePullSecrets".into(), remedy)
-    } else {
-        let mut found =
-            secrets.iter().filter_map(|secret| cluster.get(kinds::SECRET, within, secret).found());
-        let state = match found.find(|secret| !PULL_SECRET_TYPES.contains(&text(&secret["type"]))) {
-            Some(secret) => format!(
-                "secret/{} has type {}, not {}",
-                name(secret),
-                text(&secret["type"]),
-                PULL_SECRET_TYPES[0]
-            ),
-            None => format!("pull secrets: {}", joined(&secrets)),
-        };
-        let mut remedy = create(
-            format!("replace the pull secret with valid credentials for {host}"),
-            secrets[0],
-        );
-        remedy.commands.insert(
-            0,
-            crate::remedy::command(within, &["delete", &format!("secret/{}", secrets[0])]),
-        );
-        (state, remedy)
+    let mut found =
+        secrets.iter().filter_map(|secret| cluster.get(kinds::SECRET, within, secret).found());
+    let state = match found.find(|secret| !PULL_SECRET_TYPES.contains(&text(&secret["type"]))) {
+        Some(secret) => format!(
+            "secret/{} has type {}, not {}",
+            name(secret),
+            text(&secret["type"]),
+            PULL_SECRET_TYPES[0]
+        ),
+        None if secrets.is_empty() => "the pod has no imagePullSecrets".into(),
+        None => format!("none of its pull secrets grants access: {}", joined(&secrets)),
     };
+    let fields = format!("type={}", PULL_SECRET_TYPES[0]);
+    let existing = cluster.quietly(|| cluster.list_where(kinds::SECRET, within, &fields));
+    let unused = existing.into_iter().flatten().map(name).find(|name| !secrets.contains(name));
+    let secret = unused.unwrap_or("NAME");
+    let patch = json!({"imagePullSecrets": [{"name": secret}]});
+    let mut remedy = workload
+        .patch_spec(format!("if the image is private, add a pull secret for {host}"), patch);
+    if unused.is_none() {
+        remedy.commands.splice(..0, create(String::new(), secret).commands);
+    }
     let cause = format!(
         "the registry denies access to image {image}, which is private or does not exist{hint}"
     );

@@ -5,8 +5,8 @@ use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Log};
 use crate::kinds;
 use crate::object::{
-    condition, condition_text, counted, duration_text, is_finished, is_terminating, list, name,
-    namespace, number, shown, text, time,
+    condition, condition_text, counted, duration_text, event_text, is_finished, is_terminating,
+    last_seen, list, name, namespace, number, shown, text, time,
 };
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
@@ -125,18 +125,30 @@ fn failed_without_pods<'a>(cluster: &Cluster<'a>, job: &'a Value, failure: &Valu
         ))
         .remedy(workload.patch_spec(action, json!({"restartPolicy": "Never"})))
     };
-    let since = time(&job["metadata"]["creationTimestamp"]);
-    let mut findings = [finding.log(deleted_log(cluster, job)).since(since).affects(job, "")];
+    let events = cluster.events(job);
+    let last_pod = events.iter().find_map(|e| text(&e["message"]).strip_prefix("Created pod: "));
+    let finding = finding
+        .all_evidence(last_pod.and_then(|pod| last_warning(cluster, job, pod)))
+        .log(last_pod.and_then(|pod| last_log(cluster, job, pod)));
+    let mut findings =
+        [finding.since(time(&job["metadata"]["creationTimestamp"])).affects(job, "")];
     logs::redact(cluster, namespace(job), &job["spec"]["template"]["spec"], &mut findings);
     let [finding] = findings;
     finding
 }
 
-/// The log of the last pod that the Job created.
-fn deleted_log(cluster: &Cluster, job: &Value) -> Option<Log> {
-    let events = cluster.events(job);
-    let pod =
-        events.iter().find_map(|event| text(&event["message"]).strip_prefix("Created pod: "))?;
+/// The last Warning event of a pod that may be gone, which shows whether it ever started.
+fn last_warning(cluster: &Cluster, job: &Value, pod: &str) -> Option<String> {
+    let events =
+        cluster.list_where(kinds::EVENT, namespace(job), &format!("involvedObject.name={pod}"))?;
+    let warnings = events.iter().filter(|event| event["type"] == "Warning");
+    warnings
+        .max_by_key(|event| last_seen(event))
+        .map(|event| format!("pod/{pod}: {}", event_text(event)))
+}
+
+/// The log of a pod that may be gone.
+fn last_log(cluster: &Cluster, job: &Value, pod: &str) -> Option<Log> {
     let container = text(&list(&job["spec"]["template"]["spec"]["containers"]).first()?["name"]);
     let log = match cluster.get(kinds::POD, namespace(job), pod).found() {
         Some(terminating) => cluster.log(terminating, container, false),

@@ -105,6 +105,24 @@ pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: boo
         ))
 }
 
+/// Infers a kill by a probe whose event is gone, from the signal and the time at which it came. Returns whether it was
+/// the startup probe.
+pub fn likely_killer(container: Container) -> Option<bool> {
+    let exit = container.last_exit();
+    let earliest_kill = |field: &str| {
+        let probe = container.spec.get(field).filter(|probe| !probe.is_null())?;
+        let retries = probe["failureThreshold"].as_i64().unwrap_or(3) - 1;
+        let period = probe["periodSeconds"].as_i64().unwrap_or(10);
+        Some(number(&probe["initialDelaySeconds"]) + retries.saturating_mul(period))
+    };
+    let is_late =
+        |field| earliest_kill(field).is_some_and(|at| crash::run_time(exit).as_secs() >= at);
+    let is_signaled = matches!(number(&exit["exitCode"]), 137 | 143) && container.restarts() > 0;
+    let field =
+        ["startupProbe", "livenessProbe"].into_iter().find(|field| is_signaled && is_late(field));
+    field.map(|field| field == "startupProbe")
+}
+
 impl<'c, 'a> Probe<'c, 'a> {
     fn new(case: &'c Case<'c, 'a>, container: Container<'a>, field: &'static str) -> Self {
         // The message starts with `Readiness probe`, for example.

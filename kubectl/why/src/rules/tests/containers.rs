@@ -145,6 +145,9 @@ fn kills_by_probes_and_hooks_are_not_crashes() {
     assert_finds(&report, "ProbeKillsSlowStart", &[r#""startupProbe":{"failureThreshold":150"#]);
     let earlier = with(killing, json!({"lastTimestamp": ago(100)}));
     assert_finds(&why(&app(&spec, crashed(1, "Error"), [earlier])), "ContainerCrashed", &[]);
+    let mut without_event = crashed(137, "Error");
+    without_event["lastState"]["terminated"]["startedAt"] = ago(27).into();
+    assert_finds(&why(&app(&spec, without_event, [])), "ProbeKillsSlowStart", &[]);
     let hook = event("Pod", "p", "FailedPostStartHook", "PostStartHook failed: no such table");
     assert_finds(
         &why(&app(&spec, crashed(137, "Error"), [hook])),
