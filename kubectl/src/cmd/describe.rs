@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::describe::{
     Page, autoscaler, deployment, generic, node, pod, simple, storage, workload,
 };
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Status};
 use crate::manifest::FileFlags;
 use crate::resource::{self, Info, SelectFlags, Selection};
 use serde_json::Value;
@@ -226,7 +226,7 @@ async fn slices_of(ctx: &Context, info: &Info, service: &str) -> Vec<Value> {
         info.namespace.as_deref().unwrap_or(""),
         escape(service)
     );
-    items(ctx, &path).await.unwrap_or_default()
+    optional_items(ctx, &path).await
 }
 
 /// Fetches an Ingress's backend Services and their EndpointSlices.
@@ -251,7 +251,7 @@ async fn services(ctx: &Context, info: &Info) -> storage::Services {
 /// Lists the pods in the object's namespace; empty if they cannot be listed.
 async fn pods_in(ctx: &Context, info: &Info) -> Vec<Value> {
     let namespace = escape(info.namespace.as_deref().unwrap_or(""));
-    items(ctx, &format!("/api/v1/namespaces/{namespace}/pods")).await.unwrap_or_default()
+    optional_items(ctx, &format!("/api/v1/namespaces/{namespace}/pods")).await
 }
 
 async fn items(ctx: &Context, path: &str) -> Result<Vec<Value>> {
@@ -260,6 +260,18 @@ async fn items(ctx: &Context, path: &str) -> Result<Vec<Value>> {
         Value::Array(items) => Ok(items),
         _ => Ok(Vec::new()),
     }
+}
+
+/// As in kubectl, a failed list counts as empty. A missing part of the history is reported, because the user cannot
+/// expect it.
+async fn optional_items(ctx: &Context, path: &str) -> Vec<Value> {
+    items(ctx, path).await.unwrap_or_else(|error| {
+        let is_of_history = |s: &&Status| s.code == 410 || s.message.contains("cannot history");
+        if let Some(status) = error.status().filter(is_of_history) {
+            ctx.io.warn(&format!("events or related objects are missing: {}", status.message));
+        }
+        Vec::new()
+    })
 }
 
 /// The objects that match an object's selector and are controlled by it.
@@ -298,5 +310,5 @@ async fn events_of(ctx: &Context, info: &Info) -> Vec<Value> {
         None => "/api/v1/events".to_owned(),
     };
     let path = format!("{scope}?fieldSelector={}&limit=500", escape(&fields.join(",")));
-    items(ctx, &path).await.unwrap_or_default()
+    optional_items(ctx, &path).await
 }

@@ -150,7 +150,9 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
         lines.extend(change.diff.render().iter().map(|line| format!("    {line}")));
         if !change.effects.is_empty() {
             let effects: Vec<String> = change.effects.iter().map(ToString::to_string).collect();
-            lines.push(format!("    then controllers {}", escape(&effects.join(", "))));
+            let is_partial = history.dependents_since.is_some_and(|since| change.time <= since);
+            let more = if is_partial { ", and possibly more" } else { "" };
+            lines.push(format!("    then controllers {}{more}", escape(&effects.join(", "))));
         }
     }
     lines.extend(gap.into_iter().chain(gaps).map(|(_, line)| line));
