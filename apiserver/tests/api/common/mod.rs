@@ -67,6 +67,7 @@ impl Harness {
             metrics: Metrics::default(),
             clock: Arc::new(SystemClock),
             authority: Some(harness.server.authority()),
+            timers: None,
         };
         let caches = Caches::new(client.clone());
         tokio::spawn(rkube_controller::run(client, caches, parts, harness.shutdown.clone()));

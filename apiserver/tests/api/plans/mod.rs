@@ -57,6 +57,7 @@ impl Simulator for Controllers {
                 metrics: Metrics::default(),
                 clock: Arc::new(SystemClock),
                 authority: None,
+                timers: None,
             };
             let caches = Caches::new(client.clone());
             tokio::spawn(rkube_controller::run(client, caches, parts, CancellationToken::new()));
