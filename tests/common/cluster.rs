@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SCHEDULER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../manifests/scheduler.yaml");
 
 /// The path of a binary that Cargo built. The test executable is in the `deps` directory next to it.
-fn program(name: &str) -> String {
+pub fn program(name: &str) -> String {
     let test = std::env::current_exe().expect("the path of this test");
     test.parent().expect("the deps directory").with_file_name(name).display().to_string()
 }

@@ -72,6 +72,7 @@ fn guestbook(cluster: &Cluster) {
     let up = ["up", "--wait"];
     project.compose(&up).ok();
     assert_eq!(fetch("http://localhost:8080/"), "Hello, visitor 1\n");
+    cluster.rkubectl(&["-n", project.name, "why", "--exit-code"]).ok();
 
     let commands = project.compose(&["ps", "--no-trunc", "--format", "{{.Command}}"]).ok();
     assert_eq!(commands, "\"start\"\n\"httpd -f -v -p 8080 -h /www\"\n", "those of the images");
@@ -109,6 +110,7 @@ fn tiers(cluster: &Cluster) {
     // The request passes the proxy and the application, and reads what the migration wrote.
     assert_eq!(fetch("http://localhost:8090/"), "42 orders\n");
     assert_eq!(project.pods("migrate", ".status.phase"), ["Succeeded".to_owned()].into());
+    cluster.rkubectl(&["-n", project.name, "why", "--exit-code"]).ok();
     assert_eq!(project.pods("app_server", ".spec.nodeName").len(), 3, "replicas are spread");
 
     let lookup = |service, name| project.compose(&["exec", "-T", service, "nslookup", name]);

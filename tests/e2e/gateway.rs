@@ -52,7 +52,7 @@ fn demo(cluster: &Cluster) {
     let k = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
     k(&["apply", "-f", GATEWAY]);
     k(&["wait", "--for=condition=Programmed", "gateway/web"]);
-    until_why_reports(cluster, ns, "httproute/web", "ResolvedRefs=False (BackendNotFound)");
+    until_why_reports(cluster, ns, "httproute/web", "service/web, which does not exist");
     k(&["apply", "-f", DEMO]);
     let hosts = nodes(cluster).into_iter().chain(["localhost".to_owned()]);
     let urls: Vec<String> = hosts.map(|host| format!("http://{host}:8080/old")).collect();

@@ -172,7 +172,7 @@ fn policies(cluster: &Cluster) {
     let by_address = home.split(' ').map(|ip| format!("{{ipBlock: {{cidr: {ip}/32}}}}"));
     for peer in [by_name, &Vec::from_iter(by_address).join(", ")] {
         let why = allow("{podSelector: {}}");
-        assert!(why.contains("NetworkPolicy only does not admit the proxy"), "{why}");
+        assert!(why.contains("networkpolicy/only: it does not admit the ingress proxy"), "{why}");
         until_status("502");
         assert!(allow(peer).contains("NetworkPolicy only has a rule for the proxy"));
         until_status("200");

@@ -46,6 +46,7 @@ mod shared_images;
 mod shop;
 mod subnets;
 mod usage;
+mod why;
 mod workloads;
 
 use cluster::Cluster;
@@ -131,6 +132,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("compose", compose::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),
+        ("why", why::TESTS),
         ("browser", browser::TESTS),
         ("ingress_load", ingress_load::TESTS),
         ("compose_commands", compose_commands::TESTS),

@@ -33,6 +33,9 @@ kinds! {
     SERVICE: "v1", "Service", "services", true;
     SERVICE_ACCOUNT: "v1", "ServiceAccount", "serviceaccounts", true;
     VOLUME: "v1", "PersistentVolume", "persistentvolumes", false;
+    MUTATING_WEBHOOKS: "admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration", "mutatingwebhookconfigurations", false;
+    VALIDATING_WEBHOOKS: "admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration", "validatingwebhookconfigurations", false;
+    API_SERVICE: "apiregistration.k8s.io/v1", "APIService", "apiservices", false;
     DAEMON_SET: "apps/v1", "DaemonSet", "daemonsets", true;
     DEPLOYMENT: "apps/v1", "Deployment", "deployments", true;
     REPLICA_SET: "apps/v1", "ReplicaSet", "replicasets", true;
@@ -49,6 +52,7 @@ kinds! {
     INGRESS_CLASS: "networking.k8s.io/v1", "IngressClass", "ingressclasses", false;
     NETWORK_POLICY: "networking.k8s.io/v1", "NetworkPolicy", "networkpolicies", true;
     RUNTIME_CLASS: "node.k8s.io/v1", "RuntimeClass", "runtimeclasses", false;
+    DISRUPTION_BUDGET: "policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", true;
     CLUSTER_ROLE: "rbac.authorization.k8s.io/v1", "ClusterRole", "clusterroles", false;
     CLUSTER_ROLE_BINDING: "rbac.authorization.k8s.io/v1", "ClusterRoleBinding", "clusterrolebindings", false;
     ROLE: "rbac.authorization.k8s.io/v1", "Role", "roles", true;

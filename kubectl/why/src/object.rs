@@ -195,7 +195,7 @@ pub fn amount(resource: &str, milli: i64) -> String {
     }
     let whole = milli / 1000;
     let is_bytes = ["memory", "storage", "hugepages-"].iter().any(|word| resource.contains(word));
-    let units = [("Gi", 1_i64 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)];
+    let units = [("Ti", 1_i64 << 40), ("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)];
     match units.into_iter().find(|(_, size)| is_bytes && whole >= *size) {
         Some((unit, size)) => match whole.saturating_mul(10) / size {
             tenths if tenths % 10 == 0 => format!("{}{unit}", tenths / 10),

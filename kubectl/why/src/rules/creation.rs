@@ -1,6 +1,7 @@
 //! Explains why admission rejects the pods of a workload.
 
 use super::logs::pattern;
+use super::quota;
 use super::references::missing_by_field;
 use crate::cluster::{Cluster, Read};
 use crate::finding::{Diagnosis, Finding};
@@ -35,6 +36,12 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, controller: &'a Value) -> Diagnosis {
 
 /// `None` if the cause of the rejection is gone.
 fn rejected<'a>(cluster: &Cluster<'a>, workload: &Workload<'a>, message: &str) -> Option<Finding> {
+    if quota::is_resolved(cluster, workload.namespace(), message) {
+        return None;
+    }
+    if let Some(finding) = quota::rejected(cluster, workload, message) {
+        return Some(finding);
+    }
     let missing = [
         (kinds::SERVICE_ACCOUNT, pattern!(r#"serviceaccount "([^"]+)" not found"#)),
         (kinds::PRIORITY_CLASS, pattern!(r"no PriorityClass with name (\S+) was found")),

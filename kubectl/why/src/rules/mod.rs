@@ -1,17 +1,30 @@
 //! The rules, by kind of object and kind of fault.
 
 pub mod access;
+mod autoscaler;
+mod binding;
+mod capacity;
+mod claim;
 pub mod container;
 pub mod crash;
 pub mod creation;
+mod disruption;
+mod extension;
 pub mod generic;
 pub mod hosts;
 pub mod image;
 pub mod job;
+mod labels;
 pub mod logs;
+mod namespace;
+mod network;
+mod node;
 pub mod pod;
 pub mod probe;
+mod quota;
 pub mod references;
+mod resize;
+mod scheduling;
 pub mod sockets;
 #[cfg(test)]
 mod tests;
@@ -20,11 +33,14 @@ pub mod workload;
 use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
 use crate::kinds::{self, Kind};
-use crate::object::text;
+use crate::object::{is_ready, text};
+use crate::remedy::Workload;
+use network::{front, gateway, ingress, policy, service};
 use serde_json::Value;
 
 /// The kinds that a survey examines. Of two findings for one fault, that of the earlier kind is shown.
 pub const SURVEYED: &[Kind] = &[
+    kinds::NODE,
     kinds::DEPLOYMENT,
     kinds::STATEFUL_SET,
     kinds::DAEMON_SET,
@@ -33,22 +49,72 @@ pub const SURVEYED: &[Kind] = &[
     kinds::REPLICA_SET,
     kinds::REPLICATION_CONTROLLER,
     kinds::POD,
+    kinds::SERVICE,
+    kinds::INGRESS,
+    kinds::GATEWAY,
+    kinds::HTTP_ROUTE,
+    kinds::GRPC_ROUTE,
+    kinds::NETWORK_POLICY,
+    kinds::CLAIM,
+    kinds::AUTOSCALER,
+    kinds::DISRUPTION_BUDGET,
+    kinds::ROLE_BINDING,
+    kinds::CLUSTER_ROLE_BINDING,
+    kinds::NAMESPACE,
+    kinds::API_SERVICE,
+    kinds::MUTATING_WEBHOOKS,
+    kinds::VALIDATING_WEBHOOKS,
 ];
 
 /// Further kinds that a survey lists once, because rules read them for many objects.
-pub const PRELOADED: &[Kind] = &[kinds::EVENT, kinds::SERVICE];
+pub const PRELOADED: &[Kind] = &[kinds::EVENT, kinds::ENDPOINT_SLICE];
 
 /// Examines an object of any kind.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
     let mut diagnosis = match kind_of(object) {
-        Some(kinds::POD) => return pod::diagnose(cluster, object),
-        Some(kinds::JOB) => job::diagnose(cluster, object),
-        Some(kinds::CRON_JOB) => job::diagnose_cron_job(cluster, object),
-        _ if is_workload(object) => workload::diagnose(cluster, object),
+        Some(kinds::POD) => {
+            let mut diagnosis = pod::diagnose(cluster, object);
+            if is_ready(object) {
+                diagnosis.absorb(front::of_workload(cluster, Workload::of(cluster, object).object));
+            }
+            return diagnosis;
+        }
+        Some(kinds::CLAIM) => return claim::diagnose(cluster, object),
+        Some(kinds::SERVICE) => service::diagnose(cluster, object),
+        Some(kinds::INGRESS) => ingress::diagnose(cluster, object),
+        Some(kinds::GATEWAY) => gateway::diagnose(cluster, object),
+        Some(kinds::NETWORK_POLICY) => policy::diagnose(cluster, object),
+        Some(kinds::AUTOSCALER) => autoscaler::diagnose(cluster, object),
+        Some(kinds::DISRUPTION_BUDGET) => disruption::diagnose(cluster, object),
+        Some(kinds::ROLE_BINDING | kinds::CLUSTER_ROLE_BINDING) => {
+            binding::diagnose(cluster, object)
+        }
+        Some(kinds::NODE) => node::diagnose(cluster, object),
+        Some(kinds::NAMESPACE) => namespace::diagnose(cluster, object),
+        Some(kinds::API_SERVICE) => extension::api_service(cluster, object),
+        Some(kinds::MUTATING_WEBHOOKS | kinds::VALIDATING_WEBHOOKS) => {
+            extension::webhooks(cluster, object)
+        }
+        _ if gateway::is_route(object) => gateway::diagnose_route(cluster, object),
+        _ if is_workload(object) => {
+            let mut diagnosis = workload_faults(cluster, object);
+            diagnosis.absorb(front::of_workload(cluster, object));
+            diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
+            diagnosis
+        }
         _ => generic::diagnose(cluster, object),
     };
     diagnosis.findings.extend(generic::stuck_deletion(cluster, object));
     diagnosis
+}
+
+/// Examines a workload and its pods, without the Services and autoscalers that refer to it.
+fn workload_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
+    match kind_of(object) {
+        Some(kinds::JOB) => job::diagnose(cluster, object),
+        Some(kinds::CRON_JOB) => job::diagnose_cron_job(cluster, object),
+        _ => workload::diagnose(cluster, object),
+    }
 }
 
 /// Whether an object is a built-in controller of pods.

@@ -1,7 +1,8 @@
 //! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
 
 use super::container::{self, Container};
-use super::{access, generic, hosts, logs, references};
+use super::network::policy;
+use super::{access, generic, hosts, logs, node, references, resize, scheduling};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{
@@ -121,7 +122,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
     }
     let case =
         Case { cluster, pod, workload: Workload::of(cluster, pod), events: cluster.events(pod) };
-    if is_terminating(pod) {
+    let on_lost_node = node::of_pod(cluster, pod);
+    if !on_lost_node.is_empty() {
+        diagnosis.findings = on_lost_node;
+    } else if is_terminating(pod) {
         diagnosis.in_progress = true;
         diagnosis.findings.extend(terminating(&case));
     } else if let Some(finding) = stopped_by_node(&case) {
@@ -130,6 +134,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         unscheduled(&case, &mut diagnosis);
     } else {
         scheduled(&case, &mut diagnosis);
+        isolated(&case, &mut diagnosis);
+        diagnosis.findings.extend(resize::of_pod(pod));
     }
     if !cluster.is_loading() {
         logs::redact(cluster, namespace(pod), &pod["spec"], &mut diagnosis.findings);
@@ -185,8 +191,23 @@ fn unscheduled(case: &Case, diagnosis: &mut Diagnosis) {
     }
     diagnosis.findings.extend(references::missing(case, &[]));
     if diagnosis.findings.is_empty() {
+        diagnosis.absorb(scheduling::of_pod(case.cluster, case.pod));
+    }
+    if diagnosis.findings.is_empty() {
         unrecognized(case, diagnosis);
     }
+}
+
+/// Adds what the pod's NetworkPolicies block. Blocked DNS explains a container that fails to resolve a name.
+fn isolated(case: &Case, diagnosis: &mut Diagnosis) {
+    let Diagnosis { details, findings, .. } = policy::of_pod(case.cluster, case.pod);
+    let is_cause =
+        |finding: &Finding| finding.code == "PolicyBlocksDns" && hosts::has_failed_lookup(case);
+    let (causes, others): (Vec<_>, Vec<_>) = findings.into_iter().partition(is_cause);
+    let causes = causes.into_iter().map(|cause| Finding { severity: Severity::Error, ..cause });
+    fold(&mut diagnosis.findings, causes.collect());
+    diagnosis.findings.extend(others);
+    diagnosis.details.extend(details);
 }
 
 fn scheduled(case: &Case, diagnosis: &mut Diagnosis) {

@@ -1,6 +1,8 @@
-//! Tests of the rules for pods and workloads, and the objects that they share.
+//! Tests of the rules, and the objects that they share.
 
+mod cluster;
 mod containers;
+mod network;
 mod reports;
 mod workloads;
 

@@ -1,0 +1,361 @@
+//! Why a PersistentVolumeClaim is not bound, not expanded or not deleted.
+
+use crate::cluster::Cluster;
+use crate::nearest::nearest;
+use crate::object::{
+    claims_of, condition, event_text, is_finished, is_terminating, joined, list, name, namespace,
+    shown, text, time,
+};
+use crate::remedy::Workload;
+use crate::rules::capacity::milli;
+use crate::rules::{generic, scheduling};
+use crate::{Diagnosis, Finding, Remedy, kinds};
+use jiff::SignedDuration;
+use rkube_api::claims::{
+    DEFAULT_CLASS, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, SELECTED_NODE, find_class,
+};
+use rkube_api::selector::LabelSelector;
+use serde_json::{Value, json};
+
+/// How long a provisioner or a resizer may take.
+const PROVISION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+
+pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
+    let class = match class_name(claim) {
+        "" => "no storage class".to_owned(),
+        class => format!("storage class {class}"),
+    };
+    let phase = claim["status"]["phase"].as_str().unwrap_or("Pending");
+    let mut diagnosis =
+        Diagnosis::new(format!("{phase} (requests {}, {class})", text(size(claim))));
+    if is_terminating(claim) {
+        diagnosis
+            .findings
+            .extend(still_used(cluster, claim).or_else(|| generic::stuck_deletion(cluster, claim)));
+        diagnosis.in_progress = diagnosis.findings.is_empty();
+    } else if phase == "Bound" {
+        expansion(cluster, claim, &mut diagnosis);
+    } else if let Some(finding) = unbound(cluster, claim) {
+        diagnosis.findings.push(finding);
+    } else {
+        waiting(cluster, claim, &mut diagnosis);
+    }
+    diagnosis
+}
+
+fn size(claim: &Value) -> &Value {
+    &claim["spec"]["resources"]["requests"]["storage"]
+}
+
+fn class_name(object: &Value) -> &str {
+    object["metadata"]["annotations"][OLD_CLASS]
+        .as_str()
+        .unwrap_or(text(&object["spec"]["storageClassName"]))
+}
+
+fn class_of<'a>(classes: &'a [Value], claim: &Value) -> Option<&'a Value> {
+    find_class(class_name(claim), |wanted| classes.iter().find(|class| name(class) == wanted))
+}
+
+/// The pods that use a claim, including finished ones.
+fn users<'a>(cluster: &Cluster<'a>, claim: &Value) -> Vec<&'a Value> {
+    let pods = cluster.list(kinds::POD, namespace(claim)).unwrap_or_default().iter();
+    pods.filter(|pod| claims_of(pod).iter().any(|used| used == name(claim))).collect()
+}
+
+/// Describes what a pending claim without a fault waits for.
+fn waiting<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosis) {
+    let class = cluster.list(kinds::STORAGE_CLASS, "").and_then(|all| class_of(all, claim));
+    let node = text(&claim["metadata"]["annotations"][SELECTED_NODE]);
+    let waits_for_pod = node.is_empty()
+        && claim["spec"]["volumeName"].is_null()
+        && class.is_none_or(|class| class["volumeBindingMode"] == "WaitForFirstConsumer");
+    let mut users = if waits_for_pod { users(cluster, claim) } else { Vec::new() };
+    users.retain(|pod| !is_finished(pod));
+    diagnosis.in_progress = !waits_for_pod || !users.is_empty();
+    diagnosis.details.push(match (&users[..], class.map(|class| text(&class["provisioner"]))) {
+        ([], None) => "waits for a volume".into(),
+        ([], _) if waits_for_pod => "waits for the first pod that uses it".into(),
+        ([], Some(provisioner)) if node.is_empty() => {
+            format!("waits for a volume from {provisioner}")
+        }
+        ([], Some(provisioner)) => format!("waits for a volume from {provisioner} on node {node}"),
+        (users, _) => {
+            format!("waits until {} is scheduled", joined(users.iter().map(|pod| shown(pod))))
+        }
+    });
+    if let Some(pod) = users.into_iter().find(|pod| pod["spec"]["nodeName"].is_null()) {
+        diagnosis.findings.extend(scheduling::of_pod(cluster, pod).findings);
+    }
+}
+
+/// Reports what keeps a claim from getting a volume, wherever its pod is scheduled.
+pub fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+    let volume = text(&claim["spec"]["volumeName"]);
+    match text(&claim["status"]["phase"]) {
+        "Bound" => return None,
+        "Lost" => {
+            let cause = format!("its volume {volume} does not exist any more");
+            let restore = Remedy::new(format!(
+                "create the PersistentVolume {volume} again, for the same storage"
+            ));
+            let delete = Remedy::new("give up the data and delete the claim")
+                .run(namespace(claim), &["delete", &shown(claim)]);
+            return Some(Finding::error("VolumeLost", claim, cause).remedy(restore).remedy(delete));
+        }
+        _ if !volume.is_empty() => return named_volume(cluster, claim, volume),
+        _ => {}
+    }
+    let Some(classes) = cluster.list(kinds::STORAGE_CLASS, "") else {
+        return failed(cluster, claim);
+    };
+    let class = class_of(classes, claim);
+    let provisioner = class.map_or(NO_PROVISIONER, |class| text(&class["provisioner"]));
+    let is_shared = |mode: &&Value| matches!(text(mode), "ReadWriteMany" | "ReadOnlyMany");
+    let unsupported = list(&claim["spec"]["accessModes"])
+        .iter()
+        .find(is_shared)
+        .filter(|_| provisioner == LOCAL_PROVISIONER);
+    if provisioner != NO_PROVISIONER && unsupported.is_none() {
+        return failed(cluster, claim).or_else(|| unanswered(cluster, claim, class?));
+    }
+    // Only an existing volume can satisfy the claim.
+    let volumes = cluster.list(kinds::VOLUME, "");
+    let of_class =
+        volumes.unwrap_or_default().iter().filter(|volume| class_name(volume) == class_name(claim));
+    let mismatches: Option<Vec<String>> = of_class.map(|volume| mismatch(claim, volume)).collect();
+    let mismatches = mismatches?;
+    if let Some(mode) = unsupported {
+        let cause = format!(
+            "it requests {}, but the volumes of class {} are local to one node",
+            text(mode),
+            class_name(claim)
+        );
+        let patch = json!({"spec": {"accessModes": ["ReadWriteOnce"]}});
+        let remedy = recreate("ReadWriteOnce, which pods on one node can share", claim, &patch);
+        let other = Remedy::new("use the class of a CSI driver for shared storage, such as NFS");
+        return Some(
+            Finding::error("AccessModeUnsupported", claim, cause).remedy(remedy).remedy(other),
+        );
+    }
+    if class.is_none() && mismatches.is_empty() && claim["spec"]["storageClassName"] != "" {
+        return Some(missing_class(claim, classes));
+    }
+    volumes?;
+    let why = match class_name(claim) {
+        "" => "it has no storage class".to_owned(),
+        class => format!("storage class {class} has no provisioner"),
+    };
+    let dynamic = preferred(classes).map(|class| {
+        recreate(
+            &format!("the class {class}"),
+            claim,
+            &json!({"spec": {"storageClassName": class}}),
+        )
+    });
+    let create = format!(
+        "create a PersistentVolume with {} and the claim's class and access modes",
+        text(size(claim))
+    );
+    let finding =
+        Finding::error("NoMatchingVolume", claim, format!("no free volume matches it, and {why}"));
+    Some(
+        finding
+            .all_evidence(mismatches.into_iter().take(5))
+            .remedy(Remedy::new(create))
+            .remedy(dynamic),
+    )
+}
+
+/// The spec of a claim is immutable, but one that was never bound has no data.
+fn recreate(with: &str, claim: &Value, patch: &Value) -> Remedy {
+    Remedy::new(format!("recreate the claim, which has no data yet, with {with}"))
+        .recreate(claim, patch)
+}
+
+/// The default class, or else any class that provisions volumes.
+fn preferred(classes: &[Value]) -> Option<&str> {
+    let is_default = |class: &Value| {
+        DEFAULT_CLASS.iter().any(|key| class["metadata"]["annotations"][key] == "true")
+    };
+    let dynamic = classes.iter().filter(|class| class["provisioner"] != NO_PROVISIONER);
+    dynamic.min_by_key(|class| !is_default(class)).map(name)
+}
+
+fn missing_class(claim: &Value, classes: &[Value]) -> Finding {
+    let wanted = class_name(claim);
+    let meant = nearest(wanted, classes.iter().map(name)).or(preferred(classes));
+    let patch = json!({"spec": {"storageClassName": meant}});
+    let (finding, remedy) = match wanted {
+        "" => (
+            Finding::error(
+                "NoDefaultStorageClass",
+                claim,
+                "it names no storage class, and the cluster has no default class",
+            ),
+            meant.map(|meant| Remedy::new(format!("use the class {meant}")).patch(claim, &patch)),
+        ),
+        _ => (
+            Finding::error(
+                "StorageClassNotFound",
+                claim,
+                format!("its storage class {wanted} does not exist"),
+            ),
+            meant.map(|meant| recreate(&format!("the class {meant}"), claim, &patch)),
+        ),
+    };
+    let existing = format!("existing classes: {}", joined(classes.iter().map(name)));
+    finding
+        .all_evidence((!classes.is_empty()).then_some(existing))
+        .remedy(remedy.unwrap_or_else(|| Remedy::new("create a StorageClass")))
+}
+
+/// Why a volume cannot be bound to a claim.
+fn mismatch(claim: &Value, volume: &Value) -> Option<String> {
+    let (wanted, has) = (&claim["spec"], &volume["spec"]);
+    let holder = &has["claimRef"];
+    let is_ours = holder["name"] == name(claim)
+        && holder["namespace"] == namespace(claim)
+        && (holder["uid"].is_null() || holder["uid"] == claim["metadata"]["uid"]);
+    let selector =
+        wanted.get("selector").and_then(|selector| LabelSelector::from_value(selector).ok());
+    let why = if volume["status"]["phase"] == "Released" {
+        "is Released: remove its spec.claimRef to use it again".into()
+    } else if holder.is_object() && !is_ours {
+        format!("belongs to claim {}/{}", text(&holder["namespace"]), text(&holder["name"]))
+    } else if milli(&has["capacity"]["storage"]) < milli(size(claim)) {
+        format!("has only {}", text(&has["capacity"]["storage"]))
+    } else if let Some(mode) =
+        list(&wanted["accessModes"]).iter().find(|mode| !list(&has["accessModes"]).contains(mode))
+    {
+        format!("does not support {}", text(mode))
+    } else if has["volumeMode"] != wanted["volumeMode"] {
+        format!("has the volume mode {}", text(&has["volumeMode"]))
+    } else if class_name(volume) != class_name(claim) {
+        format!(
+            "has the storage class {:?}, and the claim has {:?}",
+            class_name(volume),
+            class_name(claim)
+        )
+    } else if selector.is_some_and(|selector| !selector.matches(&volume["metadata"]["labels"])) {
+        "does not match the claim's selector".into()
+    } else {
+        return None;
+    };
+    Some(format!("volume {} {why}", name(volume)))
+}
+
+fn named_volume<'a>(cluster: &Cluster<'a>, claim: &'a Value, wanted: &str) -> Option<Finding> {
+    let volume = cluster.get(kinds::VOLUME, "", wanted);
+    if volume.is_absent() {
+        let near = cluster.nearest(kinds::VOLUME, "", wanted);
+        let change = near.map(|near| {
+            recreate(&format!("the volume {near}"), claim, &json!({"spec": {"volumeName": near}}))
+        });
+        let finding =
+            Finding::error("VolumeNotFound", claim, format!("its volume {wanted} does not exist"));
+        return Some(finding.remedy(change).remedy(Remedy::new("create that PersistentVolume")));
+    }
+    let Some(volume) = volume.found() else { return failed(cluster, claim) };
+    let cause = format!("it cannot be bound, because {}", mismatch(claim, volume)?);
+    let remedy = match volume["status"]["phase"] == "Released" {
+        true => Remedy::new("make the volume available, with its data")
+            .patch(volume, &json!({"spec": {"claimRef": null}})),
+        false => {
+            Remedy::new("recreate the claim so that it matches the volume, or name another volume")
+        }
+    };
+    Some(Finding::error("NoMatchingVolume", claim, cause).remedy(remedy))
+}
+
+/// Reports the latest warning of a provisioner.
+fn failed(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
+    let event = *cluster.warnings(claim).first()?;
+    let remedy =
+        Remedy::new("correct what the message names; recreate the claim to change its spec");
+    let cause = format!("it has no volume: {}", text(&event["message"]));
+    Some(Finding::error("ProvisioningFailed", claim, cause).remedy(remedy))
+}
+
+/// Reports a claim that its provisioner should have served by now.
+fn unanswered<'a>(cluster: &Cluster<'a>, claim: &'a Value, class: &Value) -> Option<Finding> {
+    let events = cluster.events(claim);
+    let request = events.iter().find(|event| event["reason"] == "ExternalProvisioning");
+    let since = match class["volumeBindingMode"] == "WaitForFirstConsumer" {
+        true => &request?["metadata"]["creationTimestamp"],
+        false => &claim["metadata"]["creationTimestamp"],
+    };
+    let provisioner = text(&class["provisioner"]);
+    let cause = format!(
+        "the provisioner {provisioner} of class {} has not created its volume",
+        name(class)
+    );
+    (cluster.age(since) >= PROVISION_TIMEOUT).then(|| {
+        Finding::error("ProvisionerNotResponding", claim, cause)
+            .all_evidence(events.first().map(|event| event_text(event)))
+            .since(time(since))
+            .remedy(
+                Remedy::new(format!("install or repair the driver {provisioner}"))
+                    .run("", &["why", "-A"]),
+            )
+    })
+}
+
+fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosis) {
+    let has = &claim["status"]["capacity"]["storage"];
+    if has.is_null() || milli(has) >= milli(size(claim)) {
+        return;
+    }
+    let state = format!("it has {} and is not expanded to {}", text(has), text(size(claim)));
+    let errors = ["ControllerResizeError", "NodeResizeError"].map(|kind| condition(claim, kind));
+    let (resizing, on_node) =
+        (condition(claim, "Resizing"), condition(claim, "FileSystemResizePending"));
+    let (reported, why, action) = if let Some(error) =
+        errors.into_iter().find(|error| error.is_object())
+    {
+        let action = "remove that obstacle, or request a smaller size; the expansion is retried";
+        (error, text(&error["message"]), action)
+    } else if on_node.is_object()
+        && cluster.age(&on_node["lastTransitionTime"]) >= PROVISION_TIMEOUT
+    {
+        (
+            on_node,
+            "its file system is expanded only when a pod mounts it",
+            "start or restart a pod that uses it",
+        )
+    } else if cluster.age(&resizing["lastTransitionTime"]) >= PROVISION_TIMEOUT {
+        (resizing, "the resizer has not finished", "check the log of the driver's resizer")
+    } else {
+        diagnosis.in_progress = true;
+        return diagnosis.details.push(format!("{state} yet"));
+    };
+    let users =
+        joined(users(cluster, claim).into_iter().filter(|pod| !is_finished(pod)).map(shown));
+    let finding = Finding::warning("VolumeResizeStuck", claim, format!("{state}: {why}"))
+        .evidence(format!("condition {}", text(&reported["type"])))
+        .all_evidence((!users.is_empty()).then(|| format!("it is used by {users}")))
+        .since(time(&reported["lastTransitionTime"]));
+    diagnosis.findings.push(finding.remedy(Remedy::new(action)));
+}
+
+/// Reports a deleted claim that pods still use.
+fn still_used<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+    let mut users = users(cluster, claim);
+    users.retain(|pod| pod["spec"]["nodeName"].is_string() && !is_terminating(pod));
+    let workload = Workload::of(cluster, users.first()?);
+    let names = users.iter().map(|pod| name(pod));
+    let arguments = Vec::from_iter(["delete", "pod"].into_iter().chain(names));
+    let cause = format!(
+        "it is not deleted while it is used by {}",
+        joined(users.iter().map(|pod| shown(pod)))
+    );
+    let remedy = Remedy::new("delete the pods; the claim and its data are then deleted");
+    let owner = (workload.reference.kind != "Pod")
+        .then(|| format!("the pods belong to {}", workload.reference));
+    let finding = Finding::warning("ClaimInUse", claim, cause).all_evidence(owner);
+    Some(
+        finding
+            .since(time(&claim["metadata"]["deletionTimestamp"]))
+            .remedy(remedy.run(namespace(claim), &arguments)),
+    )
+}

@@ -1,0 +1,135 @@
+//! The Services that a pod's environment names, and whether the pod can reach them.
+
+use super::policy::{self, Denied};
+use super::service;
+use super::traffic::{Direction, Isolation, NAMESPACE_NAME, Peer, Port};
+use crate::cluster::Cluster;
+use crate::object::{containers, list, name, namespace, shown, text};
+use crate::remedy::Workload;
+use crate::rules::labels::of_pods;
+use crate::{Finding, Remedy, kinds};
+use regex::Regex;
+use serde_json::{Value, json};
+use std::sync::LazyLock;
+
+/// A value that is a URL, a host and a port, or only a host.
+static ADDRESS: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern =
+        r"^([a-z0-9+:]+://(?:[^/\s]*@)?)?([a-z][a-z0-9.-]*)(?::([0-9]{1,5}))?(?:[/?]\S*)?$";
+    Regex::new(pattern).expect("a valid pattern")
+});
+/// The names of variables that hold a host even without a scheme or a port.
+const HOST_SUFFIXES: [&str; 5] = ["HOST", "HOSTNAME", "ADDR", "ADDRESS", "ENDPOINT"];
+
+/// A variable that may name a Service.
+struct Reference<'a> {
+    container: &'a str,
+    variable: &'a Value,
+    service: &'a str,
+    namespace: &'a str,
+    port: Option<i64>,
+}
+
+impl<'a> Reference<'a> {
+    fn parse(pod: &'a Value, container: &'a Value, variable: &'a Value) -> Option<Self> {
+        let parts = ADDRESS.captures(variable["value"].as_str()?)?;
+        let (host, port) =
+            (parts.get(2)?, parts.get(3).and_then(|port| port.as_str().parse().ok()));
+        let key = text(&variable["name"]).to_uppercase();
+        let is_host = parts.get(1).is_some()
+            || port.is_some()
+            || HOST_SUFFIXES.iter().any(|s| key.ends_with(s));
+        let qualified = service::cluster_name(host.as_str());
+        let local = (!host.as_str().contains('.')).then(|| (host.as_str(), namespace(pod)));
+        let (service, namespace) =
+            qualified.or(local).filter(|_| is_host && host.as_str() != "localhost")?;
+        Some(Reference { container: text(&container["name"]), variable, service, namespace, port })
+    }
+
+    /// The value is left out, because a URL can contain a password.
+    fn text(&self) -> String {
+        format!("the variable {} of container {}", text(&self.variable["name"]), self.container)
+    }
+}
+
+pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for container in containers(&pod["spec"]) {
+        let variables = list(&container["env"]).iter();
+        for reference in variables.filter_map(|variable| Reference::parse(pod, container, variable))
+        {
+            findings.extend(blocked(cluster, pod, &reference));
+        }
+    }
+    findings
+}
+
+fn blocked<'a>(
+    cluster: &Cluster<'a>,
+    client: &'a Value,
+    reference: &Reference<'a>,
+) -> Vec<Finding> {
+    let has_policies = |namespace| {
+        cluster.list(kinds::NETWORK_POLICY, namespace).is_some_and(|all| !all.is_empty())
+    };
+    if client["spec"]["hostNetwork"] == true
+        || ![namespace(client), reference.namespace].into_iter().any(has_policies)
+    {
+        return Vec::new();
+    }
+    let service = cluster.get(kinds::SERVICE, reference.namespace, reference.service).found();
+    // A variable that names the pod's own Service is usually its public address.
+    let Some(service) = service.filter(|service| !service::selects(service, client)) else {
+        return Vec::new();
+    };
+    let Some(server) = service::pods(cluster, service).and_then(|pods| pods.first().copied())
+    else {
+        return Vec::new();
+    };
+    let ports = list(&service["spec"]["ports"]).iter();
+    let ports = ports.filter(|own| reference.port.is_none_or(|port| own["port"] == port));
+    let ports = Vec::from_iter(ports.filter_map(|own| Some((own, Port::behind(own, server)?))));
+    let Some(&(service_port, port)) = ports.first() else { return Vec::new() };
+    let (workload, mut findings) = (Workload::of(cluster, client), Vec::new());
+    let ends = [
+        (Direction::Egress, client, server, &service["spec"]["selector"]),
+        (Direction::Ingress, server, client, of_pods(workload.object)),
+    ];
+    for (direction, own, other, labels) in ends {
+        let Some(isolation) = Isolation::of(cluster, own, direction) else { continue };
+        let peer = Peer::Pod(other);
+        if ports.iter().any(|(_, port)| isolation.allowing(cluster, peer, *port).is_some()) {
+            continue;
+        }
+        let closed = match direction {
+            Direction::Ingress => policy::of_service(cluster, service, server),
+            Direction::Egress => Vec::new(),
+        };
+        if !closed.is_empty() {
+            findings.extend(closed);
+            continue;
+        }
+        let denied = Denied { isolation: &isolation, peer, service, service_port, port };
+        let mut allowed = json!({"podSelector": {"matchLabels": labels}});
+        if namespace(own) != namespace(other) {
+            allowed["namespaceSelector"] =
+                json!({"matchLabels": {NAMESPACE_NAME: namespace(other)}});
+        }
+        let (way, source, target) = (direction.rules_field(), &workload.reference, shown(service));
+        let cause = format!(
+            "no {way} rule allows connections from {source} to {target} (port {})",
+            port.number
+        );
+        let finding = Finding::error("PolicyBlocksClient", denied.policy(), cause)
+            .part(format!("{way} from {source} to {target}"))
+            .evidence(format!("{} names that Service", reference.text()));
+        // A selector without labels would allow all pods.
+        let remedy = match labels.is_object() {
+            true => denied.allow(format!("add an {way} rule for this connection"), Some(allowed)),
+            false => Remedy::new(format!("label pod/{}, and allow that label", name(other))),
+        };
+        findings.extend(denied.explain(cluster, finding.remedy(remedy)));
+    }
+    let symptom = format!("cannot connect to {}", shown(service));
+    findings.into_iter().map(|finding| finding.affects(&workload, &symptom)).collect()
+}

@@ -1,0 +1,202 @@
+//! Why an Ingress does not serve traffic: its class, its annotations, and conflicts with other Ingresses.
+
+use super::backend::backends;
+use super::balancer::addresses;
+use super::ingress_secrets;
+use crate::cluster::Cluster;
+use crate::nearest::nearest;
+use crate::object::{joined, last_seen, list, name, namespace, shown, text};
+use crate::rules::generic;
+use crate::{Diagnosis, Finding, Remedy, kinds};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
+use rkube_api::ingress::{
+    Annotations, CLOSED_PORTS, CONTROLLER, Classes, IMPLICIT_CLASSES, OLD_CLASS, class_of,
+    is_canary, lost, name_of, rules,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
+    let mut diagnosis = own_faults(cluster, object);
+    let is_ours = is_served_by_nodes(cluster, object);
+    for backend in backends(object) {
+        let behind = backend.diagnose(cluster, is_ours);
+        diagnosis.details.extend(behind.details.iter().cloned());
+        diagnosis.absorb(behind);
+    }
+    diagnosis
+}
+
+/// Whether the nodes serve an Ingress. A user who may not list the classes gets the result for the usual ones.
+pub(super) fn is_served_by_nodes(cluster: &Cluster<'_>, object: &Value) -> bool {
+    let mut classes = Classes::default();
+    match cluster.list(kinds::INGRESS_CLASS, "") {
+        Some(all) => {
+            all.iter().flat_map(IngressClass::deserialize).for_each(|c| classes.insert(&c))
+        }
+        None => drop(classes.0.insert(rkube_api::ingress::CLASS.into(), true)),
+    }
+    Ingress::deserialize(object).is_ok_and(|ingress| classes.serve(&ingress))
+}
+
+/// Examines everything but the backends.
+pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
+    let addresses = addresses(object);
+    let mut diagnosis = Diagnosis::new(match addresses.is_empty() {
+        true => "no address yet".to_owned(),
+        false => format!("reachable at {}", addresses.join(", ")),
+    });
+    let Ok(ingress) = Ingress::deserialize(object) else { return diagnosis };
+    diagnosis.findings.extend(ingress_secrets::certificates(cluster, object));
+    if is_served_by_nodes(cluster, object) {
+        let neighbors = neighbors(cluster, object);
+        diagnosis.findings.extend(annotations(object, &ingress, &neighbors));
+        diagnosis.findings.extend(ingress_secrets::credentials(cluster, object, &ingress));
+        diagnosis.findings.extend(unserved_paths(object, &ingress, &neighbors));
+    } else {
+        class(cluster, object, &ingress, &mut diagnosis);
+    }
+    diagnosis.findings.extend(warnings(cluster, object));
+    diagnosis.in_progress = addresses.is_empty() && diagnosis.findings.is_empty();
+    diagnosis
+}
+
+fn class(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress, diagnosis: &mut Diagnosis) {
+    let Some(classes) = cluster.list(kinds::INGRESS_CLASS, "") else { return };
+    let wanted = class_of(ingress);
+    if let Some(class) = classes.iter().find(|class| Some(name(class)) == wanted) {
+        let (class, controller) = (name(class), text(&class["spec"]["controller"]));
+        let detail = format!("its class {class} is served by {controller}, not by the nodes");
+        return diagnosis.details.push(detail);
+    }
+    // Some controllers serve an Ingress without an IngressClass.
+    if !addresses(object).is_empty() {
+        return;
+    }
+    let ours = classes.iter().find(|class| class["spec"]["controller"] == CONTROLLER);
+    let implicit = IMPLICIT_CLASSES.into_iter();
+    let meant = wanted.and_then(|wanted| nearest(wanted, classes.iter().map(name).chain(implicit)));
+    let remedy = match meant.or(ours.or(classes.first()).map(name)) {
+        Some(class) => {
+            let mut patch = json!({"spec": {"ingressClassName": class}});
+            if object["metadata"]["annotations"][OLD_CLASS].is_string() {
+                patch["metadata"] = json!({"annotations": {OLD_CLASS: null}});
+            }
+            Remedy::new(format!("use the class {class}")).patch(object, &patch)
+        }
+        None => Remedy::new("install an ingress controller, and name its class"),
+    };
+    let cause = match wanted {
+        Some(class) => format!("its class {class} does not exist, so no controller serves it"),
+        None => "it has no class, so no controller serves it".to_owned(),
+    };
+    let existing = format!("existing classes: {}", joined(classes.iter().map(name)));
+    let finding = Finding::error("IngressClassNotFound", object, cause);
+    diagnosis
+        .findings
+        .push(finding.all_evidence((!classes.is_empty()).then_some(existing)).remedy(remedy));
+}
+
+/// The Ingresses that the nodes serve and that can affect this one, including itself.
+fn neighbors(cluster: &Cluster<'_>, object: &Value) -> Vec<Ingress> {
+    fn hosts(object: &Value) -> impl Iterator<Item = &str> {
+        let fallback = object["spec"]["defaultBackend"].is_object().then_some("");
+        list(&object["spec"]["rules"]).iter().map(|rule| text(&rule["host"])).chain(fallback)
+    }
+    let all = cluster.quietly(|| cluster.list(kinds::INGRESS, ""));
+    let all = all.or_else(|| cluster.list(kinds::INGRESS, namespace(object))).unwrap_or_default();
+    let own = BTreeSet::from_iter(hosts(object));
+    let sharing = all.iter().filter(|other| hosts(other).any(|host| own.contains(host)));
+    let served = sharing.filter(|other| is_served_by_nodes(cluster, other));
+    served.flat_map(Ingress::deserialize).collect()
+}
+
+fn annotations(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<Finding> {
+    let edit = |action: &str| Remedy::new(action).run(namespace(object), &["edit", &shown(object)]);
+    let own = Annotations::of(ingress).warnings().into_iter().map(|(reason, message)| {
+        let finding = match reason {
+            BLOCKED_REASON => Finding::error("IngressBlocked", object, &message)
+                .remedy(edit("remove the annotation if the application does not rely on it"))
+                .remedy(Remedy::new("install the controller that the annotation was written for")),
+            _ => Finding::warning("AnnotationIgnored", object, &message)
+                .remedy(edit("correct or remove the annotation")),
+        };
+        finding.part(message)
+    });
+    let blocking = neighbors.iter().filter(|other| {
+        Annotations::of(other).blocked == Some(Scope::Hosts) && name_of(other) != name_of(ingress)
+    });
+    let others = blocking.map(name_of).map(|(namespace, name)| {
+        let cause = format!(
+            "requests get 503, because an annotation of ingress {namespace}/{name} blocks the same host"
+        );
+        let remedy = Remedy::new("correct that Ingress").run(&namespace, &["why", "ingress", &name]);
+        Finding::error("IngressBlocked", object, cause).part(format!("{namespace}/{name}")).remedy(remedy)
+    });
+    own.chain(others).collect()
+}
+
+/// Reports resource backends, canaries without a primary Ingress, and paths that an older Ingress serves.
+fn unserved_paths(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<Finding> {
+    let edit = |action: &str| Remedy::new(action).run(namespace(object), &["edit", &shown(object)]);
+    let primary =
+        Vec::from_iter(neighbors.iter().filter(|other| !is_canary(other)).flat_map(rules));
+    let mut findings = Vec::new();
+    for rule in rules(ingress) {
+        let path = format!("{}{}", rule.host, rule.path);
+        let has_primary =
+            primary.iter().any(|other| (other.host, &other.path) == (rule.host, &rule.path));
+        if rule.backend.service.is_none() {
+            let cause = format!("{path} has a resource backend, which the nodes cannot serve");
+            let finding = Finding::error("BackendUnsupported", object, cause);
+            findings.push(finding.part(path).remedy(edit("route to a Service")));
+        } else if is_canary(ingress) && !neighbors.is_empty() && !has_primary {
+            let cause = format!(
+                "{path} is not served: a canary needs another Ingress with the same host and path"
+            );
+            let remedy = edit(
+                "use the host and path of the primary Ingress, or remove the canary annotation",
+            );
+            findings.push(
+                Finding::error("CanaryWithoutPrimary", object, cause).part(path).remedy(remedy),
+            );
+        }
+    }
+    for conflict in lost(neighbors).remove(&name_of(ingress)).unwrap_or_default() {
+        let (path, (within, winner)) = (format!("{}{}", conflict.host, conflict.path), conflict.to);
+        let cause = format!("{path} goes to ingress {within}/{winner}, which is older");
+        let finding = Finding::error("IngressConflict", object, cause).part(path);
+        findings.push(
+            finding.remedy(edit("use another host or path, or remove it from the older Ingress")),
+        );
+    }
+    findings
+}
+
+/// Reports the Warning events that no other rule covers, such as a port that a node cannot open.
+fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
+    // The event outlasts the fault, but the node's annotation does not.
+    let has_closed_port = || {
+        let is_closed =
+            |node: &Value| !text(&node["metadata"]["annotations"][CLOSED_PORTS]).is_empty();
+        let nodes = cluster.quietly(|| cluster.metadata(kinds::NODE, ""));
+        nodes.is_none_or(|nodes| nodes.iter().any(is_closed))
+    };
+    let is_current = |event: &&Value| match text(&event["reason"]) {
+        BLOCKED_REASON | IGNORED_REASON => false,
+        reason => addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port()),
+    };
+    let finding = |event: &Value| {
+        let (reason, message) = (text(&event["reason"]), text(&event["message"]));
+        // rkube's messages end with the remedy.
+        let (state, remedy) = match message.rsplit_once("; ") {
+            Some((state, advice)) => (state, Remedy::new(advice)),
+            None => (message, generic::inspect(object)),
+        };
+        let finding = Finding::warning("IngressWarning", object, format!("{state} ({reason})"));
+        finding.part(reason).since(last_seen(event)).remedy(remedy)
+    };
+    cluster.warnings(object).into_iter().filter(is_current).map(finding).collect()
+}

@@ -1,0 +1,13 @@
+//! Rules for the path of a request: Ingresses and routes, Services, and NetworkPolicies.
+
+mod backend;
+mod balancer;
+mod clients;
+pub mod front;
+pub mod gateway;
+pub mod ingress;
+mod ingress_secrets;
+pub mod policy;
+mod ports;
+pub mod service;
+mod traffic;

@@ -1,0 +1,146 @@
+//! The conditions of nodes, and pods whose node is lost.
+
+use crate::cluster::{Cluster, Read};
+use crate::object::{self, condition, condition_text, is_finished, list, name, text, time};
+use crate::remedy::Workload;
+use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
+use serde_json::{Value, json};
+
+pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
+    let mut findings = condition_faults(node);
+    let summary = match (is_ready(node), findings.is_empty()) {
+        (true, true) => "ready",
+        (true, false) => "degraded",
+        (false, _) => "not ready",
+    };
+    if !is_ready(node) && !cluster.is_survey() {
+        let pods = cluster.list_where(kinds::POD, "", &format!("spec.nodeName={}", name(node)));
+        let pods = pods.unwrap_or_default().iter().filter(|pod| !is_finished(pod));
+        findings = Vec::from_iter(
+            findings.into_iter().map(|first| pods.clone().fold(first, |f, pod| f.affects(pod, ""))),
+        );
+    }
+    if node["spec"]["unschedulable"] == true {
+        let remedy = Remedy::new("allow new pods").run("", &["uncordon", name(node)]);
+        findings.push(
+            Finding::info("NodeCordoned", node, "it is cordoned, so it accepts no new pods")
+                .remedy(remedy),
+        );
+    }
+    Diagnosis { findings, ..Diagnosis::new(summary) }
+}
+
+fn is_ready(node: &Value) -> bool {
+    condition(node, "Ready")["status"] == "True"
+}
+
+/// The faults that a node's conditions report.
+pub fn condition_faults(node: &Value) -> Vec<Finding> {
+    let ready = condition(node, "Ready");
+    // The other conditions of a node that does not report are unknown too.
+    if ready["status"] != "True" && ready["status"] != "False" {
+        let remove = Remedy::new(
+            "if the machine is permanently gone, delete the node so that its pods are replaced",
+        );
+        let finding = Finding::error("NodeUnreachable", node, "its agent has stopped reporting")
+            .all_evidence(
+                ready["lastHeartbeatTime"]
+                    .as_str()
+                    .map(|time| format!("its last status is from {time}")),
+            )
+            .since(time(&ready["lastTransitionTime"]))
+            .remedy(Remedy::new(
+                "check that the machine and its agent run, and that they can reach the servers",
+            ))
+            .remedy(remove.run("", &["delete", "node", name(node)]));
+        return vec![finding];
+    }
+    list(&node["status"]["conditions"])
+        .iter()
+        .filter_map(|condition| fault(node, condition))
+        .collect()
+}
+
+fn fault(node: &Value, condition: &Value) -> Option<Finding> {
+    let (kind, message) = (text(&condition["type"]), text(&condition["message"]));
+    let is_positive = ["Ready", "Healthy", "Voter"].iter().any(|suffix| kind.ends_with(suffix));
+    if condition["status"] != if is_positive { "False" } else { "True" } {
+        return None;
+    }
+    // rkube's messages end with the remedy.
+    let (state, advice) =
+        message.split_once("; ").unwrap_or((message, "correct on the node what the message names"));
+    let pressure = |resource: &str, action: &str| {
+        let cause = format!("it is low on {resource}, so it evicts pods and accepts few new ones");
+        Finding::error("NodePressure", node, cause)
+            .evidence(condition_text(condition))
+            .remedy(Remedy::new(action))
+    };
+    let finding = match kind {
+        "Ready" => Finding::error("NodeNotReady", node, format!("it is not ready: {state}"))
+            .remedy(Remedy::new(advice)),
+        "MemoryPressure" => {
+            pressure("memory", "set memory requests that match what its pods use, or add memory")
+        }
+        "DiskPressure" => {
+            pressure("disk space", "free space on the file system of the agent's data directory")
+        }
+        "PIDPressure" => pressure("process IDs", "stop the pod that creates too many processes"),
+        _ => Finding::warning("NodeCondition", node, format!("it reports {kind}: {state}"))
+            .remedy(Remedy::new(advice)),
+    };
+    Some(finding.part(kind).since(time(&condition["lastTransitionTime"])))
+}
+
+/// Reports the node of a pod that is not ready, if the node is the cause.
+pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
+    let wanted = text(&pod["spec"]["nodeName"]);
+    if wanted.is_empty() || is_finished(pod) || object::is_ready(pod) {
+        return Vec::new();
+    }
+    match cluster.get(kinds::NODE, "", wanted) {
+        Read::Found(node) if !is_ready(node) => Vec::from_iter(
+            condition_faults(node)
+                .into_iter()
+                .filter(|finding| finding.severity == Severity::Error),
+        ),
+        // A node reports its own faults before its pods stall.
+        Read::Found(node)
+            if pod["status"]["phase"] == "Pending"
+                && list(&pod["status"]["containerStatuses"]).is_empty() =>
+        {
+            Vec::from_iter(
+                condition_faults(node)
+                    .into_iter()
+                    .filter(|finding| finding.part == "PodStartStalled"),
+            )
+        }
+        Read::Absent => vec![missing(cluster, pod, wanted)],
+        _ => Vec::new(),
+    }
+}
+
+fn missing<'a>(cluster: &Cluster<'a>, pod: &'a Value, wanted: &str) -> Finding {
+    let workload = Workload::of(cluster, pod);
+    if workload.pod_spec()["nodeName"] != wanted {
+        let remedy = Remedy::new("wait a minute until the pod is replaced, or delete it now");
+        let remedy = remedy.run(workload.namespace(), &["delete", "pod", name(pod), "--force"]);
+        return Finding::error(
+            "NodeNotFound",
+            &workload,
+            format!("the node {wanted} of a pod does not exist any more"),
+        )
+        .remedy(remedy);
+    }
+    let change = cluster.nearest(kinds::NODE, "", wanted).map(|near| {
+        workload
+            .patch_spec(format!("use the nearest existing node, {near}"), json!({"nodeName": near}))
+    });
+    Finding::error(
+        "NodeNotFound",
+        &workload,
+        format!("its nodeName is {wanted}, but that node does not exist"),
+    )
+    .remedy(change)
+    .remedy(workload.patch_spec("let the scheduler choose a node", json!({"nodeName": null})))
+}

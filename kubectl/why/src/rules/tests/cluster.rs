@@ -1,0 +1,191 @@
+//! Tests of the rules for capacity, storage, autoscalers and nodes, for faults that tests/e2e/why.yaml cannot inject
+//! quickly.
+
+use super::assert_finds;
+use crate::Report;
+use crate::fake::{Fake, ago};
+use rkube_report::diagnostics::Verdict;
+use serde_json::{Value, json};
+
+fn pending(groups: Value) -> Value {
+    let verdict = json!({"nodes": 3, "groups": groups}).to_string();
+    let container =
+        |name: &str, cpu: &str| json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
+    json!({"kind": "Pod", "metadata": {"name": "p", "annotations": {Verdict::ANNOTATION: verdict}},
+        "spec": {"containers": [container("a", "1500m"), container("b", "500m")]},
+        "status": {"phase": "Pending", "conditions": [
+            {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available"}]}})
+}
+
+fn group(nodes: usize, closest: &str, obstacle: Value) -> Value {
+    json!({"nodes": nodes, "closest": closest, "obstacles": [obstacle]})
+}
+
+fn taint(key: &str) -> Value {
+    json!({"type": "Taint", "key": key, "value": "", "effect": "NoSchedule"})
+}
+
+fn full() -> Value {
+    json!({"type": "Insufficient", "resource": "cpu", "requested": 2000, "free": 800, "largestAllocatable": 4000})
+}
+
+fn node(name: &str, conditions: Value) -> Value {
+    json!({"kind": "Node", "metadata": {"name": name}, "status": {"conditions": conditions}})
+}
+
+#[test]
+fn full_cluster_is_preferred_to_a_reserved_node_and_needs_no_access_to_nodes() {
+    let pod = pending(json!([group(1, "n1", taint("reserved")), group(2, "n2", full())]));
+    let report = Fake::new([pod]).forbid("nodes").explain("Pod", "p");
+    let parts = [
+        "n2 has the most free: 800m CPU",
+        "node n1: the taint reserved:NoSchedule",
+        r#""cpu":"600m""#,
+        r#""cpu":"200m""#,
+    ];
+    assert_finds(&report, "InsufficientCapacity", &parts);
+}
+
+#[test]
+fn message_is_used_without_a_verdict() {
+    let mut pod = pending(json!([]));
+    pod["metadata"]["annotations"] = json!({});
+    assert_finds(
+        &Fake::new([pod]).explain("Pod", "p"),
+        "Unschedulable",
+        &["0/3 nodes are available"],
+    );
+}
+
+#[test]
+fn running_and_pending_pods_are_folded_under_a_lost_node() {
+    let lost = node(
+        "n1",
+        json!([{"type": "Ready", "status": "Unknown"}, {"type": "DiskPressure", "status": "Unknown"}]),
+    );
+    let waiting = pending(json!([
+        group(1, "n1", taint("node.kubernetes.io/unreachable")),
+        group(2, "n2", full())
+    ]));
+    let running = json!({"kind": "Pod", "metadata": {"name": "q"}, "spec": {"nodeName": "n1"},
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]}});
+    assert_finds(
+        &Fake::new([lost, waiting, running]).survey(),
+        "NodeUnreachable",
+        &["pod/p in ns, pod/q in ns"],
+    );
+}
+
+#[test]
+fn node_conditions_are_reported_with_their_remedy() {
+    let explain = |condition: Value| {
+        let conditions = json!([condition, {"type": "Ready", "status": "True"}, {"type": "EtcdIsVoter", "status": "True"}]);
+        Fake::new([node("n", conditions)]).explain("Node", "n")
+    };
+    assert_finds(
+        &explain(json!({"type": "DiskPressure", "status": "True"})),
+        "NodePressure",
+        &["disk space"],
+    );
+    let blocked = json!({"type": "PodNetworkBlocked", "status": "True", "message": "a port is closed; open it"});
+    assert_finds(
+        &explain(blocked),
+        "NodeCondition",
+        &["PodNetworkBlocked: a port is closed", "Fix: open it"],
+    );
+}
+
+fn claim(patch: Value, others: &[Value]) -> Report {
+    let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "status": {"phase": "Pending"},
+        "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}});
+    rkube_api::patch::merge::apply(&mut claim, &patch);
+    let class = |name: &str, provisioner: &str, mode: &str| json!({"kind": "StorageClass", "metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode});
+    let classes = [
+        class("local", "local.rkube.io", "WaitForFirstConsumer"),
+        class("nfs", "nfs.example", "Immediate"),
+    ];
+    Fake::new([&[claim][..], &classes, others].concat()).explain("PersistentVolumeClaim", "data")
+}
+
+fn of_class(class: Value) -> Value {
+    json!({"spec": {"storageClassName": class}})
+}
+
+fn volume(class: &str, size: &str) -> Value {
+    json!({"kind": "PersistentVolume", "metadata": {"name": "v"},
+        "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}}})
+}
+
+#[test]
+fn claim_that_waits_for_a_pod_or_has_a_matching_volume_is_not_a_fault() {
+    let waiting = claim(of_class("standard".into()), &[]);
+    assert!(
+        waiting.findings.is_empty()
+            && waiting.text().contains("waits for the first pod that uses it")
+    );
+    assert!(claim(of_class("manual".into()), &[volume("manual", "10Gi")]).findings.is_empty());
+}
+
+#[test]
+fn unbound_claim_reports_what_is_missing() {
+    assert_finds(
+        &claim(of_class(Value::Null), &[]),
+        "NoDefaultStorageClass",
+        &["use the class local"],
+    );
+    assert_finds(
+        &claim(of_class("manual".into()), &[volume("manual", "1Gi")]),
+        "NoMatchingVolume",
+        &["volume v has only 1Gi"],
+    );
+    assert_finds(&claim(of_class("nfs".into()), &[]), "ProvisionerNotResponding", &["nfs.example"]);
+    let named =
+        |phase: &str| claim(json!({"spec": {"volumeName": "v"}, "status": {"phase": phase}}), &[]);
+    assert_finds(&named("Pending"), "VolumeNotFound", &[]);
+    assert_finds(&named("Lost"), "VolumeLost", &[]);
+}
+
+#[test]
+fn failed_expansion_is_reported_with_both_sizes() {
+    let conditions = json!([{"type": "ControllerResizeError", "message": "in use"}]);
+    let status = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": conditions}});
+    assert_finds(
+        &claim(status, &[]),
+        "VolumeResizeStuck",
+        &["it has 1Gi and is not expanded to 10Gi: in use"],
+    );
+}
+
+#[test]
+fn autoscaler_reports_its_maximum_and_metrics_that_stay_missing() {
+    let explain = |condition: Value, ready_for: i64| {
+        let autoscaler = json!({"kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"}, "status": {"conditions": [condition]},
+            "spec": {"maxReplicas": 3, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
+        let target = json!({"kind": "Deployment", "metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"a": "b"}}}});
+        let pod = json!({"kind": "Pod", "metadata": {"labels": {"a": "b"}},
+            "status": {"conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": ago(ready_for)}]}});
+        Fake::new([autoscaler, target, pod]).explain("HorizontalPodAutoscaler", "a")
+    };
+    let limited = json!({"type": "ScalingLimited", "status": "True", "reason": "TooManyReplicas"});
+    assert_finds(&explain(limited, 600), "AutoscalerAtMaximum", &[r#""maxReplicas":6"#]);
+    let inactive =
+        json!({"type": "ScalingActive", "status": "False", "reason": "FailedGetResourceMetric"});
+    assert!(explain(inactive.clone(), 10).findings.is_empty());
+    assert_finds(&explain(inactive, 600), "AutoscalerInactive", &["rkubectl top pods"]);
+}
+
+#[test]
+fn binding_reports_a_missing_subject_unless_service_accounts_are_hidden() {
+    let objects = [
+        json!({"kind": "RoleBinding", "metadata": {"name": "b"}, "roleRef": {"kind": "Role", "name": "r"},
+            "subjects": [{"kind": "ServiceAccount", "name": "app", "namespace": "default"}]}),
+        json!({"kind": "Role", "metadata": {"name": "r"}}),
+        json!({"kind": "ServiceAccount", "metadata": {"name": "app"}}),
+    ];
+    assert_finds(
+        &Fake::new(objects.clone()).survey(),
+        "SubjectNotFound",
+        &["service account, ns/app"],
+    );
+    assert!(Fake::new(objects).forbid("serviceaccounts").survey().findings.is_empty());
+}
