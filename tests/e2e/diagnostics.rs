@@ -3,11 +3,13 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
-use rkube_report::diagnostics::{Denial, OomCause, PodDiagnostics};
+use rkube_report::diagnostics::{Denial, Obstacle, OomCause, PodDiagnostics, Verdict};
 
 pub const TESTS: &[Test] = &[
     ("node_reports_sockets_oom_kills_and_similar_images", node_facts),
     ("denied_request_of_a_pod_is_recorded", denial),
+    ("logs_of_a_deleted_pod_are_served_until_its_namespace_is_recreated", deleted_logs),
+    ("unschedulable_pod_has_a_verdict_until_it_is_bound", verdict),
 ];
 
 const IMAGE: &str = "registry.rkube.local/web:1";
@@ -79,7 +81,7 @@ fn node_facts(cluster: &Cluster) {
     assert_eq!(typo.similar_images["name"], [IMAGE]);
 
     let path = PodDiagnostics::path(ns, "web");
-    let denied = cluster.rkubectl(&["--as=stranger", "get", "--raw", &path]).fails();
+    let denied = cluster.rkubectl(&["--as=other-user", "get", "--raw", &path]).fails();
     assert!(denied.contains("cannot get resource \"pods/log\""), "{denied}");
 }
 
@@ -105,4 +107,76 @@ fn denial(cluster: &Cluster) {
     let expected =
         format!("Service account \"default\" cannot list configmaps in the namespace {ns:?}");
     assert_eq!(found.to_string(), expected);
+}
+
+fn deleted_logs(cluster: &Cluster) {
+    let namespace = cluster.namespace("deleted-logs");
+    let ns = namespace.name.clone();
+    let logs = |flags: &[&str]| cluster.rkubectl(&[&["-n", &ns, "logs", "p"], flags].concat());
+    let script = "test -e /v/ran && { echo one; echo two; sleep 600; }; touch /v/ran; echo crash";
+    let main = container("main", script, "volumeMounts: [{name: v, mountPath: /v}]");
+    let side = container("side", "echo side; sleep 600", "");
+    let spec = format!(
+        "nodeName: node-2, volumes: [{{name: v, emptyDir: {{}}}}], containers: [{main}, {side}]"
+    );
+    pod(cluster, &ns, "p", &spec);
+    eventually("a restart", 60, || {
+        (logs(&["--all-containers"]).stdout == "one\ntwo\nside\n").then_some(())
+    });
+    cluster.rkubectl(&["-n", &ns, "delete", "pod", "p"]).ok();
+    let live = cluster.data_dir().join("nodes/node-2/agent/logs");
+    eventually("the logs are moved aside", 60, || {
+        let mut names = std::fs::read_dir(&live).unwrap().flatten().map(|entry| entry.file_name());
+        (!names.any(|name| name.to_string_lossy().starts_with(&ns))).then_some(())
+    });
+
+    let output = eventually("the deletion is in the history", 30, || {
+        Some(logs(&[])).filter(|o| o.code == 0)
+    });
+    assert!(output.stderr.contains("Pod \"p\" was deleted"), "{output:?}");
+    assert_eq!(output.stdout, "one\ntwo\n");
+    assert_eq!(logs(&["-c", "side", "--follow"]).ok(), "side\n");
+    assert_eq!(logs(&["--previous"]).ok(), "crash\n");
+    let stamped = logs(&["--tail=1", "--timestamps"]).ok();
+    assert!(stamped.starts_with("20") && stamped.ends_with(" two\n"), "{stamped}");
+    let missing = logs(&["-c", "side", "--previous"]).fails();
+    assert!(missing.contains("node node-2 has no previous log"), "{missing}");
+
+    let path = format!("/api/v1/namespaces/{ns}/pods/p/log");
+    assert!(cluster.rkubectl(&["get", "--raw", &path]).fails().contains("NotFound"));
+    let role = ["-n", &ns, "create", "role", "logs", "--verb=get", "--resource=pods/log"];
+    cluster.rkubectl(&role).ok();
+    cluster
+        .rkubectl(&["-n", &ns, "create", "rolebinding", "logs", "--role=logs", "--user=reader"])
+        .ok();
+    let denied = logs(&["--deleted", "--as=reader"]).fails();
+    assert!(denied.contains("Forbidden") && denied.contains("history"), "{denied}");
+
+    pod(cluster, &ns, "p", &format!("containers: [{}]", container("new", "sleep 600", "")));
+    assert_eq!(logs(&["--deleted", "-c", "side"]).ok(), "side\n");
+
+    cluster.rkubectl(&["delete", "namespace", &ns]).ok();
+    cluster.rkubectl(&["create", "namespace", &ns]).ok();
+    assert!(logs(&["--deleted"]).fails().contains("NotFound"));
+}
+
+fn verdict(cluster: &Cluster) {
+    let namespace = cluster.namespace("verdict");
+    let ns = namespace.name.as_str();
+    let sleeper = container("c", "sleep 600", "");
+    pod(cluster, ns, "p", &format!("nodeSelector: {{verdict: fast}}, containers: [{sleeper}]"));
+    let annotations = || cluster.get(&["-n", ns, "pod", "p"], "{.metadata.annotations}");
+    let found =
+        eventually("the verdict", 30, || Verdict::of(&serde_json::from_str(&annotations()).ok()?));
+    let obstacles = &found.groups[0].obstacles[..];
+    assert!(
+        matches!(obstacles, [Obstacle::NodeLabel { key, .. }] if key == "verdict"),
+        "{found:?}"
+    );
+    cluster.rkubectl(&["label", "node", "node-1", "verdict=fast"]).ok();
+    cluster
+        .rkubectl(&["-n", ns, "wait", "--for=condition=PodScheduled", "pod/p", "--timeout=60s"])
+        .ok();
+    cluster.rkubectl(&["label", "node", "node-1", "verdict-"]).ok();
+    assert!(!annotations().contains(Verdict::ANNOTATION));
 }

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 /// The query parameter of `pods/log` that requests the logs of the most recently deleted pod of that name.
 pub const DELETED_POD_PARAMETER: &str = "deleted";
 
-/// The path segment after `pods/NAME/log` that lists the containers whose logs can be requested, also for a deleted pod.
+/// The path segment after `pods/NAME/log` that lists a pod's containers, also those of a deleted pod.
 /// The response is a pod with only its name, its default container and the names of its containers.
 pub const CONTAINERS_SEGMENT: &str = "containers";
 

@@ -9,6 +9,8 @@ mod background;
 mod cluster_tests;
 mod connection;
 mod denials;
+#[cfg(test)]
+mod diagnostics_tests;
 pub(crate) mod filters;
 mod history;
 mod issuer_discovery;

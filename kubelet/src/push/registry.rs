@@ -53,7 +53,7 @@ impl Registry {
         Ok(Self { host, tls, repository, scope, credentials, authorization: None })
     }
 
-    /// The repository from which an image is pulled. `settings` is the directory of containerd's registry configuration.
+    /// The repository from which an image is pulled. `settings` is containerd's directory of `hosts.toml` files.
     pub fn for_pull(settings: &Path, image: &str, credentials: AuthConfig) -> Result<Self> {
         let image = qualified(image);
         let (host, path) = registry_and_path(repository(&image));

@@ -401,7 +401,8 @@ async fn unschedulable_pod_gets_a_condition_and_is_bound_once_it_fits() {
 #[tokio::test]
 async fn condition_is_written_if_the_verdict_is_rejected() {
     let r = start(&[]);
-    r.add_pod(pod("guarded", "1"));
+    r.add_node("n", "1");
+    r.add_pod(pod("guarded", "2"));
     while r.fake.patches.lock().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

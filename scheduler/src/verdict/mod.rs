@@ -1,7 +1,7 @@
 //! Computes the [`Verdict`] on an unschedulable pod, from which `rkubectl why` derives a remedy.
 //!
-//! A scheduling cycle stops at a node's first failed filter, but a remedy must satisfy all of them. So a verdict takes a
-//! pass of its own over the nodes. A budget keeps these passes from delaying pods that do fit.
+//! A scheduling cycle stops at a node's first failed filter, but a remedy must satisfy all of them. So a verdict takes
+//! a pass of its own over the nodes. A budget keeps these passes from delaying pods that do fit.
 
 mod obstacles;
 
@@ -58,7 +58,7 @@ impl Verdicts {
         Verdicts { budget: MAX_BUDGET, refilled: now, last: None }
     }
 
-    /// The pod's annotation. `None` if the budget is spent; a later attempt then adds it.
+    /// The pod's annotation. `None` if the budget is spent, so that a later attempt adds it, or if there are no nodes.
     pub fn annotation(
         &mut self,
         Unschedulable { pod, error, message }: Unschedulable<'_>,
@@ -75,7 +75,7 @@ impl Verdicts {
         if let Some(last) = self.last.as_ref().filter(is_shared) {
             return Some(last.text.clone());
         }
-        if self.budget <= 0.0 {
+        if self.budget <= 0.0 || snapshot.known() == 0 {
             return None;
         }
         let verdict = judge(pod, error, snapshot);

@@ -113,7 +113,8 @@ fn size_and_work_are_bounded_with_many_nodes() {
     }
     let replica = |name: &str, owner: &str| {
         let mut replica = pod(name, "2");
-        replica["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "controller": true}]);
+        replica["metadata"]["ownerReferences"] = json!([
+            {"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "controller": true}]);
         info(replica)
     };
     let (error, start) = (error_of(&mut s, &replica("p", "a")), Instant::now());

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Verdict {
-    /// The number of nodes in the cluster.
+    /// The number of nodes in the cluster. In a cluster without nodes, pods get no verdict.
     pub nodes: usize,
     /// Upstream's reasons, as in the condition's message. Only a node's first failed filter counts.
     pub reasons: Vec<ReasonCount>,
     /// The nodes, grouped by all the filters that reject them, the group with the fewest obstacles first. At most
-    /// [`Self::MAX_GROUPS`]; empty if the cluster has no nodes.
+    /// [`Self::MAX_GROUPS`].
     pub groups: Vec<NodeGroup>,
     pub preemption: Preemption,
 }
