@@ -232,19 +232,28 @@ impl Caches {
     ) where
         K: Stored + kube::Resource + DeserializeOwned + Debug,
     {
-        let (tasks, store) = (self.shared.tasks.clone(), store.clone());
+        let (tasks, store) = (self.shared.tasks.clone(), CloseOnDrop(store.clone()));
         let (fields, resource) = (field_selector.to_owned(), resource.to_owned());
         tokio::spawn(async move {
+            let store = &store;
             let feed = || async {
                 let objects = ListWatch::new(api.clone()).fields(&fields);
-                match watch::feed(store.clone(), objects, &resource).await {}
+                match watch::feed(store.0.clone(), objects, &resource).await {}
             };
             let name = format!("cache of {resource}");
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = tasks.supervise(&name, feed) => {}
             }
-            store.close();
         });
+    }
+}
+
+/// Closes a store when its watch ends, also if the runtime shuts down and drops the watch's task.
+struct CloseOnDrop<K: Stored>(Store<K>);
+
+impl<K: Stored> Drop for CloseOnDrop<K> {
+    fn drop(&mut self) {
+        self.0.close();
     }
 }
