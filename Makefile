@@ -160,7 +160,7 @@ soak-control:
 
 ## Plan a change, apply it and compare the two, on one simulated cluster for each of SEEDS (default 1000)
 soak-plan:
-	TMPDIR=/dev/shm PLAN_SEEDS=$(or $(SEEDS),1000) SIM_AT_ONCE=8 cargo test -p rkube-sim -- --nocapture plan_agrees
+	TMPDIR=/dev/shm PLAN_SEEDS=$(or $(SEEDS),1000) SIM_AT_ONCE=16 cargo test --release -p rkube-sim -- --nocapture plan_agrees
 
 ## Run three real members under load, and kill, pause and partition the leader FAULTS times each
 FAULTS ?= 100

@@ -75,7 +75,7 @@ impl Components {
         caches.store::<Job>();
         components.start_controllers(&caches, &planner.controllers);
         components.start_scheduler(&caches, &planner.scheduler);
-        // The stores' handlers refer to the stores, and only the end of a watch releases them.
+        // The watches stop with the components.
         let end = caches.end_on_drop();
         components.spawn(async move {
             let _end = end;

@@ -65,6 +65,7 @@ impl Run {
             failures: run.failures().into_keys().collect(),
         };
         state.ticks.clear();
+        state.limit = state.limit.take().map(|limit| format!("{limit}, before the first request"));
         drop(state);
         run
     }

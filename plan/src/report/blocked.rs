@@ -22,7 +22,9 @@ enum Obstacle {
 
 pub fn write(outcome: &Outcome, workloads: &[Workload], writer: &mut Writer) {
     let mut rejections: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (key, message) in &outcome.failures {
+    // At the limit on writes, the copy itself rejects every request.
+    let is_full = outcome.fork.limit_reached().is_some();
+    for (key, message) in outcome.failures.iter().filter(|_| !is_full) {
         let Some(object) = outcome.end.get(key) else { continue };
         let workload =
             if *key.resource == *REPLICA_SETS { outcome.workload_of(&object) } else { object };
@@ -75,7 +77,8 @@ pub fn write(outcome: &Outcome, workloads: &[Workload], writer: &mut Writer) {
     }
 }
 
-/// `None` for a pod that waits for a finalizer, or has not started in the real cluster for an unknown reason.
+/// `None` for a pod that waits for a finalizer, that a limit has interrupted, or that has not started in the real cluster
+/// for an unknown reason.
 fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
     let value = object::json(pod);
     if let Some(node) = pod::node(pod) {
@@ -87,7 +90,7 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
         let missing = references::missing(&value, &outcome.end).filter(|_| !pod.header.terminating);
         return missing.map(|message| Obstacle::Blocked(Cause::MissingReference, message));
     }
-    if pod.header.terminating {
+    if pod.header.terminating || outcome.limit.is_some() {
         return None;
     }
     if let Some(message) =
@@ -103,7 +106,6 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
     }
     match condition(&value, "PodScheduled")["message"].as_str() {
         Some(message) => Some(Obstacle::Blocked(Cause::Unschedulable, message.to_owned())),
-        None if outcome.limit.is_some() => None,
         None => {
             let message = format!(
                 "Its pods wait for the scheduler {}.",

@@ -2,9 +2,16 @@
 
 use super::cluster::{self, Cluster};
 use super::manifests::*;
-use crate::history::name_of;
+use crate::history::{name_of, wait_until};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use rkube_api::ApiError;
+use rkube_apiserver::plans::{Fork, PlanLimits, Simulation, Simulator};
+use rkube_plan::Planner;
 use rkube_report::plan::{Action, Cause, Replicas, Report, Topic, Workload};
 use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Adds two nodes of `slots` pods, the namespace `shop` and these objects, and waits for rest.
 async fn fill(cluster: &Cluster, slots: u32, objects: &[&Value]) {
@@ -239,5 +246,41 @@ fn external_components_are_listed_as_not_simulated() {
             Topic::Autoscaler,
         ];
         assert_eq!((topics(&report), report.blocked), (expected.to_vec(), Vec::new()));
+    });
+}
+
+#[test]
+fn plan_stops_at_its_limit_and_reports_that() {
+    let limits = PlanLimits { writes: 150, ..PlanLimits::default() };
+    cluster::run_with(Arc::new(Planner::default()), limits, async |cluster| {
+        fill(cluster, 50, &[]).await;
+        let web = workload("Deployment", "shop/web", 1_000_000);
+        let report = plan_of(cluster, "POST", &collection(&web), &web).await;
+        assert!(report.limit.as_ref().is_some_and(|limit| limit.contains("150")), "{report:#?}");
+        assert_eq!((report.changes.len(), report.blocked), (1, Vec::new()));
+    });
+}
+
+/// The real planner, which leaves its last copy for the test.
+#[derive(Default)]
+struct Probe(Mutex<Option<Fork>>);
+
+impl Simulator for Probe {
+    fn start(&self, fork: Fork) -> BoxFuture<'static, Result<Arc<dyn Simulation>, ApiError>> {
+        *self.0.lock() = Some(fork.clone());
+        Planner::default().start(fork)
+    }
+}
+
+#[test]
+fn deleted_plan_frees_its_copy() {
+    let probe = Arc::new(Probe::default());
+    cluster::run_with(probe.clone(), PlanLimits::default(), async |cluster| {
+        fill(cluster, 50, &[]).await;
+        let web = workload("Deployment", "shop/web", 1);
+        plan_of(cluster, "POST", &collection(&web), &web).await;
+        let written =
+            probe.0.lock().take().map(|fork| Arc::downgrade(fork.changes(0)[0].object())).unwrap();
+        assert!(wait_until(Duration::from_secs(30), || written.strong_count() == 0).await);
     });
 }

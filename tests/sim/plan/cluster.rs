@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rkube_apiserver::http::body::{Body, BoxError};
-use rkube_apiserver::plans::PlanLimits;
+use rkube_apiserver::plans::{PlanLimits, Simulator};
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts};
 use rkube_report::plan::{self, Created, Report, Settled};
@@ -55,6 +55,14 @@ pub struct Cluster {
 
 /// Runs a test on a new cluster. The runtime has one thread, so it parks only when no component can proceed.
 pub fn run<T>(test: impl AsyncFnOnce(&mut Cluster) -> T) -> T {
+    run_with(Arc::new(rkube_plan::Planner::default()), PlanLimits::default(), test)
+}
+
+pub fn run_with<T>(
+    simulator: Arc<dyn Simulator>,
+    limits: PlanLimits,
+    test: impl AsyncFnOnce(&mut Cluster) -> T,
+) -> T {
     let (dir, parked) = (tempfile::tempdir().unwrap(), Arc::new(Notify::new()));
     let (mut runtime, notify) = (tokio::runtime::Builder::new_current_thread(), parked.clone());
     let runtime =
@@ -62,7 +70,7 @@ pub fn run<T>(test: impl AsyncFnOnce(&mut Cluster) -> T) -> T {
     runtime.block_on(async {
         let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
         server.terms().wait_for(Option::is_some).await.unwrap();
-        server.enable_plans(Arc::new(rkube_plan::Planner::default()), PlanLimits::default());
+        server.enable_plans(simulator, limits);
         let client = kube::Client::new(server.local(Identity::component("sim-user")), "default");
         let mut cluster = Cluster {
             history: History::follow(client.clone()).await,
