@@ -74,7 +74,7 @@ fn likely_change(cluster: &Cluster, finding: &Finding, path: &str) -> Option<Cha
     let mut suspects = history
         .changes
         .iter()
-        .filter(|change| is_suspect(change, finding, began))
+        .filter(|change| is_suspect(change, finding, began) && !is_reverted(&history, change))
         .take(MAX_SUSPECTS);
     let change = suspects.find(|change| !was_already_down(cluster, finding, path, change))?;
     let history::ObjectRef { group, kind, namespace, name, .. } = &change.object;
@@ -119,6 +119,21 @@ fn undo(history: &History, change: &history::Change, object: &ObjectRef) -> Stri
             &["undo", &target, "--to", &format!("REVISION_BEFORE_{}", change.revision)],
         ),
     }
+}
+
+/// Whether later changes have restored every field of a change.
+fn is_reverted(history: &History, change: &history::Change) -> bool {
+    let later = history
+        .changes
+        .iter()
+        .filter(|o| o.object == change.object && o.revision > change.revision);
+    let is_restored = |field: &FieldChange| {
+        let mut fields = later.clone().flat_map(|other| &other.diff.fields);
+        let newest = fields.find(|other| other.path == field.path);
+        newest.is_some_and(|newest| newest.new == field.old && field.old != field.new)
+    };
+    let fields = Vec::from_iter(change.diff.fields.iter().filter(|field| is_intent(field)));
+    !fields.is_empty() && fields.into_iter().all(is_restored)
 }
 
 /// Whether a user's change could have caused a fault, by its time and its fields.

@@ -22,7 +22,7 @@ const MAX_LOOP_RUN: SignedDuration = SignedDuration::from_hours(6);
 /// From this number of restarts, a container must run for [`LONG_PROBATION`] in order to count as recovered.
 const MANY_RESTARTS: i64 = 4;
 const SHORT_PROBATION: SignedDuration = SignedDuration::from_secs(10);
-const LONG_PROBATION: SignedDuration = SignedDuration::from_mins(10);
+const LONG_PROBATION: SignedDuration = SignedDuration::from_mins(2);
 /// The number of lines at the end of a log in which a known error is taken for the cause.
 const DECISIVE_LINES: usize = 6;
 const MIN_MEMORY_LIMIT_BYTES: i64 = 64 << 20;

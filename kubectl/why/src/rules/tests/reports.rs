@@ -141,6 +141,10 @@ fn only_a_plausible_change_is_blamed() {
     ] {
         assert_eq!(why(&cluster(json!([innocent]))).findings[0].change, None);
     }
+    let mut undone = change(10, 30, "Deployment", args);
+    undone["diff"]["fields"][0] = json!({"path": args, "old": "2", "new": "1"});
+    let reverted = cluster(json!([undone, change(9, 121, "Deployment", args)]));
+    assert_eq!(why(&reverted).findings[0].change, None);
     let down = cluster(json!([change(9, 121, "Deployment", args)]))
         .respond("/rkube/v1/at/", json!({"status": {"replicas": 1}}));
     assert_eq!(why(&down).findings[0].change, None);
