@@ -5,6 +5,7 @@ mod access;
 mod addresses;
 mod aggregation;
 mod audit;
+mod authors;
 mod autoscalers;
 mod balancers;
 mod cel_policies;

@@ -76,6 +76,18 @@ pub(super) fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
     }
 }
 
+/// Removes a file or a directory if it exists.
+pub(super) fn remove(path: &Path) {
+    let removed = match std::fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => std::fs::remove_dir_all(path),
+        Ok(_) => std::fs::remove_file(path),
+        Err(_) => return,
+    };
+    if let Err(error) = removed {
+        tracing::warn!(path = %path.display(), %error, "failed to remove an outdated history");
+    }
+}
+
 /// A key of a table and numbers, which sorts by those numbers.
 pub(super) fn key<const N: usize>(table: u8, numbers: [u64; N]) -> Vec<u8> {
     std::iter::once(table).chain(numbers.into_iter().flat_map(u64::to_be_bytes)).collect()
@@ -172,21 +184,33 @@ impl Database {
         Ok(self.sled.contains_key(SUMMARY)?)
     }
 
-    /// Copies everything into an empty database, which may have another key.
-    pub(super) fn copy_to(&self, other: &Database) -> Result<()> {
+    /// Replaces the database in `dir` with a copy, which may have another key.
+    pub(super) fn rewrite(self, dir: &Path, cipher: Arc<Cipher>) -> Result<Self> {
+        let temporary = dir.with_extension("copy");
+        remove(&temporary);
+        let copy = Self { sled: open_sled(&temporary)?, cipher: cipher.clone() };
+        let copied = self.copy_to(&copy);
+        drop((self, copy));
+        copied.inspect_err(|_| remove(&temporary))?;
+        remove(dir);
+        std::fs::rename(temporary, dir).map_err(sled::Error::Io)?;
+        Ok(Self { sled: open_sled(dir)?, cipher })
+    }
+
+    fn copy_to(&self, copy: &Self) -> Result<()> {
+        let has_same_key = Arc::ptr_eq(&self.cipher, &copy.cipher);
         for entry in self.sled.iter() {
-            let ((place, value), mut batch) = (entry?, sled::Batch::default());
-            match (place.first(), place.strip_suffix(&0_u32.to_be_bytes())) {
-                (Some(&TIMES), _) => batch.insert(&place, value),
-                (_, Some(key)) => {
-                    other.put(&mut batch, key, &self.get(key)?.unwrap_or_default());
-                }
-                (_, None) => continue,
+            let (place, value) = entry?;
+            if has_same_key || place.starts_with(&[TIMES]) {
+                copy.sled.insert(place, value)?;
+            } else if let Some(key) = place.strip_suffix(&0_u32.to_be_bytes()) {
+                let mut batch = sled::Batch::default();
+                copy.put(&mut batch, key, &self.get(key)?.unwrap_or_default());
+                copy.sled.apply_batch(batch)?;
             }
-            other.sled.apply_batch(batch)?;
         }
-        other.commit(sled::Batch::default(), &self.summary()?.unwrap_or_default())?;
-        Ok(other.sled.flush().map(drop)?)
+        copy.commit(sled::Batch::default(), &self.summary()?.unwrap_or_default())?;
+        Ok(copy.sled.flush().map(drop)?)
     }
 
     /// Applies a batch together with the summary that results from it.

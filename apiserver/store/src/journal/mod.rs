@@ -140,7 +140,7 @@ impl Journal {
     /// Records that a snapshot has replaced the state. Call it before the view is published.
     pub(crate) fn skip_to(&self, revision: u64) {
         if let Some(queue) = &self.queue {
-            queue.lock().skip_to(revision);
+            queue.lock().skip_to(revision, stamp::now());
             let _ = self.tasks.send(Task::WriteSoon);
         }
     }

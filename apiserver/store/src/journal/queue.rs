@@ -24,12 +24,14 @@ pub(super) struct Run {
     pub(super) through: u64,
     /// Why revisions up to `after` may be missing. `None` if the journal's thread has taken them.
     pub(super) reason: Option<GapReason>,
+    /// When the snapshot arrived, if the run starts with one.
+    pub(super) installed: Option<Micros>,
     pub(super) entries: VecDeque<Entry>,
 }
 
 impl Run {
     fn new(after: u64, reason: Option<GapReason>) -> Self {
-        Self { after, through: after, reason, entries: VecDeque::new() }
+        Self { after, through: after, reason, installed: None, entries: VecDeque::new() }
     }
 }
 
@@ -83,8 +85,8 @@ impl Queue {
     }
 
     /// Continues after the revision of a snapshot that has replaced the state.
-    pub(super) fn skip_to(&mut self, revision: u64) {
-        let next = Run::new(revision, Some(GapReason::Snapshot));
+    pub(super) fn skip_to(&mut self, revision: u64, now: Micros) {
+        let next = Run { installed: Some(now), ..Run::new(revision, Some(GapReason::Snapshot)) };
         self.ended.push_back(std::mem::replace(&mut self.current, next));
         if self.ended.len() > MAX_RUNS {
             self.drop_oldest();

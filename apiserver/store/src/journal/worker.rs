@@ -4,7 +4,7 @@
 //! is damaged, was encrypted with an unknown key, or belongs to another cluster.
 
 use super::Task;
-use super::database::{Database, Summary, open_sled};
+use super::database::{Database, Summary, open_sled, remove};
 use super::migrate::{ARCHIVE_DIR, migrate};
 use super::queue::{Queue, Run};
 use super::types::{GapReason, JournalError, Result};
@@ -17,7 +17,7 @@ use crate::metrics::add;
 use crate::stamp::{self, Micros};
 use crate::view::View;
 use parking_lot::Mutex;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -25,7 +25,6 @@ use std::time::{Duration, Instant};
 
 /// The journal's directory in `history/`, named after its format version. All other entries there are removed.
 const DIR: &str = "4";
-const COPY_DIR: &str = "reencrypting";
 /// How long a change may wait for a batch. The database is also opened this long after the start, so that it does not
 /// slow down the start.
 const WRITE_DELAY: Duration = Duration::from_secs(3);
@@ -124,8 +123,9 @@ impl Worker {
             }
         }
         writer.trim(self.retention, now)?;
+        writer = writer.compact(&self.history_dir().join(DIR), self.retention)?;
         metrics.journal_start.store(writer.summary.start.time as u64, Ordering::Relaxed);
-        let Writer { database, summary } = self.writer.insert(writer);
+        let Writer { database, summary, .. } = self.writer.insert(writer);
         Ok((database.clone(), summary.clone()))
     }
 
@@ -144,7 +144,7 @@ impl Worker {
             Some(summary) if summary.cluster_id == self.cluster_id || summary.last < after => {
                 self.remove_other_formats();
                 let summary = Summary { cluster_id: self.cluster_id, ..summary };
-                return Ok(Writer { database, summary });
+                return Ok(Writer::new(database, summary));
             }
             Some(_) => GapReason::Restored,
             None if database.has_summary()? => GapReason::KeyReplaced,
@@ -164,13 +164,7 @@ impl Worker {
         if former.summary()?.is_none() {
             return Ok(Database { cipher: self.cipher.clone(), ..former });
         }
-        let (dir, temporary) = (self.history_dir().join(DIR), self.history_dir().join(COPY_DIR));
-        remove(&temporary);
-        former.copy_to(&Database { sled: open_sled(&temporary)?, cipher: self.cipher.clone() })?;
-        drop(former);
-        remove(&dir);
-        std::fs::rename(temporary, dir).map_err(sled::Error::Io)?;
-        self.open_database()
+        former.rewrite(&self.history_dir().join(DIR), self.cipher.clone())
     }
 
     fn open_database(&self) -> Result<Database> {
@@ -183,7 +177,7 @@ impl Worker {
     }
 
     fn empty(&self, database: Database) -> Writer {
-        Writer { database, summary: Summary { cluster_id: self.cluster_id, ..Summary::default() } }
+        Writer::new(database, Summary { cluster_id: self.cluster_id, ..Summary::default() })
     }
 
     /// Fills a new journal from the archive of an earlier release, if there is one.
@@ -211,20 +205,9 @@ impl Worker {
         remove(&self.history_dir().join(DIR));
     }
 
-    /// Removes the archive, which has the values of Secrets.
+    /// Removes the archive, which has the values of Secrets, and an unfinished copy.
     fn remove_other_formats(&self) {
         let entries = std::fs::read_dir(self.history_dir()).into_iter().flatten().flatten();
         entries.filter(|entry| entry.file_name() != DIR).for_each(|entry| remove(&entry.path()));
-    }
-}
-
-fn remove(path: &Path) {
-    let removed = match std::fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => std::fs::remove_dir_all(path),
-        Ok(_) => std::fs::remove_file(path),
-        Err(_) => return,
-    };
-    if let Err(error) = removed {
-        tracing::warn!(path = %path.display(), %error, "failed to remove an outdated history");
     }
 }

@@ -6,13 +6,15 @@ use super::queue::Run;
 use super::record::{Entry, Record};
 use super::types::{Gap, GapReason, Result, Start};
 use crate::stamp::Micros;
+use std::path::Path;
 use std::time::Duration;
 
 /// Beyond this number, the two oldest gaps are merged.
 const MAX_GAPS: usize = 64;
-/// sled reclaims a part of its file only once half of it is obsolete, and needs spare parts for that. Records may
-/// therefore take only the size limit divided by this.
-const SPACE_AMPLIFICATION: u64 = 3;
+/// The shares of the size limit, in percent, for the records and for sled's files. The files are two to three times as
+/// large as the records, and the rest is for the copy that replaces them when they exceed their share.
+const RECORDS_PERCENT: u64 = 22;
+const FILES_PERCENT: u64 = 65;
 /// Bounds the size of a batch of removals.
 const MAX_REMOVED_RECORDS: usize = 256;
 
@@ -40,9 +42,27 @@ impl Default for Retention {
 pub(super) struct Writer {
     pub(super) database: Database,
     pub(super) summary: Summary,
+    /// The size of the files after the last compaction.
+    compacted_bytes: u64,
 }
 
 impl Writer {
+    pub(super) fn new(database: Database, summary: Summary) -> Self {
+        Self { database, summary, compacted_bytes: 0 }
+    }
+
+    /// Replaces the database in `dir` with a copy if its files have grown too large. sled's own cleanup falls behind
+    /// under a steady load, and hardly ever shrinks a file.
+    pub(super) fn compact(self, dir: &Path, retention: Retention) -> Result<Self> {
+        let max_bytes = retention.max_bytes / 100 * FILES_PERCENT;
+        if self.database.sled.size_on_disk()? <= max_bytes.max(self.compacted_bytes * 5 / 4) {
+            return Ok(self);
+        }
+        let cipher = self.database.cipher.clone();
+        let database = self.database.rewrite(dir, cipher)?;
+        Ok(Self { compacted_bytes: database.sled.size_on_disk()?, database, summary: self.summary })
+    }
+
     /// Appends the changes that the journal does not have yet. Returns whether they follow a gap.
     pub(super) fn append(&mut self, run: Run, now: Micros) -> Result<bool> {
         let summary = &mut self.summary;
@@ -52,7 +72,8 @@ impl Writer {
         }
         let mut entries = Vec::from(run.entries);
         entries.retain(|entry| entry.event.revision > summary.last);
-        let resumed = entries.first().map_or(now, |entry| entry.time).max(summary.last_time);
+        let resumed = entries.first().map(|entry| entry.time).or(run.installed);
+        let resumed = resumed.unwrap_or(now).max(summary.last_time);
         let (follows_gap, has_records) = (run.after > summary.last, summary.bytes > 0);
         if follows_gap {
             summary.add_gap(run.after, resumed, run.reason.unwrap_or(GapReason::WriteFailed));
@@ -87,7 +108,7 @@ impl Writer {
     /// Removes the oldest records until the journal is within its limits.
     pub(super) fn trim(&mut self, retention: Retention, now: Micros) -> Result<()> {
         let max_age = Micros::try_from(retention.max_age.as_micros()).unwrap_or(Micros::MAX);
-        let max_bytes = retention.max_bytes / SPACE_AMPLIFICATION;
+        let max_bytes = retention.max_bytes / 100 * RECORDS_PERCENT;
         loop {
             let (mut batch, before) = (sled::Batch::default(), self.summary.start);
             for found in self.database.sled.scan_prefix([TIMES]).take(MAX_REMOVED_RECORDS) {

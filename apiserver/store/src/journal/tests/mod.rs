@@ -75,7 +75,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let sled = open_sled(&dir.path().join("history")).unwrap();
         let database = Database { sled, cipher: cipher(dir.path()) };
-        let writer = Writer { database, summary: Summary::default() };
+        let writer = Writer::new(database, Summary::default());
         let queue = Queue::new(0, GapReason::NotRecorded);
         Self { state: State::default(), queue, writer, now: 1000 * SECOND, dir }
     }
@@ -95,7 +95,7 @@ impl Fixture {
     fn miss(&mut self, writes: Vec<Write>) {
         self.now += SECOND;
         self.state.apply(stamped(writes, self.now), u64::MAX);
-        self.queue.skip_to(self.state.root.revision);
+        self.queue.skip_to(self.state.root.revision, self.now);
     }
 
     fn view(&self) -> View {

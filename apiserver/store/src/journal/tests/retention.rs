@@ -40,20 +40,30 @@ fn old_changes_and_their_gaps_expire() {
 #[test]
 fn the_files_stay_within_the_size_limit() {
     const MAX_BYTES: u64 = 12 << 20;
+    /// sled's file grows in steps of 512 KiB, which matters at this size.
+    const SEGMENTS_BYTES: u64 = 2 << 20;
     let (mut fixture, mut seed) = (Fixture::new(), 1);
     let retention = Retention { max_bytes: MAX_BYTES, ..Retention::default() };
-    for _ in 0..100 {
+    let (dir, mut compactions) = (fixture.dir.path().join("history"), 0);
+    for _ in 0..70 {
         for n in 0..10 {
             let noise = (0..512).map(|_| format!("{:016x}", splitmix::next(&mut seed)));
             fixture.apply(vec![put(&pod(&format!("p{n}")), noise.collect::<String>())]);
         }
         fixture.read();
         fixture.writer.trim(retention, fixture.now).unwrap();
-        let sled = &fixture.writer.database.sled;
-        sled.flush().unwrap();
-        assert!(sled.size_on_disk().unwrap() <= MAX_BYTES, "{:?}", sled.size_on_disk());
+        let size = |writer: &Writer| writer.database.sled.size_on_disk().unwrap();
+        let before = size(&fixture.writer);
+        fixture.writer = fixture.writer.compact(&dir, retention).unwrap();
+        let after = size(&fixture.writer);
+        let peak = if after < before { before + after } else { after };
+        assert!(peak <= MAX_BYTES + SEGMENTS_BYTES, "{before} and {after}");
+        compactions += u32::from(after < before);
     }
-    let start = fixture.read().coverage().start;
+    assert!(compactions > 0);
+    let reader = fixture.read();
+    let start = reader.coverage().start;
+    assert_eq!(reader.view_at(&Scope::all("pods"), start.revision).unwrap().resources()[0].1, 10);
     assert_eq!(start.reason, Some(GapReason::MaxSize));
-    assert!((500..900).contains(&start.revision), "{start:?}");
+    assert!((400..600).contains(&start.revision), "{start:?}");
 }
