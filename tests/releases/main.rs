@@ -16,7 +16,7 @@ const RELEASES: &[(&str, &[Test])] = &[
     // The last release that did not bind claims.
     ("8891ca8", &[RESUMES, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
     // The last release without `revision-times.json`.
-    ("a5b6d45", &[RESUMES, IS_RESTORED]),
+    ("a5b6d45", &[RESUMES, IS_RESTORED, ("its_changes_are_in_the_history", has_history)]),
 ];
 const RESUMES: Test = ("its_cluster_resumes", resumes);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);
@@ -87,6 +87,18 @@ fn binds_claims(stored: &Stored) {
     cluster.rkubectl(&["rollout", "status", "statefulset/waiting", "--timeout=60s"]).ok();
     let claim = ["pvc", "data-waiting-0"];
     assert_eq!(cluster.get(&claim, "{.status.phase} {.spec.storageClassName}"), "Bound local");
+    cluster.stop_and_check_cleanup();
+}
+
+fn has_history(stored: &Stored) {
+    let cluster = cluster_of(stored);
+    cluster.up();
+    cluster.rkubectl(&["label", "configmap", "kept", "release=next"]).ok();
+    let history = cluster.rkubectl(&["history", "configmap/kept"]).ok();
+    for text in ["<unknown>", "data.second: added two", "kubernetes-admin"] {
+        assert!(history.contains(text), "{text} is missing:\n{history}");
+    }
+    assert!(!cluster.data_dir().join("server/history/3").exists(), "it has the values of Secrets");
     cluster.stop_and_check_cleanup();
 }
 

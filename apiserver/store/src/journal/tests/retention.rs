@@ -37,33 +37,34 @@ fn old_changes_and_their_gaps_expire() {
     assert_eq!((fixture.writer.summary.bytes, fixture.writer.database.sled.len()), (0, 1));
 }
 
+/// Enforces a size limit as the journal's thread does, and returns the size of the files.
+fn enforce(mut fixture: Fixture, max_bytes: u64) -> (Fixture, u64) {
+    let retention = Retention { max_bytes, ..Retention::default() };
+    fixture.read();
+    fixture.writer.trim(retention, fixture.now).unwrap();
+    let dir = fixture.dir.path().join("history");
+    fixture.writer = fixture.writer.compact(&dir, retention).unwrap();
+    let size = fixture.writer.database.sled.size_on_disk().unwrap();
+    (fixture, size)
+}
+
 #[test]
-fn the_files_stay_within_the_size_limit() {
+fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
     const MAX_BYTES: u64 = 12 << 20;
-    /// sled's file grows in steps of 512 KiB, which matters at this size.
-    const SEGMENTS_BYTES: u64 = 2 << 20;
-    let (mut fixture, mut seed) = (Fixture::new(), 1);
-    let retention = Retention { max_bytes: MAX_BYTES, ..Retention::default() };
-    let (dir, mut compactions) = (fixture.dir.path().join("history"), 0);
+    let (mut fixture, mut seed, mut size) = (Fixture::new(), 1, 0);
     for _ in 0..70 {
         for n in 0..10 {
             let noise = (0..512).map(|_| format!("{:016x}", splitmix::next(&mut seed)));
             fixture.apply(vec![put(&pod(&format!("p{n}")), noise.collect::<String>())]);
         }
-        fixture.read();
-        fixture.writer.trim(retention, fixture.now).unwrap();
-        let size = |writer: &Writer| writer.database.sled.size_on_disk().unwrap();
-        let before = size(&fixture.writer);
-        fixture.writer = fixture.writer.compact(&dir, retention).unwrap();
-        let after = size(&fixture.writer);
-        let peak = if after < before { before + after } else { after };
-        assert!(peak <= MAX_BYTES + SEGMENTS_BYTES, "{before} and {after}");
-        compactions += u32::from(after < before);
+        (fixture, size) = enforce(fixture, MAX_BYTES);
+        assert!(size <= MAX_BYTES, "{size}");
     }
-    assert!(compactions > 0);
+    let (mut fixture, lowered) = enforce(fixture, MAX_BYTES / 4);
+    assert!(lowered <= MAX_BYTES / 4 && size > MAX_BYTES / 4, "from {size} to {lowered}");
     let reader = fixture.read();
     let start = reader.coverage().start;
-    assert_eq!(reader.view_at(&Scope::all("pods"), start.revision).unwrap().resources()[0].1, 10);
     assert_eq!(start.reason, Some(GapReason::MaxSize));
-    assert!((400..600).contains(&start.revision), "{start:?}");
+    assert!((600..700).contains(&start.revision), "{start:?}");
+    assert_eq!(reader.view_at(&Scope::all("pods"), start.revision).unwrap().resources()[0].1, 10);
 }
