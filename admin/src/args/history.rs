@@ -7,7 +7,7 @@ use std::time::Duration;
 
 const HEADING: &str = "History";
 /// Below this size, the database's fixed overhead would exceed the limit.
-const MIN_SIZE: i64 = 32 << 20;
+const MIN_SIZE: i64 = 128 << 20;
 
 /// The retention of the history.
 #[derive(Clone, Debug, Args)]
@@ -17,7 +17,7 @@ pub struct HistoryLimits {
     #[arg(long, env = "RKUBE_HISTORY_MAX_AGE", value_name = "DURATION", default_value = "7d")]
     #[arg(help_heading = HEADING, value_parser = parse_age)]
     pub history_max_age: Duration,
-    /// Disk space for this member's history of changes, at least 32Mi; the oldest changes are
+    /// Disk space for this member's history of changes, at least 128Mi; the oldest changes are
     /// removed first
     #[arg(long, env = "RKUBE_HISTORY_MAX_SIZE", value_name = "SIZE", default_value = "512Mi")]
     #[arg(help_heading = HEADING, value_parser = parse_size)]
@@ -45,7 +45,7 @@ fn parse_age(text: &str) -> Result<Duration, String> {
 fn parse_size(text: &str) -> Result<u64, String> {
     match Quantity::parse(text).map(|size| size.value()) {
         Ok(bytes @ MIN_SIZE..) => Ok(bytes as u64),
-        Ok(_) => Err("must be at least 32Mi; --history-max-age 0 disables the history".into()),
+        Ok(_) => Err("must be at least 128Mi; --history-max-age 0 disables the history".into()),
         Err(_) => Err("expected a size such as 512Mi or 2Gi".into()),
     }
 }

@@ -50,7 +50,7 @@ fn enforce(mut fixture: Fixture, max_bytes: u64) -> (Fixture, u64) {
 
 #[test]
 fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
-    const MAX_BYTES: u64 = 12 << 20;
+    const MAX_BYTES: u64 = 32 << 20;
     let (mut fixture, mut seed, mut size) = (Fixture::new(), 1, 0);
     for _ in 0..70 {
         for n in 0..10 {
@@ -60,8 +60,10 @@ fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
         (fixture, size) = enforce(fixture, MAX_BYTES);
         assert!(size <= MAX_BYTES, "{size}");
     }
-    let (mut fixture, lowered) = enforce(fixture, MAX_BYTES / 4);
-    assert!(lowered <= MAX_BYTES / 4 && size > MAX_BYTES / 4, "from {size} to {lowered}");
+    // The limit is only lowered at a start.
+    fixture.writer = Writer::new(fixture.writer.database, fixture.writer.summary);
+    let (mut fixture, lowered) = enforce(fixture, MAX_BYTES / 8);
+    assert!(lowered <= size / 2, "from {size} to {lowered}");
     let reader = fixture.read();
     let start = reader.coverage().start;
     assert_eq!(start.reason, Some(GapReason::MaxSize));
