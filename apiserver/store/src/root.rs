@@ -48,6 +48,14 @@ impl Root {
         self.resources.get_mut(&key.resource)?.remove(&key.namespace, &key.name)
     }
 
+    /// Sets the object at a key, or removes it if `object` is `None`.
+    pub(crate) fn set(&mut self, key: &Key, object: Option<Arc<Object>>) {
+        match object {
+            Some(object) => drop(self.put(object)),
+            None => drop(self.remove(key)),
+        }
+    }
+
     /// All objects in key order.
     #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = Arc<Object>> + use<> {

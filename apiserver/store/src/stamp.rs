@@ -5,6 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// A time in microseconds since 1970.
 pub type Micros = i64;
 
+/// The journal replaces a stamp's time by the local time if it is further ahead of this member's clock.
+pub(crate) const MAX_CLOCK_SKEW: Micros = 60_000_000;
+
 /// The time and the author of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {

@@ -434,7 +434,7 @@ mod tests {
                     let object = (event.kind == crate::EventKind::Put).then(|| event.object.clone());
                     let known = watched.root.get(&event.object.key).map(|o| o.revision);
                     prop_assert_eq!(known, event.previous.as_ref().map(|o| o.revision));
-                    crate::view_cache::set_object(&mut watched.root, &event.object.key, object);
+                    watched.root.set(&event.object.key, object);
                 }
                 watched.root.revision = state.root.revision;
                 check(&watched, &model)?;

@@ -8,7 +8,6 @@ use crate::driver::shared::Shared;
 use crate::error::{Compacted, ViewError};
 use crate::event::Event;
 use crate::journal::{JournalError, JournalHandle};
-use crate::object::Key;
 use crate::root::Root;
 use crate::view::View;
 use parking_lot::Mutex;
@@ -118,16 +117,8 @@ async fn from_journal(
 fn undo_events(current: &Root, events: &[Arc<Event>], revision: u64) -> Root {
     let mut root = current.clone();
     for event in events.iter().rev() {
-        set_object(&mut root, &event.object.key, event.previous.clone());
+        root.set(&event.object.key, event.previous.clone());
     }
     root.revision = revision;
     root
-}
-
-/// Sets the object at a key, or removes it if `object` is `None`.
-pub(crate) fn set_object(root: &mut Root, key: &Key, object: Option<Arc<crate::object::Object>>) {
-    match object {
-        Some(object) => drop(root.put(object)),
-        None => drop(root.remove(key)),
-    }
 }

@@ -5,9 +5,9 @@
 //! changes of that resource up to that revision, and `m` the range of revisions that is complete.
 
 use super::database::{Database, damaged, key, number, open_sled};
-use super::is_omitted;
 use super::queue::Run;
 use super::record::Entry;
+use super::resources::is_omitted;
 use super::types::{GapReason, Result, Start};
 use super::writer::Writer;
 use crate::codec::{Interner, Reader};
@@ -16,7 +16,6 @@ use crate::object::{Key, Object};
 use crate::root::Root;
 use crate::stamp::Micros;
 use crate::view::View;
-use crate::view_cache::set_object;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -51,7 +50,7 @@ pub(super) fn migrate(
     let mut root = Root::clone(&view.0);
     let events = run.entries.iter().rev().map(|entry| &entry.event);
     for event in events.filter(|event| event.revision <= view.revision()) {
-        set_object(&mut root, &event.object.key, event.previous.clone());
+        root.set(&event.object.key, event.previous.clone());
     }
     let (mut undo, mut names, mut bytes) = (Undo::new(), Interner::default(), 0);
     for record in archive.sled.range(key(CHANGES, [since + 1])..key(CHANGES + 1, [])).rev() {
@@ -99,7 +98,7 @@ fn convert(undo: Undo, root: &mut Root, writer: &mut Writer, time: Micros) -> Re
                 (None, Some(before)) => Event::delete(before.at_revision(revision).into(), before),
                 _ => return Err(damaged("the archive does not match the current state")),
             };
-            set_object(root, &key, before);
+            root.set(&key, before);
             entries.push(Entry { event: Arc::new(event), time });
         }
     }

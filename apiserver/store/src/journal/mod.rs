@@ -13,6 +13,7 @@ mod migrate;
 mod queue;
 mod reader;
 mod record;
+mod resources;
 mod secrets;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ mod writer;
 pub(crate) use database::allocate_early;
 pub(crate) use queue::Queue;
 pub use reader::JournalReader;
+pub(crate) use resources::is_confidential;
 pub use types::{
     Change, Coverage, Gap, GapReason, JournalError, Operation, Selector, Start, Versions,
 };
@@ -33,47 +35,20 @@ use crate::config::StoreConfig;
 use crate::driver::shared::Shared;
 use crate::error::StoreError;
 use crate::event::Event;
-use crate::stamp::{self, Micros};
+use crate::stamp;
 use crate::view::View;
-use database::{Database, Summary};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, oneshot};
 use types::Result;
-use worker::Worker;
+use worker::{Task, Worker};
 
 /// This many queued bytes are written without further delay.
 const WRITE_BATCH_BYTES: usize = 4 << 20;
 /// Further queries wait, which bounds the threads and the memory of queries.
 const MAX_QUERIES: usize = 4;
-/// A stamp that is further ahead of this member's clock is replaced by the local time.
-const MAX_CLOCK_SKEW: Micros = 60_000_000;
-
-/// The API server's records of the cluster's private keys.
-const SHARED_KEYS: &str = "sharedkeys";
-/// Leases change every few seconds and explain nothing.
-const LEASES: &str = "leases.coordination.k8s.io";
-
-fn is_omitted(resource: &str) -> bool {
-    matches!(resource, LEASES | SHARED_KEYS)
-}
-
-/// True if objects of the resource have bytes that must not enter the journal.
-pub(crate) fn is_confidential(resource: &str) -> bool {
-    matches!(resource, secrets::RESOURCE | SHARED_KEYS)
-}
-
-enum Task {
-    /// The first changes are queued.
-    WriteSoon,
-    /// A batch is queued.
-    Write,
-    /// Write the queue for a query.
-    Read(oneshot::Sender<Result<(Database, Summary)>>),
-    Close,
-}
 
 /// The driver's side of the journal. Dropping it writes the queue and stops the thread.
 pub(crate) struct Journal {

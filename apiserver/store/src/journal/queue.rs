@@ -4,10 +4,10 @@
 //! which are the ones that a crash may have kept from the journal.
 
 use super::record::Entry;
+use super::resources::is_omitted;
 use super::types::GapReason;
-use super::{MAX_CLOCK_SKEW, is_omitted};
 use crate::event::Event;
-use crate::stamp::Micros;
+use crate::stamp::{MAX_CLOCK_SKEW, Micros};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -5,13 +5,14 @@
 //! gap is an error, except for a single object whose versions prove it.
 
 use super::database::{BODIES, Database, HEADS, INDEX, Summary, TIMES, damaged, key, number};
+use super::index;
 use super::record::{Head, read_versions};
-use super::secrets::{self, Secret};
+use super::resources::{SECRETS, is_omitted};
+use super::secrets::Secret;
 use super::types::{Change, Coverage, Gap, JournalError, Result, Selector, Versions};
-use super::{MAX_CLOCK_SKEW, index, is_omitted};
 use crate::object::{Key, Object, Scope};
 use crate::root::Root;
-use crate::stamp::{self, Micros};
+use crate::stamp::{self, MAX_CLOCK_SKEW, Micros};
 use crate::view::View;
 use std::cell::RefCell;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
@@ -180,7 +181,7 @@ impl JournalReader {
     pub(crate) fn exact_root(&self, resource: &str, revision: u64) -> Result<Option<Root>> {
         let scope = Scope::all(resource);
         let replaced = self.replaced_since(&scope, revision)?;
-        if resource == secrets::RESOURCE && !replaced.resources.is_empty() {
+        if resource == SECRETS && !replaced.resources.is_empty() {
             return Ok(None);
         }
         let mut root = Root { revision, ..Root::clone(&self.view.0) };
@@ -229,7 +230,7 @@ impl JournalReader {
 
 fn redacted(object: Arc<Object>) -> Arc<Object> {
     match &*object.key.resource {
-        secrets::RESOURCE => Arc::new(Secret::parse(&object).redacted()),
+        SECRETS => Arc::new(Secret::parse(&object).redacted()),
         _ => object,
     }
 }

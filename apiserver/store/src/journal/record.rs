@@ -5,7 +5,8 @@
 //! An object is copied as it is in memory, as its difference from a base ([`crate::text`]), and each base is stored
 //! once per record. Most writes therefore cost the journal a few hundred bytes and no decompression.
 
-use super::secrets::{self, Secret};
+use super::resources::SECRETS;
+use super::secrets::Secret;
 use super::types::{Change, Operation, Versions};
 use crate::codec::{
     CodecError, Reader, put_author, put_bytes, put_count, put_header, put_key, put_u64,
@@ -88,7 +89,7 @@ impl Record {
         let after = (event.kind == EventKind::Put).then_some(&*event.object);
         let objects = [event.previous.as_deref(), after];
         let mut changed = <[Vec<String>; 2]>::default();
-        if &*event.object.key.resource == secrets::RESOURCE {
+        if &*event.object.key.resource == SECRETS {
             let secrets = objects.map(|object| object.map(Secret::parse));
             if let [Some(before), Some(after)] = &secrets {
                 changed = before.changed(after);

@@ -7,7 +7,6 @@
 use crate::object::{NewObject, Object};
 use serde_json::{Map, Value, json};
 
-pub(super) const RESOURCE: &str = "secrets";
 const KEPT_FIELDS: [&str; 6] = ["apiVersion", "kind", "metadata", "type", "immutable", "data"];
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const DATA: &str = "/data";

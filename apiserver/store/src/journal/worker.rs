@@ -3,7 +3,6 @@
 //! After an I/O error the database is reopened, and the changes that were lost become a gap. It is deleted only if it
 //! is damaged, was encrypted with an unknown key, or belongs to another cluster.
 
-use super::Task;
 use super::database::{Database, Summary, open_sled, remove};
 use super::migrate::{ARCHIVE_DIR, migrate};
 use super::queue::{Queue, Run};
@@ -22,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// The journal's directory in `history/`, named after its format version. All other entries there are removed.
 const DIR: &str = "4";
@@ -30,6 +30,16 @@ const DIR: &str = "4";
 const WRITE_DELAY: Duration = Duration::from_secs(3);
 /// How often the retention is enforced, and `on_idle` is called, when there are no changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) enum Task {
+    /// The first changes are queued.
+    WriteSoon,
+    /// A batch is queued.
+    Write,
+    /// Write the queue for a query.
+    Read(oneshot::Sender<Result<(Database, Summary)>>),
+    Close,
+}
 
 pub(super) struct Worker {
     pub(super) store_dir: PathBuf,
