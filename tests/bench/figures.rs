@@ -12,6 +12,7 @@ mod builds;
 mod connection;
 mod cri;
 mod dns;
+mod explain;
 mod fairness;
 mod ingress;
 mod kv;
@@ -111,6 +112,8 @@ const GROUPS: &[Group] = &[
     group("large-pods", false, || show(large::cluster(10_000, 100))),
     group("workloads", false, || show(workloads::thousand_pods())),
     group("workloads-ended", false, || show(workloads::finished_jobs())),
+    group("explain", false, || show(explain::commands())),
+    group("history", false, || show(explain::write_cost())),
     group("scheduler", false, || show(scheduler::alone::decisions())),
     group("scheduler-api", false, || show(scheduler::through_api::bound())),
     group("kv-puts", false, kv::puts),

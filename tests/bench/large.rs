@@ -139,7 +139,7 @@ async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec
     taken.try_iter().collect()
 }
 
-fn deployment(index: usize, replicas: u32) -> Value {
+pub fn deployment(index: usize, replicas: u32) -> Value {
     let name = format!("web-{index}");
     let resources = json!({"requests": {"cpu": "10m", "memory": "16Mi"}});
     json!({"metadata": {"name": name}, "spec": {
