@@ -35,6 +35,7 @@ mod lost_nodes;
 mod machine;
 mod node;
 mod operations;
+mod plan;
 mod pod_fields;
 mod pod_network;
 mod policies;
@@ -130,6 +131,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("docker_volumes", docker_volumes::TESTS),
         ("builds", builds::TESTS),
         ("compose", compose::TESTS),
+        ("plan", plan::TESTS),
         ("ingress", ingress::TESTS),
         ("gateway", gateway::TESTS),
         ("why", why::TESTS),
