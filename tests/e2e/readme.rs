@@ -16,6 +16,8 @@ enum Outcome {
     Succeeds,
     /// It succeeds once the cluster has caught up with the examples before it.
     Eventually,
+    /// It exits with 1, like `diff`.
+    Differs,
     /// It runs until the user presses Ctrl-C.
     Interrupted,
 }
@@ -34,7 +36,11 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl set image", Outcome::Succeeds, "image updated"),
     ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
     ("rkubectl rollout undo", Outcome::Succeeds, "rolled back"),
-    ("rkubectl why", Outcome::Succeeds, "/web"),
+    ("rkubectl plan", Outcome::Differs, "spec.replicas: 10 -> 3"),
+    ("rkubectl set image", Outcome::Succeeds, "image updated"),
+    ("rkubectl why", Outcome::Eventually, "web=registry.rkube.local/web:1"),
+    ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/wbe:1"),
+    ("rkubectl undo", Outcome::Succeeds, "restored"),
     ("rkube node kill", Outcome::Succeeds, ""),
     ("rkube node start", Outcome::Succeeds, ""),
     ("rkubectl delete -f", Outcome::Succeeds, "\"web\" deleted"),
@@ -87,7 +93,8 @@ fn check(cluster: &Cluster, dir: &Path, line: &str, end: Outcome, expected: &str
         let Some(status) = status else {
             return (end == Outcome::Interrupted && matches).then_some(());
         };
-        if end != Outcome::Interrupted && status.success() && matches {
+        let code = i32::from(end == Outcome::Differs);
+        if end != Outcome::Interrupted && status.code() == Some(code) && matches {
             return Some(());
         }
         assert!(end == Outcome::Eventually, "{line} ended with {status}:\n{output}");
