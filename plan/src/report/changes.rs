@@ -76,7 +76,9 @@ pub fn of_user(outcome: &Outcome) -> Vec<Edit> {
                 diff: Diff::default(),
             });
         };
-        let diff = Diff::between(&object::json(&old), &object::json(&new));
+        let mut diff = Diff::between(&object::json(&old), &object::json(&new));
+        // The server derives these labels of a Job from its UID.
+        diff.fields.retain(|field| !field.path.contains("controller-uid"));
         let action = if is_same(&new) { Action::Update } else { Action::Replace };
         let edit = Edit { action, object: new, before: Some(old), diff };
         (action == Action::Replace || !edit.diff.is_empty()).then_some(edit)

@@ -20,7 +20,11 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         };
         volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
     };
-    let capacity = |of: &Value| of["capacity"]["storage"].as_str().map(str::to_owned);
+    // A volume of the directory class has no size limit, so its capacity means nothing.
+    let capacity = |object: &Value, part: &str| {
+        let size = object[part]["capacity"]["storage"].as_str().map(str::to_owned);
+        size.filter(|_| object["spec"]["storageClassName"] != rkube_api::docker::DIRECTORY_CLASS)
+    };
 
     let mut listed = HashSet::new();
     for claim in deleted(outcome, |key: &Key| *key.resource == *CLAIMS) {
@@ -30,7 +34,7 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         let entry = DeletedVolume {
             claim: Some(reference(&claim)),
             volume: volume.map(str::to_owned),
-            capacity: capacity(&value["status"]),
+            capacity: capacity(&value, "status"),
             data_deleted: volume.is_some_and(deletes_data),
             deferred: version_in(&outcome.end, &claim).is_some(),
         };
@@ -43,7 +47,7 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         let entry = DeletedVolume {
             claim: None,
             volume: Some(volume.key.name.to_string()),
-            capacity: capacity(&object::json(&volume)["spec"]),
+            capacity: capacity(&object::json(&volume), "spec"),
             data_deleted: deletes_data(&volume.key.name),
             deferred: version_in(&outcome.end, &volume).is_some(),
         };
