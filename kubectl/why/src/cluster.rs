@@ -1,7 +1,6 @@
 //! What a rule can read. Every object that it returns has `apiVersion` and `kind`.
 
 use crate::cache::{Cache, EVENT_REASON, EVENT_SUBJECT, Format, Request, Response};
-use crate::engine::Options;
 use crate::kinds::{self, Kind, escape};
 use crate::nearest::nearest;
 use crate::object::{self, last_seen, name, namespace, text, time};
@@ -16,6 +15,14 @@ use std::cell::RefCell;
 /// The number of lines, and of bytes, that are read from the end of a log.
 const LOG_LINES: u32 = 50;
 const MAX_LOG_BYTES: u32 = 256 << 10;
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The time of the state that the source serves.
+    pub now: Timestamp,
+    /// Whether the source serves the present cluster, with its logs, and not the past or a plan.
+    pub live: bool,
+}
 
 /// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq)]

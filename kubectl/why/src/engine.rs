@@ -1,14 +1,13 @@
 //! Evaluates rules until they have all that they read, and assembles the report.
 
 use crate::cache::{Cache, Request};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Options};
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::kinds::{self, Kind};
 use crate::object::{ObjectRef, controller, list, namespace, text};
 use crate::report::{Hidden, Report, State, Subject};
 use crate::source::{ReadError, Source};
 use crate::{changes, rules};
-use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -29,14 +28,6 @@ const ESSENTIAL: [Kind; 7] = [
     kinds::JOB,
     kinds::SERVICE,
 ];
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The time of the state that the source serves.
-    pub now: Timestamp,
-    /// Whether the source serves the present cluster, with its logs, and not the past or a plan.
-    pub live: bool,
-}
 
 /// Explains objects, each of which has `apiVersion` and `kind`.
 pub async fn explain(source: &impl Source, objects: &[Value], options: &Options) -> Report {

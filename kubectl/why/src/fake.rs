@@ -1,11 +1,10 @@
 //! An API server for tests, which serves a fixed set of objects.
 
-use crate::engine::{self, Options};
 use crate::kinds::{self, Kind};
 use crate::object::{name, namespace, plain, text};
 use crate::report::Report;
 use crate::source::{ReadError, Source};
-use futures::FutureExt;
+use crate::{Options, engine};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 use std::cell::RefCell;

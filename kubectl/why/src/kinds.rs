@@ -68,6 +68,11 @@ impl Kind {
         ALL.iter().find(is_wanted).copied()
     }
 
+    /// The kind of an object, if a rule knows it.
+    pub fn of(object: &serde_json::Value) -> Option<Kind> {
+        Kind::find(object["apiVersion"].as_str()?, object["kind"].as_str()?)
+    }
+
     /// The path of the collection. An empty namespace stands for all namespaces.
     pub fn collection(self, namespace: &str) -> String {
         let root = if self.api_version.contains('/') { "apis" } else { "api" };

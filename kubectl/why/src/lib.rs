@@ -20,8 +20,8 @@ pub mod report;
 pub mod rules;
 pub mod source;
 
-pub use cluster::{Cluster, Read};
-pub use engine::{Options, explain, survey};
+pub use cluster::{Cluster, Options, Read};
+pub use engine::{explain, survey};
 pub use finding::{Diagnosis, Finding, Severity};
 pub use object::ObjectRef;
 pub use remedy::Remedy;

@@ -1,8 +1,7 @@
 //! Reports the requests that the API server denies to a pod, with the role that would allow them.
 
-use super::container::Container;
+use super::case::{Case, Container};
 use super::logs::pattern;
-use super::pod::Case;
 use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds;

@@ -1,5 +1,7 @@
 //! Why a PersistentVolumeClaim is not bound, not expanded or not deleted.
 
+use super::capacity::milli;
+use super::{scheduling, status};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{
@@ -7,8 +9,6 @@ use crate::object::{
     shown, text, time,
 };
 use crate::remedy::Workload;
-use crate::rules::capacity::milli;
-use crate::rules::{generic, scheduling};
 use crate::{Diagnosis, Finding, Remedy, kinds};
 use jiff::SignedDuration;
 use rkube_api::claims::{
@@ -31,7 +31,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     if is_terminating(claim) {
         diagnosis
             .findings
-            .extend(still_used(cluster, claim).or_else(|| generic::stuck_deletion(cluster, claim)));
+            .extend(still_used(cluster, claim).or_else(|| status::stuck_deletion(cluster, claim)));
         diagnosis.in_progress = diagnosis.findings.is_empty();
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);

@@ -1,145 +1,19 @@
 //! Explains each container of a pod by its state, and the failures that come before a container starts.
 
-use super::logs::{excerpt, pattern};
-use super::pod::Case;
+use super::case::{Case, Container, UNPRIVILEGED_USER};
+use super::logs::pattern;
 use super::{crash, image, probe, references};
-use crate::finding::{Diagnosis, Finding, Log};
+use crate::finding::{Diagnosis, Finding};
 use crate::nearest::nearest;
-use crate::object::{counted, duration_text, is_finished, list, name, number, text};
+use crate::object::{counted, duration_text, is_finished, list, name, text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
-use std::fmt;
 
 /// How long an init container may run before it is suspected of waiting in vain.
 const INIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// How long a kubelet may fail to set up a pod. A first attempt often fails for a transient reason.
 const SETUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
-/// The user for an image that specifies none, by the convention of distroless images.
-pub const UNPRIVILEGED_USER: u32 = 65532;
-
-/// A container's spec and status.
-#[derive(Clone, Copy)]
-pub struct Container<'a> {
-    pub spec: &'a Value,
-    pub status: &'a Value,
-    /// Whether the container must finish before the others start. A sidecar does not.
-    pub is_init: bool,
-}
-
-impl<'a> Container<'a> {
-    /// The init containers and containers of a pod.
-    pub fn all(pod: &'a Value) -> impl Iterator<Item = Container<'a>> {
-        let lists =
-            [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")];
-        lists.into_iter().flat_map(move |(specs, statuses)| {
-            list(&pod["spec"][specs]).iter().map(move |spec| {
-                let status =
-                    list(&pod["status"][statuses]).iter().find(|s| s["name"] == spec["name"]);
-                let is_init = specs == "initContainers" && spec["restartPolicy"] != "Always";
-                Container { spec, status: status.unwrap_or(&Value::Null), is_init }
-            })
-        })
-    }
-
-    pub fn name(self) -> &'a str {
-        text(&self.spec["name"])
-    }
-
-    /// The state `waiting`, `running` or `terminated`, or null.
-    pub fn state(self, state: &str) -> &'a Value {
-        &self.status["state"][state]
-    }
-
-    pub fn waiting_reason(self) -> &'a str {
-        text(&self.state("waiting")["reason"])
-    }
-
-    pub fn waiting_message(self) -> &'a str {
-        text(&self.state("waiting")["message"])
-    }
-
-    /// The current or else the previous termination, or null.
-    pub fn last_exit(self) -> &'a Value {
-        match self.state("terminated") {
-            Value::Null => &self.status["lastState"]["terminated"],
-            exit => exit,
-        }
-    }
-
-    pub fn restarts(self) -> i64 {
-        number(&self.status["restartCount"])
-    }
-
-    pub fn limit(self, resource: &str) -> &'a Value {
-        &self.spec["resources"]["limits"][resource]
-    }
-
-    pub fn is_ready(self) -> bool {
-        self.status["ready"] == true
-    }
-
-    pub fn is_running(self) -> bool {
-        !self.state("running").is_null()
-    }
-
-    pub fn has_succeeded(self) -> bool {
-        self.state("terminated")["exitCode"] == 0
-    }
-
-    pub fn is_being_created(self) -> bool {
-        self.status.is_null()
-            || matches!(self.waiting_reason(), "ContainerCreating" | "PodInitializing")
-    }
-
-    /// A field of the container's security context, or else of the pod's.
-    pub fn security(self, pod: &'a Value, field: &str) -> &'a Value {
-        match &self.spec["securityContext"][field] {
-            Value::Null => &pod["spec"]["securityContext"][field],
-            value => value,
-        }
-    }
-
-    /// The log of the current run.
-    pub fn log(self, case: &Case<'_, 'a>) -> Option<&'a str> {
-        case.cluster.log(case.pod, self.name(), false)
-    }
-
-    /// The log of the run that [`Container::last_exit`] describes.
-    pub fn exit_log(self, case: &Case<'_, 'a>) -> Option<&'a str> {
-        let read = |previous| {
-            case.cluster.log(case.pod, self.name(), previous).filter(|log| !log.is_empty())
-        };
-        // The container may have restarted or exited since its status was written.
-        read(self.is_running()).or_else(|| {
-            match case.cluster.is_loading() || self.restarts() == 0 {
-                true => None,
-                false => read(!self.is_running()),
-            }
-        })
-    }
-
-    pub fn excerpt(self, case: &Case, log: Option<&str>) -> Option<Log> {
-        excerpt(name(case.pod), self.name(), log?)
-    }
-
-    /// The newest event about the container with a reason and a part of a message.
-    pub fn event(self, case: &Case<'_, 'a>, reason: &str, part: &str) -> Option<&'a Value> {
-        let field = format!("{{{}}}", self.name());
-        case.events.iter().copied().find(|event| {
-            let path = text(&event["involvedObject"]["fieldPath"]);
-            event["reason"] == reason
-                && text(&event["message"]).contains(part)
-                && (path.is_empty() || path.ends_with(&field))
-        })
-    }
-}
-
-impl fmt::Display for Container<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}container {}", if self.is_init { "init " } else { "" }, self.name())
-    }
-}
 
 /// Examines the containers of a pod that has a node.
 pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {

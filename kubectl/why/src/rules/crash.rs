@@ -1,8 +1,8 @@
 //! Explains why a container terminated: its memory, a probe, a hook, or its exit code and log.
 
-use super::container::{self, Container, mounted_volume};
+use super::case::{Case, Container};
+use super::container::{self, mounted_volume};
 use super::logs::pattern;
-use super::pod::Case;
 use super::probe;
 use crate::finding::Finding;
 use crate::kinds;

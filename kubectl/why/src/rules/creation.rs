@@ -1,5 +1,6 @@
 //! Explains why admission rejects the pods of a workload.
 
+use super::case::UNPRIVILEGED_USER;
 use super::logs::pattern;
 use super::quota;
 use super::references::missing_by_field;
@@ -106,7 +107,7 @@ fn pod_security(workload: &Workload, level: &str, violations: &str) -> Finding {
     let spec = workload.pod_spec();
     let has_user = |holder: &Value| !holder["securityContext"]["runAsUser"].is_null();
     if context["runAsNonRoot"] == true && !has_user(spec) && !containers(spec).any(has_user) {
-        context["runAsUser"] = super::container::UNPRIVILEGED_USER.into();
+        context["runAsUser"] = UNPRIVILEGED_USER.into();
     }
     let lists =
         ["initContainers", "containers"].into_iter().filter(|field| !list(&spec[field]).is_empty());

@@ -1,10 +1,11 @@
 //! APIServices and admission webhooks whose server is unreachable.
 
+use super::network::selection;
+use super::network::service;
 use crate::cluster::{Cluster, Read};
 use crate::object::{
     condition, condition_text, counted, is_ready, joined, list, shown, text, time,
 };
-use crate::rules::network::service;
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ fn unreachable(cluster: &Cluster<'_>, reference: &Value) -> Option<Unreachable> 
         Read::Found(found) => found,
         read => return read.is_absent().then_some(Unreachable::Missing),
     };
-    let has_ready_pod = service::pods(cluster, found)?.into_iter().any(is_ready);
+    let has_ready_pod = selection::pods(cluster, found)?.into_iter().any(is_ready);
     let mut findings = service::diagnose(cluster, found).findings;
     findings.retain(|finding| finding.severity == Severity::Error);
     (!has_ready_pod).then_some(Unreachable::NoEndpoints(findings))

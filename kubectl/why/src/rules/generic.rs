@@ -1,39 +1,16 @@
-//! Findings for any kind, from conditions, Warning events and finalizers.
+//! Findings for a kind without a rule, from its status and from what it owns.
 
 use super::pod;
+use super::status::{inspect, is_failing, recent_warnings};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::kinds::{self, Kind};
-use crate::object::{
-    ObjectRef, condition_text, duration_text, event_text, is_terminating, joined, last_seen, list,
-    name, namespace, text, time,
-};
-use crate::remedy::Remedy;
+use crate::object::{condition_text, joined, list, name, namespace, text, time};
 use jiff::SignedDuration;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-/// How long a finalizer may take.
-const FINALIZER_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 /// How long a new object may be unready.
 const SETTLING_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
-/// An older Warning event says nothing about the present.
-const MAX_EVENT_AGE: SignedDuration = SignedDuration::from_mins(10);
-const MAX_EVENTS: usize = 5;
-
-/// The conditions that are true, and those that are false, for a healthy object.
-const GOOD_CONDITIONS: [&str; 9] = [
-    "Ready",
-    "Available",
-    "Healthy",
-    "Synced",
-    "Reconciled",
-    "Established",
-    "Accepted",
-    "Programmed",
-    "Succeeded",
-];
-const BAD_CONDITIONS: [&str; 6] =
-    ["Failed", "FailureTarget", "ReplicaFailure", "Degraded", "Stalled", "Error"];
 
 /// The kinds that an operator creates for a custom resource.
 const OWNED: [Kind; 8] = [
@@ -94,21 +71,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
     diagnosis
 }
 
-pub fn is_failing(condition: &Value) -> bool {
-    let kind = text(&condition["type"]);
-    match text(&condition["status"]) {
-        "False" => {
-            GOOD_CONDITIONS.contains(&kind) || condition["reason"] == "ProgressDeadlineExceeded"
-        }
-        "True" => BAD_CONDITIONS.contains(&kind),
-        _ => false,
-    }
-}
-
 /// Examines the workloads and pods of a custom resource. A survey examines them on their own.
 fn owned<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Vec<Diagnosis> {
     let (within, uid) = (namespace(object), &object["metadata"]["uid"]);
-    if cluster.is_survey() || within.is_empty() || super::kind_of(object).is_some() {
+    if cluster.is_survey() || within.is_empty() || Kind::of(object).is_some() {
         return Vec::new();
     }
     let is_owned = |item: &&Value| {
@@ -122,47 +88,4 @@ fn owned<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Vec<Diagnosis> {
     let (pods, workloads): (Vec<_>, Vec<_>) = found.into_iter().partition(|o| o["kind"] == "Pod");
     let workloads = workloads.into_iter().map(|workload| super::diagnose(cluster, workload));
     workloads.chain([pod::diagnose_all(cluster, &pods)]).collect()
-}
-
-/// The recent Warning events of an object as lines, newest first.
-pub fn recent_warnings(cluster: &Cluster, object: &Value) -> Vec<String> {
-    let is_recent = |event: &&Value| {
-        last_seen(event).is_none_or(|seen| cluster.now().duration_since(seen) < MAX_EVENT_AGE)
-    };
-    cluster
-        .warnings(object)
-        .into_iter()
-        .filter(is_recent)
-        .take(MAX_EVENTS)
-        .map(event_text)
-        .collect()
-}
-
-/// The remedy of a fault that no rule recognizes.
-pub fn inspect(object: impl Into<ObjectRef>) -> Remedy {
-    let object = object.into();
-    Remedy::new("no specific remedy is known; inspect the object and its events")
-        .run(&object.namespace, &["describe", &object.to_string()])
-}
-
-/// Reports the finalizers that have blocked a deletion for too long.
-pub fn stuck_deletion(cluster: &Cluster, object: &Value) -> Option<Finding> {
-    let metadata = &object["metadata"];
-    let (finalizers, age) =
-        (list(&metadata["finalizers"]), cluster.age(&metadata["deletionTimestamp"]));
-    if !is_terminating(object) || finalizers.is_empty() || age < FINALIZER_TIMEOUT {
-        return None;
-    }
-    let cause = format!("finalizer {} blocks the deletion", joined(finalizers.iter().map(text)));
-    let remove = Remedy::new(
-        "start the controller that handles the finalizer; if it is gone, remove the finalizer, which skips its cleanup",
-    );
-    let finding = Finding::error("FinalizerBlocksDeletion", object, cause)
-        .evidence(format!("terminating for {}", duration_text(age)))
-        .since(time(&metadata["deletionTimestamp"]));
-    Some(
-        finding.remedy(
-            remove.patch(object, &json!([{"op": "remove", "path": "/metadata/finalizers"}])),
-        ),
-    )
 }

@@ -1,8 +1,7 @@
 //! Finds the names of Services that a pod uses and that do not exist.
 
-use super::container::Container;
+use super::case::{Case, Container};
 use super::logs::pattern;
-use super::pod::Case;
 use super::references::suggestion;
 use crate::finding::{Finding, Log};
 use crate::kinds;

@@ -1,8 +1,7 @@
 //! Explains why an image cannot be pulled.
 
-use super::container::Container;
+use super::case::{Case, Container};
 use super::logs::pattern;
-use super::pod::Case;
 use super::references::suggestion;
 use crate::finding::Finding;
 use crate::kinds;

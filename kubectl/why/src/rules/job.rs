@@ -230,7 +230,7 @@ fn missed_run<'a>(
     if let Some(rejection) = creation::diagnose(cluster, cron).findings.pop() {
         return rejection;
     }
-    let warnings = super::generic::recent_warnings(cluster, cron);
+    let warnings = super::status::recent_warnings(cluster, cron);
     match spec["startingDeadlineSeconds"].as_i64() {
         Some(seconds) => finding(&format!(" within the startingDeadlineSeconds of {seconds}"))
             .remedy(

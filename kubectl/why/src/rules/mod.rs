@@ -4,6 +4,7 @@ pub mod access;
 mod autoscaler;
 mod binding;
 mod capacity;
+pub mod case;
 mod claim;
 pub mod container;
 pub mod crash;
@@ -26,6 +27,7 @@ pub mod references;
 mod resize;
 mod scheduling;
 pub mod sockets;
+mod status;
 #[cfg(test)]
 mod tests;
 pub mod workload;
@@ -33,7 +35,7 @@ pub mod workload;
 use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
 use crate::kinds::{self, Kind};
-use crate::object::{is_ready, text};
+use crate::object::is_ready;
 use crate::remedy::Workload;
 use network::{front, gateway, ingress, policy, service};
 use serde_json::Value;
@@ -71,7 +73,7 @@ pub const PRELOADED: &[Kind] = &[kinds::EVENT, kinds::ENDPOINT_SLICE];
 
 /// Examines an object of any kind.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
-    let mut diagnosis = match kind_of(object) {
+    let mut diagnosis = match Kind::of(object) {
         Some(kinds::POD) => {
             let mut diagnosis = pod::diagnose(cluster, object);
             if is_ready(object) {
@@ -97,34 +99,21 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         }
         _ if gateway::is_route(object) => gateway::diagnose_route(cluster, object),
         _ if is_workload(object) => {
-            let mut diagnosis = workload_faults(cluster, object);
+            let mut diagnosis = workload::of_any_kind(cluster, object);
             diagnosis.absorb(front::of_workload(cluster, object));
             diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
             diagnosis
         }
         _ => generic::diagnose(cluster, object),
     };
-    diagnosis.findings.extend(generic::stuck_deletion(cluster, object));
+    diagnosis.findings.extend(status::stuck_deletion(cluster, object));
     diagnosis
-}
-
-/// Examines a workload and its pods, without the Services and autoscalers that refer to it.
-fn workload_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
-    match kind_of(object) {
-        Some(kinds::JOB) => job::diagnose(cluster, object),
-        Some(kinds::CRON_JOB) => job::diagnose_cron_job(cluster, object),
-        _ => workload::diagnose(cluster, object),
-    }
 }
 
 /// Whether an object is a built-in controller of pods.
 pub fn is_workload(object: &Value) -> bool {
-    kind_of(object).is_some_and(|kind| {
+    Kind::of(object).is_some_and(|kind| {
         matches!(kinds::group(kind.api_version), "apps" | "batch")
             || kind == kinds::REPLICATION_CONTROLLER
     })
-}
-
-fn kind_of(object: &Value) -> Option<Kind> {
-    Kind::find(text(&object["apiVersion"]), text(&object["kind"]))
 }

@@ -1,11 +1,11 @@
 //! Why a namespace stays Terminating, and the objects that hold it.
 
+use super::{extension, status};
 use crate::cluster::Cluster;
 use crate::kinds::{self, escape};
 use crate::object::{
     condition, condition_text, is_terminating, joined, list, name, shown, text, time,
 };
-use crate::rules::{extension, generic};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
 use serde_json::Value;
@@ -80,7 +80,7 @@ fn deletion_faults(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
         .and_then(|kind| cluster.get(kind, crate::object::namespace(object), name(object)).found())
     {
         Some(found) if is_terminating(found) => super::diagnose(cluster, found).findings,
-        _ => Vec::from_iter(generic::stuck_deletion(cluster, object)),
+        _ => Vec::from_iter(status::stuck_deletion(cluster, object)),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
 
-use super::container::{self, Container};
+use super::case::{Case, Container};
 use super::network::policy;
-use super::{access, generic, hosts, logs, node, references, resize, scheduling};
+use super::{access, container, hosts, logs, node, references, resize, scheduling, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{
@@ -31,30 +31,6 @@ const SYMPTOMS: [&str; 5] = [
     "InitContainerWaits",
     "ProbeFailing",
 ];
-
-/// A pod under examination.
-pub struct Case<'c, 'a> {
-    pub cluster: &'c Cluster<'a>,
-    pub pod: &'a Value,
-    pub workload: Workload<'a>,
-    /// The pod's events, newest first.
-    pub events: Vec<&'a Value>,
-}
-
-impl<'a> Case<'_, 'a> {
-    pub fn namespace(&self) -> &'a str {
-        namespace(self.pod)
-    }
-
-    /// The newest event with one of these reasons.
-    pub fn event(&self, reasons: &[&str]) -> Option<&'a Value> {
-        self.events.iter().copied().find(|event| reasons.contains(&text(&event["reason"])))
-    }
-
-    fn age(&self) -> SignedDuration {
-        self.cluster.age(&self.pod["metadata"]["creationTimestamp"])
-    }
-}
 
 /// Examines pods. Of the replicas that are in the same state, only the oldest is examined.
 pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis {
@@ -262,7 +238,7 @@ fn unrecognized(case: &Case, diagnosis: &mut Diagnosis) {
     let (pod, status) = (case.pod, &case.pod["status"]);
     let unready = case.cluster.age(&condition(pod, "Ready")["lastTransitionTime"]);
     let unready = if unready.is_zero() { case.age() } else { unready };
-    let warnings = generic::recent_warnings(case.cluster, pod);
+    let warnings = status::recent_warnings(case.cluster, pod);
     if status["phase"] != "Failed" && (unready < START_TIMEOUT || diagnosis.in_progress) {
         diagnosis.in_progress = true;
         if diagnosis.details.is_empty() {
@@ -281,14 +257,14 @@ fn unrecognized(case: &Case, diagnosis: &mut Diagnosis) {
     let finding = Finding::error("PodNotReady", &case.workload, cause)
         .evidence(text(&status["message"]))
         .all_evidence(conditions.take(1).map(condition_text).chain(warnings));
-    diagnosis.findings.push(finding.remedy(generic::inspect(pod)));
+    diagnosis.findings.push(finding.remedy(status::inspect(pod)));
 }
 
 fn terminating(case: &Case) -> Option<Finding> {
     let (cluster, pod) = (case.cluster, case.pod);
     // The timestamp is the end of the grace period.
     let overdue = cluster.age(&pod["metadata"]["deletionTimestamp"]);
-    if let Some(finding) = generic::stuck_deletion(cluster, pod) {
+    if let Some(finding) = status::stuck_deletion(cluster, pod) {
         return Some(finding);
     }
     if overdue < TERMINATION_TIMEOUT {

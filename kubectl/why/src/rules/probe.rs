@@ -1,8 +1,7 @@
 //! Explains a failing probe by comparing it with the addresses on which the container listens.
 
-use super::container::Container;
+use super::case::{Case, Container};
 use super::logs::pattern;
-use super::pod::Case;
 use super::{crash, sockets};
 use crate::finding::{Diagnosis, Finding};
 use crate::object::{duration_text, joined, list, number, plain, text};

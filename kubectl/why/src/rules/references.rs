@@ -1,6 +1,6 @@
 //! The ConfigMaps, Secrets, keys and claims that a pod refers to and that do not exist.
 
-use super::pod::Case;
+use super::case::Case;
 use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds::{self, Kind};

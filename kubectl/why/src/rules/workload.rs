@@ -1,10 +1,10 @@
 //! Explains Deployments, StatefulSets, DaemonSets, ReplicaSets and ReplicationControllers, and their rollouts.
 
 use super::references::suggestion;
-use super::{creation, generic, pod};
+use super::{creation, job, pod, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
-use crate::kinds;
+use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
 use crate::object::{
     condition, condition_text, controller, counted, is_finished, is_ready, is_terminating, joined,
@@ -29,11 +29,20 @@ struct Pods<'a> {
     outdated: Vec<&'a Value>,
 }
 
+/// Examines a workload and its pods, without the Services and autoscalers that refer to it.
+pub fn of_any_kind<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
+    match Kind::of(object) {
+        Some(kinds::JOB) => job::diagnose(cluster, object),
+        Some(kinds::CRON_JOB) => job::diagnose_cron_job(cluster, object),
+        _ => diagnose(cluster, object),
+    }
+}
+
 pub fn diagnose<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::new(summary(workload));
     let Some(pods) = pods(cluster, workload) else {
         let failing =
-            list(&workload["status"]["conditions"]).iter().filter(|c| generic::is_failing(c));
+            list(&workload["status"]["conditions"]).iter().filter(|c| status::is_failing(c));
         diagnosis.details.extend(failing.map(condition_text));
         return diagnosis;
     };
@@ -258,7 +267,7 @@ fn without_pod_fault<'a>(
     let progress = condition(workload, "Progressing");
     let is_complete = number(&status["updatedReplicas"]).min(number(&status["availableReplicas"]))
         >= desired(workload);
-    (generic::is_failing(progress) && !is_complete).then(|| {
+    (status::is_failing(progress) && !is_complete).then(|| {
         let restart =
             Remedy::new("start the rollout again").run(within, &["rollout", "restart", &target]);
         Finding::error(
@@ -267,7 +276,7 @@ fn without_pod_fault<'a>(
             "the rollout has exceeded its progress deadline, for a reason that no rule recognizes",
         )
         .evidence(condition_text(progress))
-        .all_evidence(generic::recent_warnings(cluster, workload))
+        .all_evidence(status::recent_warnings(cluster, workload))
         .remedy(restart)
     })
 }

@@ -1,6 +1,6 @@
 //! The Services to which an Ingress or a route forwards requests.
 
-use super::{policy, service};
+use super::{policy, selection};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{counted, joined, list, name, namespace, plain, shown, text};
@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 
 /// A Service port that an Ingress or a route refers to.
 pub struct Backend<'a> {
-    owner: &'a Value,
+    pub owner: &'a Value,
     pub service: &'a str,
     /// A number or a name.
     port: &'a Value,
     /// The requests that it receives: `a.example/shop`.
-    requests: String,
+    pub requests: String,
     /// The JSON pointers of all references to it.
     pointers: Vec<String>,
 }
@@ -52,18 +52,6 @@ pub fn backends<'a>(owner: &'a Value) -> Vec<Backend<'a>> {
 }
 
 impl<'a> Backend<'a> {
-    /// Examines the reference and the Service behind it.
-    pub fn diagnose(&self, cluster: &Cluster<'a>, is_proxied_by_nodes: bool) -> Diagnosis {
-        let mut diagnosis = self.reference_faults(cluster, is_proxied_by_nodes);
-        let found = cluster.get(kinds::SERVICE, namespace(self.owner), self.service).found();
-        if let Some(service) = found.filter(|service| self.port_of(service).is_some()) {
-            let symptom = format!("requests for {} may fail", self.requests);
-            let behind = service::diagnose(cluster, service);
-            diagnosis.absorb(service::affecting(behind, self.owner, &symptom));
-        }
-        diagnosis
-    }
-
     /// Examines only the reference, and the path from the proxy to the pods.
     pub fn reference_faults(&self, cluster: &Cluster<'a>, is_proxied_by_nodes: bool) -> Diagnosis {
         let mut diagnosis = Diagnosis::default();
@@ -93,11 +81,12 @@ impl<'a> Backend<'a> {
             ));
         }
         if is_proxied_by_nodes
-            && let Some(pod) = service::pods(cluster, service).and_then(|all| all.first().copied())
+            && let Some(pod) =
+                selection::pods(cluster, service).and_then(|all| all.first().copied())
         {
             let admitted = policy::of_proxy(cluster, service, port, pod);
             diagnosis.details.extend(admitted.details.iter().cloned());
-            diagnosis.absorb(service::affecting(admitted, self.owner, "requests get 502"));
+            diagnosis.absorb(selection::affecting(admitted, self.owner, "requests get 502"));
         }
         diagnosis
     }
@@ -181,7 +170,7 @@ impl<'a> Backend<'a> {
 /// Counts the ready endpoints and all endpoints of a Service port. Like the proxy, it uses only the primary IP family.
 fn endpoints(cluster: &Cluster<'_>, service: &Value, port: &str) -> Option<(usize, usize)> {
     let (mut ready, mut all) = (BTreeSet::new(), BTreeSet::new());
-    let mut slices = service::slices(cluster, service)?;
+    let mut slices = selection::slices(cluster, service)?;
     slices.retain(|slice| {
         slice["addressType"] == service["spec"]["ipFamilies"][0]
             && list(&slice["ports"]).iter().any(|own| text(&own["name"]) == port)

@@ -1,7 +1,7 @@
 //! The Services that a pod's environment names, and whether the pod can reach them.
 
 use super::policy::{self, Denied};
-use super::service;
+use super::selection;
 use super::traffic::{Direction, Isolation, NAMESPACE_NAME, Peer, Port};
 use crate::cluster::Cluster;
 use crate::object::{containers, list, name, namespace, shown, text};
@@ -39,7 +39,7 @@ impl<'a> Reference<'a> {
         let is_host = parts.get(1).is_some()
             || port.is_some()
             || HOST_SUFFIXES.iter().any(|s| key.ends_with(s));
-        let qualified = service::cluster_name(host.as_str());
+        let qualified = selection::cluster_name(host.as_str());
         let local = (!host.as_str().contains('.')).then(|| (host.as_str(), namespace(pod)));
         let (service, namespace) =
             qualified.or(local).filter(|_| is_host && host.as_str() != "localhost")?;
@@ -79,10 +79,10 @@ fn blocked<'a>(
     }
     let service = cluster.get(kinds::SERVICE, reference.namespace, reference.service).found();
     // A variable that names the pod's own Service is usually its public address.
-    let Some(service) = service.filter(|service| !service::selects(service, client)) else {
+    let Some(service) = service.filter(|service| !selection::selects(service, client)) else {
         return Vec::new();
     };
-    let Some(server) = service::pods(cluster, service).and_then(|pods| pods.first().copied())
+    let Some(server) = selection::pods(cluster, service).and_then(|pods| pods.first().copied())
     else {
         return Vec::new();
     };

@@ -1,7 +1,8 @@
 //! The Services, Ingresses and routes in front of a workload. A workload with a fault there looks healthy.
 
-use super::backend::{Backend, backends};
-use super::{balancer, gateway, ingress, service};
+use super::backend::backends;
+use super::proxy::{is_served_by_nodes, routers};
+use super::{balancer, ingress, selection, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, name, namespace, shown, text};
@@ -20,10 +21,10 @@ pub fn of_workload<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis 
         return diagnosis;
     };
     let is_exposed =
-        services.iter().any(|s| service::selects(s, workload) && !service::is_headless(s));
-    for service in services.iter().filter(|service| service::has_selector(service)) {
-        if service::selects(service, workload) {
-            let pods = service::pods(cluster, service).unwrap_or_default();
+        services.iter().any(|s| selection::selects(s, workload) && !selection::is_headless(s));
+    for service in services.iter().filter(|service| selection::has_selector(service)) {
+        if selection::selects(service, workload) {
+            let pods = selection::pods(cluster, service).unwrap_or_default();
             diagnosis.absorb(service::path_faults(cluster, service, &pods));
             diagnosis.findings.extend(balancer::diagnose(cluster, service, true).findings);
             diagnosis.findings.extend(routes_to(cluster, service));
@@ -39,34 +40,13 @@ pub fn of_workload<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis 
 
 /// Reports a Service that selects nothing, if it is meant to select this workload.
 fn meant_for<'a>(cluster: &Cluster<'a>, service: &'a Value, workload: &Value) -> Option<Finding> {
-    service::pods(cluster, service).filter(Vec::is_empty)?;
+    selection::pods(cluster, service).filter(Vec::is_empty)?;
     let all = workloads(cluster, namespace(service))?;
-    if all.iter().any(|other| service::selects(service, other)) {
+    if all.iter().any(|other| selection::selects(service, other)) {
         return None;
     }
     let (finding, meant) = service::selector_mismatch(service, &all);
     (ObjectRef::from(meant?) == ObjectRef::from(workload)).then_some(finding)
-}
-
-/// The Ingresses and routes of a namespace.
-fn routers<'a>(cluster: &Cluster<'a>, namespace: &str) -> impl Iterator<Item = &'a Value> {
-    let kinds = [kinds::INGRESS, kinds::HTTP_ROUTE, kinds::GRPC_ROUTE];
-    kinds.map(|kind| cluster.list(kind, namespace).unwrap_or_default()).into_iter().flatten()
-}
-
-fn is_served_by_nodes(cluster: &Cluster<'_>, router: &Value) -> bool {
-    match text(&router["kind"]) {
-        "Ingress" => ingress::is_served_by_nodes(cluster, router),
-        _ => gateway::is_served_by_nodes(router),
-    }
-}
-
-/// Whether the nodes' proxy forwards requests to a port of a Service.
-pub(super) fn is_proxied(cluster: &Cluster<'_>, service: &Value, port: &Value) -> bool {
-    let is_target =
-        |to: &Backend<'_>| to.service == name(service) && to.port_of(service) == Some(port);
-    routers(cluster, namespace(service))
-        .any(|router| backends(router).iter().any(is_target) && is_served_by_nodes(cluster, router))
 }
 
 /// The faults of the Ingresses and routes that forward to a Service, or are meant to.
@@ -100,7 +80,7 @@ fn governing_service(cluster: &Cluster<'_>, set: &Value) -> Option<Finding> {
         return None;
     }
     let headless = cluster.list(kinds::SERVICE, within).unwrap_or_default().iter();
-    let headless = headless.filter(|s| service::is_headless(s) && service::selects(s, set));
+    let headless = headless.filter(|s| selection::is_headless(s) && selection::selects(s, set));
     let near = nearest(wanted, headless.map(name));
     let selector = &set["spec"]["selector"]["matchLabels"];
     let selector = if selector.is_object() { selector } else { of_pods(set) };

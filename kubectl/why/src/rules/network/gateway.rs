@@ -2,13 +2,15 @@
 //! deep in the status.
 
 use super::backend::backends;
-use super::service::affecting;
+use super::proxy::is_served_by_nodes;
+use super::selection::affecting;
+use super::service;
 use crate::cluster::{Cluster, Read};
 use crate::object::{
     condition_text, counted, event_text, joined, list, name, namespace, number, shown, text, time,
 };
 use crate::{Diagnosis, Finding, Remedy, kinds};
-use rkube_api::gateway::{CONTROLLER, GROUP, parent_gateway};
+use rkube_api::gateway::{GROUP, parent_gateway};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
@@ -93,7 +95,7 @@ pub fn diagnose_route<'a>(cluster: &Cluster<'a>, route: &'a Value) -> Diagnosis 
         }
     }
     for backend in backends(route) {
-        let behind = backend.diagnose(cluster, is_served_by_nodes(route));
+        let behind = service::of_backend(cluster, &backend, is_served_by_nodes(cluster, route));
         diagnosis.details.extend(behind.details.iter().cloned());
         diagnosis.absorb(behind);
     }
@@ -102,10 +104,6 @@ pub fn diagnose_route<'a>(cluster: &Cluster<'a>, route: &'a Value) -> Diagnosis 
     conditions.retain(|condition| !(names_backend && condition["reason"] == "BackendNotFound"));
     diagnosis.findings.extend(conditions.into_iter().map(|c| rejected(route, "it", c)));
     diagnosis
-}
-
-pub(super) fn is_served_by_nodes(route: &Value) -> bool {
-    list(&route["status"]["parents"]).iter().any(|parent| parent["controllerName"] == CONTROLLER)
 }
 
 /// The failing conditions in one part of a status, without duplicate messages.

@@ -2,17 +2,18 @@
 
 use super::backend::backends;
 use super::balancer::addresses;
-use super::ingress_secrets;
+use super::proxy::is_served_by_nodes;
+use super::{ingress_secrets, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{joined, last_seen, list, name, namespace, shown, text};
-use crate::rules::generic;
+use crate::rules::status;
 use crate::{Diagnosis, Finding, Remedy, kinds};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
 use rkube_api::ingress::{
-    Annotations, CLOSED_PORTS, CONTROLLER, Classes, IMPLICIT_CLASSES, OLD_CLASS, class_of,
-    is_canary, lost, name_of, rules,
+    Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
+    name_of, rules,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,23 +23,11 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
     let mut diagnosis = own_faults(cluster, object);
     let is_ours = is_served_by_nodes(cluster, object);
     for backend in backends(object) {
-        let behind = backend.diagnose(cluster, is_ours);
+        let behind = service::of_backend(cluster, &backend, is_ours);
         diagnosis.details.extend(behind.details.iter().cloned());
         diagnosis.absorb(behind);
     }
     diagnosis
-}
-
-/// Whether the nodes serve an Ingress. A user who may not list the classes gets the result for the usual ones.
-pub(super) fn is_served_by_nodes(cluster: &Cluster<'_>, object: &Value) -> bool {
-    let mut classes = Classes::default();
-    match cluster.list(kinds::INGRESS_CLASS, "") {
-        Some(all) => {
-            all.iter().flat_map(IngressClass::deserialize).for_each(|c| classes.insert(&c))
-        }
-        None => drop(classes.0.insert(rkube_api::ingress::CLASS.into(), true)),
-    }
-    Ingress::deserialize(object).is_ok_and(|ingress| classes.serve(&ingress))
 }
 
 /// Examines everything but the backends.
@@ -193,7 +182,7 @@ fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
         // rkube's messages end with the remedy.
         let (state, remedy) = match message.rsplit_once("; ") {
             Some((state, advice)) => (state, Remedy::new(advice)),
-            None => (message, generic::inspect(object)),
+            None => (message, status::inspect(object)),
         };
         let finding = Finding::warning("IngressWarning", object, format!("{state} ({reason})"));
         finding.part(reason).since(last_seen(event)).remedy(remedy)

@@ -9,5 +9,7 @@ pub mod ingress;
 mod ingress_secrets;
 pub mod policy;
 mod ports;
+mod proxy;
+pub mod selection;
 pub mod service;
 mod traffic;

@@ -1,7 +1,7 @@
 //! NetworkPolicies that block what an application needs, and the rule that is missing.
 
 use super::traffic::{Direction, Isolation, NAMESPACE_NAME, Peer, Port};
-use super::{clients, front, service};
+use super::{clients, proxy, selection};
 use crate::cluster::Cluster;
 use crate::object::{counted, is_finished, joined, list, name, namespace, shown, text};
 use crate::remedy::Workload;
@@ -26,10 +26,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, policy: &'a Value) -> Diagnosis {
     if cluster.is_survey() {
         return diagnosis;
     }
-    for pod in service::samples(cluster, &pods, MAX_WORKLOADS) {
+    for pod in selection::samples(cluster, &pods, MAX_WORKLOADS) {
         diagnosis.findings.extend(of_pod(cluster, pod).findings);
         let services = cluster.list(kinds::SERVICE, namespace(policy)).unwrap_or_default();
-        for service in services.iter().filter(|service| service::selects(service, pod)) {
+        for service in services.iter().filter(|service| selection::selects(service, pod)) {
             diagnosis.findings.extend(of_service(cluster, service, pod));
         }
     }
@@ -196,7 +196,7 @@ pub(super) fn of_service<'a>(
     let Some(&(service_port, port)) = ports.first().filter(|_| is_closed) else {
         return Vec::new();
     };
-    let findings = if front::is_proxied(cluster, service, service_port) {
+    let findings = if proxy::is_proxied(cluster, service, service_port) {
         of_proxy(cluster, service, service_port, pod).findings
     } else {
         let denied = Denied { isolation: &isolation, peer: Peer::Any, service, service_port, port };

@@ -1,6 +1,6 @@
 //! Compares a Service's target ports with the ports that its pods declare, and with those on which they listen.
 
-use super::service::is_headless;
+use super::selection::is_headless;
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{containers, is_ready, joined, list, number, plain, text};

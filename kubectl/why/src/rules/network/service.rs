@@ -1,17 +1,13 @@
 //! Why a Service does not reach its pods.
 
+use super::backend::Backend;
+use super::selection::{affecting, cluster_name, has_selector, pods, samples, selects, slices};
 use super::{balancer, policy, ports};
-use crate::cluster::{Cluster, labels};
-use crate::object::{
-    controller, counted, is_finished, is_ready, is_terminating, list, name, namespace, shown, text,
-};
-use crate::remedy::Workload;
+use crate::cluster::Cluster;
+use crate::object::{counted, is_ready, list, name, namespace, shown, text};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds, rules};
-use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 /// The number of workloads behind one Service whose ports are examined.
 const MAX_WORKLOADS: usize = 5;
@@ -33,34 +29,19 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Diagnosis {
     diagnosis
 }
 
-pub(super) fn has_selector(service: &Value) -> bool {
-    service["spec"]["type"] != "ExternalName"
-        && service["spec"]["selector"].as_object().is_some_and(|labels| !labels.is_empty())
-}
-
-pub(super) fn is_headless(service: &Value) -> bool {
-    service["spec"]["clusterIP"] == "None"
-}
-
-/// Whether a Service selects the pods of a workload.
-pub(super) fn selects(service: &Value, workload: &Value) -> bool {
-    has_selector(service) && labels(&service["spec"]["selector"]).matches(of_pods(workload))
-}
-
-/// The pods that can become endpoints of a Service.
-pub fn pods<'a>(cluster: &Cluster<'a>, service: &Value) -> Option<Vec<&'a Value>> {
-    if !has_selector(service) {
-        return None;
+/// Examines the reference of an Ingress or a route, and the Service behind it.
+pub(super) fn of_backend<'a>(
+    cluster: &Cluster<'a>,
+    backend: &Backend<'a>,
+    is_proxied_by_nodes: bool,
+) -> Diagnosis {
+    let mut diagnosis = backend.reference_faults(cluster, is_proxied_by_nodes);
+    let found = cluster.get(kinds::SERVICE, namespace(backend.owner), backend.service).found();
+    if let Some(service) = found.filter(|service| backend.port_of(service).is_some()) {
+        let symptom = format!("requests for {} may fail", backend.requests);
+        diagnosis.absorb(affecting(diagnose(cluster, service), backend.owner, &symptom));
     }
-    let selector = labels(&service["spec"]["selector"]);
-    let mut pods = cluster.select(kinds::POD, namespace(service), &selector)?;
-    pods.retain(|pod| !is_finished(pod) && !is_terminating(pod));
-    Some(pods)
-}
-
-pub(super) fn slices<'a>(cluster: &Cluster<'a>, service: &Value) -> Option<Vec<&'a Value>> {
-    let selector = LabelSelector::from_map([("kubernetes.io/service-name", name(service))]);
-    cluster.select(kinds::ENDPOINT_SLICE, namespace(service), &selector)
+    diagnosis
 }
 
 /// The faults between a Service and its pods, without those of the pods themselves.
@@ -78,21 +59,6 @@ pub(super) fn path_faults<'a>(
     diagnosis
 }
 
-/// One pod for each of at most `max` workloads: the newest, and a ready one if possible.
-pub(super) fn samples<'a>(cluster: &Cluster<'a>, pods: &[&'a Value], max: usize) -> Vec<&'a Value> {
-    let mut pods = pods.to_vec();
-    pods.sort_by_cached_key(|&pod| {
-        Reverse((is_ready(pod), text(&pod["metadata"]["creationTimestamp"])))
-    });
-    let (mut owners, mut workloads) = (BTreeSet::new(), BTreeSet::new());
-    pods.retain(|&pod| controller(pod).is_none_or(|owner| owners.insert(text(&owner["uid"]))));
-    // Two ReplicaSets of a Deployment count as one workload.
-    pods.truncate(2 * max);
-    pods.retain(|pod| workloads.insert(Workload::of(cluster, pod).reference));
-    pods.truncate(max);
-    pods
-}
-
 fn with_pods<'a>(cluster: &Cluster<'a>, service: &'a Value, pods: &[&'a Value]) -> Diagnosis {
     let unready = Vec::from_iter(pods.iter().copied().filter(|pod| !is_ready(pod)));
     let ready = pods.len() - unready.len();
@@ -101,13 +67,6 @@ fn with_pods<'a>(cluster: &Cluster<'a>, service: &'a Value, pods: &[&'a Value]) 
     let symptom = if ready == 0 { "no ready endpoints" } else { "some endpoints are not ready" };
     diagnosis.absorb(affecting(rules::pod::diagnose_all(cluster, &unready), service, symptom));
     diagnosis.absorb(path_faults(cluster, service, pods));
-    diagnosis
-}
-
-/// Folds the symptom of an object under all findings of a diagnosis.
-pub(super) fn affecting(mut diagnosis: Diagnosis, object: &Value, symptom: &str) -> Diagnosis {
-    let findings = diagnosis.findings.into_iter();
-    diagnosis.findings = findings.map(|finding| finding.affects(object, symptom)).collect();
     diagnosis
 }
 
@@ -120,7 +79,7 @@ fn without_pods<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Diagnosis {
         diagnosis.findings.push(selector_mismatch(service, &workloads).0);
     }
     for workload in selected.into_iter().filter(|w| w["kind"] != "Pod").take(MAX_WORKLOADS) {
-        let mut behind = rules::workload_faults(cluster, workload);
+        let mut behind = rules::workload::of_any_kind(cluster, workload);
         behind.findings.retain(|finding| finding.severity != Severity::Info);
         diagnosis.details.push(format!("{}: {}", shown(workload), behind.summary));
         diagnosis.absorb(affecting(behind, service, "no endpoints"));
@@ -188,16 +147,6 @@ fn without_selector<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Diagnosis 
         diagnosis.findings.push(finding);
     }
     diagnosis
-}
-
-/// The Service and the namespace in a name such as `db.shop.svc.cluster.local`.
-pub(super) fn cluster_name(host: &str) -> Option<(&str, &str)> {
-    match Vec::from_iter(host.trim_end_matches('.').split('.'))[..] {
-        [.., service, namespace, "svc"] | [.., service, namespace, "svc", "cluster", "local"] => {
-            Some((service, namespace))
-        }
-        _ => None,
-    }
 }
 
 fn external_name<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Diagnosis {
