@@ -384,6 +384,8 @@ fn healthy(cluster: &Cluster) {
         let report = serde_json::from_str(&run(&format!("k why {objects} -o json")).ok()).unwrap();
         assert_eq!(findings(&report), [] as [Value; 0], "why {objects}");
     }
+    run("rkubectl why -n kube-system --exit-code && rkubectl why clusterrolebindings --exit-code")
+        .ok();
     run("k why deploy/web --exit-code && k delete ingress web").ok();
 }
 

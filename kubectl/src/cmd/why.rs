@@ -57,7 +57,10 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
     let (report, errors) = if args.target.is_empty() {
         (survey(ctx, args, &options).await?, Vec::new())
     } else {
-        let wanted = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
+        // As in `get`, a type without a name stands for all its objects.
+        let is_type = matches!(&args.target.resources[..], [only] if !only.contains('/'));
+        let (all, all_namespaces) = (args.target.all || is_type, args.all_namespaces);
+        let wanted = ObjectQuery { all, all_namespaces, ..args.target.wanted() };
         let (infos, errors) = resource::fetch(ctx, &wanted).await?;
         if infos.is_empty() && errors.is_empty() {
             ctx.io.note("No resources found");

@@ -359,3 +359,19 @@ fn still_used<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
             .remedy(remedy.run(namespace(claim), &arguments)),
     )
 }
+
+/// Reports a deleted PersistentVolume that is still bound. Removing its finalizer would leave the claim without data.
+pub fn still_bound(volume: &Value) -> Option<Finding> {
+    if volume["kind"] != kinds::VOLUME.name
+        || !is_terminating(volume)
+        || volume["status"]["phase"] != "Bound"
+    {
+        return None;
+    }
+    let [within, claim] = ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]));
+    let cause = format!("it is not deleted while it is bound to claim {within}/{claim}");
+    let remedy = Remedy::new("delete the claim, if its data is no longer needed")
+        .run(within, &["delete", "persistentvolumeclaim", claim]);
+    let since = time(&volume["metadata"]["deletionTimestamp"]);
+    Some(Finding::warning("VolumeInUse", volume, cause).since(since).remedy(remedy))
+}

@@ -106,7 +106,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         }
         _ => generic::diagnose(cluster, object),
     };
-    diagnosis.findings.extend(status::stuck_deletion(cluster, object));
+    let deletion = claim::still_bound(object).or_else(|| status::stuck_deletion(cluster, object));
+    diagnosis.findings.extend(deletion);
     diagnosis
 }
 

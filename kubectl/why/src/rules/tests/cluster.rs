@@ -146,6 +146,20 @@ fn unbound_claim_reports_what_is_missing() {
 }
 
 #[test]
+fn deleted_volume_names_its_claim_instead_of_its_finalizer() {
+    let mut volume = volume("local", "1Gi");
+    volume["metadata"]["deletionTimestamp"] = ago(600).into();
+    volume["metadata"]["finalizers"] = json!(["kubernetes.io/pv-protection"]);
+    volume["spec"]["claimRef"] = json!({"namespace": "ns", "name": "data"});
+    volume["status"] = json!({"phase": "Bound"});
+    assert_finds(
+        &Fake::new([volume]).explain("PersistentVolume", "v"),
+        "VolumeInUse",
+        &["ns/data"],
+    );
+}
+
+#[test]
 fn failed_expansion_is_reported_with_both_sizes() {
     let conditions = json!([{"type": "ControllerResizeError", "message": "in use"}]);
     let status = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": conditions}});
