@@ -168,6 +168,7 @@ impl Fault {
             self.first.as_deref().unwrap_or("")
         );
         shell(cluster, &self.namespace(), &lines, &self.manifest().to_string()).ok();
+        self.then.iter().for_each(|lines| drop(self.run(cluster, lines).ok()));
     }
 
     fn why(&self, cluster: &Cluster, flags: &str) -> CommandOutput {
@@ -176,7 +177,6 @@ impl Fault {
 
     /// Waits until the expected finding is the only one, and returns it.
     fn diagnose(&self, cluster: &Cluster) -> Value {
-        self.then.iter().for_each(|lines| drop(self.run(cluster, lines).ok()));
         let Expected { code, cause, evidence, remedy } = &self.expect;
         until(|| {
             let output = self.why(cluster, "-o json");
@@ -296,13 +296,13 @@ fn faults(cluster: &Cluster) {
             for_each(found, &failures, |fault, finding| fault.apply_remedy(cluster, &finding));
         for_each(fixed, &failures, |fault, ()| fault.await_recovery(cluster));
         for_each(batch(), &failures, |fault, ()| {
-            let delete =
-                format!("k delete namespace {} --wait=false --ignore-not-found", fault.namespace());
-            fault
-                .run(cluster, &format!("{}\n{delete}", fault.finally.as_deref().unwrap_or("")))
-                .ok();
+            fault.finally.iter().for_each(|lines| drop(fault.run(cluster, lines).ok()));
         });
     }
+    let namespaces = Vec::from_iter(all.iter().map(Fault::namespace));
+    let mut delete = vec!["delete", "namespace", "--wait=false", "--ignore-not-found"];
+    delete.extend(namespaces.iter().map(String::as_str));
+    cluster.rkubectl(&delete).ok();
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // Later tests need the ports of the Ingresses and the capacity of the nodes.

@@ -5,6 +5,7 @@ use crate::object::{name, namespace, plain, text};
 use crate::report::Report;
 use crate::source::{ReadError, Source};
 use crate::{Options, engine};
+use futures::FutureExt;
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 use std::cell::RefCell;

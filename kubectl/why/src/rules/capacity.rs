@@ -1,7 +1,7 @@
 //! Remedies that make a workload fit into a limited capacity: that of the nodes, or that of a quota.
 
 use crate::cluster::Cluster;
-use crate::object::{amount, counted, is_finished, is_terminating, list, number};
+use crate::object::{amount, controller, counted, is_finished, is_terminating, list, number, text};
 use crate::remedy::Workload;
 use crate::{Remedy, kinds};
 use rkube_api::quantity::Quantity;
@@ -48,7 +48,14 @@ impl Replicas {
         let is_placed = |pod: &&&Value| {
             pod["spec"]["nodeName"].is_string() && !is_finished(pod) && !is_terminating(pod)
         };
-        let placed = pods.iter().flatten().filter(is_placed).count();
+        // During a rollout, the pods of earlier revisions do not show how many of the new ones fit.
+        let pods = pods.unwrap_or_default();
+        let newest = pods.iter().max_by_key(|pod| {
+            (text(&pod["metadata"]["creationTimestamp"]), pod["spec"]["nodeName"].is_null())
+        });
+        let is_current =
+            |pod: &&&Value| newest.is_some_and(|newest| controller(newest) == controller(pod));
+        let placed = pods.iter().filter(is_placed).filter(is_current).count();
         Replicas { wanted, placed: i64::try_from(placed).unwrap_or(wanted) }
     }
 

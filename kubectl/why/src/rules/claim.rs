@@ -5,8 +5,8 @@ use super::{scheduling, status};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{
-    claims_of, condition, event_text, is_finished, is_terminating, joined, list, name, namespace,
-    shown, text, time,
+    claims_of, condition, controller, event_text, is_finished, is_terminating, joined, list, name,
+    namespace, shown, text, time,
 };
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, kinds};
@@ -89,8 +89,24 @@ fn waiting<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosi
     }
 }
 
+/// Reports a claim that keeps a pod from being scheduled on any node.
+pub fn of_pod<'a>(cluster: &Cluster<'a>, claim: &'a Value, pod: &Value) -> Option<Finding> {
+    if is_terminating(claim) {
+        return still_used(cluster, claim).or_else(|| status::stuck_deletion(cluster, claim));
+    }
+    let set = controller(pod)
+        .filter(|owner| owner["kind"] == "StatefulSet" && name(claim).ends_with(name(pod)));
+    let origin = set.map(|set| {
+        format!(
+            "it comes from volumeClaimTemplates of statefulset/{}, like the claims of further pods",
+            text(&set["name"])
+        )
+    });
+    Some(unbound(cluster, claim)?.all_evidence(origin))
+}
+
 /// Reports what keeps a claim from getting a volume, wherever its pod is scheduled.
-pub fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let volume = text(&claim["spec"]["volumeName"]);
     match text(&claim["status"]["phase"]) {
         "Bound" => return None,
@@ -313,8 +329,11 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
     let (reported, why, action) = if let Some(error) =
         errors.into_iter().find(|error| error.is_object())
     {
-        let action = "remove that obstacle, or request a smaller size; the expansion is retried";
-        (error, text(&error["message"]), action)
+        // rkube's messages end with the remedy.
+        let (message, action) =
+            (text(&error["message"]), "correct what the message names, or request a smaller size");
+        let (why, action) = message.rsplit_once("; ").unwrap_or((message, action));
+        (error, why, action)
     } else if on_node.is_object()
         && cluster.age(&on_node["lastTransitionTime"]) >= PROVISION_TIMEOUT
     {

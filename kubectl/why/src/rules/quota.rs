@@ -110,6 +110,7 @@ fn exceeded<'a>(cluster: &Cluster<'a>, workload: &Workload<'a>, message: &str) -
         "DaemonSet" => {
             number(&status["desiredNumberScheduled"]) - number(&status["currentNumberScheduled"])
         }
+        _ if surge.is_some() => 1,
         _ => replicas.wanted - replicas.placed,
     };
     let missing = missing.max(1);

@@ -24,7 +24,7 @@ pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::new("not scheduled");
     for name in claims_of(pod) {
         let claim = cluster.get(kinds::CLAIM, namespace(pod), &name).found();
-        diagnosis.findings.extend(claim.and_then(|claim| claim::unbound(cluster, claim)));
+        diagnosis.findings.extend(claim.and_then(|claim| claim::of_pod(cluster, claim, pod)));
     }
     if diagnosis.findings.is_empty() {
         let (workload, scheduled) = (Workload::of(cluster, pod), condition(pod, "PodScheduled"));

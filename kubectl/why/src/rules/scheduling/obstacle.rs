@@ -3,7 +3,7 @@
 use super::node_labels::{self, Unmet};
 use crate::cluster::Cluster;
 use crate::object::{
-    amount, containers, counted, is_finished, joined, list, name, namespace, text,
+    amount, claims_of, containers, counted, is_finished, joined, list, name, namespace, text,
 };
 use crate::remedy::Workload;
 use crate::rules::capacity::{
@@ -167,10 +167,7 @@ impl<'a> Pending<'a, '_> {
                 self.volume_capacity(claim, *requested_bytes, *free_bytes)
             }
             Obstacle::Volume { claim, message } => {
-                // A provisioner is still working on the claim, or `claim::unbound` would have reported it.
-                if message.contains("unbound immediate")
-                    && self.cluster.list(kinds::CLAIM, namespace(self.pod)).is_some()
-                {
+                if self.is_awaiting_retry(message) {
                     return Vec::new();
                 }
                 let action = match claim {
@@ -191,6 +188,18 @@ impl<'a> Pending<'a, '_> {
             }
         };
         vec![finding]
+    }
+
+    /// Whether a message is about a claim in which `claim::of_pod` found no fault: its volume is being provisioned, or
+    /// it has been replaced since the scheduler's last attempt.
+    fn is_awaiting_retry(&self, message: &str) -> bool {
+        let is_readable = |name: &String| {
+            self.cluster.get(kinds::CLAIM, namespace(self.pod), name).found().is_some()
+        };
+        ["unbound immediate", "is being deleted", "not found"]
+            .iter()
+            .any(|part| message.contains(part))
+            && claims_of(self.pod).iter().all(is_readable)
     }
 
     fn cause(&self, why: &str) -> String {
