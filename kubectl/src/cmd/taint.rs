@@ -1,6 +1,7 @@
 //! `taint`: adds, updates and removes node taints.
 
 use crate::client::{PatchType, query};
+use crate::cmd::annotation::CONFLICT_RETRIES;
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
 use crate::context::Context;
 use crate::describe::{list, text};
@@ -94,22 +95,34 @@ async fn taint_node(
     info: &Info,
     changes: &[Change],
 ) -> Result<()> {
-    let mut taints: Vec<Value> = list(&info.object["spec"]["taints"]).to_vec();
-    for change in changes {
-        apply(&mut taints, change, args.overwrite, &info.name)?;
-    }
-    let mut object = info.object.clone();
-    object["spec"]["taints"] = json!(taints);
-    if args.change.dry_run != DryRun::Client {
+    let (mut object, mut retries) = (info.object.clone(), CONFLICT_RETRIES);
+    loop {
+        let mut taints: Vec<Value> = list(&object["spec"]["taints"]).to_vec();
+        for change in changes {
+            apply(&mut taints, change, args.overwrite, &info.name)?;
+        }
+        object["spec"]["taints"] = json!(taints);
+        if args.change.dry_run == DryRun::Client {
+            break;
+        }
         // The list is replaced as a whole, so the resource version guards against concurrent changes.
         let patch = json!({
-            "metadata": {"resourceVersion": info.object["metadata"]["resourceVersion"]},
+            "metadata": {"resourceVersion": object["metadata"]["resourceVersion"]},
             "spec": {"taints": taints},
         });
         let mut pairs = args.change.query("kubectl-taint");
         pairs.push(args.validate.pair()?);
-        let path = format!("{}{}", info.path(), query(&pairs));
-        object = ctx.http().await?.patch(&path, PatchType::Merge, &patch).await?;
+        let (http, path) = (ctx.http().await?, format!("{}{}", info.path(), query(&pairs)));
+        match http.patch(&path, PatchType::Merge, &patch).await {
+            // The node's agent writes its status at any time.
+            Err(e) if e.is_conflict() && retries > 0 => {
+                (object, retries) = (http.get(&info.path()).await?, retries - 1);
+            }
+            patched => {
+                object = patched?;
+                break;
+            }
+        }
     }
     let only_removed = changes.iter().all(|c| c.remove);
     let done = match (only_removed, changes.iter().any(|c| c.remove)) {
