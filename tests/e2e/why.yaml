@@ -57,6 +57,40 @@
   fix: 0
 
 # Services
+# The remedies for a pod and a Job delete and recreate them.
+- name: bare-pod
+  ask: pod/single
+  objects:
+    - {apiVersion: v1, kind: ConfigMap, metadata: {name: settings}}
+    - apiVersion: v1
+      kind: Pod
+      metadata: {name: single}
+      spec:
+        terminationGracePeriodSeconds: 1
+        containers: [{name: main, image: "registry.rkube.local/web:1", envFrom: [{configMapRef: {name: setings}}]}]
+  expect: {code: ReferenceNotFound, cause: setings, remedy: settings}
+  fix: 0
+  broken: k wait pod/single --for=condition=Ready --timeout=1s
+- name: job-image
+  ask: job/report
+  objects:
+    - apiVersion: batch/v1
+      kind: Job
+      metadata: {name: report}
+      spec:
+        template:
+          spec:
+            restartPolicy: Never
+            containers: [{name: main, image: "registry.rkube.local/wbe:1", command: ["true"]}]
+  expect: {code: ImageNotFound, cause: wbe, remedy: "web:1"}
+  fix: 0
+  broken: k wait job/report --for=condition=Complete --timeout=1s
+- name: slow-start
+  container:
+    command: [sh, -c, "sleep 6; exec httpd -f -p 8080"]
+    livenessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 2}
+  expect: {code: ProbeKillsSlowStart, cause: liveness, remedy: startupProbe}
+  fix: 0
 - name: selector
   container: {}
   service: {selector: {app: apo}}
