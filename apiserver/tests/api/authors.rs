@@ -2,7 +2,7 @@
 
 use crate::common::{Harness, config_map};
 use http::Method;
-use rkube_store::{Author, Scope, Selector};
+use rkube_store::{Author, Key, Scope, Selector};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -33,7 +33,7 @@ async fn writes_record_user_impersonator_client_and_verb() {
     ada.send(Method::DELETE, &format!("{MAPS}/a"), &as_joe, "").await.expect(200);
     ada.send(Method::POST, "/rkube/v1/tokens", &[], "").await.json();
 
-    let maps = authors(&h, Selector::Scope(Scope::namespace("configmaps", "default"))).await;
+    let maps = authors(&h, Selector::Scope(Scope::object(&Key::new("configmaps", "default", "a")))).await;
     let expected =
         [author("joe", "ada", "kubectl", "delete"), author("ada", "", "deploy", "create")];
     assert_eq!(maps, expected);

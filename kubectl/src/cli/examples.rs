@@ -43,7 +43,7 @@ pub const DIFF: &str = "Examples:
   rkubectl diff -f app.yaml";
 
 pub const PLAN: &str = "Examples:
-  # Show which fields, pods and volumes an apply would change
+  # Show which fields, pods and volumes an apply would change; exit with 1 if there are any
   rkubectl plan -f manifests/
 
   # Check whether the pods of a node fit elsewhere
@@ -53,9 +53,7 @@ pub const PLAN: &str = "Examples:
   rkubectl plan compose up
 
   # List the volumes that would be lost with a namespace
-  rkubectl plan delete namespace shop
-
-Exit status: 0 without changes, 1 with changes, 2 after an error.";
+  rkubectl plan delete namespace shop";
 
 pub const DELETE: &str = "Examples:
   # Delete the objects of a manifest
