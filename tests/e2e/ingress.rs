@@ -114,9 +114,8 @@ fn annotations(cluster: &Cluster) {
     assert_eq!(rkubectl("why ingress/web").ok().matches(&blocked).count(), 1);
 
     rkubectl(&format!("annotate ingress web {USERS}=users")).ok();
-    assert!(
-        rkubectl("why ingress/web").ok().contains("secret/users does not exist: requests get 503")
-    );
+    let why = rkubectl("why ingress/web").ok();
+    assert!(why.contains("requests get 503, because secret/users does not exist"), "{why}");
     rkubectl(
         "create secret generic users --from-literal=auth=ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
     )
