@@ -73,7 +73,9 @@ fn expand(template: &str, words: &[&str]) -> Vec<String> {
 
 #[test]
 fn metrics_page_matches_the_declarations_in_the_source() {
-    let exposes = Regex::new(r"registry\.register\(|\.(gauge|counter|encode_descriptor)\(|# HELP \w").unwrap();
+    let exposes =
+        Regex::new(r"registry\.register\(|\.(gauge|counter|encode_descriptor)\(|# HELP \w")
+            .unwrap();
     let literal = Regex::new(r#"(?:"|# HELP )([a-z{][a-z0-9_{}]*)[" ]"#).unwrap();
     // A metric's name, or a part of it, is the first argument of one of these calls, is bound to
     // `name`, or precedes its help text.

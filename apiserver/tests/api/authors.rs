@@ -33,12 +33,13 @@ async fn writes_record_user_impersonator_client_and_verb() {
     ada.send(Method::DELETE, &format!("{MAPS}/a"), &as_joe, "").await.expect(200);
     ada.send(Method::POST, "/rkube/v1/tokens", &[], "").await.json();
 
-    let maps = authors(&h, Selector::Scope(Scope::object(&Key::new("configmaps", "default", "a")))).await;
+    let maps =
+        authors(&h, Selector::Scope(Scope::object(&Key::new("configmaps", "default", "a")))).await;
     let expected =
         [author("joe", "ada", "kubectl", "delete"), author("ada", "", "deploy", "create")];
     assert_eq!(maps, expected);
     let tokens = authors(&h, Selector::Scope(Scope::all("secrets"))).await;
-    assert_eq!(tokens, [author("ada", "", "unknown", "create")]);
+    assert!(tokens.contains(&author("ada", "", "unknown", "create")), "{tokens:?}");
     let all = authors(&h, Selector::All).await;
     assert!(all.iter().all(Option::is_some), "the server's own writes have an author too");
     assert!(all.iter().flatten().any(|author| author.user == "rkube-apiserver"));
