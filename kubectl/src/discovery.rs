@@ -2,6 +2,7 @@
 
 use crate::client::Http;
 use crate::error::{Error, Result};
+use rkube_why::object::list;
 use serde_json::Value;
 
 /// A resource type, as API discovery reports it.
@@ -95,9 +96,8 @@ pub fn defined_by(object: &Value) -> Vec<ApiResource> {
     if object["kind"] != "CustomResourceDefinition" {
         return Vec::new();
     }
-    let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let (spec, names) = (&object["spec"], &object["spec"]["names"]);
-    let versions = spec["versions"].as_array().into_iter().flatten();
+    let versions = list(&spec["versions"]).iter();
     let resource = |version: &Value| ApiResource {
         group: text(&spec["group"]),
         version: text(&version["name"]),
@@ -145,10 +145,6 @@ pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
         }
     }
     Ok(found)
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or(&[])
 }
 
 fn text(value: &Value) -> String {

@@ -3,6 +3,9 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+/// The exit code after an interrupt, as in a shell and in Docker Compose.
+pub const INTERRUPTED: u8 = 130;
+
 /// A command's failure. `Display` is the text for stderr, as kubectl prints it, without a trailing newline.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -182,6 +182,12 @@ impl Io {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
+    /// Prompts for confirmation, in kubectl's words.
+    pub fn confirm(&self) -> io::Result<bool> {
+        self.print("Do you want to continue? (y/n): ");
+        Ok(matches!(self.read_line()?.trim(), "y" | "Y" | "yes"))
+    }
+
     /// Reads all of stdin.
     pub fn read_stdin(&self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();

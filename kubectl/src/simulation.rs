@@ -2,7 +2,7 @@
 
 use crate::client::JSON;
 use crate::context::Context;
-use crate::error::{Error, Result};
+use crate::error::{Error, INTERRUPTED, Result};
 use crate::platform::interrupted;
 use http::Method;
 use rkube_report::plan::{self, Created, NotSimulated, Report, Settled, Topic};
@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 /// How long a command may wait for a copy that is at rest before it counts as stuck.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(20);
-/// The exit code after SIGINT.
-const INTERRUPTED: u8 = 130;
 
 /// A copy of the cluster. The server discards it after a few seconds without a request.
 pub struct Simulation<'a> {

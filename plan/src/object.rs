@@ -1,5 +1,6 @@
 //! Reads the store's objects.
 
+use rkube_api::meta::split_api_version;
 use rkube_api::registry::Registry;
 use rkube_apiserver::plans::{Key, Object, View};
 use rkube_report::plan::ObjectRef;
@@ -76,7 +77,7 @@ pub fn is_node_ready(view: &View, name: &str) -> bool {
 pub fn controller_of(object: &Value, registry: &Registry) -> Option<Key> {
     let owners = items(&object["metadata"]["ownerReferences"]);
     let owner = owners.iter().find(|owner| owner["controller"] == true)?;
-    let group = text(&owner["apiVersion"]).rsplit_once('/').map_or("", |(group, _)| group);
+    let (group, _) = split_api_version(text(&owner["apiVersion"]));
     let kind = registry.kinds.iter().find(|k| k.group == group && owner["kind"] == *k.kind)?;
     let namespace = if kind.namespaced { text(&object["metadata"]["namespace"]) } else { "" };
     Some(Key::new(&kind.store_resource(), namespace, text(&owner["name"])))

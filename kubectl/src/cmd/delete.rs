@@ -197,8 +197,7 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
 fn confirmed(ctx: &Context, infos: &[Info]) -> Result<bool> {
     ctx.io.line(format!("You are about to delete the following {} resource(s):", infos.len()));
     infos.iter().for_each(|info| ctx.io.line(info.shown()));
-    ctx.io.print("Do you want to continue? (y/n): ");
-    Ok(matches!(ctx.io.read_line()?.trim(), "y" | "Y" | "yes"))
+    Ok(ctx.io.confirm()?)
 }
 
 /// The objects to delete, and the errors of invalid manifests.

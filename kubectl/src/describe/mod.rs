@@ -16,6 +16,8 @@ use jiff::tz::TimeZone;
 use serde_json::Value;
 use std::fmt::Write;
 
+pub use rkube_why::object::{list, number, text};
+
 /// Annotations longer than this are truncated.
 const ANNOTATION_WIDTH: usize = 140;
 /// Hidden from descriptions, since it only repeats the object.
@@ -173,21 +175,6 @@ pub fn last_seen(event: &Value) -> Option<Timestamp> {
 
 fn timestamp(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
-}
-
-/// A JSON string, or empty.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("")
-}
-
-/// A JSON array's items, or empty.
-pub fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or(&[])
-}
-
-/// A JSON integer, or 0.
-pub fn number(value: &Value) -> i64 {
-    value.as_i64().unwrap_or(0)
 }
 
 /// A JSON string or number as text.

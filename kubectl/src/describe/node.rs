@@ -51,7 +51,7 @@ pub fn node(
 }
 
 /// Formats a taint as `key=value:Effect`.
-pub fn taint_text(taint: &Value) -> String {
+fn taint_text(taint: &Value) -> String {
     let (key, value, effect) = (text(&taint["key"]), text(&taint["value"]), text(&taint["effect"]));
     match (value, effect) {
         ("", "") => key.into(),

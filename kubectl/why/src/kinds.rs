@@ -91,5 +91,5 @@ impl Kind {
 
 /// The API group of an `apiVersion`.
 pub fn group(api_version: &str) -> &str {
-    api_version.split_once('/').map_or("", |(group, _)| group)
+    rkube_api::meta::split_api_version(api_version).0
 }

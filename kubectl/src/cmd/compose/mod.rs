@@ -40,9 +40,6 @@ use crate::error::Result;
 use crate::simulation::Simulation;
 use args::{PlanVerb, Verb};
 
-/// The exit code after an interrupt, as in Docker Compose.
-const INTERRUPTED: u8 = 130;
-
 pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
     let flags = &args.project;
     match &args.verb {

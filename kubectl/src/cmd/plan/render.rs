@@ -5,6 +5,7 @@ use rkube_report::plan::{
     Action, Blocked, Cause, Change, DeletedVolume, NotRestarted, NotSimulated, ObjectRef,
     Preemption, Report, Unblocked, Workload,
 };
+use rkube_why::object::counted;
 
 /// The lines of a report. Objects in `namespace` are shown without it.
 pub fn lines(report: &Report, namespace: &str) -> Vec<String> {
@@ -56,10 +57,6 @@ fn summary(report: &Report) -> String {
 fn nonzero<N: Default + PartialEq + std::fmt::Display>(counts: [(N, &str); 4]) -> String {
     let counts = counts.iter().filter(|(count, _)| *count != N::default());
     Vec::from_iter(counts.map(|(count, what)| format!("{count} {what}"))).join(", ")
-}
-
-fn pods(count: u32) -> String {
-    format!("{count} pod{}", if count == 1 { "" } else { "s" })
 }
 
 struct Text<'a> {
@@ -125,12 +122,12 @@ impl Text<'_> {
             Cause::MissingReference => "cannot start",
             Cause::NodeNotReady => "cannot start or terminate",
         };
-        let (name, pods) = (self.name(&blocked.workload), pods(blocked.pods));
+        let (name, pods) = (self.name(&blocked.workload), counted(blocked.pods, "pod"));
         format!("{name}: {pods} {cause}: {}", blocked.message)
     }
 
     fn unblocked(&self, unblocked: &Unblocked) -> String {
-        format!("{}: {}", self.name(&unblocked.workload), pods(unblocked.pods))
+        format!("{}: {}", self.name(&unblocked.workload), counted(unblocked.pods, "pod"))
     }
 
     fn preemption(&self, preemption: &Preemption) -> String {
@@ -162,8 +159,13 @@ impl Text<'_> {
     fn not_restarted(&self, entry: &NotRestarted) -> String {
         let (name, source) = (self.name(&entry.workload), &entry.source);
         match entry.keeps_old_values {
-            true => format!("{name} keeps the old values of {source} in {}", pods(entry.pods)),
-            false => format!("{name} has to reread the files of {source} in {}", pods(entry.pods)),
+            true => {
+                format!("{name} keeps the old values of {source} in {}", counted(entry.pods, "pod"))
+            }
+            false => format!(
+                "{name} has to reread the files of {source} in {}",
+                counted(entry.pods, "pod")
+            ),
         }
     }
 

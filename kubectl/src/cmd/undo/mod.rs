@@ -91,10 +91,9 @@ fn confirm(ctx: &Context) -> Result<()> {
             "nothing was changed: stdin is not a terminal, so confirm with --yes",
         ));
     }
-    ctx.io.print("Do you want to continue? (y/n): ");
-    match ctx.io.read_line()?.trim() {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Error::Plain("Nothing was changed.".into())),
+    match ctx.io.confirm()? {
+        true => Ok(()),
+        false => Err(Error::Plain("Nothing was changed.".into())),
     }
 }
 
