@@ -123,6 +123,9 @@ pub enum Verb {
     Plugin(cmd::plugin::PluginArgs),
     /// Run a proxy to the Kubernetes API server
     Proxy(cmd::proxy::ProxyArgs),
+    /// Open a web console for the cluster in the browser
+    #[command(after_help = examples::CONSOLE)]
+    Console(cmd::console::ConsoleArgs),
     /// Display resource (CPU/memory) usage
     #[command(after_help = examples::TOP)]
     Top(cmd::top::TopArgs),

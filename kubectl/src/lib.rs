@@ -9,10 +9,10 @@ mod at;
 pub mod build;
 pub mod cli;
 pub mod client;
-mod cmd;
+pub mod cmd;
 pub mod context;
 mod describe;
-mod discovery;
+pub mod discovery;
 pub mod duration;
 pub mod error;
 mod fetch;
@@ -23,7 +23,7 @@ pub mod io;
 mod kubeconfig;
 mod kustomize;
 mod manifest;
-mod platform;
+pub mod platform;
 mod pods;
 mod printers;
 mod progress;
@@ -32,13 +32,18 @@ mod simulation;
 mod stream;
 mod threeway;
 
+use cmd::console::ConsoleArgs;
 use context::Context;
 use io::Io;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// The entry point: runs a command line with the process's streams.
-pub fn main(args: Vec<OsString>) -> ExitCode {
+/// The entry point: runs a command line with the process's streams. `console` implements the command of that name,
+/// whose crate depends on this one.
+pub fn main(
+    args: Vec<OsString>,
+    console: impl AsyncFnOnce(&Context, &ConsoleArgs) -> error::Result<()>,
+) -> ExitCode {
     rkube_transport::crypto::install();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -47,13 +52,16 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(run_line(args));
+    let code = runtime.block_on(run_line(args, console));
     // A blocked read of stdin must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)
 }
 
-async fn run_line(args: Vec<OsString>) -> u8 {
+async fn run_line(
+    args: Vec<OsString>,
+    console: impl AsyncFnOnce(&Context, &ConsoleArgs) -> error::Result<()>,
+) -> u8 {
     let io = Io::process();
     if args.get(1).is_some_and(|verb| verb == "__complete") {
         cmd::completion::complete(&args[2..], &io).await;
@@ -66,7 +74,10 @@ async fn run_line(args: Vec<OsString>) -> u8 {
     match parse(&args, &io) {
         Ok(cli) => {
             let context = Context::new(cli.global.clone(), io);
-            run(&context, cli.verb).await
+            match cli.verb {
+                cli::Verb::Console(args) => finish(&context, console(&context, &args).await),
+                verb => run(&context, verb).await,
+            }
         }
         Err(code) => code,
     }
@@ -92,7 +103,10 @@ pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
 
 /// Runs a command, prints its error if it fails, and returns the exit code.
 pub async fn run(context: &Context, verb: cli::Verb) -> u8 {
-    let result = cmd::run(context, verb).await;
+    finish(context, cmd::run(context, verb).await)
+}
+
+fn finish(context: &Context, result: error::Result<()>) -> u8 {
     context.io.done_waiting();
     match result {
         Ok(()) if context.flags.warnings_as_errors && context.io.warnings() > 0 => {

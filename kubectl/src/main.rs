@@ -1,7 +1,7 @@
-//! The entry point of `rkubectl`. The commands are implemented in the library.
+//! The entry point of `rkubectl`. The commands are implemented in the library and in `rkube-console`.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    rkube_kubectl::main(std::env::args_os().collect())
+    rkube_kubectl::main(std::env::args_os().collect(), rkube_console::run)
 }

@@ -42,6 +42,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-scheduler",
         ],
     ),
+    (
+        "rkube-console",
+        &[
+            "rkube-api",
+            "rkube-compose-planner",
+            "rkube-kubectl",
+            "rkube-process",
+            "rkube-report",
+            "rkube-streaming",
+            "rkube-why",
+        ],
+    ),
     ("rkube-client", &["rkube-transport"]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),

@@ -279,3 +279,10 @@ pub const CONFIG: &str = "Examples:
 
   # Change the default namespace of the current context
   rkubectl config set-context --current --namespace=shop";
+
+pub const CONSOLE: &str = "Examples:
+  # Open the console in the default browser
+  rkubectl console
+
+  # Print the link only, on a fixed port that SSH can forward
+  rkubectl console --port 8090 --no-browser";

@@ -146,6 +146,11 @@ impl Http {
         Http { prefix: prefix.to_owned(), ..self.clone() }
     }
 
+    /// Returns a client that prints the server's warnings to other streams.
+    pub fn with_io(&self, io: Io) -> Self {
+        Http { io, ..self.clone() }
+    }
+
     fn prefixed(&self, mut request: Request<Body>) -> Result<Request<Body>> {
         let root = request.uri().path().split('/').nth(1);
         if !self.prefix.is_empty() && matches!(root, Some("api" | "apis")) {

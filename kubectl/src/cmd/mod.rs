@@ -13,6 +13,7 @@ pub mod completion;
 pub mod compose;
 pub mod config;
 mod config_set;
+pub mod console;
 pub mod cp;
 pub mod create;
 pub mod debug;
@@ -59,7 +60,7 @@ pub mod why;
 
 use crate::cli::Verb;
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// Runs a command.
 pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
@@ -100,6 +101,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Kustomize(args) => kustomize::run(ctx, &args),
         Verb::Plugin(args) => plugin::run(ctx, &args),
         Verb::Proxy(args) => proxy::run(ctx, &args).await,
+        Verb::Console(_) => Err(Error::msg("only the rkubectl binary can serve the console")),
         Verb::Top(args) => top::run(ctx, &args).await,
         Verb::Why(args) => why::run(ctx, &args).await,
         Verb::History(args) => history::run(ctx, &args).await,

@@ -1,0 +1,5 @@
+//! Actions.
+
+pub fn dialog(_: &crate::page::Page) -> maud::Markup {
+    maud::html! {}
+}

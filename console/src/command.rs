@@ -1,0 +1,55 @@
+//! An rkubectl command, which the console shows to the user and executes.
+
+use rkube_kubectl::flags::GlobalFlags;
+use std::ffi::OsString;
+use std::fmt;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Command {
+    /// The value of `-n`, or empty.
+    pub namespace: String,
+    pub arguments: Vec<String>,
+}
+
+/// The result of [`crate::console::Console::execute`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct Output {
+    pub code: u8,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Command {
+    pub fn new(namespace: &str, arguments: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let arguments = arguments.into_iter().map(Into::into).collect();
+        Command { namespace: namespace.into(), arguments }
+    }
+
+    /// The flags that select a cluster and a user, without credentials.
+    pub fn selecting_cluster(flags: &GlobalFlags) -> Self {
+        let single = [
+            ("kubeconfig", &flags.kubeconfig),
+            ("context", &flags.context),
+            ("cluster", &flags.cluster),
+            ("server", &flags.server),
+            ("user", &flags.user),
+            ("as", &flags.as_user),
+        ];
+        let single = single.into_iter().filter_map(|(flag, value)| Some((flag, value.as_ref()?)));
+        let groups = flags.as_group.iter().map(|group| ("as-group", group));
+        Command::new("", single.chain(groups).map(|(flag, value)| format!("--{flag}={value}")))
+    }
+
+    /// The command line without the namespace.
+    pub fn words(&self) -> Vec<OsString> {
+        ["rkubectl".into()].into_iter().chain(self.arguments.iter().map(Into::into)).collect()
+    }
+}
+
+/// Formats the command for a POSIX shell.
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let arguments = Vec::from_iter(self.arguments.iter().map(String::as_str));
+        f.write_str(&rkube_why::remedy::command(&self.namespace, &arguments))
+    }
+}

@@ -1,0 +1,96 @@
+//! What all tabs share: the user's connection to the cluster.
+
+use crate::command::{Command, Output};
+use rkube_kubectl::client::Http;
+use rkube_kubectl::context::Context;
+use rkube_kubectl::error::{Error, Result};
+use rkube_kubectl::io::Io;
+use std::any::{Any, TypeId};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use tokio::sync::oneshot;
+
+/// The stack of a main thread on Linux, for which rkubectl's commands are written.
+const STACK_BYTES: usize = 8 << 20;
+
+pub struct Console {
+    /// The API client, with the user's credentials.
+    pub http: Http,
+    /// The kubeconfig's context, or else the server's URL.
+    pub cluster: String,
+    /// The namespace of objects that specify none.
+    pub default_namespace: String,
+    /// `rkubectl` and the flags that select this cluster and user.
+    program: String,
+    context: Context,
+    states: RefCell<HashMap<TypeId, Rc<dyn Any>>>,
+}
+
+impl Console {
+    pub fn new(context: Context, http: Http, cluster: String, default_namespace: String) -> Self {
+        let program = Command::selecting_cluster(&context.flags).to_string();
+        Console { http, cluster, default_namespace, program, context, states: RefCell::default() }
+    }
+
+    /// The value of a type that is kept for as long as the console runs.
+    pub fn state<T: Default + 'static>(&self) -> Rc<T> {
+        let mut states = self.states.borrow_mut();
+        let state = states.entry(TypeId::of::<T>()).or_insert_with(|| Rc::new(T::default()));
+        Rc::clone(state).downcast().expect("states are keyed by their type")
+    }
+
+    /// Adds the console's own flags, such as `--context`, to each rkubectl command of a pipeline, so that a copied
+    /// command acts on the same cluster.
+    pub fn qualify(&self, line: &str) -> String {
+        let qualify = |part: &str| match part.strip_prefix("rkubectl ") {
+            Some(arguments) => format!("{} {arguments}", self.program),
+            None => part.to_owned(),
+        };
+        Vec::from_iter(line.split(" | ").map(qualify)).join(" | ")
+    }
+
+    /// Runs an rkubectl command in this process. Once started, it completes even if the future is dropped.
+    pub async fn execute(&self, command: &Command, stdin: &str) -> Result<Output> {
+        let (io, stdout, stderr) = Io::memory(stdin);
+        let namespace = Some(command.namespace.clone()).filter(|name| !name.is_empty());
+        let context = self.context.for_command(namespace, io);
+        let words = command.words();
+        let code =
+            on_thread(false, async move || match rkube_kubectl::parse(&words, &context.io) {
+                Ok(cli) => rkube_kubectl::run(&context, cli.verb).await,
+                // A request for help has the code 0, but did not execute the command.
+                Err(code) => code.max(1),
+            });
+        Ok(Output { code: code.await?, stdout: stdout.text(), stderr: stderr.text() })
+    }
+
+    /// Runs work that would delay other tabs on a separate thread, with a context whose streams are in memory. Dropping
+    /// the future cancels the work.
+    pub async fn offload<T: Send + 'static>(
+        &self,
+        work: impl AsyncFnOnce(Context) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let context = self.context.for_command(None, Io::memory("").0);
+        on_thread(true, async move || work(context).await).await?
+    }
+}
+
+async fn on_thread<T: Send + 'static>(
+    is_cancellable: bool,
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    let (mut sender, receiver) = oneshot::channel();
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
+        runtime.block_on(async {
+            let result = tokio::select! {
+                result = work() => result,
+                () = sender.closed(), if is_cancellable => return,
+            };
+            // The tab may have been closed.
+            let _ = sender.send(result);
+        });
+    })?;
+    receiver.await.map_err(|_| Error::msg("internal error; see the output of rkubectl console"))
+}

@@ -1,0 +1,131 @@
+//! The frame around each view: navigation, the choice of namespace, and the state of the connection.
+
+use crate::icons::{self, Icon};
+use crate::page::{Page, View};
+use crate::ui::{self, Tone};
+use crate::{action, views};
+use maud::{Markup, html};
+use rkube_why::object::text;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+/// The icon, label and first path segment of each section.
+const SECTIONS: [(Icon, &str, &str); 5] = [
+    (icons::OVERVIEW, "Overview", ""),
+    (icons::APPLICATION, "Applications", "apps"),
+    (icons::LIST, "Resources", "resources"),
+    (icons::CLOCK, "Timeline", "timeline"),
+    (icons::EDIT, "Editor", "editor"),
+];
+
+/// The lists that have their own link.
+const SHORTCUTS: [(Icon, &str, &str); 9] = [
+    (icons::POD, "Pods", "pods"),
+    (icons::WORKLOAD, "Deployments", "deployments.apps"),
+    (icons::SERVICE, "Services", "services"),
+    (icons::INGRESS, "Ingresses", "ingresses.networking.k8s.io"),
+    (icons::CONFIG, "ConfigMaps", "configmaps"),
+    (icons::LOCK, "Secrets", "secrets"),
+    (icons::VOLUME, "Volume claims", "persistentvolumeclaims"),
+    (icons::NODE, "Nodes", "nodes"),
+    (icons::EVENT, "Events", "events"),
+];
+
+/// Renders the whole page for the current URL.
+pub fn render(page: &Page) -> View {
+    let View { title, body } = views::render(page);
+    let body = html! {
+        (navigation(page))
+        div.content {
+            header.top {
+                (namespace_choice(page))
+                div.identity {
+                    span title="Cluster" { (icons::NODE) span { (page.console.cluster) } }
+                    (user(page))
+                }
+                button.quiet type="button" data-theme-switch aria-label="Switch between light and dark" {
+                    (icons::THEME)
+                }
+            }
+            div.banner role="alert" {
+                @if page.sources.is_disconnected() {
+                    (ui::notice(Tone::Warning, html! {
+                        strong { "The API server is unreachable. " }
+                        "This page shows the last known state. Reconnecting…"
+                    }))
+                }
+            }
+            main #main { div.view data-key=(page.route.segments().join("/")) { (body) } }
+        }
+        (action::dialog(page))
+    };
+    View { title: format!("{title} · rkube"), body }
+}
+
+fn navigation(page: &Page) -> Markup {
+    let (route, segments) = (&page.route, page.route.segments());
+    let shortcut = SHORTCUTS.iter().find(|(.., resource)| segments == ["resources", resource]);
+    let section = match segments.first().copied().unwrap_or_default() {
+        "objects" => "resources",
+        section => section,
+    };
+    let link = |icon: Icon, label: &str, url: String, is_current: bool| {
+        html! { a href=(url) aria-current=[is_current.then_some("page")] { (icon) span { (label) } } }
+    };
+    html! {
+        nav.sidebar aria-label="Main" {
+            a.brand href=(route.link(&[])) { img src="/assets/logo.svg" alt="" width="26" height="26"; "rkube" }
+            div.sections {
+                @for (icon, label, path) in SECTIONS {
+                    (link(icon, label, route.link(&[path]), path == section && shortcut.is_none()))
+                }
+            }
+            div.shortcuts {
+                @for (icon, label, resource) in SHORTCUTS {
+                    (link(icon, label, route.link(&["resources", resource]), shortcut.is_some_and(|s| s.2 == resource)))
+                }
+            }
+        }
+    }
+}
+
+fn namespace_choice(page: &Page) -> Markup {
+    let chosen = page.route.param("ns");
+    let namespaces = page.watch("/api/v1/namespaces", |_: IgnoredAny| Some(()));
+    // The page of one object has no counterpart in another namespace.
+    let target = match page.route.segments()[..] {
+        ["apps", _, ..] => Some("/apps"),
+        ["objects", ..] => Some("/resources"),
+        _ => None,
+    };
+    html! {
+        form.namespace data-query=(target.unwrap_or_default()) {
+            label for="namespace" { "Namespace" }
+            @if namespaces.as_ref().is_err_and(|missing| missing.error().is_some()) {
+                // A user who may not list namespaces can still name one.
+                input #namespace name="ns" value=(chosen) placeholder="All namespaces" data-on-change;
+            } @else {
+                @let names = Vec::from_iter(namespaces.iter().flat_map(|all| all.items.keys()).map(|key| key.1.as_str()));
+                select #namespace name="ns" {
+                    option value="" { "All namespaces" }
+                    @if !chosen.is_empty() && !names.contains(&chosen) {
+                        option value=(chosen) data-key=(chosen) selected { (chosen) }
+                    }
+                    @for name in names { option value=(name) data-key=(name) selected[name == chosen] { (name) } }
+                }
+            }
+        }
+    }
+}
+
+/// The user's name, if the server reports it.
+fn user(page: &Page) -> Markup {
+    let name = page.source("user", async |feed| {
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+        let review =
+            feed.http().post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review).await?;
+        feed.set(text(&review["status"]["userInfo"]["username"]).to_owned());
+        Ok(())
+    });
+    html! { @if let Ok(name) = name { span title="User" { (icons::USER) span { (name) } } } }
+}

@@ -1,0 +1,277 @@
+//! Sources that list and watch the API server's objects.
+
+use crate::page::Page;
+use crate::source::{Feed, Loaded};
+use futures::StreamExt;
+use http::Method;
+use rkube_api::uri::escape;
+use rkube_kubectl::client::{JSON, TABLE};
+use rkube_kubectl::discovery::ApiResource;
+use rkube_kubectl::error::{Error, Result};
+use rkube_why::object::{list, text};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The size of one response, which bounds the memory that a list needs.
+const PAGE_ITEMS: usize = 500;
+/// The interval for a resource that the user may read but not watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Prevents a busy loop if the server closes each watch immediately.
+const MIN_WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a view keeps of a collection.
+#[derive(Clone, Debug)]
+pub struct Objects<T> {
+    /// By namespace and name.
+    pub items: BTreeMap<(String, String), T>,
+    /// The columns of a table.
+    pub columns: Vec<Column>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct Column {
+    pub name: String,
+    #[serde(rename = "type")]
+    pub data_type: String,
+    pub format: String,
+    pub description: String,
+    /// Above 0 for a column that only `-o wide` shows.
+    pub priority: i32,
+}
+
+impl<T> Default for Objects<T> {
+    fn default() -> Self {
+        Objects { items: BTreeMap::new(), columns: Vec::new() }
+    }
+}
+
+impl<T> Objects<T> {
+    pub fn iter(&self) -> impl Iterator<Item = &T> + Clone {
+        self.items.values()
+    }
+}
+
+impl Page {
+    /// Watches a collection, and keeps what `project` returns for each object. `path` may have a query. The objects
+    /// may lack `apiVersion` and `kind`. `project` must capture nothing, since it is not part of the source's key.
+    pub fn watch<S: DeserializeOwned + 'static, T: Clone + PartialEq + 'static>(
+        &self,
+        path: &str,
+        project: impl Fn(S) -> Option<T> + 'static,
+    ) -> Loaded<Objects<T>> {
+        self.collection(path, JSON, project)
+    }
+
+    /// Like [`Page::watch`], for the rows of a table: `{"cells": [...], "object": {"metadata": ...}}`.
+    pub fn table<S: DeserializeOwned + 'static, T: Clone + PartialEq + 'static>(
+        &self,
+        path: &str,
+        project: impl Fn(S) -> Option<T> + 'static,
+    ) -> Loaded<Objects<T>> {
+        self.collection(path, TABLE, project)
+    }
+
+    fn collection<S: DeserializeOwned + 'static, T: Clone + PartialEq + 'static, P>(
+        &self,
+        path: &str,
+        accept: &'static str,
+        project: P,
+    ) -> Loaded<Objects<T>>
+    where
+        P: Fn(S) -> Option<T> + 'static,
+    {
+        const { assert!(size_of::<P>() == 0, "a projection must capture nothing") };
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let request = Request { prefix: format!("{path}{separator}"), accept };
+        self.source(&format!("{accept} {path}"), async move |feed| {
+            loop {
+                let revision = request.list(feed, &project).await?;
+                request.watch(feed, revision, |event| apply(feed, event, &project)).await?;
+            }
+        })
+    }
+
+    /// Watches one object. The value is `None` while the object does not exist. `namespace` is ignored for a
+    /// cluster-scoped resource.
+    pub fn object(
+        &self,
+        resource: &ApiResource,
+        namespace: &str,
+        name: &str,
+    ) -> Loaded<Option<Value>> {
+        let path = resource.path(Some(namespace), name);
+        let escaped = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+        let selector = escape(&format!("metadata.name={escaped}"));
+        let prefix = format!("{}?fieldSelector={selector}&", resource.collection(Some(namespace)));
+        let request = Request { prefix, accept: JSON };
+        self.source(&path.clone(), async move |feed| {
+            loop {
+                feed.set(match feed.http().get(&path).await {
+                    Err(error) if error.is_not_found() => None,
+                    result => Some(result?),
+                });
+                // The object's own revision may have expired. Without one, the watch begins with the current state.
+                let on_event = |event: &Value| {
+                    feed.set((event["type"] != "DELETED").then(|| event["object"].clone()));
+                    Ok(())
+                };
+                request.watch(feed, String::new(), on_event).await?;
+            }
+        })
+    }
+}
+
+struct Request {
+    /// The path with its query, ending in `?` or `&`.
+    prefix: String,
+    accept: &'static str,
+}
+
+/// One page of a list or a table.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Chunk<'a> {
+    #[serde(default)]
+    metadata: ListMetadata,
+    #[serde(borrow, alias = "rows")]
+    items: Option<Vec<&'a RawValue>>,
+    column_definitions: Option<Vec<Column>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ListMetadata {
+    resource_version: String,
+    r#continue: String,
+}
+
+/// The name of an object, or of a row's object.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Identity {
+    metadata: Name,
+    object: Option<Box<Identity>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Name {
+    namespace: String,
+    name: String,
+}
+
+impl Identity {
+    fn key(self) -> (String, String) {
+        match self.object {
+            Some(object) if self.metadata.name.is_empty() => object.key(),
+            _ => (self.metadata.namespace, self.metadata.name),
+        }
+    }
+}
+
+impl Request {
+    /// Publishes the whole collection, and returns its revision.
+    async fn list<S: DeserializeOwned, T>(
+        &self,
+        feed: &Feed<Objects<T>>,
+        project: &impl Fn(S) -> Option<T>,
+    ) -> Result<String> {
+        let mut objects = Objects::default();
+        let mut path = format!("{}limit={PAGE_ITEMS}", self.prefix);
+        loop {
+            let body = feed.http().bytes(Method::GET, &path, self.accept, JSON, Vec::new()).await?;
+            let chunk: Chunk = serde_json::from_slice(&body).map_err(invalid)?;
+            if let Some(columns) = chunk.column_definitions.filter(|columns| !columns.is_empty()) {
+                objects.columns = columns;
+            }
+            for item in chunk.items.into_iter().flatten() {
+                let identity: Identity = serde_json::from_str(item.get()).map_err(invalid)?;
+                let kept = project(serde_json::from_str(item.get()).map_err(invalid)?);
+                objects.items.extend(kept.map(|kept| (identity.key(), kept)));
+            }
+            if chunk.metadata.r#continue.is_empty() {
+                feed.set(objects);
+                return Ok(chunk.metadata.resource_version);
+            }
+            let token = escape(&chunk.metadata.r#continue);
+            path = format!("{}limit={PAGE_ITEMS}&continue={token}", self.prefix);
+        }
+    }
+
+    /// Passes on the changes after `revision`. Returns when the caller must read the state again.
+    async fn watch<T>(
+        &self,
+        feed: &Feed<T>,
+        mut revision: String,
+        on_event: impl Fn(&Value) -> Result<()>,
+    ) -> Result<()> {
+        loop {
+            let started = Instant::now();
+            let path = format!(
+                "{}watch=true&allowWatchBookmarks=true&resourceVersion={}",
+                self.prefix,
+                escape(&revision)
+            );
+            let result = async {
+                let mut events = pin!(feed.http().watch(&path, self.accept).await?);
+                while let Some(event) = events.next().await.transpose()? {
+                    revision = text(&event["object"]["metadata"]["resourceVersion"]).to_owned();
+                    if event["type"] != "BOOKMARK" {
+                        on_event(&event)?;
+                    }
+                }
+                Ok::<(), Error>(())
+            };
+            match result.await {
+                Ok(()) => sleep_until(started + MIN_WATCH_INTERVAL).await,
+                Err(error) => {
+                    match error.status().map(|status| status.code) {
+                        Some(410) => sleep_until(started + MIN_WATCH_INTERVAL).await,
+                        Some(403..=405) => sleep(POLL_INTERVAL).await,
+                        _ => return Err(error),
+                    }
+                    return Ok(());
+                }
+            }
+            if revision.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Applies a watch event, and publishes the collection if what the view keeps has changed.
+fn apply<S: DeserializeOwned, T: Clone + PartialEq>(
+    feed: &Feed<Objects<T>>,
+    event: &Value,
+    project: &impl Fn(S) -> Option<T>,
+) -> Result<()> {
+    let object = &event["object"];
+    let is_table = object["kind"] == "Table" && object["apiVersion"] == "meta.k8s.io/v1";
+    for item in if is_table { list(&object["rows"]) } else { std::slice::from_ref(object) } {
+        let key = Identity::deserialize(item).map_err(invalid)?.key();
+        let kept = match event["type"] == "DELETED" {
+            true => None,
+            false => project(S::deserialize(item).map_err(invalid)?),
+        };
+        if feed.get().is_ok_and(|objects| objects.items.get(&key) == kept.as_ref()) {
+            continue;
+        }
+        feed.update(|objects| match kept {
+            Some(kept) => drop(objects.items.insert(key, kept)),
+            None => drop(objects.items.remove(&key)),
+        });
+    }
+    Ok(())
+}
+
+fn invalid(error: serde_json::Error) -> Error {
+    Error::msg(format!("failed to decode the server's response: {error}"))
+}
