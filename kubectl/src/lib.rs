@@ -29,7 +29,7 @@ mod printers;
 mod progress;
 mod resource;
 mod simulation;
-mod stream;
+pub mod stream;
 mod threeway;
 
 use cmd::console::ConsoleArgs;

@@ -1,5 +1,6 @@
 //! Connects a process in a container to the local streams.
 
+use crate::client::{Http, query};
 use crate::context::Context;
 use crate::describe::{list, text};
 use crate::error::{Error, Result};
@@ -38,6 +39,16 @@ pub async fn start(
     command: Option<&[String]>,
     streams: &Streams,
 ) -> Result<Process> {
+    open(ctx.http().await?, &pod.path(), command, streams).await
+}
+
+/// Like [`start`], for the pod at an API path.
+pub async fn open(
+    http: &Http,
+    pod_path: &str,
+    command: Option<&[String]>,
+    streams: &Streams,
+) -> Result<Process> {
     let sub = if command.is_some() { "exec" } else { "attach" };
     let mut pairs: Vec<(&str, String)> =
         command.into_iter().flatten().map(|c| ("command", c.clone())).collect();
@@ -53,8 +64,8 @@ pub async fn start(
             pairs.push((name, "true".into()));
         }
     }
-    let path = format!("{}/{sub}{}", pod.path(), crate::client::query(&pairs));
-    let connection = ctx.http().await?.upgrade(&path, spdy::UPGRADE, spdy::PROTOCOL).await?;
+    let path = format!("{pod_path}/{sub}{}", query(&pairs));
+    let connection = http.upgrade(&path, spdy::UPGRADE, spdy::PROTOCOL).await?;
     let Streams { stdin, tty, .. } = *streams;
     Ok(spdy::open(connection, StreamOptions { stdin, stdout: true, stderr: !tty, tty }))
 }
