@@ -42,6 +42,8 @@ export function connect() {
     };
     candidate.onclose = () => {
       socket = null;
+      // Only the server can close a dialog, and it has forgotten this one.
+      document.querySelector("dialog")?.remove();
       document.getElementById("offline").hidden = isRejected;
       // Another tab may log in with a new link, which stores a new token.
       if (isRejected) addEventListener("storage", open, { once: true });
@@ -57,7 +59,6 @@ function showRejection(reason) {
   rejection.hidden = !reason;
   document.getElementById("page").hidden = Boolean(reason);
   document.getElementById("offline").hidden = true;
-  if (reason) document.querySelector("dialog[open]")?.remove();
 }
 
 function requestPage() {

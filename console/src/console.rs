@@ -92,5 +92,10 @@ async fn on_thread<T: Send + 'static>(
             let _ = sender.send(result);
         });
     })?;
-    receiver.await.map_err(|_| Error::msg("internal error; see the output of rkubectl console"))
+    receiver.await.map_err(|_| internal_error())
+}
+
+/// What the user sees of a panic.
+pub fn internal_error() -> Error {
+    Error::msg("internal error; see the output of rkubectl console")
 }

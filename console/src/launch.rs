@@ -31,7 +31,8 @@ pub async fn run(ctx: &Context, args: &ConsoleArgs) -> Result<()> {
         !chosen.context.is_empty() && ctx.flags.server.is_none() && ctx.flags.cluster.is_none();
     let cluster = if is_named { chosen.context } else { http.server.clone() };
     let context = ctx.for_command(None, ctx.io.clone());
-    let console = Rc::new(Console::new(context, http, cluster, ctx.namespace().await?));
+    let default_namespace = context.namespace().await?;
+    let console = Rc::new(Console::new(context, http, cluster, default_namespace));
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await.map_err(|error| {
         Error::msg(format!(

@@ -1,5 +1,6 @@
 //! The frame around each view: navigation, the choice of namespace, and the state of the connection.
 
+use crate::console::internal_error;
 use crate::icons::{self, Icon};
 use crate::page::{Page, View};
 use crate::ui::{self, Tone};
@@ -8,6 +9,7 @@ use maud::{Markup, html};
 use rkube_why::object::text;
 use serde::de::IgnoredAny;
 use serde_json::json;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The icon, label and first path segment of each section.
 const SECTIONS: [(Icon, &str, &str); 5] = [
@@ -33,7 +35,12 @@ const SHORTCUTS: [(Icon, &str, &str); 9] = [
 
 /// Renders the whole page for the current URL.
 pub fn render(page: &Page) -> View {
-    let View { title, body } = views::render(page);
+    // A defect in one view must not close the tab's connection. The panic is printed to stderr.
+    let View { title, body } = catch_unwind(AssertUnwindSafe(|| views::render(page)))
+        .unwrap_or_else(|_| View {
+            title: "Error".into(),
+            body: html! { (ui::header("", "Error", html! {})) (ui::error(&internal_error())) },
+        });
     let body = html! {
         (navigation(page))
         div.content {

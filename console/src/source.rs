@@ -1,6 +1,6 @@
 //! Sources: the tasks that supply a page with data. A source runs for as long as each render asks for its value.
 
-use crate::console::Console;
+use crate::console::{Console, internal_error};
 use futures::FutureExt;
 use rkube_kubectl::client::Http;
 use rkube_kubectl::error::{Error, Result};
@@ -235,7 +235,7 @@ impl<T> Feed<T> {
             let error = match AssertUnwindSafe(run(&self)).catch_unwind().await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => error,
-                Err(_) => Error::msg("internal error; see the output of rkubectl console"),
+                Err(_) => internal_error(),
             };
             let backoff = if is_unreachable(&error) { RECONNECT } else { RETRY };
             self.failures.set(self.failures.get() + 1);

@@ -111,18 +111,41 @@ impl Page {
         let selector = escape(&format!("metadata.name={escaped}"));
         let prefix = format!("{}?fieldSelector={selector}&", resource.collection(Some(namespace)));
         let request = Request { prefix, accept: JSON };
+        let (api_version, kind) = (resource.api_version(), resource.kind.clone());
+        let name = name.to_owned();
         self.source(&path.clone(), async move |feed| {
+            // An aggregated server may ignore the selector.
+            let is_wanted = |object: &Value| object["metadata"]["name"] == name;
             loop {
-                feed.set(match feed.http().get(&path).await {
-                    Err(error) if error.is_not_found() => None,
-                    result => Some(result?),
-                });
-                // The object's own revision may have expired. Without one, the watch begins with the current state.
+                // A list has a revision from which a watch misses nothing. That of the object may have expired.
+                let found =
+                    match feed.http().get(&format!("{}limit={PAGE_ITEMS}", request.prefix)).await {
+                        Err(error) if error.status().is_some() => {
+                            // The user may be allowed to get the object, but not to list it.
+                            feed.set(match feed.http().get(&path).await {
+                                Err(error) if error.is_not_found() => None,
+                                result => Some(result?),
+                            });
+                            sleep(POLL_INTERVAL).await;
+                            continue;
+                        }
+                        result => result?,
+                    };
+                let mut object = list(&found["items"]).iter().find(|item| is_wanted(item)).cloned();
+                if let Some(Value::Object(fields)) = &mut object {
+                    fields.insert("apiVersion".into(), api_version.as_str().into());
+                    fields.insert("kind".into(), kind.as_str().into());
+                }
+                feed.set(object);
                 let on_event = |event: &Value| {
-                    feed.set((event["type"] != "DELETED").then(|| event["object"].clone()));
+                    if is_wanted(&event["object"]) {
+                        feed.set((event["type"] != "DELETED").then(|| event["object"].clone()));
+                    }
                     Ok(())
                 };
-                request.watch(feed, String::new(), on_event).await?;
+                request
+                    .watch(feed, text(&found["metadata"]["resourceVersion"]).into(), on_event)
+                    .await?;
             }
         })
     }
@@ -275,3 +298,6 @@ fn apply<S: DeserializeOwned, T: Clone + PartialEq>(
 fn invalid(error: serde_json::Error) -> Error {
     Error::msg(format!("failed to decode the server's response: {error}"))
 }
+
+#[cfg(test)]
+mod tests;

@@ -57,7 +57,6 @@ impl Context {
 
     /// Returns a context for another command, with the same connection and kubeconfig.
     pub fn for_command(&self, namespace: Option<String>, io: Io) -> Self {
-        let namespace = namespace.or_else(|| self.flags.namespace.clone());
         Context {
             http: OnceCell::new_with(self.http.get().map(|http| http.with_io(io.clone()))),
             kubeconfig: self.kubeconfig.clone(),
