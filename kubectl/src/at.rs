@@ -1,5 +1,6 @@
 //! The `--at` flag, and requests to the history API.
 
+use crate::client::Http;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
@@ -70,7 +71,12 @@ impl AtFlag {
 
 /// Sends a request to the history API.
 pub async fn get<T: DeserializeOwned>(ctx: &Context, path: &str) -> Result<T> {
-    ctx.http().await?.get_typed(path).await.map_err(|error| match error.status() {
+    get_from(ctx.http().await?, path).await
+}
+
+/// Like [`get`], with a client.
+pub async fn get_from<T: DeserializeOwned>(http: &Http, path: &str) -> Result<T> {
+    http.get_typed(path).await.map_err(|error| match error.status() {
         // A server that does not know the path responds with plain text, or checks it as a non-resource URL.
         Some(status)
             if status.code == 404 && !status.is_status_object

@@ -5,7 +5,7 @@
 //! are preserved.
 
 mod archive;
-mod at;
+pub mod at;
 pub mod build;
 pub mod cli;
 pub mod client;

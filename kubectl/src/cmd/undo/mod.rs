@@ -28,6 +28,9 @@ pub struct UndoArgs {
     /// Revision to restore, as `rkubectl history` shows it; by default, the last change is reverted
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
+    /// Revision whose change to revert; later changes to other fields stay
+    #[arg(long, value_name = "REVISION", conflicts_with = "to")]
+    revert: Option<u64>,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     yes: bool,
@@ -47,8 +50,8 @@ struct Undo<'a> {
 /// What to write, and where it comes from.
 struct Target {
     title: String,
-    /// The version from the history.
-    earlier: Value,
+    /// The version from the history, if its field managers are to be restored.
+    earlier: Option<Value>,
     restored: Restored,
 }
 
@@ -59,7 +62,13 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
         live => Some(live?),
     };
     let undo = Undo { ctx, info, live };
-    let Target { title, earlier, mut restored } = undo.target(args.to).await?;
+    if undo.live.as_ref().is_some_and(|live| live["metadata"]["deletionTimestamp"].is_string()) {
+        return Err(undo.error("it is being deleted. Wait until it is gone, then undo"));
+    }
+    let Target { title, earlier, mut restored } = match args.revert {
+        Some(revision) => undo.reverted(revision).await?,
+        None => undo.target(args.to).await?,
+    };
     undo.keep_autoscaled_replicas(&mut restored).await?;
     let result = match args.dry_run {
         DryRun::Client => restored.object.clone(),
@@ -78,7 +87,9 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
             confirm(ctx)?;
         }
         let written = undo.write(restored.object, DryRun::None).await?;
-        undo.restore_managers(&earlier, written).await;
+        if let Some(earlier) = earlier {
+            undo.restore_managers(&earlier, written).await;
+        }
     }
     let flags = ChangeFlags { dry_run: args.dry_run, ..ChangeFlags::default() };
     ctx.io.line(format!("{} restored{}", undo.info.shown(), flags.suffix()));
@@ -108,10 +119,6 @@ impl Undo<'_> {
 
     async fn target(&self, to: Option<u64>) -> Result<Target> {
         let name = self.info.shown();
-        if self.live.as_ref().is_some_and(|live| live["metadata"]["deletionTimestamp"].is_string())
-        {
-            return Err(self.error("it is being deleted. Wait until it is gone, then undo"));
-        }
         let (revision, title) = match (to, &self.live) {
             (Some(revision), _) => (revision, format!("Restoring revision {revision} of {name}:")),
             (None, Some(_)) => {
@@ -135,7 +142,39 @@ impl Undo<'_> {
             (Some(live), None) => restore::reset(live, &earlier),
             (Some(live), Some(undone)) => restore::revert(live, &earlier, &undone),
         };
-        Ok(Target { title, earlier, restored })
+        Ok(Target { title, earlier: Some(earlier), restored })
+    }
+
+    /// Reverts one change, which need not be the last.
+    async fn reverted(&self, revision: u64) -> Result<Target> {
+        let name = self.info.shown();
+        let path = versions_path(&self.info.path(), revision);
+        let Versions { before, after } = at::get(self.ctx, &path).await?;
+        let reject = |why: &str| self.error(&format!("revision {revision} {why}"));
+        let before =
+            before.ok_or_else(|| reject("created it. To remove it, use `rkubectl delete`"))?;
+        let after = after.filter(|after| after["metadata"]["deletionTimestamp"].is_null());
+        match (&self.live, after) {
+            (None, None) => {
+                let restored = restore::recreate(&before).map_err(|why| self.error(&why))?;
+                let title = format!("Creating {name}, deleted in revision {revision}:");
+                Ok(Target { title, earlier: Some(before), restored })
+            }
+            (None, Some(_)) => Err(reject("changed it, but it was deleted later. Use --to")),
+            (Some(_), None) => Err(reject("deleted it, but it exists again")),
+            (Some(live), Some(after)) => {
+                let mut restored =
+                    restore::revert_earlier(live, &before, &after).map_err(|why| reject(&why))?;
+                // The earlier managers would displace those of later changes.
+                let is_last = restore::is_same_intent(&after, live);
+                if !is_last && restore::earlier_managers(&before, live).is_some() {
+                    let note = "Server-side apply may need --force-conflicts afterwards.";
+                    restored.notes.push(note.into());
+                }
+                let title = format!("Reverting revision {revision} in {name}:");
+                Ok(Target { title, earlier: is_last.then_some(before), restored })
+            }
+        }
     }
 
     /// Finds the deletion of a deleted object, or else the last change by a user.

@@ -2,6 +2,7 @@
 
 use crate::threeway;
 use rkube_api::meta::{self, metadata_str, str_at};
+use rkube_report::diff::LAST_APPLIED;
 use serde_json::Value;
 
 /// The fields of `metadata` that belong to one incarnation of an object.
@@ -113,6 +114,45 @@ pub fn revert(live: &Value, before: &Value, after: &Value) -> Restored {
         notes.push(format!("The object is controlled by {owner}, which may overwrite the result."));
     }
     Restored { object, notes }
+}
+
+/// Like [`revert`], for a change that other changes may have followed.
+///
+/// # Errors
+///
+/// Why the result would discard a later change.
+pub fn revert_earlier(live: &Value, before: &Value, after: &Value) -> Result<Restored, String> {
+    if metadata_str(live, "uid") != metadata_str(after, "uid") {
+        return Err("changed an earlier object of that name. Use --to".into());
+    }
+    let [mut before, mut after, present] = [before, after, live].map(specified);
+    // The manifest of a later apply stays.
+    let manifest = |object: &Value| object["metadata"]["annotations"][LAST_APPLIED].clone();
+    if manifest(&after) != manifest(&present) {
+        for version in [&mut before, &mut after] {
+            remove(version, &["metadata", "annotations"], LAST_APPLIED);
+        }
+    }
+    match changed_since(&threeway::json_merge_two_way(&after, &before), &after, &present) {
+        None => Ok(revert(live, &before, &after)),
+        Some(path) => Err(format!(
+            "changed {}, which has changed again since. Undo the later change first, or use --to",
+            path.join(".")
+        )),
+    }
+}
+
+/// The path of a field that a merge patch replaces, and that differs between two versions.
+fn changed_since<'a>(patch: &'a Value, old: &Value, new: &Value) -> Option<Vec<&'a str>> {
+    match patch.as_object() {
+        Some(fields) if old.is_object() && new.is_object() => {
+            fields.iter().find_map(|(key, patch)| {
+                let rest = changed_since(patch, &old[key], &new[key])?;
+                Some([vec![key.as_str()], rest].concat())
+            })
+        }
+        _ => (old != new).then(Vec::new),
+    }
 }
 
 /// Returns the live object to an earlier version, which may be that of a deleted object of the same name.
@@ -259,6 +299,24 @@ mod tests {
             &json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}}),
         );
         rest
+    }
+
+    #[test]
+    fn earlier_change_is_reverted_unless_its_fields_have_changed_again() {
+        let version = |a: &str, b: &str| {
+            let metadata = json!({"annotations": {LAST_APPLIED: format!("{a}{b}")}});
+            object("v1", "ConfigMap", json!({"metadata": metadata, "data": {"a": a, "b": b}}))
+        };
+        let (before, after) = (version("1", "1"), version("2", "1"));
+        assert_eq!(revert_earlier(&after, &before, &after).unwrap().object, before);
+        let restored = revert_earlier(&version("2", "2"), &before, &after).unwrap().object;
+        assert_eq!(restored["data"], json!({"a": "1", "b": "2"}));
+        assert_eq!(restored["metadata"]["annotations"][LAST_APPLIED], "22");
+        let error = revert_earlier(&version("3", "1"), &before, &after).unwrap_err();
+        assert!(error.starts_with("changed data.a, which has changed again"), "{error}");
+        let mut successor = after.clone();
+        successor["metadata"]["uid"] = "other".into();
+        assert!(revert_earlier(&successor, &before, &after).is_err());
     }
 
     #[test]
