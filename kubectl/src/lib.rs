@@ -22,13 +22,13 @@ pub mod images;
 pub mod io;
 mod kubeconfig;
 mod kustomize;
-mod manifest;
+pub mod manifest;
 pub mod platform;
 mod pods;
 mod printers;
 mod progress;
-mod resource;
-mod simulation;
+pub mod resource;
+pub mod simulation;
 pub mod stream;
 mod threeway;
 

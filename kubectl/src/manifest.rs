@@ -75,7 +75,8 @@ impl Manifest {
         }
     }
 
-    fn position(&self, field: &str) -> Option<rkube_api::yaml::Position> {
+    /// The position of a field, or of its closest ancestor.
+    pub fn position(&self, field: &str) -> Option<rkube_api::yaml::Position> {
         let path = match (self.at.is_empty(), field.is_empty()) {
             (true, _) => field.to_owned(),
             (false, true) => self.at.clone(),

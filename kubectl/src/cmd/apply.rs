@@ -102,8 +102,8 @@ pub async fn run(ctx: &Context, args: &ApplyArgs) -> Result<()> {
 
 /// The objects to apply, in order, and the errors of invalid manifests.
 pub struct Input {
-    infos: Vec<Info>,
-    errors: Vec<Error>,
+    pub infos: Vec<Info>,
+    pub errors: Vec<Error>,
 }
 
 /// Checks the flags and reads the manifests.
@@ -171,9 +171,10 @@ pub async fn apply_all(ctx: &Context, args: &ApplyArgs, input: Input) -> Result<
 }
 
 /// The applied object, and the outcome to print for it.
-type Applied = (Value, &'static str);
+pub type Applied = (Value, &'static str);
 
-async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
+/// Creates or updates one object.
+pub async fn apply_object(ctx: &Context, args: &ApplyArgs, info: &Info) -> Result<Applied> {
     if args.flags.server_side {
         return server_side(ctx, args, info).await;
     }

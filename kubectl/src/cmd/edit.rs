@@ -4,6 +4,7 @@ use crate::client::{PatchType, query};
 use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, ValidateFlag};
 use crate::context::Context;
+use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::platform;
@@ -15,6 +16,8 @@ use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
+
+pub const FIELD_MANAGER: &str = "kubectl-edit";
 
 /// Edit a resource on the server.
 #[derive(clap::Args, Debug)]
@@ -131,13 +134,8 @@ async fn send(ctx: &Context, args: &EditArgs, info: &Info, old: &Value, new: &Va
             return Err(Error::msg(format!("{field} may not be changed")));
         }
     }
-    let schema = rkube_api::schema::builtin();
-    let r = &info.resource;
-    let (kind, patch) = match schema.id_of_kind(&r.group, &r.version, &r.kind) {
-        Some(root) => (PatchType::Strategic, threeway::strategic_two_way(schema, root, old, new)),
-        None => (PatchType::Merge, threeway::json_merge_two_way(old, new)),
-    };
-    let mut pairs = args.change.query("kubectl-edit");
+    let (kind, patch) = patch_between(&info.resource, old, new);
+    let mut pairs = args.change.query(FIELD_MANAGER);
     pairs.push(args.validate.pair()?);
     let sub = args.subresource.as_ref().map(|s| format!("/{s}")).unwrap_or_default();
     let path = format!("{}{sub}{}", info.path(), query(&pairs));
@@ -147,6 +145,15 @@ async fn send(ctx: &Context, args: &EditArgs, info: &Info, old: &Value, new: &Va
     }
     ctx.io.line(format!("{} edited", info.shown()));
     Ok(())
+}
+
+/// The patch that repeats the user's changes from `old` to `new`, and its type.
+pub fn patch_between(resource: &ApiResource, old: &Value, new: &Value) -> (PatchType, Value) {
+    let schema = rkube_api::schema::builtin();
+    match schema.id_of_kind(&resource.group, &resource.version, &resource.kind) {
+        Some(root) => (PatchType::Strategic, threeway::strategic_two_way(schema, root, old, new)),
+        None => (PatchType::Merge, threeway::json_merge_two_way(old, new)),
+    }
 }
 
 /// Runs the editor on a file that only this user can read, and returns its new content.

@@ -1,34 +1,39 @@
 //! Adds manifest positions to a server's field errors.
 
-use crate::error::Error;
+use crate::error::{Error, Status};
+use crate::manifest::Manifest;
 use crate::resource::Info;
 
 /// Adds the manifest position of each rejected field to an error.
 pub fn with_places(e: Error, info: &Info) -> Error {
     let (Some(manifest), Some(status)) = (&info.manifest, e.status()) else { return e };
-    let mut lines: Vec<String> = Vec::new();
-    for (field, text) in &status.causes {
-        let place = manifest.place(field).filter(|_| !field.is_empty());
+    let line = |(field, text): (String, String)| {
         // The first line is enough, since the error itself has the full message.
         let text = text.lines().next().unwrap_or_default();
-        lines.extend(place.map(|p| format!("{p}: {field}: {text}{}", manifest.caret(field))));
-    }
-    for (what, field) in rejected_fields(&status.message) {
-        let place = manifest.place(field);
-        lines
-            .extend(place.map(|p| format!("{p}: {what} field {field:?}{}", manifest.caret(field))));
-    }
-    if let Some((kind, field)) = mistyped_field(&status.message) {
-        let place = manifest.place_of_mistyped(field, kind);
-        lines.extend(place.map(|(p, path)| {
-            format!("{p}: {path}: this field cannot be a {kind}{}", manifest.caret(&path))
-        }));
-    }
+        Some(format!("{}: {text}{}", manifest.place(&field)?, manifest.caret(&field)))
+    };
+    let mut lines = Vec::from_iter(field_errors(status, manifest).into_iter().filter_map(line));
     lines.dedup();
     if lines.is_empty() {
         return e;
     }
     Error::Plain(format!("{e}\n{}", lines.join("\n")))
+}
+
+/// The path of each field that the server rejected, and a message that names the field.
+pub fn field_errors(status: &Status, manifest: &Manifest) -> Vec<(String, String)> {
+    let causes = status.causes.iter().filter(|(field, _)| !field.is_empty());
+    let mut errors =
+        Vec::from_iter(causes.map(|(field, text)| (field.clone(), format!("{field}: {text}"))));
+    for (what, field) in rejected_fields(&status.message) {
+        errors.push((field.to_owned(), format!("{what} field {field:?}")));
+    }
+    if let Some((kind, field)) = mistyped_field(&status.message)
+        && let Some((_, path)) = manifest.place_of_mistyped(field, kind)
+    {
+        errors.push((path.clone(), format!("{path}: this field cannot be a {kind}")));
+    }
+    errors
 }
 
 /// Extracts the fields from `unknown field "spec.x"` and `duplicate field "spec.y"`.

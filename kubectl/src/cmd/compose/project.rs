@@ -6,7 +6,7 @@ use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use rkube_compose_loader::{self as loader, Disk, Files, Options, Project};
+use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::model::FileSource;
 use rkube_compose_planner::{Inputs, Model, check};
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,6 +172,11 @@ impl<'a> Deployed<'a> {
             // A file with an error is reported, but COMPOSE_PROJECT_NAME needs no file.
             Some(Err(error)) if error.location.is_some() || !flags.file.is_empty() => {
                 return Err(invalid(error));
+            }
+            // No file or variable can override the name, so none is read.
+            None if flags.env_file.is_empty() && flags.project_name.as_deref() != Some("") => {
+                let options = Options { environment: Default::default(), ..options };
+                (loader::project_name(&options, &Memory::default()).map_err(invalid)?, None)
             }
             _ => (loader::project_name(&options, &Disk).map_err(invalid)?, None),
         };

@@ -1,6 +1,6 @@
 //! `plan`: runs `apply`, `compose up`, `drain` or `delete` on a copy of the cluster, and prints the outcome.
 
-mod render;
+pub mod render;
 
 use super::apply::{self, ApplyArgs, ApplyFlags};
 use super::{compose, delete, drain};
@@ -82,7 +82,7 @@ async fn plan(ctx: &Context, args: &PlanArgs) -> Result<u8> {
     }
 }
 
-/// Returns the report, and the result of the command. A command that fails may have made some of its changes.
+/// A command that fails may have made some of its changes.
 async fn simulate(ctx: &Context, args: &PlanArgs) -> Result<(Report, Result<()>)> {
     match &args.command {
         None => {
@@ -112,7 +112,8 @@ async fn simulate(ctx: &Context, args: &PlanArgs) -> Result<(Report, Result<()>)
     }
 }
 
-async fn on_copy(
+/// Runs `command` on a copy of the cluster. Returns the report, and the result of the command.
+pub async fn on_copy(
     ctx: &Context,
     command: impl AsyncFnOnce(&Simulation<'_>) -> Result<()>,
 ) -> Result<(Report, Result<()>)> {

@@ -7,31 +7,22 @@ use rkube_report::plan::{
 };
 use rkube_why::object::counted;
 
+/// A list of sentences about one kind of consequence. They may contain control characters.
+pub struct Section {
+    pub title: &'static str,
+    /// Whether the user is unlikely to want these consequences.
+    pub is_harmful: bool,
+    pub entries: Vec<String>,
+}
+
 /// The lines of a report. Objects in `namespace` are shown without it.
 pub fn lines(report: &Report, namespace: &str) -> Vec<String> {
     let text = Text { namespace };
     let mut lines = Vec::from_iter(report.changes.iter().flat_map(|change| text.change(change)));
-    let mut section = |title: &str, entries: Vec<String>| {
-        if !entries.is_empty() {
-            lines.extend([String::new(), format!("{title}:")]);
-            lines.extend(entries.iter().map(|entry| format!("  {}", escape(entry))));
-        }
-    };
-    section("Also deleted", text.each(&report.deleted, Text::name));
-    section("Pods", text.each(&report.workloads, Text::workload));
-    section("Would not run", text.each(&report.blocked, Text::blocked));
-    section("No longer pending", text.each(&report.unblocked, Text::unblocked));
-    section("Preemptions", text.each(&report.preemptions, Text::preemption));
-    section("Volumes", text.each(&report.volumes, Text::volume));
-    section("Not restarted", text.each(&report.not_restarted, Text::not_restarted));
-    section("Not simulated", text.each(&report.not_simulated, Text::not_simulated));
-    let left_out = [
-        (report.hidden, "because you may not read the objects"),
-        (report.omitted, "because the report is too long"),
-    ];
-    let left_out = left_out.iter().filter(|(count, _)| *count > 0);
-    let noun = |count| if count == 1 { "entry" } else { "entries" };
-    section("Not shown", left_out.map(|(n, why)| format!("{n} {}, {why}", noun(*n))).collect());
+    for Section { title, entries, .. } in sections(report, namespace) {
+        lines.extend([String::new(), format!("{title}:")]);
+        lines.extend(entries.iter().map(|entry| format!("  {}", escape(entry))));
+    }
     if !lines.is_empty() {
         lines.push(String::new());
     }
@@ -39,7 +30,56 @@ pub fn lines(report: &Report, namespace: &str) -> Vec<String> {
     lines
 }
 
-fn summary(report: &Report) -> String {
+/// The consequences of a report's changes, without empty sections.
+pub fn sections(report: &Report, namespace: &str) -> Vec<Section> {
+    let text = Text { namespace };
+    let left_out = [
+        (report.hidden, "because you may not read the objects"),
+        (report.omitted, "because the report is too long"),
+    ];
+    let left_out = left_out.iter().filter(|(count, _)| *count > 0);
+    let noun = |count| if count == 1 { "entry" } else { "entries" };
+    let left_out = left_out.map(|(n, why)| format!("{n} {}, {why}", noun(*n))).collect();
+    let has_outage = report.workloads.iter().any(|workload| {
+        workload.before.available > 0
+            && workload.after.desired > 0
+            && workload.fewest_available == 0
+    });
+    let loses_data = report.volumes.iter().any(|volume| volume.data_deleted);
+    let sections = [
+        ("Also deleted", false, text.each(&report.deleted, Text::name)),
+        ("Pods", has_outage, text.each(&report.workloads, Text::workload)),
+        ("Would not run", true, text.each(&report.blocked, Text::blocked)),
+        ("No longer pending", false, text.each(&report.unblocked, Text::unblocked)),
+        ("Preemptions", true, text.each(&report.preemptions, Text::preemption)),
+        ("Volumes", loses_data, text.each(&report.volumes, Text::volume)),
+        ("Not restarted", false, text.each(&report.not_restarted, Text::not_restarted)),
+        ("Not simulated", false, text.each(&report.not_simulated, Text::not_simulated)),
+        ("Not shown", false, left_out),
+    ];
+    let sections = sections.into_iter().filter(|(_, _, entries)| !entries.is_empty());
+    sections.map(|(title, is_harmful, entries)| Section { title, is_harmful, entries }).collect()
+}
+
+/// The name of an object, with its namespace unless that is `namespace`.
+pub fn name(object: &ObjectRef, namespace: &str) -> String {
+    match object.namespace.is_empty() || object.namespace == namespace {
+        true => object.to_string(),
+        false => format!("{object} in {}", object.namespace),
+    }
+}
+
+pub fn verb(action: Action) -> &'static str {
+    match action {
+        Action::Create => "create",
+        Action::Update => "change",
+        Action::Replace => "replace",
+        Action::Delete => "delete",
+    }
+}
+
+/// Counts the changes in one sentence.
+pub fn summary(report: &Report) -> String {
     let actions = [
         (Action::Create, "to create"),
         (Action::Update, "to change"),
@@ -69,19 +109,11 @@ impl Text<'_> {
     }
 
     fn name(&self, object: &ObjectRef) -> String {
-        match object.namespace.is_empty() || object.namespace == self.namespace {
-            true => object.to_string(),
-            false => format!("{object} in {}", object.namespace),
-        }
+        name(object, self.namespace)
     }
 
     fn change(&self, change: &Change) -> Vec<String> {
-        let verb = match change.action {
-            Action::Create => "create",
-            Action::Update => "change",
-            Action::Replace => "replace",
-            Action::Delete => "delete",
-        };
+        let verb = verb(change.action);
         let mut lines = vec![escape(&format!("{verb} {}", self.name(&change.object)))];
         lines.extend(change.diff.render().iter().map(|line| format!("  {line}")));
         if change.diff_hidden {

@@ -2,6 +2,8 @@
 
 mod restore;
 
+pub use restore::without_server_fields;
+
 use super::annotation::CONFLICT_RETRIES;
 use super::change::{ChangeFlags, DryRun};
 use super::history::{one_object, seconds};

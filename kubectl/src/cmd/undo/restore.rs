@@ -64,15 +64,19 @@ fn remove(object: &mut Value, parent: &[&str], key: &str) -> Option<Value> {
 
 /// Returns the part of an object that its users specify, without what the history redacts.
 fn specified(object: &Value) -> Value {
-    let is_secret = builtin_kind(object) == "Secret";
     let mut object = object.clone();
+    if builtin_kind(&object) == "Secret" {
+        remove(&mut object, &[], "data");
+        remove(&mut object, &["metadata"], "annotations");
+    }
+    without_server_fields(object)
+}
+
+/// Removes the status, and the metadata that the server and its controllers maintain.
+pub fn without_server_fields(mut object: Value) -> Value {
     remove(&mut object, &[], "status");
     for field in SERVER_METADATA {
         remove(&mut object, &["metadata"], field);
-    }
-    if is_secret {
-        remove(&mut object, &[], "data");
-        remove(&mut object, &["metadata"], "annotations");
     }
     // Both maps are always present, so that a patch removes single keys and never a whole map.
     for field in ["annotations", "labels"] {
