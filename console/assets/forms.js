@@ -10,6 +10,8 @@
 import { navigate, notify, send } from "./connection.js";
 
 addEventListener("click", (event) => {
+  // The second click of a double click would hit a button that the user has not seen yet.
+  if (event.detail > 1 && event.target.closest("dialog button")) return event.preventDefault();
   const link = event.target.closest("a[href^='/']");
   const isPlain = !(event.ctrlKey || event.metaKey || event.shiftKey || event.altKey || event.defaultPrevented);
   if (link && isPlain) {

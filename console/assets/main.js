@@ -45,7 +45,7 @@ function updateDialog() {
     dialogOpener ??= document.activeElement;
     dialog.showModal();
   } else if (dialog && !dialog.contains(document.activeElement)) {
-    dialog.querySelector("[autofocus], button")?.focus();
+    (dialog.querySelector("[autofocus]") ?? dialog.querySelector("button"))?.focus();
   } else if (!dialog) {
     dialogOpener?.focus();
     dialogOpener = null;

@@ -9,6 +9,7 @@ macro_rules! files {
 const PAGE: &str = include_str!("../assets/index.html");
 
 const FILES: &[(&str, &str)] = files![
+    "action.css",
     "application.css",
     "connection.js",
     "console.css",

@@ -44,6 +44,8 @@ pub const SCALE: Icon = Icon("M5 13V3M2.5 5.5L5 3l2.5 2.5M11 3v10M8.5 10.5L11 13
 pub const SEARCH: Icon = Icon("M7 2.5a4.5 4.5 0 1 0 .01 0zM10.4 10.4l3.3 3.3");
 pub const SERVICE: Icon =
     Icon("M6 2h4v3.5H6zM2 10.5h4V14H2zM10 10.5h4V14h-4zM8 5.5V8M4 10.5V8h8v2.5");
+pub const START: Icon = Icon("M4.5 2.8v10.4L13 8z");
+pub const STOP: Icon = Icon("M3.5 3.5h9v9h-9z");
 pub const TERMINAL: Icon = Icon("M2 3h12v10H2zM4.7 6.2l2 1.8-2 1.8M8.5 10.2h2.8");
 pub const THEME: Icon = circled!("M8 2v12M8 5h5M8 8h6M8 11h5");
 pub const UNDO: Icon = Icon("M5.5 2.8L2.5 6l3 3.2M2.8 6H10a3.5 3.5 0 0 1 0 7H7");

@@ -1,1 +1,169 @@
-//! A module.
+//! Plans: simulates a command on a copy of the cluster, and shows the report in the words of `rkubectl plan`.
+
+use crate::command::Command;
+use crate::console::Console;
+use crate::diff;
+use crate::ui::{self, Tone};
+use maud::{Markup, html};
+use rkube_kubectl::cli::{self, Verb};
+use rkube_kubectl::cmd::plan::render::{self, Section};
+use rkube_kubectl::cmd::{self, plan};
+use rkube_kubectl::context::Context;
+use rkube_kubectl::error::{Error, Result};
+use rkube_kubectl::io::{Captured, Io};
+use rkube_kubectl::simulation;
+use rkube_report::diff::escape;
+use rkube_report::plan::{Action, Change, Report};
+
+/// Further changes are only counted.
+const MAX_CHANGES_BYTES: usize = 100_000;
+/// Further entries of a section are only counted.
+const MAX_ENTRIES: usize = 50;
+/// Of longer output, the end is shown, which has the errors.
+const MAX_OUTPUT_BYTES: usize = 16_000;
+
+/// What a command would do.
+pub struct Simulated {
+    pub report: Report,
+    /// A command that fails may have made some of its changes.
+    pub result: Result<()>,
+    /// What the command reports that it cannot do, such as restoring the data of a volume.
+    pub notes: Vec<String>,
+}
+
+/// A command that is ready to run, with what it prints.
+pub struct Prepared {
+    pub context: Context,
+    pub verb: Verb,
+    pub stdout: Captured,
+    pub stderr: Captured,
+}
+
+impl Prepared {
+    pub fn new(context: &Context, command: &Command, stdin: &str) -> Result<Self> {
+        let (io, stdout, stderr) = Io::memory(stdin);
+        let namespace = Some(command.namespace.clone()).filter(|name| !name.is_empty());
+        let verb =
+            cli::parse(command.words()).map_err(|error| Error::Plain(error.to_string()))?.verb;
+        Ok(Prepared { context: context.for_command(namespace, io), verb, stdout, stderr })
+    }
+}
+
+/// Runs a command on a copy of the cluster. Returns `None` if the server offers no plans.
+pub async fn simulate(console: &Console, command: Command) -> Result<Option<Simulated>> {
+    let work = async move |context: Context| {
+        let Prepared { context, verb, stdout, .. } = Prepared::new(&context, &command, "")?;
+        let planned = plan::on_copy(&context, async |simulation| {
+            // The simulation's own context discards the output.
+            let copy = simulation.copy.for_command(None, context.io.clone());
+            simulation.while_settling(Box::pin(cmd::run(&copy, verb))).await
+        });
+        let (report, result) = match planned.await {
+            Err(error) if simulation::is_unavailable(&error) => return Ok(None),
+            planned => planned?,
+        };
+        let output = stdout.text();
+        let notes = output.lines().filter_map(|line| line.strip_prefix("Note: "));
+        Ok(Some(Simulated { report, result, notes: notes.map(Into::into).collect() }))
+    };
+    console.offload(work).await
+}
+
+/// The changes of a report and their consequences. Objects in `namespace` are shown without it.
+pub fn report(report: &Report, namespace: &str) -> Markup {
+    let mut bytes = 0;
+    let changes = report.changes.iter().map(|entry| change(entry, namespace));
+    let changes = Vec::from_iter(changes.take_while(|markup| {
+        let fits = bytes < MAX_CHANGES_BYTES;
+        bytes += markup.0.len();
+        fits
+    }));
+    let (harmful, others): (Vec<_>, Vec<_>) =
+        render::sections(report, namespace).into_iter().partition(|section| section.is_harmful);
+    html! {
+        div.plan {
+            p { strong { (render::summary(report)) } }
+            @if let Some(limit) = &report.limit {
+                (ui::notice(Tone::Warning, html! { "The plan is incomplete: " (limit) }))
+            }
+            @for entry in &harmful { div.notice.warning { (Tone::Warning.icon()) (section(entry)) } }
+            @if report.has_changes() {
+                ul.changes {
+                    @for change in &changes { (change) }
+                    (remainder(report.changes.len() - changes.len()))
+                }
+            }
+            @for entry in &others { (section(entry)) }
+        }
+    }
+}
+
+fn change(change: &Change, namespace: &str) -> Markup {
+    let tone = match change.action {
+        Action::Create => Tone::Ok,
+        Action::Update => Tone::Progress,
+        Action::Replace => Tone::Warning,
+        Action::Delete => Tone::Error,
+    };
+    html! {
+        li {
+            div { (ui::badge(tone, render::verb(change.action))) " " code { (escape(&render::name(&change.object, namespace))) } }
+            @if !change.diff.is_empty() { (diff::fields(&change.diff)) }
+            @if change.diff_hidden { p.muted { "You may not read its fields." } }
+        }
+    }
+}
+
+fn section(section: &Section) -> Markup {
+    html! {
+        div.consequences {
+            h3 { (section.title) }
+            ul {
+                @for entry in section.entries.iter().take(MAX_ENTRIES) { li { (escape(entry)) } }
+                (remainder(section.entries.len().saturating_sub(MAX_ENTRIES)))
+            }
+        }
+    }
+}
+
+fn remainder(count: usize) -> Markup {
+    html! { @if count > 0 { li.muted { "… and " (count) " more" } } }
+}
+
+/// Stands for a plan or a command that has not finished.
+pub fn waiting(text: &str) -> Markup {
+    html! { p.waiting { (text) } }
+}
+
+/// What a command printed, under a title.
+pub fn output(tone: Tone, title: &str, text: &str) -> Markup {
+    let text = text.trim_end();
+    let start = text.len().saturating_sub(MAX_OUTPUT_BYTES);
+    let end = (start..text.len()).find_map(|start| text.get(start..)).unwrap_or_default();
+    ui::notice(tone, html! { strong { (title) } samp.output { @if start > 0 { "…" } (end) } })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::MARKUP;
+    use serde_json::json;
+
+    #[test]
+    fn report_is_bounded_text_with_harmful_consequences_first() {
+        let object = json!({"namespace": MARKUP, "group": MARKUP, "kind": MARKUP, "name": MARKUP});
+        let fields = json!([{"path": MARKUP, "old": MARKUP, "new": MARKUP}]);
+        let change = json!({"object": object, "action": "Update", "diff": {"fields": fields}});
+        let planned = json!({
+            "limit": MARKUP,
+            "changes": vec![change; 1000],
+            "deleted": vec![&object; 1000],
+            "volumes": [{"claim": object, "volume": MARKUP, "dataDeleted": true, "deferred": false}],
+            "notSimulated": [{"topic": "Node", "message": MARKUP}],
+        });
+        let html = report(&serde_json::from_value(planned).unwrap(), "shop").into_string();
+        assert!(!html.contains("<img") && html.len() < 150_000);
+        assert!(html.contains("Plan: 1000 to change.") && html.contains("… and 950 more"));
+        assert!(html.find("its data is lost").unwrap() < html.find("class=\"changes\"").unwrap());
+    }
+}

@@ -215,7 +215,7 @@ impl<T> Feed<T> {
             };
             match serde_json::from_value(message) {
                 Ok(message) => return message,
-                Err(error) => self.send(json!({"notice": format!("Invalid input: {error}")})).await,
+                Err(error) => self.notify(&format!("Invalid input: {error}")).await,
             }
         }
     }
@@ -223,6 +223,11 @@ impl<T> Feed<T> {
     /// Sends data to the island that has this source's key. Waits while the browser is behind.
     pub async fn emit(&self, data: impl Serialize) {
         self.send(json!({"island": self.key, "data": data})).await;
+    }
+
+    /// Shows a message for a few seconds.
+    pub async fn notify(&self, text: &str) {
+        self.send(json!({"notice": text})).await;
     }
 
     async fn send(&self, message: Value) {

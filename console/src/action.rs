@@ -1,5 +1,0 @@
-//! Actions.
-
-pub fn dialog(_: &crate::page::Page) -> maud::Markup {
-    maud::html! {}
-}

@@ -1,0 +1,130 @@
+//! The modal dialog that shows an action's command and plan, asks for confirmation, and shows the result.
+
+use super::progress::{self, Dialog, Message, Stage};
+use super::{Action, ComposeVerb, KEY};
+use crate::page::Page;
+use crate::plan::{self, Simulated};
+use crate::ui::{self, Tone};
+use maud::{Markup, html};
+use rkube_kubectl::error::Result;
+use serde_json::json;
+
+/// The dialog, if one is open. Every page has it, so that an action outlives the view that started it.
+pub fn dialog(page: &Page) -> Markup {
+    let dialogs = page.source(KEY, progress::run);
+    html! { @if let Some(dialog) = dialogs.as_ref().ok().and_then(|all| all.shown()) { (render(page, dialog)) } }
+}
+
+fn render(page: &Page, dialog: &Dialog) -> Markup {
+    let Dialog { id, action, stage, .. } = dialog;
+    let (command, close) = (action.command(), json!(Message::Close { id: *id }));
+    let namespace = command.as_ref().map_or("", |command| &command.namespace);
+    let is_open = matches!(stage, Stage::Planning | Stage::Asking(_));
+    let can_confirm = matches!(stage, Stage::Asking(_)) && dialog.is_valid;
+    let has_field = is_open && matches!(action, Action::Scale { .. });
+    html! {
+        dialog.action data-key=(id) aria-labelledby="action-title" data-to=(KEY) data-message=(close) {
+            form data-to=(KEY) data-live data-message=(json!({"type": "form", "id": id})) {
+                header {
+                    h2 #action-title { (action.title()) }
+                    @if is_open { p.muted { (explanation(action)) } }
+                }
+                @if let (true, Action::Scale { replicas, .. }) = (is_open, action) {
+                    label.row {
+                        "Replicas"
+                        input type="number" name="replicas" value=[dialog.is_valid.then_some(replicas)] min="0"
+                            max=(i32::MAX) required autofocus;
+                        @if !dialog.is_valid { span.error.toned { "Enter a whole number, 0 or more." } }
+                        @else if *replicas == 0 { span.warning.toned { "All pods will be deleted." } }
+                    }
+                }
+                div.outcome aria-live="polite" data-key="outcome" { (outcome(stage, namespace)) }
+                @if let Ok(command) = &command { (ui::command(page, command)) }
+                footer.row {
+                    button type="button" data-to=(KEY) data-message=(close) autofocus[!has_field] {
+                        @match stage {
+                            Stage::Planning | Stage::Asking(_) => "Cancel",
+                            Stage::Running => "Continue in the background",
+                            Stage::Succeeded(_) | Stage::Failed(_) => "Close",
+                        }
+                    }
+                    @if is_open {
+                        button.primary.danger[action.deletes()] type="submit" disabled[!can_confirm] { (action.label()) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn explanation(action: &Action) -> &'static str {
+    match action {
+        Action::Scale { .. } => "Pods are created or deleted to match the new number.",
+        Action::Restart(_) => "All pods are replaced, according to the workload's update strategy.",
+        Action::RollBack { .. } => "The pods are replaced by pods with the earlier template.",
+        Action::Delete(_) => "The object is deleted, together with the objects that it owns.",
+        Action::Undo { .. } => "The change is reverted with a new write. Later changes are kept.",
+        Action::Cordon { .. } => "No new pods are scheduled on the node. Its pods keep running.",
+        Action::Uncordon { .. } => "New pods can be scheduled on the node again.",
+        Action::Compose { verb, .. } => match verb {
+            ComposeVerb::Restart => "All containers are stopped, and then started again.",
+            ComposeVerb::Stop => "All containers are stopped. Their logs and volumes are kept.",
+            ComposeVerb::Start => "The stopped services are started, dependencies first.",
+            ComposeVerb::Down => "All services are removed. Their volumes are kept.",
+        },
+    }
+}
+
+fn outcome(stage: &Stage, namespace: &str) -> Markup {
+    match stage {
+        Stage::Planning => plan::waiting("Planning…"),
+        Stage::Asking(None) => html! {},
+        Stage::Asking(Some(simulated)) => preview(simulated, namespace),
+        Stage::Running => plan::waiting("Running…"),
+        Stage::Succeeded(output) => plan::output(Tone::Ok, "Done", output),
+        Stage::Failed(output) => plan::output(Tone::Error, "Failed", output),
+    }
+}
+
+fn preview(simulated: &Result<Option<Simulated>>, namespace: &str) -> Markup {
+    match simulated {
+        Ok(Some(Simulated { report, result, notes })) => html! {
+            @if let Err(error) = result { (plan::output(Tone::Error, "The command would fail", &error.unprefixed())) }
+            @for note in notes { (ui::notice(Tone::Warning, note)) }
+            @if result.is_ok() || report.has_changes() { (plan::report(report, namespace)) }
+        },
+        Ok(None) => ui::notice(
+            Tone::Warning,
+            "This server offers no plans, so the effects on other objects and on volumes are unknown.",
+        ),
+        Err(error) => plan::output(Tone::Warning, "Failed to plan", &error.unprefixed()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::action::button;
+    use crate::action::tests::target;
+    use crate::testing::{self, MARKUP};
+    use rkube_kubectl::error::Error;
+    use std::rc::Rc;
+
+    #[tokio::test]
+    async fn names_and_output_stay_text() {
+        let page = testing::page("/", |_| None);
+        let action = Action::Delete(target("shop", "role", MARKUP));
+        let (result, notes) = (Err(Error::msg(MARKUP)), vec![MARKUP.to_owned()]);
+        let simulated = Simulated { report: Default::default(), result, notes };
+        for stage in [
+            Stage::Asking(Some(Rc::new(Ok(Some(simulated))))),
+            Stage::Succeeded(MARKUP.into()),
+            Stage::Failed(MARKUP.into()),
+        ] {
+            let dialog =
+                Dialog { id: 1, action: action.clone(), stage, is_valid: true, is_hidden: false };
+            let html = html! { (button(&action)) (render(&page, &dialog)) }.into_string();
+            assert!(html.contains("&lt;img") && !html.contains("<img"), "{html}");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Actions: the changes to the cluster that a button offers. Each is one rkubectl command, which a dialog shows and
+//! executes.
+
+mod dialog;
+mod progress;
+
+pub use dialog::dialog;
+
+use crate::command::Command;
+use crate::icons::{self, Icon};
+use crate::route::is_path_segment;
+use maud::{Markup, html};
+use progress::Message;
+use rkube_kubectl::error::{Error, Result};
+use rkube_why::ObjectRef;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::fmt;
+
+/// The key of the dialog's source.
+const KEY: &str = "action";
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Action {
+    /// The dialog lets the user change `replicas`.
+    Scale {
+        target: Target,
+        replicas: u32,
+    },
+    Restart(Target),
+    /// Returns to a revision of `rollout history`.
+    RollBack {
+        target: Target,
+        revision: i64,
+    },
+    Delete(Target),
+    /// Reverts the change with this revision of the cluster's history.
+    Undo {
+        target: Target,
+        revision: u64,
+    },
+    Cordon {
+        node: String,
+    },
+    Uncordon {
+        node: String,
+    },
+    Compose {
+        namespace: String,
+        project: String,
+        verb: ComposeVerb,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ComposeVerb {
+    Restart,
+    Stop,
+    Start,
+    Down,
+}
+
+/// The object of an action.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Target {
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// The type as commands accept it, such as `deployment` or `widgets.example.com`.
+    pub resource: String,
+    pub name: String,
+}
+
+impl From<&ObjectRef> for Target {
+    fn from(object: &ObjectRef) -> Self {
+        let (namespace, name) = (object.namespace.clone(), object.name.clone());
+        Target { namespace, resource: object.type_name(), name }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.resource, self.name)
+    }
+}
+
+impl Target {
+    /// The command `VERB TYPE/NAME FLAGS`. The type precedes the name, so that any name is an operand.
+    fn command(&self, verb: &[&str], flags: &[&str]) -> Result<Command> {
+        word(&self.resource)?;
+        if !is_path_segment(&self.name) {
+            return Err(invalid_name(&self.name));
+        }
+        let namespace = if self.namespace.is_empty() { "" } else { word(&self.namespace)? };
+        Ok(Command::new(namespace, [verb, &[self.to_string().as_str()], flags].concat()))
+    }
+}
+
+/// Accepts a name that rkubectl cannot take for a flag, a list or a path. An empty name would select a default, such as
+/// the Compose project in the working directory.
+fn word(name: &str) -> Result<&str> {
+    let is_word = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    is_word.then_some(name).ok_or_else(|| invalid_name(name))
+}
+
+fn invalid_name(name: &str) -> Error {
+    Error::msg(format!("{name:?} is not a valid name"))
+}
+
+impl Action {
+    /// Fails if a name is invalid. Actions arrive from the browser, so their names can be any text.
+    pub fn command(&self) -> Result<Command> {
+        match self {
+            Action::Scale { target, replicas } => {
+                target.command(&["scale"], &[&format!("--replicas={replicas}")])
+            }
+            Action::Restart(target) => target.command(&["rollout", "restart"], &[]),
+            Action::RollBack { target, revision } => {
+                target.command(&["rollout", "undo"], &[&format!("--to-revision={revision}")])
+            }
+            // The page shows the progress of the deletion.
+            Action::Delete(target) => target.command(&["delete"], &["--wait=false"]),
+            Action::Undo { target, revision } => {
+                target.command(&["undo"], &[&format!("--revert={revision}"), "--yes"])
+            }
+            Action::Cordon { node } => Ok(Command::new("", ["cordon", word(node)?])),
+            Action::Uncordon { node } => Ok(Command::new("", ["uncordon", word(node)?])),
+            Action::Compose { namespace, project, .. } => {
+                let verb = self.label().to_lowercase();
+                Ok(Command::new(word(namespace)?, ["compose", "-p", word(project)?, &verb]))
+            }
+        }
+    }
+
+    fn label(&self) -> &'static str {
+        self.appearance().1
+    }
+
+    fn appearance(&self) -> (Icon, &'static str) {
+        use ComposeVerb::{Down, Restart, Start, Stop};
+        match self {
+            Action::Scale { .. } => (icons::SCALE, "Scale"),
+            Action::Restart(_) | Action::Compose { verb: Restart, .. } => {
+                (icons::RESTART, "Restart")
+            }
+            Action::RollBack { .. } => (icons::UNDO, "Roll back"),
+            Action::Delete(_) => (icons::DELETE, "Delete"),
+            Action::Undo { .. } => (icons::UNDO, "Undo"),
+            Action::Cordon { .. } => (icons::LOCK, "Cordon"),
+            Action::Uncordon { .. } => (icons::CHECK, "Uncordon"),
+            Action::Compose { verb: Stop, .. } => (icons::STOP, "Stop"),
+            Action::Compose { verb: Start, .. } => (icons::START, "Start"),
+            Action::Compose { verb: Down, .. } => (icons::DELETE, "Down"),
+        }
+    }
+
+    /// The label with the object, such as `Scale deployment/web`.
+    fn title(&self) -> String {
+        let label = self.label();
+        match self {
+            Action::Scale { target, .. } | Action::Restart(target) | Action::Delete(target) => {
+                format!("{label} {target}")
+            }
+            Action::RollBack { target, revision } => {
+                format!("{label} {target} to revision {revision}")
+            }
+            Action::Undo { target, revision } => format!("{label} revision {revision} of {target}"),
+            Action::Cordon { node } | Action::Uncordon { node } => format!("{label} {node}"),
+            Action::Compose { project, verb: ComposeVerb::Down, .. } => {
+                format!("Take down the project {project}")
+            }
+            Action::Compose { project, .. } => format!("{label} the project {project}"),
+        }
+    }
+
+    /// Whether the action deletes objects.
+    fn deletes(&self) -> bool {
+        matches!(self, Action::Delete(_) | Action::Compose { verb: ComposeVerb::Down, .. })
+    }
+
+    /// Whether the consequences depend on the cluster's state, so that the dialog shows a plan first.
+    fn has_plan(&self) -> bool {
+        self.deletes() || matches!(self, Action::RollBack { .. } | Action::Undo { .. })
+    }
+}
+
+/// A button that opens the dialog for an action.
+pub fn button(action: &Action) -> Markup {
+    sized_button(action, false)
+}
+
+/// Like [`button`], for a row of a table.
+pub fn small_button(action: &Action) -> Markup {
+    sized_button(action, true)
+}
+
+fn sized_button(action: &Action, is_small: bool) -> Markup {
+    let (icon, label) = action.appearance();
+    html! {
+        button.small[is_small].danger[action.deletes()] type="button" aria-haspopup="dialog" title=(action.title())
+            data-to=(KEY) data-message=(json!(Message::Open { action: action.clone() })) { (icon) (label) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub fn target(namespace: &str, resource: &str, name: &str) -> Target {
+        Target { namespace: namespace.into(), resource: resource.into(), name: name.into() }
+    }
+
+    fn compose(project: &str, verb: ComposeVerb) -> Action {
+        Action::Compose { namespace: "shop".into(), project: project.into(), verb }
+    }
+
+    #[test]
+    fn each_action_is_a_command_that_rkubectl_accepts() {
+        let web = || target("shop", "deployment", "web");
+        for (action, line) in [
+            (
+                Action::Scale { target: web(), replicas: 0 },
+                "-n shop scale deployment/web --replicas=0",
+            ),
+            (Action::Restart(web()), "-n shop rollout restart deployment/web"),
+            (
+                Action::RollBack { target: web(), revision: 2 },
+                "-n shop rollout undo deployment/web --to-revision=2",
+            ),
+            (
+                Action::Delete(target("", "clusterrole", "--all")),
+                "delete clusterrole/--all --wait=false",
+            ),
+            (
+                Action::Undo { target: web(), revision: 7 },
+                "-n shop undo deployment/web --revert=7 --yes",
+            ),
+            (Action::Cordon { node: "node-1".into() }, "cordon node-1"),
+            (Action::Uncordon { node: "node-1".into() }, "uncordon node-1"),
+            (compose("a_b", ComposeVerb::Restart), "-n shop compose -p a_b restart"),
+            (compose("a", ComposeVerb::Stop), "-n shop compose -p a stop"),
+            (compose("a", ComposeVerb::Start), "-n shop compose -p a start"),
+            (compose("a", ComposeVerb::Down), "-n shop compose -p a down"),
+        ] {
+            let shown = action.command().unwrap().to_string();
+            assert_eq!(shown, format!("rkubectl {line}"));
+            rkube_kubectl::cli::parse(shown.split(' ').map(Into::into)).unwrap();
+        }
+    }
+
+    #[test]
+    fn names_cannot_become_flags_lists_or_paths() {
+        for action in [
+            Action::Delete(target("shop", "--filename=dir", "a.yaml")),
+            Action::Delete(target("shop", "pods,secrets", "web")),
+            Action::Delete(target("shop", "", "web")),
+            Action::Delete(target("shop", "pod", "")),
+            Action::Delete(target("shop", "pod", "..")),
+            Action::Delete(target("shop", "pod", "web/proxy")),
+            Action::Delete(target("a/b", "pod", "web")),
+            Action::Delete(target("-A", "pod", "web")),
+            Action::Cordon { node: "-lrole=worker".into() },
+            compose("", ComposeVerb::Down),
+            compose("-fcompose.yaml", ComposeVerb::Down),
+        ] {
+            assert!(action.command().is_err(), "{action:?}");
+        }
+    }
+}
