@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// How long a node may take to send a log or its diagnostics, for which it may query a registry.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The group of rkube's built-in kinds, one of which is a view of all pods.
+const OWN_GROUP: &str = "rkube.dev";
 /// The exit codes with `--exit-code`, which are those of `diff`.
 const EXIT_FAULTS: u8 = 1;
 const EXIT_INCONCLUSIVE: u8 = 2;
@@ -55,7 +57,7 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
     let ctx = past.as_ref().unwrap_or(ctx);
     let options = Options { now: ctx.now(), live: past.is_none() };
     let (report, errors) = if args.target.is_empty() {
-        (survey(ctx, args, &options).await?, Vec::new())
+        (survey_without_selector(ctx, args, &options).await?, Vec::new())
     } else {
         // As in `get`, a type without a name stands for all its objects.
         let is_type = matches!(&args.target.resources[..], [only] if !only.contains('/'));
@@ -74,16 +76,24 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
     Error::collect(errors).map(|()| report)
 }
 
-async fn survey(ctx: &Context, args: &WhyArgs, options: &Options) -> Result<Report> {
+async fn survey_without_selector(
+    ctx: &Context,
+    args: &WhyArgs,
+    options: &Options,
+) -> Result<Report> {
     let select = &args.target.select;
     if select.selector.is_some() || select.field_selector.is_some() {
         return Err(Error::msg(
             "a selector needs a type, as in: rkubectl why deployments -l app=web",
         ));
     }
-    let http = ctx.http().await?;
     let namespace = if args.all_namespaces { None } else { Some(ctx.namespace().await?) };
-    let scope = namespace.as_deref();
+    survey(ctx, namespace.as_deref(), options).await
+}
+
+/// Finds everything that is wrong in a namespace, or in the cluster, including custom resources.
+pub async fn survey(ctx: &Context, scope: Option<&str>, options: &Options) -> Result<Report> {
+    let http = ctx.http().await?;
     // A misspelled namespace must not look healthy.
     if let Some(name) = scope {
         match http.get(&rkube_why::kinds::NAMESPACE.path("", name)).await {
@@ -94,6 +104,7 @@ async fn survey(ctx: &Context, args: &WhyArgs, options: &Options) -> Result<Repo
     let is_custom = |resource: &&ApiResource| {
         resource.group.contains('.')
             && !resource.group.ends_with(".k8s.io")
+            && resource.group != OWN_GROUP
             && resource.verbs.iter().any(|verb| verb == "watch")
             && (resource.namespaced || scope.is_none())
     };

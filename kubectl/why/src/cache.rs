@@ -1,22 +1,23 @@
 //! The responses of one run, and the requests that fetch them.
 
-use crate::kinds::Kind;
+use crate::collection::{Builder, Collection, DecodedBytes};
+use crate::kinds::{Kind, escape};
 use crate::object::{name, namespace, text};
 use crate::source::{ReadError, Source};
 use futures::StreamExt;
-use rkube_api::selector::{LabelSelector, Operator};
+use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::collections::{HashMap, HashSet};
-use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+const PAGE_SIZE: usize = 500;
+/// The items of lists are released when their JSON exceeds this size. Decoded, they take 15 times as much.
+const MAX_DECODED_BYTES: usize = 256 << 10;
 const JSON: &str = "application/json";
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-
-/// The index terms of an event. Neither is a valid label key.
-pub const EVENT_SUBJECT: &str = ".involvedObject.name";
-pub const EVENT_REASON: &str = ".reason";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
@@ -52,27 +53,53 @@ impl Request {
         Request { path: path.into(), format, kind: None, what: what.into() }
     }
 
-    async fn send(&self, source: &impl Source) -> Result<Response, ReadError> {
-        let accept = match self.format {
-            Format::Json | Format::List => JSON,
-            Format::Metadata => METADATA_LIST,
-            Format::Text => "*/*",
-        };
-        let body = source.get(&self.path, accept).await?;
-        if self.format == Format::Text {
-            return Ok(Response::Text(String::from_utf8_lossy(&body).into_owned()));
+    async fn send(
+        &self,
+        source: &impl Source,
+        decoded_bytes: &DecodedBytes,
+    ) -> Result<Response, ReadError> {
+        match self.format {
+            Format::Text => {
+                let body = source.get(&self.path, "*/*").await?;
+                Ok(Response::Text(String::from_utf8_lossy(&body).into_owned()))
+            }
+            Format::Json => {
+                let body = source.get(&self.path, JSON).await?;
+                Ok(Response::Json(self.complete(serde_json::from_slice(&body).map_err(invalid)?)))
+            }
+            Format::List => self.pages(source, JSON, decoded_bytes).await,
+            Format::Metadata => self.pages(source, METADATA_LIST, decoded_bytes).await,
         }
-        let invalid = |cause: String| ReadError::Failed(format!("invalid response: {cause}"));
-        let mut value: Value = serde_json::from_slice(&body).map_err(|e| invalid(e.to_string()))?;
-        if self.format == Format::Json {
-            return Ok(Response::Json(self.complete(value)));
-        }
-        let items = match value.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => items,
-            Some(Value::Null) => Vec::new(),
-            _ => return Err(invalid("not a list".into())),
+    }
+
+    /// Fetches a list page by page, and decodes one item at a time. A list with a selector is expected to be short.
+    async fn pages(
+        &self,
+        source: &impl Source,
+        accept: &str,
+        decoded_bytes: &DecodedBytes,
+    ) -> Result<Response, ReadError> {
+        let mut items = Builder::new(decoded_bytes.clone());
+        let first = match self.path.contains('?') {
+            true => self.path.clone(),
+            false => format!("{}?limit={PAGE_SIZE}", self.path),
         };
-        Ok(Response::List(Collection::new(items.into_iter().map(|i| self.complete(i)).collect())))
+        let mut path = first.clone();
+        loop {
+            let body = source.get(&path, accept).await?;
+            let page: Page = serde_json::from_slice(&body).map_err(invalid)?;
+            for item in page.items.into_iter().flatten() {
+                items.push(&self.complete(serde_json::from_str(item.get()).map_err(invalid)?));
+            }
+            let next = match text(&page.metadata["continue"]) {
+                "" => return Ok(Response::List(items.finish())),
+                token => format!("{first}&continue={}", escape(token)),
+            };
+            if next == path {
+                return Err(invalid("the server repeats a page"));
+            }
+            path = next;
+        }
     }
 
     /// Adds the type, which lists omit, and drops the managed fields, which no rule reads.
@@ -86,6 +113,19 @@ impl Request {
         }
         object
     }
+}
+
+#[derive(Deserialize)]
+struct Page<'a> {
+    #[serde(default)]
+    metadata: Value,
+    /// May be null, but not absent.
+    #[serde(borrow, deserialize_with = "Option::deserialize")]
+    items: Option<Vec<&'a RawValue>>,
+}
+
+fn invalid(cause: impl std::fmt::Display) -> ReadError {
+    ReadError::Failed(format!("invalid response: {cause}"))
 }
 
 fn operation(verb: &str, kind: Kind, namespace: &str) -> String {
@@ -102,72 +142,6 @@ pub enum Response {
     Text(String),
 }
 
-/// The items of a list, sorted by namespace and name.
-pub struct Collection {
-    items: Vec<Value>,
-    /// The positions of the items by `key=value` of each label or event term.
-    index: OnceLock<HashMap<String, Vec<usize>>>,
-}
-
-impl Collection {
-    fn new(mut items: Vec<Value>) -> Self {
-        items.sort_by(|a, b| (namespace(a), name(a)).cmp(&(namespace(b), name(b))));
-        Collection { items, index: OnceLock::new() }
-    }
-
-    /// The items of a namespace, or all items if it is empty or the kind is cluster-scoped.
-    pub fn within(&self, wanted: &str) -> &[Value] {
-        if wanted.is_empty() || self.items.first().is_some_and(|item| namespace(item).is_empty()) {
-            return &self.items;
-        }
-        let start = self.items.partition_point(|item| namespace(item) < wanted);
-        &self.items[start..self.items.partition_point(|item| namespace(item) <= wanted)]
-    }
-
-    fn find(&self, within: &str, wanted: &str) -> Option<&Value> {
-        let items = self.within(within);
-        items.get(items.binary_search_by(|item| name(item).cmp(wanted)).ok()?)
-    }
-
-    pub fn with_term(
-        &self,
-        key: &str,
-        value: &str,
-    ) -> impl ExactSizeIterator<Item = &Value> + use<'_> {
-        let index = self.index.get_or_init(|| {
-            let mut index = HashMap::<String, Vec<usize>>::new();
-            for (position, item) in self.items.iter().enumerate() {
-                let labels = item["metadata"]["labels"].as_object().into_iter().flatten();
-                let event = [
-                    (EVENT_SUBJECT, &item["involvedObject"]["name"]),
-                    (EVENT_REASON, &item["reason"]),
-                ];
-                let terms = labels.map(|(key, value)| (key.as_str(), value)).chain(event);
-                for (key, value) in terms.filter(|(_, value)| value.is_string()) {
-                    index.entry(format!("{key}={}", text(value))).or_default().push(position);
-                }
-            }
-            index
-        });
-        let positions = index.get(&format!("{key}={value}")).map_or(&[][..], Vec::as_slice);
-        positions.iter().map(|position| &self.items[*position])
-    }
-
-    pub fn select(&self, within: &str, selector: &LabelSelector) -> Vec<&Value> {
-        let exact = selector.requirements().iter().filter(|r| r.operator == Operator::Equals);
-        let terms = exact.filter_map(|r| Some(self.with_term(&r.key, r.values.first()?)));
-        let mut found: Vec<&Value> = match terms.min_by_key(ExactSizeIterator::len) {
-            Some(candidates) => candidates.collect(),
-            None => self.within(within).iter().collect(),
-        };
-        found.retain(|item| {
-            (within.is_empty() || [within, ""].contains(&namespace(item)))
-                && selector.matches(&item["metadata"]["labels"])
-        });
-        found
-    }
-}
-
 #[derive(Default)]
 pub struct Cache {
     responses: HashMap<Request, Result<Response, ReadError>>,
@@ -175,6 +149,7 @@ pub struct Cache {
     lists: HashMap<Kind, Vec<Request>>,
     /// The lists that were loaded in advance, by kind and namespace.
     preloaded: HashMap<Kind, (String, Request)>,
+    decoded_bytes: DecodedBytes,
 }
 
 impl Cache {
@@ -182,8 +157,9 @@ impl Cache {
     pub async fn fetch(&mut self, source: &impl Source, requests: Vec<Request>) {
         let new: HashSet<Request> =
             requests.into_iter().filter(|request| !self.responses.contains_key(request)).collect();
+        let decoded_bytes = &self.decoded_bytes;
         let exchanges = futures::stream::iter(new).map(|request| async move {
-            let response = request.send(source).await;
+            let response = request.send(source, decoded_bytes).await;
             (request, response)
         });
         let done: Vec<_> = exchanges.buffer_unordered(MAX_CONCURRENT_REQUESTS).collect().await;
@@ -213,6 +189,19 @@ impl Cache {
         if let Some(kind) = kind.filter(|kind| kind.api_version == version) {
             let request = Request::object(kind, namespace(object), name(object));
             self.responses.insert(request, Ok(Response::Json(object.clone())));
+        }
+    }
+
+    /// Releases the decoded items of all lists, if they have become too many.
+    pub fn trim(&mut self) {
+        if self.decoded_bytes.load(Ordering::Relaxed) <= MAX_DECODED_BYTES {
+            return;
+        }
+        self.decoded_bytes.store(0, Ordering::Relaxed);
+        for response in self.responses.values_mut() {
+            if let Ok(Response::List(collection)) = response {
+                collection.release();
+            }
         }
     }
 

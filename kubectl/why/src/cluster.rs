@@ -1,9 +1,10 @@
 //! What a rule can read. Every object that it returns has `apiVersion` and `kind`.
 
-use crate::cache::{Cache, EVENT_REASON, EVENT_SUBJECT, Format, Request, Response};
+use crate::cache::{Cache, Format, Request, Response};
+use crate::collection::{Collection, EVENT_REASON, EVENT_SUBJECT, Item, POD_CLAIM};
 use crate::kinds::{self, Kind, escape};
 use crate::nearest::nearest;
-use crate::object::{self, last_seen, name, namespace, text, time};
+use crate::object::{last_seen, name, namespace, text, time};
 use crate::source::ReadError;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::selector::LabelSelector;
@@ -109,10 +110,15 @@ impl<'a> Cluster<'a> {
         self.json(Request::object(kind, namespace, name))
     }
 
-    /// Lists a namespace, or all namespaces if it is empty. `None` corresponds to [`Read::Unknown`].
+    /// Lists a namespace, or all namespaces if it is empty. `None` corresponds to [`Read::Unknown`]. The objects stay
+    /// in memory for the rest of the run, so a rule reads pods, ReplicaSets and events in a narrower way.
     pub fn list(&self, kind: Kind, namespace: &str) -> Option<&'a [Value]> {
-        let known = self.cache.collection(kind, namespace).map(|all| all.within(namespace));
-        known.or_else(|| self.items(Request::list(kind, namespace, "", Format::List)))
+        Some(self.all(kind, namespace, Format::List)?.values(namespace))
+    }
+
+    /// Lists objects without decoding them.
+    pub(crate) fn items(&self, kind: Kind, namespace: &str, format: Format) -> Option<&'a [Item]> {
+        Some(self.all(kind, namespace, format)?.within(namespace))
     }
 
     /// Lists the objects that match a label selector.
@@ -122,36 +128,55 @@ impl<'a> Cluster<'a> {
         namespace: &str,
         selector: &LabelSelector,
     ) -> Option<Vec<&'a Value>> {
-        if let Some(all) = self.cache.collection(kind, namespace) {
-            return Some(all.select(namespace, selector));
-        }
-        let query = format!("labelSelector={}", escape(&selector.to_string()));
-        let items = self.items(Request::list(kind, namespace, &query, Format::List))?;
-        Some(items.iter().filter(|item| selector.matches(&item["metadata"]["labels"])).collect())
+        Some(self.select_items(kind, namespace, selector)?.into_iter().map(Item::value).collect())
+    }
+
+    /// Lists the objects that match a label selector, without decoding them.
+    pub(crate) fn select_items(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        selector: &LabelSelector,
+    ) -> Option<Vec<&'a Item>> {
+        let candidates = self.cache.collection(kind, namespace).or_else(|| {
+            let query = format!("labelSelector={}", escape(&selector.to_string()));
+            self.collection(Request::list(kind, namespace, &query, Format::List))
+        });
+        Some(candidates?.select(namespace, selector))
     }
 
     /// Lists the objects that match a field selector, such as `spec.nodeName=a`.
     pub fn list_where(&self, kind: Kind, namespace: &str, fields: &str) -> Option<&'a [Value]> {
         let query = format!("fieldSelector={}", escape(fields));
-        self.items(Request::list(kind, namespace, &query, Format::List))
+        Some(self.collection(Request::list(kind, namespace, &query, Format::List))?.values(""))
     }
 
     /// Lists objects of which only `metadata` is certain to be present.
     pub fn metadata(&self, kind: Kind, namespace: &str) -> Option<&'a [Value]> {
-        let known = self.cache.collection(kind, namespace).map(|all| all.within(namespace));
-        known.or_else(|| self.items(Request::list(kind, namespace, "", Format::Metadata)))
+        Some(self.all(kind, namespace, Format::Metadata)?.values(namespace))
     }
 
     /// The existing name that a misspelled name most likely means.
     pub fn nearest(&self, kind: Kind, namespace: &str, wanted: &str) -> Option<&'a str> {
-        nearest(wanted, self.metadata(kind, namespace)?.iter().map(name))
+        nearest(
+            wanted,
+            self.items(kind, namespace, Format::Metadata)?.iter().map(|item| &*item.name),
+        )
+    }
+
+    /// The pods that use a claim, including finished ones.
+    pub fn users_of_claim(&self, claim: &Value) -> Vec<&'a Value> {
+        let within = namespace(claim);
+        let pods = self.all(kinds::POD, within, Format::List).into_iter();
+        let users = pods.flat_map(|pods| pods.with_term(POD_CLAIM, name(claim)));
+        users.filter(|pod| *pod.namespace == *within).map(Item::value).collect()
     }
 
     /// The events of an object, newest first.
     pub fn events(&self, object: &Value) -> Vec<&'a Value> {
         let (kind, name, namespace) = (text(&object["kind"]), name(object), namespace(object));
         let all = match self.cache.collection(kinds::EVENT, namespace) {
-            Some(all) => all.with_term(EVENT_SUBJECT, name).collect(),
+            Some(all) => all.with_term(EVENT_SUBJECT, name).map(Item::value).collect(),
             None => {
                 let fields = format!("involvedObject.kind={kind},involvedObject.name={name}");
                 Vec::from_iter(self.list_where(kinds::EVENT, namespace, &fields).unwrap_or(&[]))
@@ -174,7 +199,8 @@ impl<'a> Cluster<'a> {
             let events = self.list_where(kinds::EVENT, within, &format!("reason={reason}"));
             return events.into_iter().flatten().filter(|e| e["reason"] == reason).collect();
         };
-        all.with_term(EVENT_REASON, reason).filter(|event| namespace(event) == within).collect()
+        let events = all.with_term(EVENT_REASON, reason);
+        events.filter(|event| *event.namespace == *within).map(Item::value).collect()
     }
 
     /// The newest Warning event of an object for each reason, newest first.
@@ -259,14 +285,15 @@ impl<'a> Cluster<'a> {
     /// The objects of a kind that match an owner's `spec.selector` and that it controls.
     pub fn owned(&self, kind: Kind, owner: &Value) -> Option<Vec<&'a Value>> {
         let selector = &owner["spec"]["selector"];
-        let mut found = match text(&owner["kind"]) {
-            "CronJob" => Vec::from_iter(self.list(kind, namespace(owner))?),
-            "ReplicationController" => self.select(kind, namespace(owner), &labels(selector))?,
-            _ => self.select(kind, namespace(owner), &LabelSelector::from_value(selector).ok()?)?,
+        let within = namespace(owner);
+        let found = match text(&owner["kind"]) {
+            "CronJob" => Vec::from_iter(self.items(kind, within, Format::List)?),
+            "ReplicationController" => self.select_items(kind, within, &labels(selector))?,
+            _ => self.select_items(kind, within, &LabelSelector::from_value(selector).ok()?)?,
         };
         let uid = &owner["metadata"]["uid"];
-        found.retain(|item| object::controller(item).is_some_and(|owner| owner["uid"] == *uid));
-        Some(found)
+        let is_owned = |item: &&Item| !item.controller.is_null() && item.controller["uid"] == *uid;
+        Some(found.into_iter().filter(is_owned).map(Item::value).collect())
     }
 
     fn json(&self, request: Request) -> Read<&'a Value> {
@@ -277,11 +304,18 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    fn items(&self, request: Request) -> Option<&'a [Value]> {
+    /// A list that contains all objects of a kind in a namespace, and possibly those of other namespaces.
+    fn all(&self, kind: Kind, namespace: &str, format: Format) -> Option<&'a Collection> {
+        let preloaded = self.cache.collection(kind, namespace);
+        preloaded.or_else(|| self.collection(Request::list(kind, namespace, "", format)))
+    }
+
+    pub(crate) fn collection(&self, request: Request) -> Option<&'a Collection> {
+        static EMPTY: Collection = Collection::empty();
         match self.response(request) {
-            Read::Found(Response::List(collection)) => Some(collection.within("")),
+            Read::Found(Response::List(collection)) => Some(collection),
             // The server does not serve the kind.
-            Read::Absent => Some(&[]),
+            Read::Absent => Some(&EMPTY),
             _ => None,
         }
     }

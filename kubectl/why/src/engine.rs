@@ -1,10 +1,11 @@
 //! Evaluates rules until they have all that they read, and assembles the report.
 
-use crate::cache::{Cache, Request};
+use crate::cache::{Cache, Format, Request};
 use crate::cluster::{Cluster, Options};
+use crate::collection::Item;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::kinds::{self, Kind};
-use crate::object::{ObjectRef, controller, list, namespace, text};
+use crate::object::{ObjectRef, namespace, text};
 use crate::report::{Hidden, Report, State, Subject};
 use crate::source::{ReadError, Source};
 use crate::{changes, rules};
@@ -53,37 +54,85 @@ pub async fn survey(
 ) -> Report {
     let mut run = Run { source, options, cache: Cache::default() };
     run.preload(namespace).await;
+    let builtin =
+        rules::SURVEYED.iter().filter_map(|kind| match kind.namespaced || namespace.is_empty() {
+            true => Some(Group::Builtin(*kind)),
+            false => (*kind == kinds::NAMESPACE).then_some(Group::Namespace),
+        });
+    let custom = custom.iter().map(|(resource, path)| {
+        Group::Custom(Request::other(path, Format::List, &format!("list {resource}")))
+    });
+    let groups = Vec::from_iter(builtin.chain(custom));
+
+    // Each object is evaluated alone, so that the cache can release what the previous one has decoded.
+    let count = |cluster: &Cluster, i: usize| groups[i].count(cluster, namespace);
+    let (mut outcomes, mut places) = (Vec::new(), Vec::new());
+    for (group, (count, hidden)) in run.evaluate(groups.len(), count).await.into_iter().enumerate()
+    {
+        outcomes.push((Vec::new(), hidden));
+        places.extend((0..count).map(|position| (group, position)));
+    }
     let examine = |cluster: &Cluster, i: usize| {
-        let objects: Vec<&Value> = match rules::SURVEYED.get(i) {
-            Some(kind) if kind.namespaced || namespace.is_empty() => {
-                cluster.list(*kind, namespace).into_iter().flatten().collect()
-            }
-            Some(&kinds::NAMESPACE) => Vec::from_iter(
-                cluster.quietly(|| cluster.get(kinds::NAMESPACE, "", namespace)).found(),
-            ),
-            Some(_) => Vec::new(),
-            None => {
-                let (resource, path) = &custom[i - rules::SURVEYED.len()];
-                let found = cluster.path(path, &format!("list {resource}")).found();
-                found.into_iter().flat_map(|found| list(&found["items"])).collect()
-            }
-        };
-        let roots = objects.into_iter().filter(|object| !has_examined_owner(cluster, object));
-        roots.map(|object| Examined::new(cluster, object)).collect()
+        let (group, position) = places[i];
+        let root = groups[group].root(cluster, namespace, position);
+        Vec::from_iter(root.map(|object| Examined::new(cluster, object)))
     };
-    let outcomes = run.evaluate(rules::SURVEYED.len() + custom.len(), examine).await;
+    for (&(group, _), (examined, hidden)) in
+        places.iter().zip(run.evaluate(places.len(), examine).await)
+    {
+        outcomes[group].0.extend(examined);
+        outcomes[group].1.extend(hidden);
+    }
     run.report(outcomes, Some(namespace.into())).await
 }
 
-/// Whether the rule of a workload covers an object.
-fn has_examined_owner(cluster: &Cluster, object: &Value) -> bool {
-    let is_covered = |owner: &Value| {
-        let kind = Kind::find(text(&owner["apiVersion"]), text(&owner["kind"]))?;
-        let found = cluster.get(kind, namespace(object), text(&owner["name"])).found()?;
-        Some(rules::is_workload(found) && found["metadata"]["uid"] == owner["uid"])
-    };
-    matches!(text(&object["kind"]), "Pod" | "ReplicaSet" | "Job")
-        && controller(object).and_then(is_covered) == Some(true)
+/// The objects of one kind in a survey.
+enum Group {
+    Builtin(Kind),
+    Custom(Request),
+    /// The surveyed namespace itself.
+    Namespace,
+}
+
+impl Group {
+    fn items<'a>(&self, cluster: &Cluster<'a>, namespace: &str) -> Option<&'a [Item]> {
+        match self {
+            Group::Builtin(kind) => cluster.items(*kind, namespace, Format::List),
+            Group::Custom(request) => Some(cluster.collection(request.clone())?.within("")),
+            Group::Namespace => None,
+        }
+    }
+
+    fn count(&self, cluster: &Cluster, namespace: &str) -> usize {
+        match self {
+            Group::Namespace => 1,
+            _ => self.items(cluster, namespace).map_or(0, <[Item]>::len),
+        }
+    }
+
+    /// The object at a position, unless the rule of a workload covers it.
+    fn root<'a>(
+        &self,
+        cluster: &Cluster<'a>,
+        namespace: &str,
+        position: usize,
+    ) -> Option<&'a Value> {
+        if let Group::Namespace = self {
+            return cluster.quietly(|| cluster.get(kinds::NAMESPACE, "", namespace)).found();
+        }
+        let item = self.items(cluster, namespace)?.get(position)?;
+        let is_dependent =
+            matches!(self, Group::Builtin(kinds::POD | kinds::REPLICA_SET | kinds::JOB));
+        (!(is_dependent && has_examined_owner(cluster, item))).then(|| item.value())
+    }
+}
+
+fn has_examined_owner(cluster: &Cluster, item: &Item) -> bool {
+    let owner = &item.controller;
+    let kind = Kind::find(text(&owner["apiVersion"]), text(&owner["kind"]));
+    let found =
+        kind.and_then(|kind| cluster.get(kind, &item.namespace, text(&owner["name"])).found());
+    found.is_some_and(|found| rules::is_workload(found) && found["metadata"]["uid"] == owner["uid"])
 }
 
 struct Examined(ObjectRef, Diagnosis);
@@ -123,6 +172,7 @@ impl<S: Source> Run<'_, S> {
         for round in 1..=MAX_ROUNDS {
             let mut requests = Vec::new();
             for (i, outcome) in outcomes.iter_mut().enumerate().filter(|(_, o)| o.is_none()) {
+                self.cache.trim();
                 let cluster = Cluster::new(&self.cache, self.options);
                 let result = rule(&cluster, i);
                 let (missing, mut failed) = (cluster.missing.take(), cluster.hidden.take());

@@ -118,7 +118,15 @@ impl Fake {
                 && labels.matches(&o["metadata"]["labels"])
                 && fields.split(',').filter_map(|term| term.split_once('=')).all(holds)
         });
-        Some(json!({"items": Vec::from_iter(items)}))
+        let number = |key: &str| {
+            query.split('&').find_map(|pair| pair.strip_prefix(key)?.parse::<usize>().ok())
+        };
+        let (start, limit) =
+            (number("continue=").unwrap_or(0), number("limit=").unwrap_or(usize::MAX));
+        let mut items = items.skip(start);
+        let page = Vec::from_iter(items.by_ref().take(limit));
+        let token = items.next().map(|_| (start + limit).to_string());
+        Some(json!({"metadata": {"continue": token}, "items": page}))
     }
 }
 

@@ -7,6 +7,7 @@
 mod cache;
 mod changes;
 pub mod cluster;
+mod collection;
 pub mod engine;
 #[cfg(test)]
 mod fake;

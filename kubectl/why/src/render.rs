@@ -22,6 +22,26 @@ impl Report {
         self.page_of_findings().text
     }
 
+    /// One sentence for each group of reads that were forbidden or failed. The text is not escaped.
+    pub fn omissions(&self) -> Vec<String> {
+        // Operations that differ only in their resource are joined: `list jobs, pods in namespace a`.
+        let mut groups = BTreeMap::<(&str, &str), Vec<&str>>::new();
+        for hidden in self.hidden.iter().filter(|hidden| hidden.error.is_none()) {
+            let (verb, rest) = hidden.operation.split_once(' ').unwrap_or((&hidden.operation, ""));
+            let (resource, place) = rest.split_at(rest.find(" in ").unwrap_or(rest.len()));
+            groups.entry((verb, place)).or_default().push(resource);
+        }
+        let groups =
+            groups.iter().map(|((verb, place), all)| format!("{verb} {}{place}", all.join(", ")));
+        let forbidden = Vec::from_iter(groups).join("; ");
+        let forbidden = (!forbidden.is_empty())
+            .then(|| format!("Not examined: the user is not permitted to {forbidden}."));
+        let failed = self.hidden.iter().filter_map(|Hidden { operation, error, .. }| {
+            Some(format!("Not examined: failed to {operation}: {}", error.as_ref()?))
+        });
+        forbidden.into_iter().chain(failed).collect()
+    }
+
     fn page_of_findings(&self) -> Page<'_> {
         let objects = self.findings.iter().map(|f| &f.object);
         let objects = objects.chain(self.objects.iter().map(|subject| &subject.object));
@@ -146,28 +166,7 @@ impl Page<'_> {
                 &format!("No problem found{}{place}.", if is_final { "" } else { " so far" }),
             );
         }
-        self.hidden(&report.hidden);
-    }
-
-    fn hidden(&mut self, hidden: &[Hidden]) {
-        // Operations that differ only in their resource are joined: `list jobs, pods in namespace a`.
-        let mut groups = BTreeMap::<(&str, &str), Vec<&str>>::new();
-        for hidden in hidden.iter().filter(|hidden| hidden.error.is_none()) {
-            let (verb, rest) = hidden.operation.split_once(' ').unwrap_or((&hidden.operation, ""));
-            let (resource, place) = rest.split_at(rest.find(" in ").unwrap_or(rest.len()));
-            groups.entry((verb, place)).or_default().push(resource);
-        }
-        let groups =
-            groups.iter().map(|((verb, place), all)| format!("{verb} {}{place}", all.join(", ")));
-        let forbidden = Vec::from_iter(groups).join("; ");
-        if !forbidden.is_empty() {
-            self.line(0, &format!("Not examined: the user is not permitted to {forbidden}."));
-        }
-        for Hidden { operation, error, .. } in hidden {
-            if let Some(error) = error {
-                self.line(0, &format!("Not examined: failed to {operation}: {error}"));
-            }
-        }
+        report.omissions().iter().for_each(|line| self.line(0, line));
     }
 
     fn name(&self, object: &ObjectRef) -> String {
@@ -175,12 +174,16 @@ impl Page<'_> {
     }
 
     fn line(&mut self, depth: usize, text: &str) {
-        let text = text.trim_end().replace(['\n', '\t'], " ");
-        let (kept, dots) = match text.char_indices().nth(MAX_LINE_CHARS) {
-            Some((end, _)) => (&text[..end], "..."),
-            None => (text.as_str(), ""),
-        };
-        self.text.push_str(&format!("{}{}{dots}\n", "  ".repeat(depth), escape(kept)));
+        self.text.push_str(&format!("{}{}\n", "  ".repeat(depth), printable(text)));
+    }
+}
+
+/// Untrusted text as one line of bounded length, with its control characters escaped.
+pub fn printable(text: &str) -> String {
+    let text = text.trim_end().replace(['\n', '\t'], " ");
+    match text.char_indices().nth(MAX_LINE_CHARS) {
+        Some((end, _)) => escape(&text[..end]) + "...",
+        None => escape(&text),
     }
 }
 

@@ -5,8 +5,8 @@ use super::{scheduling, status};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{
-    claims_of, condition, controller, event_text, is_finished, is_terminating, joined, list, name,
-    namespace, shown, text, time,
+    condition, controller, event_text, is_finished, is_terminating, joined, list, name, namespace,
+    shown, text, time,
 };
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, kinds};
@@ -57,12 +57,6 @@ fn class_of<'a>(classes: &'a [Value], claim: &Value) -> Option<&'a Value> {
     find_class(class_name(claim), |wanted| classes.iter().find(|class| name(class) == wanted))
 }
 
-/// The pods that use a claim, including finished ones.
-fn users<'a>(cluster: &Cluster<'a>, claim: &Value) -> Vec<&'a Value> {
-    let pods = cluster.list(kinds::POD, namespace(claim)).unwrap_or_default().iter();
-    pods.filter(|pod| claims_of(pod).iter().any(|used| used == name(claim))).collect()
-}
-
 /// Describes what a pending claim without a fault waits for.
 fn waiting<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosis) {
     let class = cluster.list(kinds::STORAGE_CLASS, "").and_then(|all| class_of(all, claim));
@@ -70,7 +64,7 @@ fn waiting<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagnosi
     let waits_for_pod = node.is_empty()
         && claim["spec"]["volumeName"].is_null()
         && class.is_none_or(|class| class["volumeBindingMode"] == "WaitForFirstConsumer");
-    let mut users = if waits_for_pod { users(cluster, claim) } else { Vec::new() };
+    let mut users = if waits_for_pod { cluster.users_of_claim(claim) } else { Vec::new() };
     users.retain(|pod| !is_finished(pod));
     diagnosis.in_progress = !waits_for_pod || !users.is_empty();
     diagnosis.details.push(match (&users[..], class.map(|class| text(&class["provisioner"]))) {
@@ -348,8 +342,9 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
         diagnosis.in_progress = true;
         return diagnosis.details.push(format!("{state} yet"));
     };
-    let users =
-        joined(users(cluster, claim).into_iter().filter(|pod| !is_finished(pod)).map(shown));
+    let users = joined(
+        cluster.users_of_claim(claim).into_iter().filter(|pod| !is_finished(pod)).map(shown),
+    );
     let finding = Finding::warning("VolumeResizeStuck", claim, format!("{state}: {why}"))
         .evidence(format!("condition {}", text(&reported["type"])))
         .all_evidence((!users.is_empty()).then(|| format!("it is used by {users}")))
@@ -359,7 +354,7 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
 
 /// Reports a deleted claim that pods still use.
 fn still_used<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
-    let mut users = users(cluster, claim);
+    let mut users = cluster.users_of_claim(claim);
     users.retain(|pod| pod["spec"]["nodeName"].is_string() && !is_terminating(pod));
     let workload = Workload::of(cluster, users.first()?);
     let names = users.iter().map(|pod| name(pod));

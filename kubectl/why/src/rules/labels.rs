@@ -1,9 +1,11 @@
 //! Finds the existing labels that a selector without matches most likely means.
 
+use crate::cache::Format;
 use crate::cluster::Cluster;
+use crate::collection::Item;
 use crate::kinds;
 use crate::nearest::nearest;
-use crate::object::{controller, text};
+use crate::object::text;
 use serde_json::{Map, Value};
 
 /// The labels of the pods that an object stands for.
@@ -27,14 +29,13 @@ pub fn workloads<'a>(cluster: &Cluster<'a>, namespace: &str) -> Option<Vec<&'a V
         kinds::JOB,
     ]
     .map(|kind| cluster.list(kind, namespace));
-    let pods = cluster.metadata(kinds::POD, namespace)?;
+    let pods = cluster.items(kinds::POD, namespace, Format::Metadata)?;
     let mut found = Vec::new();
     for items in lists {
         found.extend(items?);
     }
-    let is_replica =
-        |pod: &Value| controller(pod).is_some_and(|owner| owner["apiVersion"] == "apps/v1");
-    found.extend(pods.iter().filter(|pod| !is_replica(pod)));
+    let others = pods.iter().filter(|pod| pod.controller["apiVersion"] != "apps/v1");
+    found.extend(others.map(Item::value));
     Some(found)
 }
 

@@ -3,6 +3,7 @@
 use super::traffic::{Direction, Isolation, NAMESPACE_NAME, Peer, Port};
 use super::{clients, proxy, selection};
 use crate::cluster::Cluster;
+use crate::collection::Item;
 use crate::object::{counted, is_finished, joined, list, name, namespace, shown, text};
 use crate::remedy::Workload;
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
@@ -18,14 +19,15 @@ const MAX_WORKLOADS: usize = 20;
 pub fn diagnose<'a>(cluster: &Cluster<'a>, policy: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis { findings: typos(cluster, policy), ..Diagnosis::default() };
     let selector = LabelSelector::from_value(&policy["spec"]["podSelector"]).ok();
-    let pods =
-        selector.and_then(|selector| cluster.select(kinds::POD, namespace(policy), &selector));
+    let pods = selector
+        .and_then(|selector| cluster.select_items(kinds::POD, namespace(policy), &selector));
     let Some(pods) = pods else { return diagnosis };
     diagnosis.summary = format!("selects {}", counted(pods.len(), "pod"));
     // A survey examines each pod and Service itself.
     if cluster.is_survey() {
         return diagnosis;
     }
+    let pods = Vec::from_iter(pods.into_iter().map(Item::value));
     for pod in selection::samples(cluster, &pods, MAX_WORKLOADS) {
         diagnosis.findings.extend(of_pod(cluster, pod).findings);
         let services = cluster.list(kinds::SERVICE, namespace(policy)).unwrap_or_default();
@@ -275,7 +277,7 @@ fn typo<'a>(cluster: &Cluster<'a>, policy: &'a Value, place: String) -> Option<F
     let selector = crate::cluster::labels(wanted);
     let (what, candidates, labels): (_, _, fn(&Value) -> &Value) = if place.ends_with("podSelector")
     {
-        cluster.select(kinds::POD, namespace(policy), &selector).filter(Vec::is_empty)?;
+        cluster.select_items(kinds::POD, namespace(policy), &selector).filter(Vec::is_empty)?;
         ("pod", workloads(cluster, namespace(policy))?, of_pods)
     } else {
         let all = Vec::from_iter(cluster.metadata(kinds::NAMESPACE, "")?);

@@ -31,6 +31,23 @@ deployment/web: 0 of 1 replicas available, 1 up to date
 }
 
 #[test]
+fn a_survey_reads_every_page_of_a_list() {
+    let fake = replicas(1200, &crashed(1, "Error"));
+    let report = fake.survey();
+    assert_finds(&report, "ContainerCrashed", &["and 1195 more"]);
+    assert!(fake.requests().contains(&"/api/v1/pods?limit=500&continue=1000".to_owned()));
+}
+
+#[test]
+fn an_invalid_or_endless_list_makes_a_survey_inconclusive() {
+    for page in [json!({"kind": "Status"}), json!({"metadata": {"continue": "a"}, "items": []})] {
+        let report = replicas(1, &ready()).respond("/api/v1/pods?", page).survey();
+        assert!(!report.is_conclusive(), "{}", report.text());
+        assert!(report.text().contains("invalid response"), "{}", report.text());
+    }
+}
+
+#[test]
 fn requests_do_not_grow_with_the_number_of_pods() {
     let requests = |count, status: &Value, run: fn(&Fake) -> Report| {
         let fake = replicas(count, status);
