@@ -24,6 +24,8 @@ pub const CLOCK: Icon = circled!("M8 4.6V8l2.4 1.5");
 pub const CLOSE: Icon = Icon("M4 4l8 8M12 4l-8 8");
 pub const CONFIG: Icon = Icon("M4 2h5l3.5 3.5V14H4zM9 2v3.5h3.5M6.2 8.5h4M6.2 11h4");
 pub const COPY: Icon = Icon("M6 6h7.5v7.5H6zM10 3.8V2.5H2.5V10h1.3");
+pub const CPU: Icon =
+    Icon("M4 4h8v8H4zM6.5 4V2M9.5 4V2M6.5 12v2M9.5 12v2M4 6.5H2M4 9.5H2M12 6.5h2M12 9.5h2");
 pub const DELETE: Icon = Icon("M2.8 4.3h10.4M6.2 4V2.3h3.6V4M4.2 4.5l.6 9.2h6.4l.6-9.2");
 pub const EDIT: Icon = Icon("M2.5 13.5l.7-3.2 7.6-7.6 2.5 2.5-7.6 7.6zM9.3 4.3l2.4 2.4");
 pub const ERROR: Icon = circled!("M8 4.8v3.8M8 11.1v.1");
@@ -35,6 +37,8 @@ pub const INGRESS: Icon =
 pub const LIST: Icon = Icon("M5.5 4h8M5.5 8h8M5.5 12h8M2.5 4h.1M2.5 8h.1M2.5 12h.1");
 pub const LOCK: Icon = Icon("M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2");
 pub const LOGS: Icon = Icon("M2.5 3.5h11M2.5 6.5h7M2.5 9.5h10M2.5 12.5h5");
+pub const MEMORY: Icon =
+    Icon("M2 4h12v6.5H2zM5 6.3v2M8 6.3v2M11 6.3v2M4 10.5v2M8 10.5v2M12 10.5v2");
 pub const NODE: Icon = Icon("M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.1M5 11.25h.1");
 pub const OVERVIEW: Icon =
     Icon("M2.5 2.5H7V9H2.5zM9 2.5h4.5v3H9zM9 7.5h4.5v6H9zM2.5 11H7v2.5H2.5z");

@@ -161,12 +161,21 @@ pub fn search(route: &Route, param: &str, label: &str) -> Markup {
 
 /// The items that the parameter `page` selects, and links to the neighboring pages.
 pub fn paging(route: &Route, total: usize, page_size: usize) -> (Range<usize>, Markup) {
+    paging_by(route, "page", total, page_size)
+}
+
+/// Like [`paging`], with another parameter, for a second list on the same page.
+pub fn paging_by(
+    route: &Route,
+    param: &str,
+    total: usize,
+    page_size: usize,
+) -> (Range<usize>, Markup) {
     let last = total.div_ceil(page_size).max(1);
-    let page = route.param("page").parse().unwrap_or(1).clamp(1, last);
+    let page = route.param(param).parse().unwrap_or(1).clamp(1, last);
     let range = (page - 1) * page_size..total.min(page * page_size);
     let link = |label: &str, target: usize| {
-        let url =
-            (1..=last).contains(&target).then(|| route.with(&[("page", &target.to_string())]));
+        let url = (1..=last).contains(&target).then(|| route.with(&[(param, &target.to_string())]));
         html! { a.button href=[&url] aria-disabled=[url.is_none().then_some("true")] { (label) } }
     };
     let links = html! {

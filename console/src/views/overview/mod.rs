@@ -1,6 +1,109 @@
-//! A view.
+//! The overview: summary figures, what is wrong now, and the nodes with their pods.
+
+mod figures;
+mod inventory;
+mod load;
+mod nodes;
+#[cfg(test)]
+mod tests;
 
 use crate::page::{Page, View};
-pub fn view(_: &Page) -> View {
-    View { title: "overview".into(), body: maud::html! {} }
+use crate::source::{Loaded, Missing};
+use crate::ui::{self, Tone};
+use crate::{findings, icons};
+use inventory::Inventory;
+use maud::{Markup, html};
+use rkube_why::Report;
+use rkube_why::object::counted;
+
+/// Up to this many nodes fit beside the problems.
+const MAX_NODES_BESIDE: usize = 5;
+/// How many of the objects that are in progress are named.
+const MAX_IN_PROGRESS: usize = 5;
+
+pub fn view(page: &Page) -> View {
+    let (namespace, inventory) = (page.route.namespace(), Inventory::watch(page));
+    // A survey would delay the lists, and each list that arrives would cause another survey.
+    let report = match inventory.is_loading() {
+        true => Err(Missing::Loading),
+        false => findings::survey(page, namespace, &inventory),
+    };
+    let is_small =
+        !inventory.nodes.as_ref().is_ok_and(|nodes| nodes.items.len() > MAX_NODES_BESIDE);
+    let scope = namespace.map_or("All namespaces".into(), |name| format!("Namespace {name}"));
+    let body = html! {
+        (ui::header(scope, "Overview", html! {}))
+        (figures::row(page, &inventory, &report))
+        div.overview.beside[is_small] { (problems(page, &report)) (nodes::panel(page, &inventory)) }
+    };
+    View { title: "Overview".into(), body }
+}
+
+fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
+    let examined = html! {
+        @if let Ok(report) = report {
+            span.overview-note { (counted(report.examined, "object")) " examined " (ui::age(report.time)) " ago" }
+        }
+    };
+    ui::panel_with("Problems", examined, || {
+        let report = report.clone()?;
+        Ok(html! {
+            @if report.findings.is_empty() { (verdict(page, &report)) }
+            (findings::list(page, &report))
+            (in_progress(page, &report))
+        })
+    })
+}
+
+/// What the absence of findings means.
+fn verdict(page: &Page, report: &Report) -> Markup {
+    let command = match page.route.namespace() {
+        Some(namespace) => rkube_why::remedy::command(namespace, &["why"]),
+        None => rkube_why::remedy::command("", &["why", "-A"]),
+    };
+    let (tone, icon, title, hint) = match (report.is_conclusive(), report.objects.is_empty()) {
+        (false, _) => (
+            Tone::Warning,
+            icons::WARNING,
+            "The result is inconclusive",
+            "No problem was found, but some pods, workloads or Services could not be read.",
+        ),
+        (true, true) => (
+            Tone::Ok,
+            icons::CHECK,
+            "No problems found",
+            "A fault appears here with its cause and its remedy.",
+        ),
+        (true, false) => (
+            Tone::Progress,
+            icons::CLOCK,
+            "No problems found so far",
+            "Some changes are still in progress.",
+        ),
+    };
+    html! {
+        div.verdict.flush.(tone.class()) {
+            (ui::empty(icon, title, hint))
+            (ui::command(page, command))
+        }
+    }
+}
+
+fn in_progress(page: &Page, report: &Report) -> Markup {
+    html! {
+        @if !report.objects.is_empty() {
+            ul.in-progress.flush aria-label="In progress" {
+                @for subject in report.objects.iter().take(MAX_IN_PROGRESS) {
+                    li {
+                        (ui::badge(Tone::Progress, "In progress"))
+                        a href=(page.route.link_to(&subject.object)) { (subject.object) }
+                        span.muted { (rkube_why::render::printable(&subject.summary)) }
+                    }
+                }
+                @if report.objects.len() > MAX_IN_PROGRESS {
+                    li.muted { "and " (report.objects.len() - MAX_IN_PROGRESS) " more" }
+                }
+            }
+        }
+    }
 }
