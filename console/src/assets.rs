@@ -10,6 +10,8 @@ const PAGE: &str = include_str!("../assets/index.html");
 
 const FILES: &[(&str, &str)] = files![
     "action.css",
+    "ansi.css",
+    "ansi.js",
     "application.css",
     "connection.js",
     "console.css",

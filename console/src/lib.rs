@@ -4,6 +4,7 @@
 //! [`tab`], one of the [`views`] renders HTML from the data of its [`source`]s whenever that data or the URL changes.
 
 pub mod action;
+mod ansi;
 pub mod app;
 mod assets;
 pub mod command;

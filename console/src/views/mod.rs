@@ -2,6 +2,7 @@
 
 pub mod application;
 pub mod applications;
+mod choice;
 pub mod editor;
 pub mod lists;
 pub mod logs;
