@@ -16,6 +16,7 @@ const FILES: &[(&str, &str)] = files![
     "connection.js",
     "console.css",
     "diff.css",
+    "drafts.js",
     "editor.css",
     "editor.js",
     "findings.css",
@@ -34,6 +35,7 @@ const FILES: &[(&str, &str)] = files![
     "time.js",
     "timeline.css",
     "timeline.js",
+    "yaml.js",
 ];
 
 /// The content type and the content for a path. All views have the same page.
