@@ -18,6 +18,7 @@ macro_rules! circled {
     };
 }
 
+pub const ADD: Icon = Icon("M8 3v10M3 8h10");
 pub const APPLICATION: Icon = Icon("M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3");
 pub const CHECK: Icon = circled!("M5.4 8.2l1.8 1.8 3.4-3.8");
 pub const CLOCK: Icon = circled!("M8 4.6V8l2.4 1.5");
@@ -39,10 +40,12 @@ pub const LOCK: Icon = Icon("M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2");
 pub const LOGS: Icon = Icon("M2.5 3.5h11M2.5 6.5h7M2.5 9.5h10M2.5 12.5h5");
 pub const MEMORY: Icon =
     Icon("M2 4h12v6.5H2zM5 6.3v2M8 6.3v2M11 6.3v2M4 10.5v2M8 10.5v2M12 10.5v2");
+pub const NEXT: Icon = Icon("M6 3.5L10.5 8 6 12.5");
 pub const NODE: Icon = Icon("M2.5 2.5h11V7h-11zM2.5 9h11v4.5h-11zM5 4.75h.1M5 11.25h.1");
 pub const OVERVIEW: Icon =
     Icon("M2.5 2.5H7V9H2.5zM9 2.5h4.5v3H9zM9 7.5h4.5v6H9zM2.5 11H7v2.5H2.5z");
 pub const POD: Icon = Icon("M8 1.8l5.5 3v6.4l-5.5 3-5.5-3V4.8zM2.7 5L8 8l5.3-3M8 8v6");
+pub const PREVIOUS: Icon = Icon("M10 3.5L5.5 8l4.5 4.5");
 pub const RESTART: Icon = Icon("M13.3 8.5a5.3 5.3 0 1 1-1.6-4.2l1.6 1.5M13.5 2.5V6H10");
 pub const SCALE: Icon = Icon("M5 13V3M2.5 5.5L5 3l2.5 2.5M11 3v10M8.5 10.5L11 13l2.5-2.5");
 pub const SEARCH: Icon = Icon("M7 2.5a4.5 4.5 0 1 0 .01 0zM10.4 10.4l3.3 3.3");
@@ -58,3 +61,5 @@ pub const VOLUME: Icon =
     Icon("M3 4c0-2.6 10-2.6 10 0S3 6.6 3 4v8c0 2.6 10 2.6 10 0V4M3 8c0 2.6 10 2.6 10 0");
 pub const WARNING: Icon = Icon("M8 2.2l6.3 11H1.7zM8 6.5v3M8 11.4v.1");
 pub const WORKLOAD: Icon = Icon("M2.5 5.5h8v8h-8zM5.5 5.5v-3h8v8h-3");
+pub const ZOOM_IN: Icon = Icon("M7 2.5a4.5 4.5 0 1 0 .01 0zM10.4 10.4l3.3 3.3M5 7h4M7 5v4");
+pub const ZOOM_OUT: Icon = Icon("M7 2.5a4.5 4.5 0 1 0 .01 0zM10.4 10.4l3.3 3.3M5 7h4");

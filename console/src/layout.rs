@@ -103,6 +103,7 @@ fn namespace_choice(page: &Page) -> Markup {
     let target = match page.route.segments()[..] {
         ["apps", _, ..] => Some("/apps"),
         ["objects", ..] => Some("/resources"),
+        ["timeline"] if !page.route.param("object").is_empty() => Some("/timeline"),
         _ => None,
     };
     html! {

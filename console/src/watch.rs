@@ -69,6 +69,17 @@ impl Page {
         self.collection(path, JSON, project)
     }
 
+    /// Like [`Page::watch`], for a collection that cannot change, such as one in the past. It is read once.
+    pub fn list<S: DeserializeOwned + 'static, T: 'static>(
+        &self,
+        path: &str,
+        project: impl Fn(S) -> Option<T> + 'static,
+    ) -> Loaded<Objects<T>> {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let request = Request { prefix: format!("{path}{separator}"), accept: JSON };
+        self.source(path, async move |feed| request.list(feed, &project).await.map(drop))
+    }
+
     /// Like [`Page::watch`], for the rows of a table: `{"cells": [...], "object": {"metadata": ...}}`.
     pub fn table<S: DeserializeOwned + 'static, T: Clone + PartialEq + 'static>(
         &self,
