@@ -55,7 +55,8 @@ pub async fn simulate(console: &Console, command: Command) -> Result<Option<Simu
         let Prepared { context, verb, stdout, .. } = Prepared::new(&context, &command, "")?;
         let planned = plan::on_copy(&context, async |simulation| {
             // The simulation's own context discards the output.
-            let copy = simulation.copy.for_command(None, context.io.clone());
+            let copy =
+                simulation.copy.for_command(context.flags.namespace.clone(), context.io.clone());
             simulation.while_settling(Box::pin(cmd::run(&copy, verb))).await
         });
         let (report, result) = match planned.await {
@@ -107,7 +108,10 @@ fn change(change: &Change, namespace: &str) -> Markup {
     };
     html! {
         li {
-            div { (ui::badge(tone, render::verb(change.action))) " " code { (escape(&render::name(&change.object, namespace))) } }
+            div {
+                (ui::badge(tone, render::verb(change.action))) " "
+                code { (escape(&render::name(&change.object, namespace))) }
+            }
             @if !change.diff.is_empty() { (diff::fields(&change.diff)) }
             @if change.diff_hidden { p.muted { "You may not read its fields." } }
         }
@@ -146,8 +150,22 @@ pub fn output(tone: Tone, title: &str, text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::MARKUP;
+    use crate::testing::{self, MARKUP};
     use serde_json::json;
+
+    #[tokio::test]
+    async fn command_is_simulated_on_the_copy_in_its_namespace() {
+        let command = Command::new("shop", ["delete", "pod/web", "--wait=false"]);
+        let page = testing::page("/", |target| match target.strip_prefix("/rkube/v1/plans")? {
+            "" | "/1/settle" | "/1/report" => Some(json!({"id": "1", "revision": 7})),
+            path => (path == "/1/api/v1/namespaces/shop/pods/web").then(|| json!({})),
+        });
+        let simulated = simulate(&page.console, command.clone()).await.unwrap().unwrap();
+        simulated.result.unwrap();
+        assert_eq!(simulated.report.revision, 7);
+        let without_plans = testing::page("/", |_| None);
+        assert!(simulate(&without_plans.console, command).await.unwrap().is_none());
+    }
 
     #[test]
     fn report_is_bounded_text_with_harmful_consequences_first() {

@@ -38,7 +38,9 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                         @else if *replicas == 0 { span.warning.toned { "All pods will be deleted." } }
                     }
                 }
-                div.outcome aria-live="polite" data-key="outcome" { (outcome(stage, namespace)) }
+                div.outcome aria-live="polite" data-key="outcome" tabindex=[action.has_plan().then_some(0)] {
+                    (outcome(stage, namespace))
+                }
                 @if let Ok(command) = &command { (ui::command(page, command)) }
                 footer.row {
                     button type="button" data-to=(KEY) data-message=(close) autofocus[!has_field] {
@@ -49,7 +51,9 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                         }
                     }
                     @if is_open {
-                        button.primary.danger[action.deletes()] type="submit" disabled[!can_confirm] { (action.label()) }
+                        button.primary.danger[action.deletes()] type="submit" disabled[!can_confirm] {
+                            (action.label())
+                        }
                     }
                 }
             }

@@ -1,5 +1,5 @@
-//! Plans and writes the changes to a live object. As in `rkubectl edit`, they are a patch from the version that the user
-//! began with, so other fields keep the values that they have by then.
+//! Plans and writes the changes to a live object. As in `rkubectl edit`, they are a patch from the version that the
+//! user began with, so other fields keep the values that they have by then.
 
 use super::problems::{self, Problem};
 use super::review::{self, Review};

@@ -149,7 +149,9 @@ mod tests {
             {apiVersion: v1, kind: Secret, metadata: {name: old}}";
         let work = async move |context| review(&context, "", text).await;
         let review = page.console.offload(work).await.unwrap();
-        assert!(review.is_dry_run && review.problems.is_empty(), "{:?}", review.problems);
+        assert!(review.is_dry_run && review.can_apply(), "{:?}", review.problems);
+        let [warning] = &review.problems[..] else { panic!("{:?}", review.problems) };
+        assert!(warning.message.contains("last-applied") && warning.position.unwrap().line == 5);
         assert_eq!(
             plan::render::lines(&review.report, "default").join("\n"),
             "create namespace/new\ncreate secret/a in new\nchange secret/old\n  data.key: changed\n\n\

@@ -46,7 +46,8 @@ pub fn new(page: &Page) -> View {
         button.small type="button" data-editor="open" { (icons::CONFIG) "Open file" }
         button.small.quiet type="button" data-editor="discard" disabled[editor.state.draft.text.is_empty()] { "Clear" }
     };
-    let body = html! { (ui::header(context, "Editor", html! {})) (editor.render(tools, None)) };
+    let body =
+        html! { (ui::header(context, "Editor", html! {})) (editor.render(tools, html! {}, None)) };
     View { title: "Editor".into(), body }
 }
 
@@ -92,7 +93,8 @@ impl<'a> Editor<'a> {
 
     /// `live` is the object's current version. The text stays if the object becomes unavailable.
     fn render_live(&self, live: Result<Option<Value>, &Missing>) -> Markup {
-        let State { draft, base, .. } = &*self.state;
+        let State { draft, base, stage, .. } = &*self.state;
+        let is_changed = base.is_object() && draft.text != version::text(base);
         let is_masked = draft.text.contains(HIDDEN);
         let tools = html! {
             span.grow.muted {
@@ -107,43 +109,36 @@ impl<'a> Editor<'a> {
                     (icons::LOCK) @if is_masked { "Show values" } @else { "Hide values" }
                 }
             }
-            button.small.quiet type="button" data-editor="discard" { (icons::UNDO) "Discard changes" }
+            button.small.quiet type="button" data-editor="discard" disabled[!is_changed] {
+                (icons::UNDO) "Discard changes"
+            }
         };
         let current = live.as_ref().ok().and_then(Option::as_ref);
-        html! {
-            @match &live {
-                Ok(Some(current)) => (self.concurrent_changes(current)),
-                Ok(None) => (ui::notice(Tone::Warning, "The object does not exist.")),
-                Err(missing) => @if missing.error().is_some() { (missing.render()) },
-            }
-            (self.render(tools, Some(&current.map(version::digest).unwrap_or_default())))
-        }
-    }
-
-    /// An unchanged text follows the object, so only an edit has concurrent changes.
-    fn concurrent_changes(&self, current: &Value) -> Markup {
-        let State { draft, base, stage, .. } = &*self.state;
-        let is_editing = !matches!(stage, Stage::Applying(_) | Stage::Applied(..));
-        let changes = (is_editing
-            && base.is_object()
-            && **base != *current
-            && draft.text != version::text(base))
-        .then(|| Diff::between(base, current));
-        html! {
-            @if let Some(changes) = changes {
-                div.concurrent role="status" data-key="concurrent" {
-                    (ui::notice(Tone::Warning, html! {
+        // An unchanged text follows the object, and the user's own write is not concurrent.
+        let is_editing = is_changed && !matches!(stage, Stage::Applying(_));
+        let notice = html! {
+            @if let Some(current) = current.filter(|current| is_editing && **current != **base) {
+                div.concurrent data-key="concurrent" {
+                    (ui::notice(Tone::Progress, html! {
                         strong { "The object has changed since you began. " }
-                        "Only your own changes are applied, and the plan reports each field that they overwrite."
-                        (diff::fields(&changes))
+                        "These changes are kept, unless the plan warns that yours overwrite them."
+                        (diff::fields(&Diff::between(base, current)))
                     }))
                 }
             }
+        };
+        html! {
+            @match &live {
+                Ok(Some(_)) => {},
+                Ok(None) => (ui::notice(Tone::Warning, "The object does not exist.")),
+                Err(missing) => @if missing.error().is_some() { (missing.render()) },
+            }
+            (self.render(tools, notice, Some(&current.map(version::digest).unwrap_or_default())))
         }
     }
 
     /// For a live object, `version` identifies its current version, or is empty.
-    fn render(&self, tools: Markup, version: Option<&str>) -> Markup {
+    fn render(&self, tools: Markup, notice: Markup, version: Option<&str>) -> Markup {
         let State { base, stage, syntax, problems, .. } = &*self.state;
         let problems = [&syntax[..], problems].concat();
         let (draft, placeholder) = match &self.subject {
@@ -152,12 +147,13 @@ impl<'a> Editor<'a> {
             }
             Subject::Live(_) => (&*self.key, ""),
         };
-        let plan = html! {
-            button.primary[!matches!(stage, Stage::Planned(_))] type="button" data-editor="plan"
-                title="Ctrl+Enter" aria-keyshortcuts="Control+Enter" { "Plan" }
-            @if matches!(stage, Stage::Planned(review) if review.can_apply()) {
-                button.primary type="button" data-editor="apply" { "Apply" }
-            }
+        // Apply always has its place, so that it never appears under a pointer that is on Plan.
+        let can_apply = matches!(stage, Stage::Planned(review) if review.can_apply());
+        let buttons = html! {
+            button.primary[!can_apply] type="button" data-editor="plan" title="Ctrl+Enter"
+                aria-keyshortcuts="Control+Enter" { "Plan" }
+            button.primary[can_apply] type="button" data-key=(can_apply) data-editor=[can_apply.then_some("apply")]
+                disabled[!can_apply] { "Apply" }
         };
         html! {
             div.editor data-key="editor" hidden[version == Some("") && base.is_null()] {
@@ -178,9 +174,9 @@ impl<'a> Editor<'a> {
                     }
                 }
                 div.review {
-                    (ui::panel_with("Plan", plan, || Ok(html! {
-                        div.stack.tight {
-                            div.stack.tight aria-live="polite" { (problem_list(&problems)) (self.outcome()) }
+                    (ui::panel_with("Review", buttons, || Ok(html! {
+                        div.stack {
+                            div.stack aria-live="polite" { (notice) (problem_list(&problems)) (self.outcome()) }
                             (ui::command(self.page, match &self.subject {
                                 Subject::Manifests { namespace } => manifests::command(namespace),
                                 Subject::Live(info) => live::command(info),
@@ -225,7 +221,7 @@ impl<'a> Editor<'a> {
         html! {
             (plan::report(&review.report, namespace))
             @if review.is_dry_run {
-                (ui::notice(Tone::Neutral, "This server offers no plans. Its dry run shows fields, but not pods or volumes."))
+                (ui::notice(Tone::Neutral, "This server offers no plans. A dry run does not show pods or volumes."))
             }
         }
     }
@@ -265,9 +261,8 @@ mod tests {
     #[tokio::test]
     async fn names_problems_and_output_stay_text() {
         let page = testing::page("/editor", |_| {
-            Some(
-                json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": MARKUP}, "data": {"a": "s3cret"}}),
-            )
+            let metadata = json!({"name": MARKUP});
+            Some(json!({"items": [{"metadata": metadata, "data": {"a": "s3cret"}}]}))
         });
         let mut html =
             testing::settled(&page, |page| edit(page, MARKUP, "secret", MARKUP).body).await;
@@ -280,7 +275,7 @@ mod tests {
             let state = Rc::new(State { stage, problems: problems.to_vec(), ..State::default() });
             let subject = Subject::Manifests { namespace: MARKUP.into() };
             html += &Editor { page: &page, subject, key: MARKUP.into(), state }
-                .render(html! {}, None)
+                .render(html! {}, html! {}, None)
                 .0;
         }
         assert!(html.contains("&lt;img") && !html.contains("<img"), "{html}");
