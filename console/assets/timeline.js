@@ -32,6 +32,7 @@ class Axis extends HTMLElement {
   static observedAttributes = ["data-start", "data-end"];
   #ticks = document.createElement("div");
   #selection = this.#part("selection");
+  #period = this.#part("period");
   #resizes = new ResizeObserver(() => this.#draw());
   #listeners;
   /** Where the button went down, while it is down. */
@@ -40,6 +41,7 @@ class Axis extends HTMLElement {
   constructor() {
     super();
     this.#selection.hidden = true;
+    this.#selection.append(this.#period);
     this.attachShadow({ mode: "open" }).append(this.#ticks, this.#selection);
   }
 
@@ -110,7 +112,7 @@ class Axis extends HTMLElement {
     this.parentElement.setPointerCapture(event.pointerId);
     const { from, to, since, until } = this.#dragged(event);
     Object.assign(this.#selection.style, { left: `${100 * from}%`, width: `${100 * (to - from)}%` });
-    this.#selection.textContent = `${asSecond(since)} – ${asSecond(until)}`;
+    this.#period.textContent = `${asSecond(since)} – ${asSecond(until)}`;
   }
 
   #release(event) {

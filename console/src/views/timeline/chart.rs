@@ -110,7 +110,7 @@ impl Chart<'_> {
                     @let (label, pattern, tone) = style(phase);
                     span {
                         svg aria-hidden="true" {
-                            line class={ "bar " (pattern) " " (tone.class()) } x2="100%" y1="50%" y2="50%" {}
+                            line class={ "phase " (pattern) " " (tone.class()) } x2="100%" y1="50%" y2="50%" {}
                         }
                         (label)
                     }
@@ -200,18 +200,14 @@ impl Chart<'_> {
         };
         let story = segments.iter().map(describe).chain(is_deleted.then(|| "deleted".into()));
         let story = Vec::from_iter(story).join(", then ");
-        // The heading has the workload's name, and the end of a pod's name is the part that differs.
-        let suffix = pod.name.strip_prefix(&pod.workload.name).filter(|rest| rest.starts_with('-'));
         html! {
             div.lane.pod.deleted[is_deleted] data-key=(pod.uid) {
-                a.lane-label href=(super::link(self.route, &pod.reference())) title=(pod.name) aria-label=(pod.name) {
-                    @if let Some(suffix) = suffix { "…" (suffix[1..]) } @else { (pod.name) }
-                }
+                a.lane-label href=(super::link(self.route, &pod.reference())) title=(pod.name) { bdi { (pod.name) } }
                 svg role="img" aria-label=(story) {
                     @for segment in &segments {
                         @let (_, pattern, tone) = style(segment.2);
                         @let (x1, x2) = self.span(segment.0, segment.1);
-                        line class={ "bar " (pattern) " " (tone.class()) } x1=(percent(x1)) x2=(percent(x2))
+                        line class={ "phase " (pattern) " " (tone.class()) } x1=(percent(x1)) x2=(percent(x2))
                             y1="50%" y2="50%" { title { (describe(segment)) } }
                     }
                 }

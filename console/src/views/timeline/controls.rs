@@ -27,6 +27,11 @@ pub fn selection(route: &Route, is_cluster: bool) -> &str {
     }
 }
 
+/// Whether each write of a controller is an entry.
+pub fn is_unfolded(route: &Route) -> bool {
+    !route.param("unfold").is_empty()
+}
+
 pub fn filter(route: &Route, selection: &str) -> Result<Filter> {
     let values = SELECTIONS.map(|(value, _)| value);
     if !values.contains(&selection) {
@@ -41,6 +46,7 @@ pub fn filter(route: &Route, selection: &str) -> Result<Filter> {
         has_changes: selection != "warnings",
         has_warnings: selection != "changes",
         has_normal_events: selection == "all",
+        has_heartbeats: is_unfolded(route),
     })
 }
 
@@ -62,7 +68,7 @@ pub fn filter_form(route: &Route, selection: &str, history: Option<&History>) ->
                 @for (value, label) in SELECTIONS { option value=(value) selected[value == selection] { (label) } }
             }
             label {
-                input type="checkbox" name="unfold" checked[!route.param("unfold").is_empty()];
+                input type="checkbox" name="unfold" checked[is_unfolded(route)];
                 "Each write of a controller"
             }
         }

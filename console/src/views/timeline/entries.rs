@@ -1,5 +1,6 @@
 //! Selects and orders what the timeline lists: changes, events, and the limits of what is known. No I/O.
 
+use super::pods::Track;
 use super::range::Window;
 use crate::diff;
 use jiff::{SignedDuration, Timestamp};
@@ -48,6 +49,8 @@ pub struct Filter {
     pub has_changes: bool,
     pub has_warnings: bool,
     pub has_normal_events: bool,
+    /// The writes in which a node only renews its conditions.
+    pub has_heartbeats: bool,
 }
 
 impl Event {
@@ -83,7 +86,12 @@ impl Filter {
 
     pub fn accepts_change(&self, change: &Change) -> bool {
         let Change { author, object, operation, .. } = change;
+        let is_heartbeat = change.origin == Origin::Controller
+            && change.effects.is_empty()
+            && !change.diff.is_empty()
+            && change.diff.fields.iter().all(|field| field.path.ends_with(".lastHeartbeatTime"));
         self.has_changes
+            && (self.has_heartbeats || !is_heartbeat)
             && (self.author.is_empty() || self.author == author.to_string())
             && self.has_words(|| {
                 let fields = Vec::from_iter(change.diff.fields.iter().flat_map(diff::texts));
@@ -120,6 +128,7 @@ impl Entry<'_> {
 pub fn collect<'a>(
     history: Option<&'a History>,
     events: &[&'a Event],
+    tracks: &[Track],
     filter: &Filter,
     window: Window,
 ) -> Vec<Entry<'a>> {
@@ -134,7 +143,8 @@ pub fn collect<'a>(
     if let Some(history) = history.filter(|_| filter.has_changes) {
         for (index, change) in history.changes.iter().enumerate() {
             if window.contains(change.time) && filter.accepts_change(change) {
-                let can_undo = can_undo(change, &history.changes[..index]);
+                let can_undo = can_undo(change, &history.changes[..index])
+                    && !is_deletion_of_replica(change, tracks);
                 entries.push(Entry::Change { change, can_undo });
             }
         }
@@ -158,6 +168,17 @@ pub fn collect<'a>(
     entries
 }
 
+fn is_deletion(change: &Change) -> bool {
+    matches!(change.operation, Operation::Terminate | Operation::Delete)
+}
+
+/// `undo` does not create a pod that had a controller.
+fn is_deletion_of_replica(change: &Change, tracks: &[Track]) -> bool {
+    is_deletion(change)
+        && change.object.resource == "pods"
+        && tracks.iter().any(|t| t.pod.uid == change.object.uid && t.pod.owner.is_some())
+}
+
 /// Whether `undo --revert` can succeed, as far as the change and the `later` ones, newest first, show.
 fn can_undo(change: &Change, later: &[Change]) -> bool {
     let object = &change.object;
@@ -167,7 +188,6 @@ fn can_undo(change: &Change, later: &[Change]) -> bool {
         (&other.group, &other.resource, &other.namespace, &other.name)
             == (&object.group, &object.resource, &object.namespace, &object.name)
     });
-    let is_deletion = |c: &Change| matches!(c.operation, Operation::Terminate | Operation::Delete);
     match change.operation {
         _ if change.origin != Origin::User => false,
         Operation::Create => false,
@@ -239,9 +259,10 @@ mod tests {
             has_changes: true,
             has_warnings: true,
             has_normal_events: true,
+            has_heartbeats: true,
         };
         let window = Window { start: at(0), end: at(10_000), is_live: true };
-        let entries = collect(Some(&history), &Vec::from_iter(&events), &filter, window);
+        let entries = collect(Some(&history), &Vec::from_iter(&events), &[], &filter, window);
         let names = entries.iter().map(|entry| match entry {
             Entry::Change { .. } => "change".into(),
             Entry::Events(events) => events.len().to_string(),

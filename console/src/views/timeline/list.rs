@@ -84,7 +84,7 @@ impl List<'_> {
                             strong { (escape(&author.to_string())) } " "
                             (change.operation.past_tense()) " " (link)
                             div.entry-detail {
-                                @if !author.client.is_empty() { (escape(&author.client)) " · " }
+                                @if !matches!(&*author.client, "" | "unknown") { (escape(&author.client)) " · " }
                                 "revision " (revision)
                             }
                         }

@@ -98,7 +98,7 @@ fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
     let selection = controls::selection(route, scope.is_cluster());
     let filter = controls::filter(route, selection)?;
 
-    let past = past::read(page, &scope.subject, range, !route.param("unfold").is_empty());
+    let past = past::read(page, &scope.subject, range, controls::is_unfolded(route));
     let pods = scope.pods_path.as_ref().map(|path| objects(page, path, window, Pod::new));
     let events = objects(page, &scope.events_path(!filter.has_normal_events), window, Event::new);
 
@@ -112,7 +112,7 @@ fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
                 || related.contains(&(&*event.object.kind, &*event.object.name)))
             && filter.accepts_event(event)
     }));
-    let entries = entries::collect(history, &chosen_events, &filter, window);
+    let entries = entries::collect(history, &chosen_events, &tracks, &filter, window);
     let changes = Vec::from_iter(entries.iter().filter_map(|entry| match entry {
         Entry::Change { change, .. } => Some(*change),
         _ => None,
@@ -250,6 +250,6 @@ fn command(page: &Page, scope: &Scope) -> Markup {
             arguments.extend([flag.into(), value.into()]);
         }
     }
-    arguments.extend((!route.param("unfold").is_empty()).then(|| "--unfold".into()));
+    arguments.extend(controls::is_unfolded(route).then(|| "--unfold".into()));
     ui::command(page, Command::new(&scope.namespace, arguments))
 }

@@ -19,7 +19,7 @@ pub struct Range {
     pub until: Option<Timestamp>,
 }
 
-/// A range at one moment, in whole seconds.
+/// A range at one moment.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Window {
     pub start: Timestamp,

@@ -130,5 +130,6 @@ async fn idle_history_is_polled_only_for_new_writes_and_has_deleted_pods() {
     let polling = tokio::time::timeout(Duration::from_secs(60), polling);
     let html = tokio::task::LocalSet::new().run_until(polling).await.unwrap();
     assert!(html.contains("lane pod deleted"), "{html}");
+    assert!(!html.contains("Undo"), "the pod had a controller: {html}");
     assert_eq!((count(&paths, "limit=200"), count(&paths, "?revision=5")), (1, 1), "{paths:?}");
 }
