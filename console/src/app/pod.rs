@@ -2,6 +2,7 @@
 
 use super::{AppType, Owner};
 use crate::ui::Tone;
+use crate::usage::Amount;
 use jiff::Timestamp;
 use rkube_compose_planner::labels;
 use rkube_why::object::{
@@ -37,6 +38,9 @@ pub struct Pod {
     /// Init containers come first, and ephemeral containers last.
     pub containers: Vec<Container>,
     pub claims: Vec<String>,
+    pub requests: Amount,
+    /// 0 for a resource without a limit.
+    pub limits: Amount,
     /// The container that an annotation names as the default, or empty.
     preferred_container: String,
 }
@@ -113,6 +117,8 @@ impl Pod {
             owner: Owner::of(pod).map(|owner| (owner.ty, owner.name.into())),
             containers,
             claims: claims_of(pod),
+            requests: Amount::requested(&pod["spec"]),
+            limits: limits(&pod["spec"]),
             preferred_container: text(&metadata["annotations"][DEFAULT_CONTAINER]).into(),
         }
     }
@@ -126,6 +132,19 @@ impl Pod {
     pub fn restarts(&self) -> i64 {
         self.containers.iter().map(|container| container.restarts).sum()
     }
+}
+
+/// The pod's own limit, or else the sum of its containers' limits if each has one.
+fn limits(spec: &Value) -> Amount {
+    let sidecars = list(&spec["initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
+    let containers = list(&spec["containers"]).iter().chain(sidecars);
+    let all = Vec::from_iter(containers.map(|c| Amount::of(&c["resources"]["limits"])));
+    let (own, sum) = (Amount::of(&spec["resources"]["limits"]), all.iter().copied().sum());
+    let limit = |of: fn(&Amount) -> i64| match of(&own) {
+        0 if all.iter().all(|limits| of(limits) > 0) => of(&sum),
+        own => own,
+    };
+    Amount { cpu: limit(|amount| amount.cpu), memory: limit(|amount| amount.memory) }
 }
 
 fn tone(pod: &Value, status: &str) -> Tone {
@@ -221,6 +240,13 @@ mod tests {
         ] {
             assert_eq!((pod.status.as_str(), pod.tone), (status, tone));
         }
+    }
+
+    #[test]
+    fn pod_has_a_limit_only_if_each_container_has_one() {
+        let container = |limits| json!({"resources": {"limits": limits}});
+        let both = [json!({"cpu": "1", "memory": "1Ki"}), json!({"memory": "2Ki"})].map(container);
+        assert_eq!(limits(&json!({"containers": both})), Amount { cpu: 0, memory: 3072 });
     }
 
     #[test]

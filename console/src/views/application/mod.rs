@@ -1,6 +1,262 @@
-//! A view.
+//! The page of one application: a header with its health, addresses and actions, and one of its tabs.
 
+mod addresses;
+mod card;
+mod details;
+mod events;
+mod graphs;
+mod network;
+mod revisions;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod volumes;
+
+use super::{logs, terminal, timeline};
+use crate::action::{self, Action, ComposeVerb};
+use crate::app::{App, AppId, AppType, Health, Pod, Workload};
+use crate::findings;
+use crate::icons::{self, Icon};
 use crate::page::{Page, View};
-pub fn view(_: &Page, _namespace: &str, _kind: &str, _name: &str, _tab: &str) -> View {
-    View { title: "application".into(), body: maud::html! {} }
+use crate::source::Missing;
+use crate::ui::{self, Tone};
+use addresses::Addresses;
+use maud::{Markup, Render, html};
+use network::Network;
+use std::rc::Rc;
+
+struct Tab {
+    /// The last segment of the URL.
+    path: &'static str,
+    icon: Icon,
+    label: &'static str,
+    applies_to: fn(AppType) -> bool,
+    render: fn(&Page, &App, &Parts) -> Markup,
+}
+
+const TABS: [Tab; 6] = [
+    Tab {
+        path: "",
+        icon: icons::OVERVIEW,
+        label: "Overview",
+        applies_to: |_| true,
+        render: overview,
+    },
+    Tab {
+        path: "logs",
+        icon: icons::LOGS,
+        label: "Logs",
+        applies_to: |_| true,
+        render: |page, app, _| logs::tab(page, app),
+    },
+    Tab {
+        path: "terminal",
+        icon: icons::TERMINAL,
+        label: "Terminal",
+        applies_to: |_| true,
+        render: |page, app, _| terminal::tab(page, app),
+    },
+    Tab {
+        path: "timeline",
+        icon: icons::CLOCK,
+        label: "Timeline",
+        applies_to: |_| true,
+        render: |page, app, _| timeline::tab(page, app),
+    },
+    Tab {
+        path: "revisions",
+        icon: icons::UNDO,
+        label: "Revisions",
+        applies_to: revisions::has_revisions,
+        render: |page, app, _| revisions::revisions(page, app),
+    },
+    Tab {
+        path: "runs",
+        icon: icons::LIST,
+        label: "Runs",
+        applies_to: |ty| ty == AppType::CronJob,
+        render: |page, app, _| revisions::runs(page, app),
+    },
+];
+
+/// What both the header and the overview need. Each part can be missing alone.
+struct Parts {
+    pods: Result<Vec<Rc<Pod>>, Missing>,
+    network: Result<Network, Missing>,
+    addresses: Result<Addresses, Missing>,
+}
+
+impl Parts {
+    fn load(page: &Page, app: &App) -> Self {
+        let (pods, network) = (app.pods(page), Network::load(page, app));
+        let addresses = network.as_ref().map_err(Missing::clone).and_then(|network| {
+            Addresses::load(page, app, network, pods.as_deref().unwrap_or_default())
+        });
+        Parts { pods, network, addresses }
+    }
+
+    fn known_pods(&self) -> &[Rc<Pod>] {
+        self.pods.as_deref().unwrap_or_default()
+    }
+
+    fn network(&self) -> Result<&Network, Missing> {
+        self.network.as_ref().map_err(Missing::clone)
+    }
+}
+
+pub fn icon(ty: AppType) -> Icon {
+    match ty {
+        AppType::Compose => icons::APPLICATION,
+        AppType::Pod => icons::POD,
+        AppType::Job => icons::EVENT,
+        AppType::CronJob => icons::CLOCK,
+        AppType::StatefulSet => icons::VOLUME,
+        AppType::DaemonSet => icons::NODE,
+        AppType::Deployment | AppType::ReplicaSet => icons::WORKLOAD,
+    }
+}
+
+pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> View {
+    let Some(ty) = AppType::parse(ty) else { return super::not_found(page) };
+    let tabs = || TABS.iter().filter(|tab| (tab.applies_to)(ty));
+    let Some(tab) = tabs().find(|other| other.path == tab) else { return super::not_found(page) };
+    let id = AppId::new(namespace, ty, name);
+    let without_app = |body: Markup| {
+        html! {
+            (ui::header(context(page, &id, None), name, html! {}))
+            div.panel { div.panel-body { (body) } }
+        }
+    };
+    let body = match App::load(page, &id) {
+        Err(missing) => without_app(missing.render()),
+        Ok(None) => without_app(absence(page, &id)),
+        Ok(Some(app)) => {
+            let parts = Parts::load(page, &app);
+            let link = |to: &Tab| {
+                (to.icon, to.label, id.link(&page.route, to.path, &[]), to.path == tab.path)
+            };
+            html! { (header(page, &app, &parts)) (ui::tabs(tabs().map(link))) ((tab.render)(page, &app, &parts)) }
+        }
+    };
+    let title = if tab.path.is_empty() { id.to_string() } else { format!("{} · {id}", tab.label) };
+    View { title, body }
+}
+
+fn absence(page: &Page, id: &AppId) -> Markup {
+    let route = &page.route;
+    let hint = html! {
+        div.stack {
+            p {
+                "The namespace " (id.namespace) " has no " (id.ty.title()) " named " (id.name) ". "
+                "It may have been deleted. If it is created, it appears here."
+            }
+            div.row.app-absent {
+                a.button href=(route.link(&["apps"])) { (icons::APPLICATION) "Show the applications" }
+                a.button href=(route.link_with(&["timeline"], &[("ns", &id.namespace)])) {
+                    (icons::CLOCK) "Show recent changes"
+                }
+            }
+        }
+    };
+    ui::empty(icons::SEARCH, &format!("This {} does not exist", id.ty.title()), hint)
+}
+
+/// The line above the title.
+fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Markup {
+    let route = &page.route;
+    html! {
+        a href=(route.link(&["apps"])) { "Applications" } " / "
+        a href=(route.link_with(&["apps"], &[("ns", &id.namespace)])) { (id.namespace) } " / "
+        @if let Some(parent) = parent { a href=(parent.link(route, "", &[])) { (parent) } " / " }
+        (id.ty.title())
+    }
+}
+
+fn header(page: &Page, app: &App, parts: &Parts) -> Markup {
+    let parent = AppId::parent_of(&app.workloads[0].value).filter(|parent| *parent != app.id);
+    let title = html! { (app.title) " " (health(app, parts.known_pods())) };
+    let links = parts.addresses.as_ref().map(Addresses::links).unwrap_or_default();
+    html! {
+        (ui::header(context(page, &app.id, parent), title, actions(page, app)))
+        @if !links.0.is_empty() { div.row.app-links { (links) } }
+    }
+}
+
+/// A workload's status reports a rollout as progressing until its deadline, even if the new pods crash.
+fn health(app: &App, pods: &[Rc<Pod>]) -> Health {
+    let health = app.health();
+    let has_failing_pod = pods.iter().any(|pod| pod.tone == Tone::Error && !pod.is_finished);
+    match health.tone {
+        Tone::Progress if has_failing_pod => {
+            Health { tone: Tone::Warning, label: "Degraded".into(), ..health }
+        }
+        _ => health,
+    }
+}
+
+fn is_scalable(ty: AppType) -> bool {
+    matches!(ty, AppType::Deployment | AppType::StatefulSet | AppType::ReplicaSet)
+}
+
+fn scale(workload: &Workload) -> Action {
+    let replicas = workload.health.desired.try_into().unwrap_or_default();
+    Action::Scale { target: (&workload.object).into(), replicas }
+}
+
+fn actions(page: &Page, app: &App) -> Markup {
+    let (route, workload) = (&page.route, &app.workloads[0]);
+    if app.id.ty == AppType::Compose {
+        let count = app.workloads.iter().filter(|w| w.health.tone == Tone::Neutral).count();
+        let (has_running, has_idle) = (count < app.workloads.len(), count > 0);
+        let button = |verb| {
+            let (namespace, project) = (app.id.namespace.clone(), app.title.clone());
+            action::button(&Action::Compose { namespace, project, verb })
+        };
+        return html! {
+            @if has_idle { (button(ComposeVerb::Start)) }
+            @if has_running { (button(ComposeVerb::Restart)) (button(ComposeVerb::Stop)) }
+            (button(ComposeVerb::Down))
+        };
+    }
+    html! {
+        @if is_scalable(workload.ty) { (action::button(&scale(workload))) }
+        @if revisions::has_revisions(workload.ty) {
+            (action::button(&Action::Restart((&workload.object).into())))
+            a.button href=(app.id.link(route, "revisions", &[])) { (icons::UNDO) "Roll back" }
+        }
+        a.button href=(route.link_in("editor", &workload.object)) { (icons::EDIT) "Edit" }
+        (action::button(&Action::Delete((&workload.object).into())))
+    }
+}
+
+fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
+    let pods = parts.known_pods();
+    let all_changes =
+        html! { a href=(app.id.link(&page.route, "timeline", &[])) { "Show the timeline" } };
+    html! {
+        (problems(page, app, parts))
+        (ui::panel("Resources", || tree::render(page, app, parts.network()?, &parts.pods)))
+        @if parts.pods.is_ok() { (graphs::render(page, app, pods)) }
+        div.columns.app-facts {
+            (ui::panel("Details", || Ok(details::render(page, app))))
+            (ui::panel("Addresses", || {
+                Ok(parts.addresses.as_ref().map_err(Missing::clone)?.list(page, app, parts.network()?))
+            }))
+        }
+        (ui::panel_with("Recent events", all_changes, || events::render(page, app, parts.network()?, pods)))
+    }
+}
+
+/// The findings of `why`. The panel is absent while there are none.
+fn problems(page: &Page, app: &App, parts: &Parts) -> Markup {
+    let Ok(network) = &parts.network else { return html! {} };
+    let workloads = app.workloads.iter().map(|workload| &workload.object);
+    let objects = Vec::from_iter(workloads.chain(network.objects()).cloned());
+    let versions = app.workloads.iter().map(|w| w.value["metadata"]["resourceVersion"].as_str());
+    let pods = parts.known_pods().iter().map(|pod| (&pod.status, pod.is_ready, pod.restarts()));
+    match findings::explain(page, &objects, (Vec::from_iter(versions), Vec::from_iter(pods))) {
+        Err(Missing::Loading) => html! {},
+        Ok(report) if report.findings.is_empty() && report.is_conclusive() => html! {},
+        report => ui::panel("Problems", || Ok(findings::list(page, &*report?))),
+    }
 }

@@ -1,0 +1,65 @@
+//! One object in the tree.
+
+use crate::icons::Icon;
+use crate::ui::Tone;
+use maud::{Markup, Render, html};
+
+pub struct Card {
+    pub icon: Icon,
+    pub name: String,
+    pub link: Option<String>,
+    pub tone: Tone,
+    /// What the tone stands for.
+    pub status: String,
+    /// The kind and further facts. Empty ones are skipped.
+    pub facts: Vec<String>,
+    /// Stands to the right of the name.
+    pub tools: Markup,
+}
+
+impl Card {
+    pub fn new(icon: Icon, name: impl Into<String>, link: Option<String>) -> Self {
+        Card {
+            icon,
+            name: name.into(),
+            link,
+            tone: Tone::Neutral,
+            status: String::new(),
+            facts: Vec::new(),
+            tools: Markup::default(),
+        }
+    }
+
+    pub fn status(self, tone: Tone, status: impl Into<String>) -> Self {
+        Card { tone, status: status.into(), ..self }
+    }
+
+    pub fn fact(mut self, fact: impl Into<String>) -> Self {
+        self.facts.push(fact.into());
+        self
+    }
+}
+
+impl Render for Card {
+    fn render(&self) -> Markup {
+        let facts = self.facts.iter().filter(|fact| !fact.is_empty());
+        html! {
+            div.tree-card.(self.tone.class()) {
+                span.tree-icon { (self.icon) }
+                div.grow {
+                    div.tree-name {
+                        @match &self.link {
+                            Some(link) => a href=(link) { (self.name) },
+                            None => span { (self.name) },
+                        }
+                        (self.tools)
+                    }
+                    div.tree-facts {
+                        @if !self.status.is_empty() { span.toned { (self.status) } " " }
+                        @for fact in facts { span { (fact) } " " }
+                    }
+                }
+            }
+        }
+    }
+}
