@@ -20,6 +20,7 @@ macro_rules! circled {
 
 pub const ADD: Icon = Icon("M8 3v10M3 8h10");
 pub const APPLICATION: Icon = Icon("M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3");
+pub const ARROW_UP: Icon = Icon("M8 13V3M4 7l4-4 4 4");
 pub const CHECK: Icon = circled!("M5.4 8.2l1.8 1.8 3.4-3.8");
 pub const CLOCK: Icon = circled!("M8 4.6V8l2.4 1.5");
 pub const CLOSE: Icon = Icon("M4 4l8 8M12 4l-8 8");

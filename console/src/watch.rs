@@ -7,7 +7,7 @@ use http::Method;
 use rkube_api::uri::escape;
 use rkube_kubectl::client::{JSON, TABLE};
 use rkube_kubectl::discovery::ApiResource;
-use rkube_kubectl::error::{Error, Result};
+use rkube_kubectl::error::{Error, Result, Status};
 use rkube_why::object::{list, text};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// The size of one response, which bounds the memory that a list needs.
 const PAGE_ITEMS: usize = 500;
 /// The interval for a resource that the user may read but not watch.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Prevents a busy loop if the server closes each watch immediately.
 const MIN_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,6 +32,8 @@ pub struct Objects<T> {
     pub items: BTreeMap<(String, String), T>,
     /// The columns of a table.
     pub columns: Vec<Column>,
+    /// Whether these are only the first rows of a table, while the rest is being read.
+    pub is_partial: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -48,7 +50,7 @@ pub struct Column {
 
 impl<T> Default for Objects<T> {
     fn default() -> Self {
-        Objects { items: BTreeMap::new(), columns: Vec::new() }
+        Objects { items: BTreeMap::new(), columns: Vec::new(), is_partial: false }
     }
 }
 
@@ -70,7 +72,7 @@ impl Page {
     }
 
     /// Like [`Page::watch`], for a collection that cannot change, such as one in the past. It is read once.
-    pub fn list<S: DeserializeOwned + 'static, T: 'static>(
+    pub fn list<S: DeserializeOwned + 'static, T: Clone + 'static>(
         &self,
         path: &str,
         project: impl Fn(S) -> Option<T> + 'static,
@@ -118,10 +120,7 @@ impl Page {
         name: &str,
     ) -> Loaded<Option<Value>> {
         let path = resource.path(Some(namespace), name);
-        let escaped = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
-        let selector = escape(&format!("metadata.name={escaped}"));
-        let prefix = format!("{}?fieldSelector={selector}&", resource.collection(Some(namespace)));
-        let request = Request { prefix, accept: JSON };
+        let request = Request { prefix: named(resource, namespace, name) + "&", accept: JSON };
         let (api_version, kind) = (resource.api_version(), resource.kind.clone());
         let name = name.to_owned();
         self.source(&path.clone(), async move |feed| {
@@ -160,6 +159,13 @@ impl Page {
             }
         })
     }
+}
+
+/// The path of the collection that has only one object.
+pub fn named(resource: &ApiResource, namespace: &str, name: &str) -> String {
+    let escaped = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    let selector = escape(&format!("metadata.name={escaped}"));
+    format!("{}?fieldSelector={selector}", resource.collection(Some(namespace)))
 }
 
 struct Request {
@@ -211,8 +217,8 @@ impl Identity {
 }
 
 impl Request {
-    /// Publishes the whole collection, and returns its revision.
-    async fn list<S: DeserializeOwned, T>(
+    /// Publishes the whole collection, and returns its revision. A table's first page is published ahead of the rest.
+    async fn list<S: DeserializeOwned, T: Clone>(
         &self,
         feed: &Feed<Objects<T>>,
         project: &impl Fn(S) -> Option<T>,
@@ -233,6 +239,9 @@ impl Request {
             if chunk.metadata.r#continue.is_empty() {
                 feed.set(objects);
                 return Ok(chunk.metadata.resource_version);
+            }
+            if self.accept == TABLE && feed.get().is_err() {
+                feed.set(Objects { is_partial: true, ..objects.clone() });
             }
             let token = escape(&chunk.metadata.r#continue);
             path = format!("{}limit={PAGE_ITEMS}&continue={token}", self.prefix);
@@ -289,6 +298,13 @@ fn apply<S: DeserializeOwned, T: Clone + PartialEq>(
 ) -> Result<()> {
     let object = &event["object"];
     let is_table = object["kind"] == "Table" && object["apiVersion"] == "meta.k8s.io/v1";
+    if is_table && !list(&object["columnDefinitions"]).is_empty() {
+        let columns = Vec::<Column>::deserialize(&object["columnDefinitions"]).map_err(invalid)?;
+        if feed.get().is_ok_and(|objects| objects.columns != columns) {
+            // A CustomResourceDefinition has changed. As after an expired revision, all rows must be read again.
+            return Err(Error::Status(Box::new(Status::parse(410, b""))));
+        }
+    }
     for item in if is_table { list(&object["rows"]) } else { std::slice::from_ref(object) } {
         let key = Identity::deserialize(item).map_err(invalid)?.key();
         let kept = match event["type"] == "DELETED" {
