@@ -72,7 +72,7 @@ impl Request {
         }
     }
 
-    /// Fetches a list page by page, and decodes one item at a time. A list with a selector is expected to be short.
+    /// Fetches a list page by page, and decodes one item at a time.
     async fn pages(
         &self,
         source: &impl Source,
@@ -80,10 +80,8 @@ impl Request {
         decoded_bytes: &DecodedBytes,
     ) -> Result<Response, ReadError> {
         let mut items = Builder::new(decoded_bytes.clone());
-        let first = match self.path.contains('?') {
-            true => self.path.clone(),
-            false => format!("{}?limit={PAGE_SIZE}", self.path),
-        };
+        let separator = if self.path.contains('?') { '&' } else { '?' };
+        let first = format!("{}{separator}limit={PAGE_SIZE}", self.path);
         let mut path = first.clone();
         loop {
             let body = source.get(&path, accept).await?;

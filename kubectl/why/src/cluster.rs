@@ -4,7 +4,7 @@ use crate::cache::{Cache, Format, Request, Response};
 use crate::collection::{Collection, EVENT_REASON, EVENT_SUBJECT, Item, POD_CLAIM};
 use crate::kinds::{self, Kind, escape};
 use crate::nearest::nearest;
-use crate::object::{last_seen, name, namespace, text, time};
+use crate::object::{ObjectRef, last_seen, name, namespace, text, time};
 use crate::source::ReadError;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::selector::LabelSelector;
@@ -12,6 +12,7 @@ use rkube_report::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::RefCell;
+use std::collections::HashMap;
 
 /// The number of lines, and of bytes, that are read from the end of a log.
 const LOG_LINES: u32 = 50;
@@ -56,11 +57,19 @@ pub struct Cluster<'a> {
     pub(crate) missing: RefCell<Vec<Request>>,
     /// The requests that the rule made and that were forbidden or failed.
     pub(crate) hidden: RefCell<Vec<(Request, ReadError)>>,
+    /// The pods in whose place a selection has returned another pod, by that pod.
+    represented: RefCell<HashMap<ObjectRef, Vec<ObjectRef>>>,
 }
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(cache: &'a Cache, options: &'a Options) -> Self {
-        Cluster { cache, options, missing: RefCell::default(), hidden: RefCell::default() }
+        Cluster {
+            cache,
+            options,
+            missing: RefCell::default(),
+            hidden: RefCell::default(),
+            represented: RefCell::default(),
+        }
     }
 
     /// A view for one of several objects, whose [`Cluster::is_loading`] does not depend on the others.
@@ -170,6 +179,17 @@ impl<'a> Cluster<'a> {
         let pods = self.all(kinds::POD, within, Format::List).into_iter();
         let users = pods.flat_map(|pods| pods.with_term(POD_CLAIM, name(claim)));
         users.filter(|pod| *pod.namespace == *within).map(Item::value).collect()
+    }
+
+    /// Records that a selection has returned `pod` in place of `others`.
+    pub(crate) fn represent(&self, pod: ObjectRef, others: Vec<ObjectRef>) {
+        self.represented.borrow_mut().insert(pod, others);
+    }
+
+    /// A selected pod, and the pods in whose place it was returned.
+    pub(crate) fn represented_by(&self, pod: &ObjectRef) -> Vec<ObjectRef> {
+        let represented = self.represented.borrow();
+        represented.get(pod).into_iter().flatten().chain([pod]).cloned().collect()
     }
 
     /// The events of an object, newest first.
@@ -284,6 +304,11 @@ impl<'a> Cluster<'a> {
 
     /// The objects of a kind that match an owner's `spec.selector` and that it controls.
     pub fn owned(&self, kind: Kind, owner: &Value) -> Option<Vec<&'a Value>> {
+        Some(self.owned_items(kind, owner)?.into_iter().map(Item::value).collect())
+    }
+
+    /// The objects of [`Cluster::owned`], without decoding them.
+    pub(crate) fn owned_items(&self, kind: Kind, owner: &Value) -> Option<Vec<&'a Item>> {
         let selector = &owner["spec"]["selector"];
         let within = namespace(owner);
         let found = match text(&owner["kind"]) {
@@ -293,7 +318,7 @@ impl<'a> Cluster<'a> {
         };
         let uid = &owner["metadata"]["uid"];
         let is_owned = |item: &&Item| !item.controller.is_null() && item.controller["uid"] == *uid;
-        Some(found.into_iter().filter(is_owned).map(Item::value).collect())
+        Some(found.into_iter().filter(is_owned).collect())
     }
 
     fn json(&self, request: Request) -> Read<&'a Value> {

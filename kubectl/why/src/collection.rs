@@ -35,9 +35,22 @@ pub struct Item {
     length: usize,
     decoded: OnceLock<Box<Value>>,
     decoded_bytes: DecodedBytes,
+    likeness: OnceLock<Box<Likeness>>,
+}
+
+/// What tells whether one replica can represent another.
+pub struct Likeness {
+    pub hash: u64,
+    /// The creation timestamp.
+    pub created: Box<str>,
 }
 
 impl Item {
+    /// Computes the likeness once, without keeping the object.
+    pub fn likeness(&self, compute: fn(&Value) -> Likeness) -> &Likeness {
+        self.likeness.get_or_init(|| Box::new(compute(&self.decode())))
+    }
+
     /// The whole object.
     pub fn value(&self) -> &Value {
         self.decoded.get_or_init(|| {
@@ -82,6 +95,7 @@ impl Builder {
             length: json.len(),
             decoded: OnceLock::new(),
             decoded_bytes: self.decoded_bytes.clone(),
+            likeness: OnceLock::new(),
         };
         self.items.push(item);
     }

@@ -104,7 +104,8 @@ impl Fake {
         let within = path.split_once("/namespaces/").and_then(|(_, rest)| rest.split_once('/'));
         let within = within.map_or("", |(namespace, _)| namespace);
         let kind = kinds::ALL.iter().find(|kind| kind.collection(within) == path)?;
-        let selector = |key: &str| decode(query.strip_prefix(key).unwrap_or_default());
+        let parameter = |key: &str| query.split('&').find_map(|pair| pair.strip_prefix(key));
+        let selector = |key: &str| decode(parameter(key).unwrap_or_default());
         let labels = LabelSelector::parse(&selector("labelSelector=")).unwrap();
         let fields = selector("fieldSelector=");
         let items = self.objects.iter().filter(|o| {
@@ -118,9 +119,7 @@ impl Fake {
                 && labels.matches(&o["metadata"]["labels"])
                 && fields.split(',').filter_map(|term| term.split_once('=')).all(holds)
         });
-        let number = |key: &str| {
-            query.split('&').find_map(|pair| pair.strip_prefix(key)?.parse::<usize>().ok())
-        };
+        let number = |key: &str| parameter(key)?.parse::<usize>().ok();
         let (start, limit) =
             (number("continue=").unwrap_or(0), number("limit=").unwrap_or(usize::MAX));
         let mut items = items.skip(start);

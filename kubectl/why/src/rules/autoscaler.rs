@@ -68,8 +68,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, autoscaler: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::new(format!("{replicas}, between {min} and {max}"));
     let target = target(cluster, autoscaler).found();
     let pods = target.and_then(|target| {
-        cluster.select(
-            kinds::POD,
+        super::replicas::select(
+            cluster,
             namespace(target),
             &LabelSelector::from_value(&target["spec"]["selector"]).ok()?,
         )

@@ -1,9 +1,10 @@
 //! Remedies that make a workload fit into a limited capacity: that of the nodes, or that of a quota.
 
+use super::replicas;
+use crate::Remedy;
 use crate::cluster::Cluster;
 use crate::object::{amount, controller, counted, is_finished, is_terminating, list, number, text};
 use crate::remedy::Workload;
-use crate::{Remedy, kinds};
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ impl Replicas {
             return Replicas { wanted: 1, placed: 0 };
         };
         let selector = LabelSelector::from_value(&spec["selector"]).ok();
-        let pods = selector.and_then(|all| cluster.select(kinds::POD, workload.namespace(), &all));
+        let pods = selector.and_then(|all| replicas::select(cluster, workload.namespace(), &all));
         let is_placed = |pod: &&&Value| {
             pod["spec"]["nodeName"].is_string() && !is_finished(pod) && !is_terminating(pod)
         };

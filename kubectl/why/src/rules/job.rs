@@ -1,6 +1,6 @@
 //! Explains Jobs and CronJobs.
 
-use super::{creation, logs, pod};
+use super::{creation, logs, pod, replicas};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Log};
 use crate::kinds;
@@ -27,7 +27,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
     ));
     if is_complete(job) && cluster.is_survey() {
         let stuck =
-            cluster.owned(kinds::POD, job).into_iter().flatten().filter(|pod| is_terminating(pod));
+            replicas::owned(cluster, job).into_iter().flatten().filter(|pod| is_terminating(pod));
         diagnosis.findings = pod::diagnose_all(cluster, &Vec::from_iter(stuck)).findings;
     }
     if is_complete(job) {
@@ -37,7 +37,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
         diagnosis.findings.push(suspended(job));
         return diagnosis;
     }
-    let pods = cluster.owned(kinds::POD, job).unwrap_or_default();
+    let pods = replicas::owned(cluster, job).unwrap_or_default();
     let failed =
         pods.iter().filter(|pod| pod["status"]["phase"] == "Failed" && !is_terminating(pod));
     let last_failed = failed.max_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]));

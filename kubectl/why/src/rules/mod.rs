@@ -24,6 +24,7 @@ pub mod pod;
 pub mod probe;
 mod quota;
 pub mod references;
+mod replicas;
 mod resize;
 mod scheduling;
 pub mod sockets;

@@ -2,17 +2,18 @@
 
 use super::case::{Case, Container};
 use super::network::policy;
+use super::replicas::signature;
 use super::{access, container, hosts, logs, node, references, resize, scheduling, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{
-    condition, condition_text, controller, duration_text, event_text, is_ready, is_terminating,
+    ObjectRef, condition, condition_text, duration_text, event_text, is_ready, is_terminating,
     joined, list, name, namespace, number, text, time,
 };
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a pod may be unready without a visible cause.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
@@ -50,44 +51,17 @@ pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis 
             diagnosis.details.extend(notes);
         }
         diagnosis.in_progress |= found.in_progress;
+        if found.findings.is_empty() {
+            continue;
+        }
+        let listed = BTreeSet::from_iter(group.iter().copied().map(ObjectRef::from));
+        let affected = Vec::from_iter(listed.iter().flat_map(|pod| cluster.represented_by(pod)));
         for finding in found.findings {
-            let affect = |finding: Finding, pod: &&Value| finding.affects(*pod, "");
-            diagnosis.findings.push(group.iter().fold(finding, affect));
+            let affect = |finding: Finding, pod: &ObjectRef| finding.affects(pod, "");
+            diagnosis.findings.push(affected.iter().fold(finding, affect));
         }
     }
     diagnosis
-}
-
-/// What replicas with the same findings have in common.
-fn signature(pod: &Value, denied: &HashSet<&str>) -> String {
-    let status = &pod["status"];
-    // A finding about a deletion names its pod, and each pod of a StatefulSet has its own claims.
-    let is_single = !list(&pod["metadata"]["finalizers"]).is_empty() && is_terminating(pod)
-        || !is_ready(pod)
-            && !pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"].is_null();
-    let owner = controller(pod).filter(|_| !is_single).unwrap_or(&pod["metadata"]);
-    let mut parts = vec![
-        text(&owner["uid"]).to_owned(),
-        text(&pod["metadata"]["labels"]["controller-revision-hash"]).to_owned(),
-        format!("{} {} {}", status["phase"], status["reason"], is_terminating(pod)),
-        denied.contains(name(pod)).to_string(),
-    ];
-    let conditions = list(&status["conditions"]).iter();
-    parts.extend(conditions.map(|c| format!("{}{}", text(&c["type"]), text(&c["status"]))));
-    let mut may_be_node = !is_ready(pod);
-    for container in Container::all(pod) {
-        let exit = container.last_exit();
-        let restarts = container.restarts().min(4);
-        let reason =
-            if exit.is_null() { container.waiting_reason() } else { text(&exit["reason"]) };
-        parts.push(format!("{reason} {} {restarts} {}", exit["exitCode"], container.is_ready()));
-        may_be_node &=
-            container.is_ready() || container.is_being_created() || container.has_succeeded();
-    }
-    if may_be_node || is_terminating(pod) {
-        parts.push(text(&pod["spec"]["nodeName"]).into());
-    }
-    parts.join("|")
 }
 
 /// Examines one pod.

@@ -1,7 +1,7 @@
 //! Explains Deployments, StatefulSets, DaemonSets, ReplicaSets and ReplicationControllers, and their rollouts.
 
 use super::references::suggestion;
-use super::{creation, job, pod, status};
+use super::{creation, job, pod, replicas, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::kinds::{self, Kind};
@@ -121,7 +121,7 @@ fn pods<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Option<Pods<'a>> {
         let generation =
             &workload["metadata"]["annotations"]["deprecated.daemonset.template.generation"];
         let (current, outdated) =
-            cluster.owned(kinds::POD, workload)?.into_iter().partition(|pod| {
+            replicas::owned(cluster, workload)?.into_iter().partition(|pod| {
                 let labels = &pod["metadata"]["labels"];
                 let agrees = |label: &str, wanted: &Value| {
                     wanted.is_null() || labels[label].is_null() || labels[label] == *wanted
@@ -134,7 +134,7 @@ fn pods<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Option<Pods<'a>> {
     let selector = LabelSelector::from_value(&workload["spec"]["selector"]).ok()?;
     let (sets, selected) = (
         cluster.owned(kinds::REPLICA_SET, workload),
-        cluster.select(kinds::POD, namespace(workload), &selector),
+        replicas::select(cluster, namespace(workload), &selector),
     );
     let (sets, mut selected) = (sets?, selected?);
     let is_of = |pod: &Value, set: &Value| {

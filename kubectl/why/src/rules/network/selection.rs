@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, labels};
 use crate::object::{controller, is_finished, is_ready, is_terminating, name, namespace, text};
 use crate::remedy::Workload;
 use crate::rules::labels::of_pods;
+use crate::rules::replicas;
 use crate::{Diagnosis, kinds};
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;
@@ -30,7 +31,7 @@ pub fn pods<'a>(cluster: &Cluster<'a>, service: &Value) -> Option<Vec<&'a Value>
         return None;
     }
     let selector = labels(&service["spec"]["selector"]);
-    let mut pods = cluster.select(kinds::POD, namespace(service), &selector)?;
+    let mut pods = replicas::select(cluster, namespace(service), &selector)?;
     pods.retain(|pod| !is_finished(pod) && !is_terminating(pod));
     Some(pods)
 }

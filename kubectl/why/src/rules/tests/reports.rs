@@ -39,6 +39,22 @@ fn a_survey_reads_every_page_of_a_list() {
 }
 
 #[test]
+fn hundreds_of_replicas_are_all_counted_and_named() {
+    let spec = spec(json!({}));
+    let status = |i: usize| if i.is_multiple_of(2) { ready() } else { crashed(1, "Error") };
+    let service = json!({"kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}}});
+    let pods = (1..600).map(|i| pod(&format!("p{i:03}"), &spec, status(i)));
+    let fake = app(&spec, ready(), pods.chain([service]));
+    let crashing = Vec::from_iter((1..600).step_by(2).map(|i| format!("p{i:03}")));
+    for report in [why(&fake), fake.survey(), fake.explain("Service", "web")] {
+        assert_finds(&report, "ContainerCrashed", &["logs p001"]);
+        let pods = report.findings[0].affected.iter().filter(|a| a.object.kind == "Pod");
+        assert_eq!(Vec::from_iter(pods.map(|a| a.object.name.clone())), crashing);
+    }
+    assert_eq!(fake.explain("Service", "web").objects[0].summary, "300 of 600 selected pods ready");
+}
+
+#[test]
 fn an_invalid_or_endless_list_makes_a_survey_inconclusive() {
     for page in [json!({"kind": "Status"}), json!({"metadata": {"continue": "a"}, "items": []})] {
         let report = replicas(1, &ready()).respond("/api/v1/pods?", page).survey();
