@@ -42,7 +42,7 @@ pub fn list(page: &Page, report: &Report) -> Markup {
 }
 
 /// The reads that were forbidden or failed.
-pub fn omissions(report: &Report) -> Markup {
+fn omissions(report: &Report) -> Markup {
     let (lines, is_conclusive) = (report.omissions(), report.is_conclusive());
     html! {
         @if !lines.is_empty() {

@@ -5,7 +5,7 @@
 
 mod markup;
 
-pub use markup::{list, omissions, tone};
+pub use markup::{list, tone};
 
 use crate::console::Console;
 use crate::page::Page;
@@ -16,7 +16,7 @@ use rkube_kubectl::context::Context;
 use rkube_kubectl::error::Result;
 use rkube_why::{ObjectRef, Options, Report};
 use serde_json::Value;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::pin;
@@ -61,7 +61,7 @@ struct Examinations {
 }
 
 struct Examination {
-    /// The hash of the latest state.
+    /// The hash of the state that changed last, in any tab.
     state: watch::Sender<u64>,
     last: RefCell<Option<Run>>,
     turn: Rc<Mutex<()>>,
@@ -136,17 +136,23 @@ fn examined(page: &Page, subject: Subject, state: impl Hash) -> Loaded<Report> {
     let mut hasher = DefaultHasher::new();
     state.hash(&mut hasher);
     let state = hasher.finish();
-    examination.state.send_if_modified(|known| std::mem::replace(known, state) != state);
-    let report = page.source(&format!("{subject:?}"), async move |feed| {
-        let mut states = examination.state.subscribe();
+    // Views describe the same objects with different states, so each tab compares with its own previous one.
+    let (shared, own_state) = (Rc::clone(&examination), Rc::new(Cell::new(state)));
+    let published = page.source(&format!("{subject:?}"), async move |feed| {
+        shared.state.send_replace(own_state.get());
+        let mut states = shared.state.subscribe();
         loop {
-            let run = examination.refresh(feed.console(), &subject).await?;
-            feed.set(run.report);
+            let run = shared.refresh(feed.console(), &subject).await?;
+            feed.set((run.report, Rc::clone(&own_state)));
             sleep_until(run.earliest).await;
             let _ = timeout_at(run.latest, states.wait_for(|state| *state != run.state)).await;
         }
-    });
-    report.map(|report: Rc<Rc<Report>>| Rc::clone(&*report))
+    })?;
+    let (report, own_state): &(Rc<Report>, Rc<Cell<u64>>) = &published;
+    if own_state.replace(state) != state {
+        examination.state.send_replace(state);
+    }
+    Ok(Rc::clone(report))
 }
 
 async fn examine(context: &Context, subject: &Subject) -> Result<Report> {

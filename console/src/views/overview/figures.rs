@@ -181,10 +181,11 @@ fn of_gauge(gauge: &Gauge) -> Figure {
         Some(used) => (used, "used"),
         None => (gauge.requested.unwrap_or(0), "requested"),
     };
+    let (part, whole) = gauge.share(amount);
     Figure {
         value: format!("{:.0}%", gauge.percent(amount)),
         unit: unit.into(),
         picture: gauge.meter(),
-        note: format!("{} of {}", (gauge.format)(amount), (gauge.format)(gauge.allocatable)),
+        note: format!("{part} of {whole}"),
     }
 }

@@ -45,6 +45,13 @@ impl Gauge {
         percent(amount as f64, self.allocatable as f64)
     }
 
+    /// An amount and what is allocatable, with their unit only once if it is the same: `1.5` and `2 cores`.
+    pub fn share(&self, amount: i64) -> (String, String) {
+        let (part, whole) = ((self.format)(amount), (self.format)(self.allocatable));
+        let unit = whole.rfind(' ').map_or("", |at| &whole[at..]);
+        (part.strip_suffix(unit).unwrap_or(&part).to_owned(), whole)
+    }
+
     /// A thick bar for the usage above a thin one for the requests.
     pub fn meter(&self) -> Markup {
         let tone = match self.percent(self.used.unwrap_or(0)) {
@@ -71,6 +78,7 @@ impl Gauge {
                 title { (label) }
                 rect.track width="100%" height="6" rx="3" {}
                 rect.used width=(width(self.used)) height="6" rx="3" {}
+                rect.track y="8" width="100%" height="3" rx="1.5" {}
                 rect.requested y="8" width=(width(self.requested)) height="3" rx="1.5" {}
             }
         }

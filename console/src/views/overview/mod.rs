@@ -15,6 +15,9 @@ use inventory::Inventory;
 use maud::{Markup, html};
 use rkube_why::Report;
 use rkube_why::object::counted;
+use rkube_why::remedy::command;
+use rkube_why::render::printable;
+use rkube_why::report::Subject;
 
 /// Up to this many nodes fit beside the problems.
 const MAX_NODES_BESIDE: usize = 5;
@@ -47,21 +50,24 @@ fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
     };
     ui::panel_with("Problems", examined, || {
         let report = report.clone()?;
+        // A Job is in progress for as long as it runs, which for a Compose service is indefinitely.
+        let is_job = |subject: &&Subject| matches!(subject.object.kind.as_str(), "Job" | "CronJob");
+        let changing = Vec::from_iter(report.objects.iter().filter(|subject| !is_job(subject)));
         Ok(html! {
-            @if report.findings.is_empty() { (verdict(page, &report)) }
+            @if report.findings.is_empty() { (verdict(page, &report, changing.is_empty())) }
             (findings::list(page, &report))
-            (in_progress(page, &report))
+            (in_progress(page, &changing))
         })
     })
 }
 
 /// What the absence of findings means.
-fn verdict(page: &Page, report: &Report) -> Markup {
+fn verdict(page: &Page, report: &Report, is_settled: bool) -> Markup {
     let command = match page.route.namespace() {
-        Some(namespace) => rkube_why::remedy::command(namespace, &["why"]),
-        None => rkube_why::remedy::command("", &["why", "-A"]),
+        Some(namespace) => command(namespace, &["why"]),
+        None => command("", &["why", "-A"]),
     };
-    let (tone, icon, title, hint) = match (report.is_conclusive(), report.objects.is_empty()) {
+    let (tone, icon, title, hint) = match (report.is_conclusive(), is_settled) {
         (false, _) => (
             Tone::Warning,
             icons::WARNING,
@@ -89,19 +95,19 @@ fn verdict(page: &Page, report: &Report) -> Markup {
     }
 }
 
-fn in_progress(page: &Page, report: &Report) -> Markup {
+fn in_progress(page: &Page, subjects: &[&Subject]) -> Markup {
     html! {
-        @if !report.objects.is_empty() {
+        @if !subjects.is_empty() {
             ul.in-progress.flush aria-label="In progress" {
-                @for subject in report.objects.iter().take(MAX_IN_PROGRESS) {
+                @for subject in subjects.iter().take(MAX_IN_PROGRESS) {
                     li {
                         (ui::badge(Tone::Progress, "In progress"))
                         a href=(page.route.link_to(&subject.object)) { (subject.object) }
-                        span.muted { (rkube_why::render::printable(&subject.summary)) }
+                        span.muted { (printable(&subject.summary)) }
                     }
                 }
-                @if report.objects.len() > MAX_IN_PROGRESS {
-                    li.muted { "and " (report.objects.len() - MAX_IN_PROGRESS) " more" }
+                @if subjects.len() > MAX_IN_PROGRESS {
+                    li.muted { "and " (subjects.len() - MAX_IN_PROGRESS) " more" }
                 }
             }
         }

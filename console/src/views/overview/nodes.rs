@@ -159,11 +159,13 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
 }
 
 fn meter(gauge: &Gauge) -> Markup {
+    let amount = gauge.used.or(gauge.requested);
+    let (part, whole) = gauge.share(amount.unwrap_or(0));
     html! {
         div {
             div.meter-text {
-                span { (gauge.name) }
-                span { strong { (gauge.used.map_or("–".into(), gauge.format)) } " / " ((gauge.format)(gauge.allocatable)) }
+                span { (gauge.name) @if gauge.used.is_none() && amount.is_some() { " req." } }
+                span { strong { @if amount.is_some() { (part) } @else { "–" } } " / " (whole) }
             }
             (gauge.meter())
         }
