@@ -53,12 +53,17 @@ impl Health {
             None if services.clone().all(|health| health.label == COMPLETED) => {
                 all.with(Tone::Neutral, COMPLETED)
             }
-            None => all.with(Tone::Neutral, "Stopped"),
+            None => all.with(Tone::Neutral, STOPPED),
             Some(Tone::Ok) => all,
             Some(Tone::Progress) => all.with(Tone::Progress, "Updating"),
             Some(_) if all.ready == 0 => all.with(Tone::Error, "Unavailable"),
             Some(_) => all.with(Tone::Warning, "Degraded"),
         }
+    }
+
+    /// Whether `compose stop` has stopped the workload or the project.
+    pub fn is_stopped(&self) -> bool {
+        self.label == STOPPED
     }
 
     fn with(self, tone: Tone, label: &'static str) -> Self {
@@ -67,6 +72,7 @@ impl Health {
 }
 
 const COMPLETED: &str = "Completed";
+const STOPPED: &str = "Stopped";
 
 fn counting(ready: i64, desired: i64) -> Health {
     Health { tone: Tone::Ok, label: "Healthy".into(), ready, desired }
@@ -74,7 +80,7 @@ fn counting(ready: i64, desired: i64) -> Health {
 
 /// `compose stop` pauses a Deployment and suspends a Job.
 fn stopped_or(label: &'static str, object: &Value) -> &'static str {
-    if object["metadata"]["labels"][labels::PROJECT].is_string() { "Stopped" } else { label }
+    if object["metadata"]["labels"][labels::PROJECT].is_string() { STOPPED } else { label }
 }
 
 fn of_replicas(ty: AppType, object: &Value) -> Health {

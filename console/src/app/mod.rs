@@ -7,11 +7,13 @@ pub use health::Health;
 pub use pod::{Container, Exit, Pod, Role, State};
 
 use crate::command::Command;
+use crate::icons::{self, Icon};
 use crate::page::Page;
 use crate::route::Route;
 use crate::source::{Loaded, Missing};
 use crate::watch::Objects;
 use jiff::Timestamp;
+use maud::{Markup, Render, html};
 use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
 use rkube_compose_planner::{labels, names};
@@ -77,6 +79,27 @@ impl AppType {
         self.kind().map_or("Compose project", |kind| kind.name)
     }
 
+    pub fn icon(self) -> Icon {
+        match self {
+            AppType::Compose => icons::APPLICATION,
+            AppType::Pod => icons::POD,
+            AppType::Job => icons::EVENT,
+            AppType::CronJob => icons::CLOCK,
+            AppType::StatefulSet => icons::VOLUME,
+            AppType::DaemonSet => icons::NODE,
+            AppType::Deployment | AppType::ReplicaSet => icons::WORKLOAD,
+        }
+    }
+
+    pub fn is_scalable(self) -> bool {
+        matches!(self, AppType::Deployment | AppType::StatefulSet | AppType::ReplicaSet)
+    }
+
+    /// Whether `rkubectl rollout` applies.
+    pub fn has_revisions(self) -> bool {
+        matches!(self, AppType::Deployment | AppType::StatefulSet | AppType::DaemonSet)
+    }
+
     /// `None` for a Compose project, which is not one object.
     pub fn kind(self) -> Option<Kind> {
         self.definition().1
@@ -105,7 +128,7 @@ impl AppId {
     /// The application of which an object is a part: its Compose project, or else its controller.
     pub fn parent_of(object: &Value) -> Option<Self> {
         let (ty, name) = match object["metadata"]["labels"][labels::PROJECT].as_str() {
-            Some(project) if !project.is_empty() => (AppType::Compose, project),
+            Some(project) if names::label_value(project) == project => (AppType::Compose, project),
             _ => Owner::of(object).map(|owner| (owner.ty, owner.name))?,
         };
         Some(AppId::new(namespace(object), ty, name))
@@ -195,9 +218,26 @@ pub fn template(ty: AppType, object: &Value) -> &Value {
     }
 }
 
+/// A reference to an image. It is shown with a shortened digest.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Image(pub String);
+
+impl Render for Image {
+    fn render(&self) -> Markup {
+        let short =
+            self.0.split_once("@sha256:").and_then(|(name, hex)| Some((name, hex.get(..12)?)));
+        html! {
+            @match short {
+                Some((name, digest)) => span.chip title=(self.0) { (name) "@" (digest) "…" },
+                None => span.chip { (self.0) },
+            }
+        }
+    }
+}
+
 /// The images of a pod template's containers.
-pub fn images(template: &Value) -> Vec<String> {
-    list(&template["spec"]["containers"]).iter().map(|c| text(&c["image"]).to_owned()).collect()
+pub fn images(template: &Value) -> Vec<Image> {
+    list(&template["spec"]["containers"]).iter().map(|c| Image(text(&c["image"]).into())).collect()
 }
 
 /// A Job of a CronJob.
@@ -259,9 +299,9 @@ impl App {
     }
 
     pub fn health(&self) -> Health {
-        match &self.workloads[..] {
-            [only] => only.health.clone(),
-            all => Health::combined(all.iter().map(|workload| &workload.health)),
+        match self.id.ty {
+            AppType::Compose => Health::combined(self.workloads.iter().map(|w| &w.health)),
+            _ => self.workloads[0].health.clone(),
         }
     }
 

@@ -149,9 +149,12 @@ fn limits(spec: &Value) -> Amount {
 
 fn tone(pod: &Value, status: &str) -> Tone {
     let step = status.strip_prefix("Init:").unwrap_or(status);
+    let is_compose = pod["metadata"]["labels"][labels::PROJECT].is_string();
     match text(&pod["status"]["phase"]) {
         _ if is_terminating(pod) => Tone::Neutral,
         "Succeeded" => Tone::Neutral,
+        // `compose stop` gives the pod a deadline.
+        "Failed" if is_compose && pod["status"]["reason"] == "DeadlineExceeded" => Tone::Neutral,
         "Failed" => Tone::Error,
         _ if is_ready(pod) => Tone::Ok,
         _ if condition(pod, "PodScheduled")["reason"] == "Unschedulable" => Tone::Warning,

@@ -65,7 +65,8 @@ impl Render for Address {
     fn render(&self) -> Markup {
         html! {
             @if self.is_link {
-                a.address href=(self.text) target="_blank" rel="noopener noreferrer" {
+                @let note = Some(&self.note).filter(|note| !note.is_empty());
+                a.address href=(self.text) target="_blank" rel="noopener noreferrer" title=[note] {
                     span { (self.text) } (icons::EXTERNAL)
                 }
             } @else {
@@ -234,6 +235,12 @@ fn forwarded_ports(page: &Page) -> Result<Value, Missing> {
     }
 }
 
+/// The address of a node that runs one of the pods, preferably a ready one.
+fn node_ip<'a>(pods: impl Iterator<Item = &'a Rc<Pod>>) -> Option<String> {
+    let placed = pods.filter(|pod| !pod.is_finished && !pod.node_ip.is_empty());
+    placed.min_by_key(|pod| !pod.is_ready).map(|pod| pod.node_ip.clone())
+}
+
 pub struct Addresses {
     all: Vec<Address>,
     /// The kinds that could not be read, and may have further addresses.
@@ -247,12 +254,7 @@ impl Addresses {
         network: &Network,
         pods: &[Rc<Pod>],
     ) -> Result<Self, Missing> {
-        let node_ip = |pods: &mut dyn Iterator<Item = &Rc<Pod>>| {
-            let placed = pods.filter(|pod| !pod.is_finished && !pod.node_ip.is_empty());
-            placed.min_by_key(|pod| !pod.is_ready).map(|pod| pod.node_ip.clone())
-        };
-        let access =
-            Access { forwarded: forwarded_ports(page)?, node_ip: node_ip(&mut pods.iter()) };
+        let access = Access { forwarded: forwarded_ports(page)?, node_ip: node_ip(pods.iter()) };
         let mut unread = BTreeSet::from_iter(network.failures.iter().map(|(kind, _)| *kind));
         let mut all = Vec::new();
         for route in &network.routes {
@@ -275,15 +277,15 @@ impl Addresses {
         }
         all.extend(network.services.iter().flat_map(|service| access.of_service(service)));
         for workload in &app.workloads {
-            let mut own = pods.iter().filter(|pod| app.runs_in(pod, workload));
-            let Some(node_ip) = node_ip(&mut own) else { continue };
+            let own = pods.iter().filter(|pod| app.runs_in(pod, workload));
+            let Some(node_ip) = node_ip(own) else { continue };
             let containers = list(&workload.template()["spec"]["containers"]).iter();
             let ports = containers.flat_map(|container| Port::all(&container["ports"]));
             all.extend(ports.filter_map(|p| access.of_host_port(&workload.object, &p, &node_ip)));
         }
         let mut seen = BTreeSet::new();
         all.retain(|address| seen.insert(address.text.clone()));
-        all.sort_by_key(|address| !address.is_link);
+        all.sort_by_key(|address| (!address.is_link, !address.note.is_empty()));
         Ok(Addresses { all, unread })
     }
 

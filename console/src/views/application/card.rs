@@ -8,10 +8,12 @@ pub struct Card {
     pub icon: Icon,
     pub name: String,
     pub link: Option<String>,
+    /// For example `Service`. Empty where the place in the tree implies it.
+    pub kind: String,
     pub tone: Tone,
     /// What the tone stands for.
     pub status: String,
-    /// The kind and further facts. Empty ones are skipped.
+    /// Empty facts are skipped.
     pub facts: Vec<String>,
     /// Stands to the right of the name.
     pub tools: Markup,
@@ -23,11 +25,16 @@ impl Card {
             icon,
             name: name.into(),
             link,
+            kind: String::new(),
             tone: Tone::Neutral,
             status: String::new(),
             facts: Vec::new(),
             tools: Markup::default(),
         }
+    }
+
+    pub fn kind(self, kind: &str) -> Self {
+        Card { kind: kind.into(), ..self }
     }
 
     pub fn status(self, tone: Tone, status: impl Into<String>) -> Self {
@@ -55,6 +62,7 @@ impl Render for Card {
                         (self.tools)
                     }
                     div.tree-facts {
+                        @if !self.kind.is_empty() { span { (self.kind) } " " }
                         @if !self.status.is_empty() { span.toned { (self.status) } " " }
                         @for fact in facts { span { (fact) } " " }
                     }

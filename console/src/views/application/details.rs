@@ -19,7 +19,7 @@ pub fn render(page: &Page, app: &App) -> Markup {
         dl.facts {
             dt { @if images.len() == 1 { "Image" } @else { "Images" } }
             dd.row {
-                @for image in images.iter().take(MAX_IMAGES) { span.chip { (image) } }
+                @for image in images.iter().take(MAX_IMAGES) { (image) }
                 @if images.len() > MAX_IMAGES { span.muted { (images.len() - MAX_IMAGES) " more" } }
             }
             @if app.id.ty != AppType::Compose { (of_workload(page, &app.workloads[0])) }
@@ -66,7 +66,7 @@ struct Autoscaler {
 
 /// The autoscaler that would undo a manual change of the replicas, if the user may read it.
 fn autoscaler(page: &Page, workload: &Workload) -> Option<Autoscaler> {
-    if !super::is_scalable(workload.ty) {
+    if !workload.ty.is_scalable() {
         return None;
     }
     let ObjectRef { namespace, kind, name, .. } = &workload.object;

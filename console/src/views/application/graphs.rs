@@ -12,6 +12,8 @@ use std::rc::Rc;
 const PERIODS: [i64; 4] = [120, 240, 600, 900];
 /// The line is interrupted between samples that are more seconds apart.
 const MAX_GAP: i64 = 6 * usage::INTERVAL.as_secs() as i64;
+/// With fewer samples, a note explains why the graph is almost empty.
+const FEW_SAMPLES: usize = 3;
 /// The height of the plot in its own coordinates. Its width is the period.
 const HEIGHT: f64 = 1000.0;
 
@@ -135,13 +137,19 @@ fn graph(resource: &Resource, series: &Series, pods: &[Rc<Pod>]) -> Markup {
                 @for (class, _, value) in marks {
                     @if value > 0 { line.(class) x2="100%" y1=(level(value)) y2=(level(value)) {} }
                 }
+                circle cx="100%" cy=(level(current)) r="3" {}
             }
         }
-        // The total would hide one pod that is close to its limit.
-        @if let Some((pod, used)) = measured.iter().max_by_key(|(_, used)| used).filter(|_| measured.len() > 1) {
-            p.graph-note.muted {
-                "Total of " (measured.len()) " pods. Highest: " (pod.name) " with " (format(*used))
-                @if of(pod.limits) > 0 { ", " (used.saturating_mul(100) / of(pod.limits)) "% of its limit" }
+        p.graph-note.muted {
+            @if totals.len() < FEW_SAMPLES {
+                "Measured every " (usage::INTERVAL.as_secs()) " seconds while this page is open."
+            } @else if measured.len() > 1 {
+                "Total of " (measured.len()) " pods."
+                // The total would hide one pod that is close to its limit.
+                @if let Some((pod, used @ 1..)) = measured.iter().max_by_key(|(_, used)| used) {
+                    " Highest: " (pod.name) " with " (format(*used))
+                    @if of(pod.limits) > 0 { ", " (used.saturating_mul(100) / of(pod.limits)) "% of its limit" }
+                }
             }
         }
     }

@@ -5,6 +5,7 @@ mod card;
 mod details;
 mod events;
 mod graphs;
+mod header;
 mod network;
 mod revisions;
 #[cfg(test)]
@@ -13,13 +14,12 @@ mod tree;
 mod volumes;
 
 use super::{logs, terminal, timeline};
-use crate::action::{self, Action, ComposeVerb};
-use crate::app::{App, AppId, AppType, Health, Pod, Workload};
+use crate::app::{App, AppId, AppType, Pod};
 use crate::findings;
 use crate::icons::{self, Icon};
 use crate::page::{Page, View};
 use crate::source::Missing;
-use crate::ui::{self, Tone};
+use crate::ui;
 use addresses::Addresses;
 use maud::{Markup, Render, html};
 use network::Network;
@@ -67,7 +67,7 @@ const TABS: [Tab; 6] = [
         path: "revisions",
         icon: icons::UNDO,
         label: "Revisions",
-        applies_to: revisions::has_revisions,
+        applies_to: AppType::has_revisions,
         render: |page, app, _| revisions::revisions(page, app),
     },
     Tab {
@@ -104,18 +104,6 @@ impl Parts {
     }
 }
 
-pub fn icon(ty: AppType) -> Icon {
-    match ty {
-        AppType::Compose => icons::APPLICATION,
-        AppType::Pod => icons::POD,
-        AppType::Job => icons::EVENT,
-        AppType::CronJob => icons::CLOCK,
-        AppType::StatefulSet => icons::VOLUME,
-        AppType::DaemonSet => icons::NODE,
-        AppType::Deployment | AppType::ReplicaSet => icons::WORKLOAD,
-    }
-}
-
 pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> View {
     let Some(ty) = AppType::parse(ty) else { return super::not_found(page) };
     let tabs = || TABS.iter().filter(|tab| (tab.applies_to)(ty));
@@ -123,7 +111,7 @@ pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> Vi
     let id = AppId::new(namespace, ty, name);
     let without_app = |body: Markup| {
         html! {
-            (ui::header(context(page, &id, None), name, html! {}))
+            (ui::header(header::context(page, &id, None), name, html! {}))
             div.panel { div.panel-body { (body) } }
         }
     };
@@ -132,10 +120,12 @@ pub fn view(page: &Page, namespace: &str, ty: &str, name: &str, tab: &str) -> Vi
         Ok(None) => without_app(absence(page, &id)),
         Ok(Some(app)) => {
             let parts = Parts::load(page, &app);
+            let header =
+                header::render(page, &app, parts.known_pods(), parts.addresses.as_ref().ok());
             let link = |to: &Tab| {
                 (to.icon, to.label, id.link(&page.route, to.path, &[]), to.path == tab.path)
             };
-            html! { (header(page, &app, &parts)) (ui::tabs(tabs().map(link))) ((tab.render)(page, &app, &parts)) }
+            html! { (header) (ui::tabs(tabs().map(link))) ((tab.render)(page, &app, &parts)) }
         }
     };
     let title = if tab.path.is_empty() { id.to_string() } else { format!("{} · {id}", tab.label) };
@@ -161,74 +151,6 @@ fn absence(page: &Page, id: &AppId) -> Markup {
     ui::empty(icons::SEARCH, &format!("This {} does not exist", id.ty.title()), hint)
 }
 
-/// The line above the title.
-fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Markup {
-    let route = &page.route;
-    html! {
-        a href=(route.link(&["apps"])) { "Applications" } " / "
-        a href=(route.link_with(&["apps"], &[("ns", &id.namespace)])) { (id.namespace) } " / "
-        @if let Some(parent) = parent { a href=(parent.link(route, "", &[])) { (parent) } " / " }
-        (id.ty.title())
-    }
-}
-
-fn header(page: &Page, app: &App, parts: &Parts) -> Markup {
-    let parent = AppId::parent_of(&app.workloads[0].value).filter(|parent| *parent != app.id);
-    let title = html! { (app.title) " " (health(app, parts.known_pods())) };
-    let links = parts.addresses.as_ref().map(Addresses::links).unwrap_or_default();
-    html! {
-        (ui::header(context(page, &app.id, parent), title, actions(page, app)))
-        @if !links.0.is_empty() { div.row.app-links { (links) } }
-    }
-}
-
-/// A workload's status reports a rollout as progressing until its deadline, even if the new pods crash.
-fn health(app: &App, pods: &[Rc<Pod>]) -> Health {
-    let health = app.health();
-    let has_failing_pod = pods.iter().any(|pod| pod.tone == Tone::Error && !pod.is_finished);
-    match health.tone {
-        Tone::Progress if has_failing_pod => {
-            Health { tone: Tone::Warning, label: "Degraded".into(), ..health }
-        }
-        _ => health,
-    }
-}
-
-fn is_scalable(ty: AppType) -> bool {
-    matches!(ty, AppType::Deployment | AppType::StatefulSet | AppType::ReplicaSet)
-}
-
-fn scale(workload: &Workload) -> Action {
-    let replicas = workload.health.desired.try_into().unwrap_or_default();
-    Action::Scale { target: (&workload.object).into(), replicas }
-}
-
-fn actions(page: &Page, app: &App) -> Markup {
-    let (route, workload) = (&page.route, &app.workloads[0]);
-    if app.id.ty == AppType::Compose {
-        let count = app.workloads.iter().filter(|w| w.health.tone == Tone::Neutral).count();
-        let (has_running, has_idle) = (count < app.workloads.len(), count > 0);
-        let button = |verb| {
-            let (namespace, project) = (app.id.namespace.clone(), app.title.clone());
-            action::button(&Action::Compose { namespace, project, verb })
-        };
-        return html! {
-            @if has_idle { (button(ComposeVerb::Start)) }
-            @if has_running { (button(ComposeVerb::Restart)) (button(ComposeVerb::Stop)) }
-            (button(ComposeVerb::Down))
-        };
-    }
-    html! {
-        @if is_scalable(workload.ty) { (action::button(&scale(workload))) }
-        @if revisions::has_revisions(workload.ty) {
-            (action::button(&Action::Restart((&workload.object).into())))
-            a.button href=(app.id.link(route, "revisions", &[])) { (icons::UNDO) "Roll back" }
-        }
-        a.button href=(route.link_in("editor", &workload.object)) { (icons::EDIT) "Edit" }
-        (action::button(&Action::Delete((&workload.object).into())))
-    }
-}
-
 fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
     let pods = parts.known_pods();
     let all_changes =
@@ -250,8 +172,14 @@ fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
 /// The findings of `why`. The panel is absent while there are none.
 fn problems(page: &Page, app: &App, parts: &Parts) -> Markup {
     let Ok(network) = &parts.network else { return html! {} };
-    let workloads = app.workloads.iter().map(|workload| &workload.object);
-    let objects = Vec::from_iter(workloads.chain(network.objects()).cloned());
+    // `why` would report a stopped Compose service as a paused rollout.
+    let active = Vec::from_iter(app.workloads.iter().filter(|w| !w.health.is_stopped()));
+    if active.is_empty() {
+        return html! {};
+    }
+    let services = network.services.iter().filter(|s| active.iter().any(|w| s.selects(w)));
+    let entrances = services.map(|s| &s.object).chain(network.routes.iter().map(|r| &r.object));
+    let objects = Vec::from_iter(active.iter().map(|w| &w.object).chain(entrances).cloned());
     let versions = app.workloads.iter().map(|w| w.value["metadata"]["resourceVersion"].as_str());
     let pods = parts.known_pods().iter().map(|pod| (&pod.status, pod.is_ready, pod.restarts()));
     match findings::explain(page, &objects, (Vec::from_iter(versions), Vec::from_iter(pods))) {

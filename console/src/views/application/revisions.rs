@@ -3,7 +3,6 @@
 use crate::action::{self, Action};
 use crate::app::{self, App, AppId, AppType};
 use crate::page::Page;
-use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::{diff, icons};
 use jiff::Timestamp;
@@ -61,10 +60,6 @@ impl Revision {
     }
 }
 
-pub fn has_revisions(ty: AppType) -> bool {
-    matches!(ty, AppType::Deployment | AppType::StatefulSet | AppType::DaemonSet)
-}
-
 pub fn revisions(page: &Page, app: &App) -> Markup {
     ui::panel("Revisions", || {
         let is_deployment = app.id.ty == AppType::Deployment;
@@ -100,7 +95,7 @@ pub fn revisions(page: &Page, app: &App) -> Markup {
                             }
                         }
                         @if !revision.cause.is_empty() { p { (revision.cause) } }
-                        div.row { @for image in app::images(&revision.template) { span.chip { (image) } } }
+                        div.row { @for image in app::images(&revision.template) { (image) } }
                         @let changes = Diff::between(&current.template, &revision.template);
                         @if !changes.is_empty() {
                             p.muted { "Rolling back changes these fields of the pod template:" }
@@ -115,7 +110,7 @@ pub fn revisions(page: &Page, app: &App) -> Markup {
 }
 
 pub fn runs(page: &Page, app: &App) -> Markup {
-    ui::panel("Runs", || -> Result<Markup, Missing> {
+    ui::panel("Runs", || {
         let runs = app.runs(page)?;
         if runs.is_empty() {
             return Ok(ui::empty(icons::CLOCK, "No runs", "This CronJob has no Jobs at present."));

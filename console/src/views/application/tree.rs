@@ -4,7 +4,7 @@
 
 use super::card::Card;
 use super::network::{Network, Route, Service};
-use super::volumes;
+use super::{header, volumes};
 use crate::action;
 use crate::app::{self, App, AppId, AppType, Container, Health, Pod, Role, State, Workload};
 use crate::icons::{self, Icon};
@@ -20,11 +20,11 @@ use std::rc::Rc;
 
 /// The query parameter with the name of the workload whose pods are not folded.
 const UNFOLDED: &str = "unfold";
-const LANES_PER_PAGE: usize = 12;
-/// More healthy or finished pods are folded into one card.
-const MAX_UNFOLDED_PODS: usize = 4;
+const LANES_PER_PAGE: usize = 10;
+/// More healthy, finished or failed pods are folded into one card.
+const MAX_UNFOLDED_PODS: usize = 6;
 /// The cards in one list of the tree, and in the list of pods that the user has unfolded.
-const MAX_CARDS: usize = 8;
+const MAX_CARDS: usize = 10;
 const MAX_CARDS_ON_REQUEST: usize = 60;
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
@@ -125,7 +125,7 @@ impl Tree<'_> {
         });
         let (tone, status) = route.problem.clone().unwrap_or((Tone::Ok, "Active".into()));
         let card = self.card(icons::INGRESS, &route.object).status(tone, status);
-        card.fact(&route.object.kind).fact(joined(BTreeSet::from_iter(rules)))
+        card.kind(&route.object.kind).fact(joined(BTreeSet::from_iter(rules)))
     }
 
     fn service(&self, service: &Service) -> Card {
@@ -134,7 +134,8 @@ impl Tree<'_> {
             selected.all(|workload| workload.health.tone == Tone::Neutral)
         };
         let (tone, status) = match self.endpoints(service) {
-            Err(missing) => (Tone::Neutral, volumes::unknown(&missing).into()),
+            Err(Missing::Loading) => (Tone::Neutral, String::new()),
+            Err(Missing::Failed(_)) => (Tone::Neutral, "Endpoints unknown".into()),
             Ok(0) => (if is_idle() { Tone::Neutral } else { Tone::Error }, "No endpoints".into()),
             Ok(_) if service.ty == "LoadBalancer" && service.hosts.is_empty() => {
                 (Tone::Warning, "No address".into())
@@ -142,9 +143,9 @@ impl Tree<'_> {
             Ok(ready) => (Tone::Ok, counted(ready, "endpoint")),
         };
         let ports = joined(service.ports.iter().map(|port| port.port));
-        let ports = if ports.is_empty() { ports } else { format!("port {ports}") };
         let card = self.card(icons::SERVICE, &service.object).status(tone, status);
-        card.fact(format!("{} Service", service.ty)).fact(ports)
+        let ports = if ports.is_empty() { ports } else { format!("port {ports}") };
+        card.kind("Service").fact(&service.ty).fact(ports)
     }
 
     /// The number of a Service's ready endpoints.
@@ -166,17 +167,17 @@ impl Tree<'_> {
 
     fn workload(&self, workload: &Workload) -> Card {
         let Health { tone, label, ready, desired } = &workload.health;
-        let card = self.card(super::icon(workload.ty), &workload.object);
+        let card = self.card(workload.ty.icon(), &workload.object);
         let mut card = card.status(*tone, label.as_ref());
         if self.app.id.ty == AppType::Compose {
             card.link = Some(self.page.route.link_to(&workload.object));
             if workload.ty == AppType::Deployment {
-                card.tools = action::small_button(&super::scale(workload));
+                card.tools = action::small_button(&header::scale(workload));
             }
         }
         let has_count = *desired > 0 && workload.ty != AppType::Pod;
         let count = if has_count { format!("{ready} of {desired} ready") } else { String::new() };
-        card.fact(workload.ty.title()).fact(count)
+        card.kind(workload.ty.title()).fact(count)
     }
 
     /// The pods that need attention come first. The others are folded if there are many.
@@ -204,8 +205,7 @@ impl Tree<'_> {
                 }
             }
             @if omitted > 0 {
-                @let all = || route.link_with(&["resources", "pods"], &[("ns", &self.app.id.namespace)]);
-                @let link = if is_unfolded { all() } else { unfold() };
+                @let link = if is_unfolded { self.link_to_all_pods() } else { unfold() };
                 li { (Card::new(icons::LIST, counted(omitted, "more pod"), Some(link))) }
             }
             @for (tone, noun, members) in groups {
@@ -217,6 +217,12 @@ impl Tree<'_> {
                 li { (Card::new(icons::LIST, "Show fewer pods", Some(route.with(&[(UNFOLDED, "")])))) }
             }
         }
+    }
+
+    fn link_to_all_pods(&self) -> String {
+        let selector = self.app.selector().unwrap_or_default();
+        let params = [("ns", self.app.id.namespace.as_str()), ("selector", selector.as_str())];
+        self.page.route.link_with(&["resources", "pods"], &params)
     }
 
     fn pod(&self, pod: &Pod) -> Card {
@@ -245,7 +251,7 @@ impl Tree<'_> {
         let exit = container.last_exit.as_ref().map(|exit| format!("last exit code {}", exit.code));
         let (tone, status) = container.status();
         let card = Card { tools, ..Card::new(icons::APPLICATION, &container.name, None) };
-        let card = card.status(tone, status).fact(role).fact(restarts(container.restarts));
+        let card = card.status(tone, status).kind(role).fact(restarts(container.restarts));
         card.fact(exit.unwrap_or_default())
     }
 
@@ -277,8 +283,10 @@ struct Folded<'a> {
 
 fn fold<'a>(pods: &[&'a Pod], is_unfolded: bool) -> Folded<'a> {
     let (mut shown, mut groups) = (pods.to_vec(), Vec::new());
-    for (tone, noun) in [(Tone::Ok, "healthy pod"), (Tone::Neutral, "finished pod")] {
-        let is_member = |pod: &&Pod| pod.tone == tone && !pod.is_terminating;
+    for (tone, noun) in
+        [(Tone::Error, "failed pod"), (Tone::Ok, "healthy pod"), (Tone::Neutral, "finished pod")]
+    {
+        let is_member = |pod: &&Pod| pod.tone == tone && (pod.is_ready || pod.is_finished);
         let members = Vec::from_iter(shown.iter().copied().filter(is_member));
         if !is_unfolded && members.len() > MAX_UNFOLDED_PODS {
             shown.retain(|pod| !is_member(pod));
@@ -302,7 +310,7 @@ mod tests {
         let tones = counts.iter().flat_map(|(tone, count)| std::iter::repeat_n(*tone, *count));
         let pod = |tone| {
             let mut pod = Pod::new(&json!({}));
-            pod.tone = tone;
+            (pod.tone, pod.is_ready) = (tone, tone == Tone::Ok);
             pod
         };
         tones.map(pod).collect()

@@ -40,7 +40,7 @@ pub fn card(page: &Page, object: &ObjectRef, is_optional: bool) -> Card {
         "Secret" => (icons::LOCK, "Secret", existence(page, kinds::SECRET, object)),
         _ => (icons::VOLUME, "Claim", claim(page, object)),
     };
-    let card = Card::new(icon, &object.name, Some(page.route.link_to(object))).fact(label);
+    let card = Card::new(icon, &object.name, Some(page.route.link_to(object))).kind(label);
     match state {
         Ok(Some(State { phase, size })) => {
             let tone = match phase.as_str() {
@@ -57,7 +57,7 @@ pub fn card(page: &Page, object: &ObjectRef, is_optional: bool) -> Card {
 }
 
 /// The status of a card whose object could not be read.
-pub fn unknown(missing: &Missing) -> &'static str {
+fn unknown(missing: &Missing) -> &'static str {
     match missing.error() {
         None => "",
         Some(error) if error.is_forbidden() => "Access denied",

@@ -1,19 +1,18 @@
 //! The list of applications. What belongs to another application, such as the Job of a CronJob, has no row.
 
-use crate::app::{self, AppId, AppType, Health, JOB_NAME, ProjectNames};
+use crate::app::{self, AppId, AppType, Health, Image, JOB_NAME, ProjectNames};
 use crate::command::Command;
 use crate::icons;
 use crate::page::{Page, View};
 use crate::route::Route;
 use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
-use crate::views::application::icon;
 use crate::watch::Objects;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_why::object::{counted, name, namespace, time};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 const ROWS_PER_PAGE: usize = 50;
@@ -32,7 +31,7 @@ const HEALTH_FILTERS: [(&str, &str, &[Tone]); 4] = [
 struct Entry {
     id: AppId,
     health: Health,
-    images: Vec<String>,
+    images: Vec<Image>,
     created: Option<Timestamp>,
 }
 
@@ -54,14 +53,12 @@ impl Entry {
     }
 
     fn of_project(services: &[&Entry]) -> Rc<Self> {
-        let health = match services {
-            [only] => only.health.clone(),
-            all => Health::combined(all.iter().map(|service| &service.health)),
-        };
+        let health = Health::combined(services.iter().map(|service| &service.health));
+        let images = BTreeSet::from_iter(services.iter().flat_map(|service| &service.images));
         Rc::new(Entry {
             id: services[0].id.clone(),
             health,
-            images: services.iter().flat_map(|service| service.images.clone()).collect(),
+            images: images.into_iter().cloned().collect(),
             created: services.iter().filter_map(|service| service.created).min(),
         })
     }
@@ -105,7 +102,8 @@ fn applications<'a>(entries: impl Iterator<Item = &'a Rc<Entry>>) -> Vec<Rc<Entr
 fn matches(entry: &Entry, title: &str, filter: &str) -> bool {
     filter.split_whitespace().all(|word| {
         let columns = [title, &entry.id.namespace, entry.id.ty.title(), &entry.health.label];
-        let mut columns = columns.into_iter().chain(entry.images.iter().map(String::as_str));
+        let mut columns =
+            columns.into_iter().chain(entry.images.iter().map(|image| image.0.as_str()));
         columns.any(|column| column.to_lowercase().contains(word))
     })
 }
@@ -224,7 +222,7 @@ fn row(route: &Route, entry: &Entry, title: &str) -> Markup {
         tr data-key={ (id.namespace) "/" (id) } {
             td {
                 div.app-name.(health.tone.class()) {
-                    span.tree-icon { (icon(id.ty)) }
+                    span.tree-icon { (id.ty.icon()) }
                     div {
                         a href=(id.link(route, "", &[])) { (title) }
                         div.muted { (id.ty.title()) span.narrow-only { " in " (id.namespace) } }
@@ -236,7 +234,7 @@ fn row(route: &Route, entry: &Entry, title: &str) -> Markup {
             td.wide-only { @if health.desired > 0 { (health.ready) "/" (health.desired) } }
             td.wide-only {
                 div.row {
-                    @for image in images.iter().take(MAX_IMAGES) { span.chip { (image) } }
+                    @for image in images.iter().take(MAX_IMAGES) { (image) }
                     @if images.len() > MAX_IMAGES { span.muted { (counted(images.len() - MAX_IMAGES, "other")) } }
                 }
             }
