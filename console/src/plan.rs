@@ -12,7 +12,7 @@ use rkube_kubectl::context::Context;
 use rkube_kubectl::error::{Error, Result};
 use rkube_kubectl::io::{Captured, Io};
 use rkube_kubectl::simulation;
-use rkube_report::diff::escape;
+use rkube_report::diff::{Diff, HIDDEN, escape};
 use rkube_report::plan::{Action, Change, Report};
 
 /// Further changes are only counted.
@@ -112,10 +112,28 @@ fn change(change: &Change, namespace: &str) -> Markup {
                 (ui::badge(tone, render::verb(change.action))) " "
                 code { (escape(&render::name(&change.object, namespace))) }
             }
-            @if !change.diff.is_empty() { (diff::fields(&change.diff)) }
+            @if change.object.group.is_empty() && change.object.kind == "Secret" {
+                (diff::fields(&without_annotation_values(&change.diff)))
+            } @else {
+                (diff::fields(&change.diff))
+            }
             @if change.diff_hidden { p.muted { "You may not read its fields." } }
         }
     }
+}
+
+/// For a Secret, whose data a [`Diff`] already hides. Some tools copy the whole object into an annotation.
+pub fn without_annotation_values(diff: &Diff) -> Diff {
+    let mut diff = diff.clone();
+    for field in
+        diff.fields.iter_mut().filter(|field| field.path.starts_with("metadata.annotations"))
+    {
+        let has_lines = !std::mem::take(&mut field.lines).is_empty();
+        for value in [&mut field.old, &mut field.new] {
+            *value = (has_lines || value.is_some()).then(|| HIDDEN.into());
+        }
+    }
+    diff
 }
 
 fn section(section: &Section) -> Markup {

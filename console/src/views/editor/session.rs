@@ -180,10 +180,10 @@ impl Session<'_> {
                     self.feed.emit(Update::Append { text }).await;
                 }
             }
-            Message::File { name, base64 } => {
-                let text = decode(&base64).map_err(|why| Error::msg(format!("{name}: {why}")))?;
-                self.feed.emit(Update::Append { text: &text }).await;
-            }
+            Message::File { name, base64 } => match decode(&base64) {
+                Ok(text) => self.feed.emit(Update::Append { text: &text }).await,
+                Err(why) => self.feed.notify(&format!("Failed to open {name}: {why}")).await,
+            },
         }
         Ok(())
     }
@@ -325,8 +325,8 @@ mod tests {
         assert!(decode(&BASE64_STANDARD.encode(b"a: 1\nb: \xe9")).unwrap_err().contains("line 2"));
     }
 
-    /// Sends messages that end with the text `name: NAME`, and waits for a stage.
-    async fn send(page: &Page, messages: &[(&str, &str)], is_reached: fn(&Stage) -> bool) {
+    /// Sends messages, each a type and the name of a ConfigMap, and waits until the last text is planned.
+    async fn send(page: &Page, messages: &[(&str, &str)]) {
         let subject = Subject::Manifests { namespace: String::new() };
         let state = || {
             let subject = subject.clone();
@@ -339,7 +339,9 @@ mod tests {
                 .deliver("editor", json!({"type": kind, "text": text, "base": ""}))
                 .unwrap();
         }
-        while !state().is_ok_and(|state| state.draft.text == text && is_reached(&state.stage)) {
+        while !state()
+            .is_ok_and(|state| state.draft.text == text && matches!(state.stage, Stage::Planned(_)))
+        {
             page.sources.changed().await;
         }
     }
@@ -353,12 +355,11 @@ mod tests {
             counter.fetch_add((is_write && !target.contains("dryRun")).into(), Ordering::Relaxed);
             is_write.then(|| json!({}))
         });
-        let is_planned = |stage: &Stage| matches!(stage, Stage::Planned(_));
         let steps = async {
-            send(&page, &[("plan", "a")], is_planned).await;
-            send(&page, &[("apply", "b"), ("plan", "c")], is_planned).await;
+            send(&page, &[("plan", "a")]).await;
+            send(&page, &[("apply", "b"), ("plan", "c")]).await;
             assert_eq!(writes.load(Ordering::Relaxed), 0);
-            send(&page, &[("apply", "c"), ("apply", "c"), ("plan", "d")], is_planned).await;
+            send(&page, &[("apply", "c"), ("apply", "c"), ("plan", "d")]).await;
             assert_eq!(writes.load(Ordering::Relaxed), 1);
         };
         let steps = tokio::time::timeout(std::time::Duration::from_secs(60), steps);

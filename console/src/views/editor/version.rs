@@ -4,16 +4,19 @@
 //! digests replace the values of a Secret, and in the text, [`HIDDEN`] does.
 
 use super::problems::{self, Problem, SOURCE};
+use crate::plan;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rkube_api::{meta, yaml_text};
 use rkube_kubectl::cmd::undo::without_server_fields;
 use rkube_kubectl::manifest::{self, Manifest};
-use rkube_report::diff::{HIDDEN, LAST_APPLIED};
+use rkube_report::diff::{Diff, HIDDEN, LAST_APPLIED};
 use serde_json::{Map, Value, json};
 
 /// The maps that [`editable`] always has, so that a patch removes single keys and keeps those that the text omits.
 const MAPS: [&str; 2] = ["annotations", "labels"];
+/// The maps of a Secret whose values are masked. Some tools copy the whole object into an annotation.
+const MASKED: [&[&str]; 2] = [&["data"], &["metadata", "annotations"]];
 const IDENTITY: [&[&str]; 4] =
     [&["apiVersion"], &["kind"], &["metadata", "name"], &["metadata", "namespace"]];
 
@@ -21,14 +24,33 @@ pub fn is_secret(object: &Value) -> bool {
     object["apiVersion"] == "v1" && object["kind"] == "Secret"
 }
 
-fn secret_data(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
-    let is_secret = is_secret(object);
-    object
-        .get_mut("data")
-        .and_then(Value::as_object_mut)
-        .filter(|_| is_secret)
-        .into_iter()
-        .flatten()
+/// The path and the value of each masked field. Only a Secret has any.
+fn masked_fields(object: &Value) -> Vec<(Vec<&str>, &Value)> {
+    let fields_of = |path: &'static [&'static str]| {
+        let map = meta::at(object, path).and_then(Value::as_object).into_iter().flatten();
+        map.map(move |(key, value)| ([path, &[key.as_str()]].concat(), value))
+    };
+    MASKED.into_iter().filter(|_| is_secret(object)).flat_map(fields_of).collect()
+}
+
+/// Copies an object, with what `replace` returns for each masked field.
+fn map_masked(object: &Value, replace: impl Fn(&[&str], &Value) -> Value) -> Value {
+    let mut copy = object.clone();
+    for (path, value) in masked_fields(object) {
+        *meta::at_mut(&mut copy, &path).expect("the copy has the same fields") =
+            replace(&path, value);
+    }
+    copy
+}
+
+pub fn has_masked_fields(object: &Value) -> bool {
+    !masked_fields(object).is_empty()
+}
+
+/// The differences between two versions, without masked values.
+pub fn diff(old: &Value, new: &Value) -> Diff {
+    let diff = Diff::between(old, new);
+    if is_secret(old) { plan::without_annotation_values(&diff) } else { diff }
 }
 
 pub fn digest(value: &Value) -> String {
@@ -42,17 +64,15 @@ pub fn editable(object: &Value) -> Value {
     if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
         annotations.remove(LAST_APPLIED);
     }
-    secret_data(&mut object).for_each(|(_, value)| *value = digest(value).into());
-    object
+    map_masked(&object, |_, value| digest(value).into())
 }
 
 /// The YAML of a version from [`editable`].
 pub fn text(version: &Value) -> String {
-    let mut shown = version.clone();
+    let mut shown = map_masked(version, |_, _| HIDDEN.into());
     if let Some(metadata) = shown["metadata"].as_object_mut() {
         metadata.retain(|_, value| !value.as_object().is_some_and(Map::is_empty));
     }
-    secret_data(&mut shown).for_each(|(_, value)| *value = HIDDEN.into());
     yaml_text::to_string(&shown)
 }
 
@@ -85,13 +105,17 @@ pub fn edited(base: &Value, text: &str) -> Result<(Manifest, Value), Problem> {
     if let Some((key, _)) = plain.into_iter().flatten().find(|(_, value)| *value == HIDDEN) {
         return Err(error(&format!("stringData.{key}"), "needs a value"));
     }
-    for (key, value) in secret_data(&mut object) {
-        match base["data"].get(key) {
-            Some(known) if *value == HIDDEN || *known == digest(value) => *value = known.clone(),
-            None if *value == HIDDEN => return Err(error(&format!("data.{key}"), "needs a value")),
-            _ => {}
-        }
+    let is_new = |path: &[&str]| meta::at(base, path).is_none();
+    if let Some((path, _)) =
+        masked_fields(&object).iter().find(|(path, value)| *value == HIDDEN && is_new(path))
+    {
+        return Err(error(&path.join("."), "needs a value"));
     }
+    let object = map_masked(&object, |path, value| {
+        let known =
+            meta::at(base, path).filter(|known| *value == HIDDEN || **known == digest(value));
+        known.unwrap_or(value).clone()
+    });
     Ok((manifest, object))
 }
 
@@ -105,13 +129,18 @@ pub fn with_values(
 ) -> Result<String, Problem> {
     let manifests = manifest::parse(SOURCE, text).map_err(|e| problems::of_input(&e, &[]))?;
     let mut lines = Vec::from_iter(text.split('\n').map(String::from));
-    let data = live["data"].as_object().into_iter().flatten();
-    for (key, value) in data.filter(|(key, value)| base["data"][key] == digest(value)) {
-        let position = manifests.first().and_then(|first| first.position(&format!("data.{key}")));
-        let Some(line) = position.and_then(|at| lines.get_mut(at.line - 1)) else { continue };
+    for (path, value) in masked_fields(live) {
+        let is_unchanged = meta::str_at(base, &path) == digest(value);
+        let position = manifests.first().and_then(|first| first.position(&path.join(".")));
+        let line = position.filter(|_| is_unchanged).and_then(|at| lines.get_mut(at.line - 1));
+        let (Some(line), Some(&key)) = (line, path.last()) else { continue };
         let entry =
             |value: &Value| yaml_text::to_string(&json!({key: value})).trim_end().to_owned();
-        let (hidden, shown) = (entry(&HIDDEN.into()), entry(value));
+        let (hidden, mut shown) = (entry(&HIDDEN.into()), entry(value));
+        if shown.contains('\n') {
+            // A JSON string is also YAML, and has one line.
+            shown = format!("{}{value}", hidden.trim_end_matches(HIDDEN));
+        }
         let (old, new) = if is_shown { (hidden, shown) } else { (shown, hidden) };
         if line.trim() == old {
             *line = line.replacen(&old, &new, 1);
@@ -123,7 +152,6 @@ pub fn with_values(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_report::diff::Diff;
 
     fn secret() -> Value {
         json!({
@@ -150,6 +178,22 @@ mod tests {
         let changed = edited(&base, &masked.replacen(HIDDEN, "bmV3", 1)).unwrap().1;
         assert_eq!(changed["data"]["a"], "bmV3");
         assert_eq!(Diff::between(&base, &changed).render(), ["data.a: changed"]);
+    }
+
+    #[test]
+    fn annotations_of_a_secret_are_masked_too() {
+        let mut secret = secret();
+        secret["metadata"]["annotations"]["example.com/copy"] = "s3cret\n".into();
+        let base = editable(&secret);
+        assert!(!text(&base).contains("s3cret") && !base.to_string().contains("s3cret"));
+        let shown = with_values(&text(&base), &base, &secret, true).unwrap();
+        assert!(shown.contains(r#"example.com/copy: "s3cret\n""#), "{shown}");
+        assert_eq!(edited(&base, &shown).unwrap().1, base);
+        let changed = edited(&base, &shown.replace("s3cret", "other")).unwrap().1;
+        assert_eq!(
+            diff(&base, &changed).render(),
+            [r#"metadata.annotations["example.com/copy"]: changed"#]
+        );
     }
 
     #[test]
