@@ -75,8 +75,7 @@ impl Edit {
             // A plan that reached a limit may not have written the object.
             Ok(()) if result.is_null() => {}
             Ok(()) => review.problems.extend(overwritten(base, &version, &result).map(|field| {
-                let message =
-                    format!("applying overwrites a concurrent change: {}", field.summary());
+                let message = format!("applying overwrites a concurrent change of {}", field.path);
                 Problem::warning(problems::position(&self.manifest, &field.path), &message)
             })),
         }
