@@ -148,7 +148,7 @@ fn affected(page: &Page, finding: &Finding) -> Markup {
 
 fn likely_cause(page: &Page, change: &Change) -> Markup {
     html! {
-        div {
+        p {
             strong { (printable(&change.user)) } " " (change.action) " " (link(page, &change.object)) " "
             (ui::age(change.time)) " ago"
         }

@@ -98,7 +98,8 @@ fn readiness(counts: &BTreeMap<Tone, usize>, ready: usize, words: &[(Tone, &str)
     let total: usize = counts.values().sum();
     Figure {
         value: ready.to_string(),
-        unit: format!("of {total} ready"),
+        // Long numbers leave no space for the word.
+        unit: format!("of {total}{}", if total < 1000 { " ready" } else { "" }),
         picture: distribution(counts),
         note: note(counts, words, if total == 0 { "None yet" } else { "All healthy" }),
     }

@@ -14,6 +14,8 @@ use std::collections::HashMap;
 const PAGE_SIZE: usize = 12;
 /// The cards of a page share this many tiles.
 const MAX_TILES: usize = 480;
+/// The tiles of the pods without a node.
+const MAX_WAITING_TILES: usize = 60;
 /// Tiles show names while no card has more pods than this.
 const MAX_NAMED_TILES: usize = 24;
 
@@ -43,6 +45,13 @@ struct Tiles {
     per_card: usize,
 }
 
+impl Tiles {
+    fn of(cards: &[Card]) -> Self {
+        let are_named = cards.iter().all(|card| card.pods.len() <= MAX_NAMED_TILES);
+        Tiles { are_named, per_card: MAX_TILES / cards.len().max(1) }
+    }
+}
+
 pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
     ui::panel_with("Nodes", legend(page), || {
         if let (Err(Missing::Loading), _) | (Err(_), Err(Missing::Loading)) =
@@ -58,10 +67,12 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
             cards.sort_by_cached_key(Card::urgency);
         }
         let (range, paging) = ui::paging(&page.route, cards.len(), PAGE_SIZE);
-        let shown = Vec::from_iter(cards[range].iter().chain(&unscheduled));
-        let tiles = Tiles {
-            are_named: shown.iter().all(|card| card.pods.len() <= MAX_NAMED_TILES),
-            per_card: MAX_TILES / shown.len().max(1),
+        let shown = &cards[range];
+        let tiles = Tiles::of(shown);
+        let waiting = html! {
+            @if let Some(item) = &unscheduled {
+                (card(page, inventory, item, Tiles { per_card: MAX_WAITING_TILES, ..Tiles::of(unscheduled.as_slice()) }))
+            }
         };
         Ok(html! {
             div.flush {
@@ -75,6 +86,8 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
                             span.muted { "Nodes with problems come first" }
                         }
                     }
+                    // Among few nodes, it comes last so that their cards do not move when it appears.
+                    @if is_paged { (waiting) }
                     @if !shown.is_empty() {
                         div.node-cards { @for item in shown { (card(page, inventory, item, tiles)) } }
                     } @else if is_paged {
@@ -82,6 +95,7 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
                     } @else if inventory.nodes.is_ok() {
                         (ui::empty(icons::NODE, "The cluster has no nodes", "Pods cannot run until a node joins."))
                     }
+                    @if !is_paged { (waiting) }
                     @if let (Err(missing @ Missing::Failed(_)), Ok(_)) = (&inventory.usage, &inventory.nodes) {
                         (usage::missing(missing))
                     }
@@ -136,6 +150,10 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
         requested: has_pods.then(|| pods.iter().map(|(_, pod)| pod.requests).sum()),
         allocatable: node.allocatable,
     });
+    let url = match *name {
+        "" => page.route.link(&["resources", "pods"]),
+        name => page.route.link(&["objects", "-", "node", name]),
+    };
     html! {
         article.node-card.lost[is_lost].unscheduled[name.is_empty()] data-key=(name) {
             header {
@@ -143,7 +161,7 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
                     (icons::CLOCK) h3 { "Waiting for a node" }
                 } @else {
                     (icons::NODE)
-                    h3.truncate { a href=(page.route.link(&["objects", "-", "node", name])) title=(name) { (name) } }
+                    h3.truncate { a href=(url) title=(name) { (name) } }
                 }
                 span.muted.grow.truncate { @if has_pods { (counted(pods.len(), "pod")) } }
                 @if let Some(node) = node {
@@ -153,7 +171,7 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
                 }
             }
             @if let Some(load) = load { div.node-load { @for gauge in load.gauges() { (meter(&gauge)) } } }
-            @if !pods.is_empty() { (pod_tiles(page, pods, tiles)) }
+            @if !pods.is_empty() { (pod_tiles(page, pods, tiles, &url)) }
         }
     }
 }
@@ -164,15 +182,26 @@ fn meter(gauge: &Gauge) -> Markup {
     html! {
         div {
             div.meter-text {
-                span { (gauge.name) @if gauge.used.is_none() && amount.is_some() { " req." } }
-                span { strong { @if amount.is_some() { (part) } @else { "–" } } " / " (whole) }
+                span { (gauge.name) }
+                span {
+                    @if gauge.used.is_none() && amount.is_some() {
+                        span.meter-legend.requested { span.visually-hidden { "Requested" } }
+                    }
+                    strong { @if amount.is_some() { (part) } @else { "–" } } " / " (whole)
+                }
             }
             (gauge.meter())
         }
     }
 }
 
-fn pod_tiles(page: &Page, pods: &[Entry], Tiles { are_named, per_card }: Tiles) -> Markup {
+/// `url` leads to a list that also has the pods for which there is no tile.
+fn pod_tiles(
+    page: &Page,
+    pods: &[Entry],
+    Tiles { are_named, per_card }: Tiles,
+    url: &str,
+) -> Markup {
     let mut shown = pods.to_vec();
     // A tile keeps its place when its state changes, unless it could otherwise be left out.
     if shown.len() > per_card {
@@ -190,7 +219,7 @@ fn pod_tiles(page: &Page, pods: &[Entry], Tiles { are_named, per_card }: Tiles) 
                     @if are_named { span.truncate { (name.get(..pod.stem_length).unwrap_or(name)) } }
                 }
             }
-            @if pods.len() > shown.len() { span.muted { "+" (pods.len() - shown.len()) " more" } }
+            @if pods.len() > shown.len() { span { a href=(url) { "+" (pods.len() - shown.len()) " more" } } }
         }
     }
 }
