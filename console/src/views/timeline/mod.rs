@@ -216,7 +216,8 @@ fn limits(past: &Loaded<Past>) -> Markup {
             Tone::Neutral,
             html! {
                 strong { "Without the history, this page shows only events and the present pods." }
-                "\nFailed to read it: " (error.unprefixed())
+                " A bar lacks all but the last change of readiness."
+                "\nFailed to read the history: " (error.unprefixed())
             },
         ),
         Ok(history) => html! {

@@ -69,9 +69,12 @@ async fn follow(feed: &Feed<Past>, subject: &Subject, range: Range, unfold: bool
         unfold,
         ..Query::default()
     };
-    let changes = async || subject.read(http, query(start(), unfold), MAX_CHANGES).await;
+    let changes = async |known: &History| {
+        subject.read(http, query(start(), unfold), MAX_CHANGES, known).await.map(Rc::new)
+    };
 
-    feed.set(Past { history: Rc::new(changes().await?), ..Past::default() });
+    let mut history = changes(&History::default()).await?;
+    feed.set(Past { history: Rc::clone(&history), ..Past::default() });
     let mut refreshed = Instant::now();
     let (mut newest, mut is_outdated): (Option<(u64, Timestamp)>, bool) = (None, false);
     for round in 0_u64.. {
@@ -79,24 +82,22 @@ async fn follow(feed: &Feed<Past>, subject: &Subject, range: Range, unfold: bool
         let is_last = range.until.is_some_and(|until| until < Timestamp::now());
         let since = newest.map_or_else(start, |(_, time)| time);
         let limit = if round == 0 { MAX_WRITES } else { MAX_LIMIT };
-        let mut writes = subject.read(http, query(since, true), limit).await?;
+        let mut writes = subject.read(http, query(since, true), limit, &History::default()).await?;
         let seen = newest.map_or(0, |(revision, _)| revision);
         writes.changes.retain(|write| write.revision > seen);
         writes.next.take_if(|next| *next <= seen);
         let mut is_urgent = false;
         if let Some(first) = writes.changes.first() {
             newest = Some((first.revision, first.time));
-            feed.update(|past| {
-                let listed = past.history.changes.first().map_or(0, |change| change.revision);
-                let mut unlisted = writes.changes.iter().filter(|write| write.revision > listed);
-                is_outdated |= first.revision > listed;
-                is_urgent = unlisted.any(|write| write.origin != Origin::Controller);
-                past.add(&writes, start());
-            });
+            let listed = history.changes.first().map_or(0, |change| change.revision);
+            let mut unlisted = writes.changes.iter().filter(|write| write.revision > listed);
+            is_outdated |= first.revision > listed;
+            is_urgent = unlisted.any(|write| write.origin != Origin::Controller);
+            feed.update(|past| past.add(&writes, start()));
         }
         if is_urgent || is_outdated && refreshed.elapsed() >= EFFECTS_INTERVAL {
-            let history = Rc::new(changes().await?);
-            feed.update(|past| past.history = history);
+            history = changes(&history).await?;
+            feed.update(|past| past.history = Rc::clone(&history));
             (refreshed, is_outdated) = (Instant::now(), false);
         }
         read_deleted_pods(feed).await?;
@@ -165,8 +166,14 @@ impl Past {
 }
 
 impl Subject {
-    /// Reads the latest `limit` entries.
-    async fn read(&self, http: &Http, mut query: Query, limit: usize) -> Result<History> {
+    /// Reads the latest `limit` entries. Once a page reaches the entries of `known`, the rest is taken from there.
+    async fn read(
+        &self,
+        http: &Http,
+        mut query: Query,
+        limit: usize,
+        known: &History,
+    ) -> Result<History> {
         let mut all = History::default();
         for _ in 0..MAX_PAGES {
             query.limit = Some((limit - all.changes.len()).min(MAX_LIMIT));
@@ -179,7 +186,7 @@ impl Subject {
             all.next = None;
             all = merge(pages.into_iter().chain([all]));
             query.before = all.next;
-            if all.next.is_none() || all.changes.len() >= limit {
+            if all.next.is_none() || all.changes.len() >= limit || append_known(&mut all, known) {
                 break;
             }
         }
@@ -189,6 +196,16 @@ impl Subject {
         }
         Ok(all)
     }
+}
+
+/// Continues a page with the earlier entries of `known`, if no write lies between the two.
+fn append_known(page: &mut History, known: &History) -> bool {
+    let newest = known.changes.first().map(|change| change.revision);
+    let Some(next) = page.next.filter(|next| Some(*next) <= newest) else { return false };
+    page.changes.extend(known.changes.iter().filter(|change| change.revision < next).cloned());
+    page.next = known.next.map(|earlier| earlier.min(next));
+    page.hidden = page.hidden.max(known.hidden);
+    true
 }
 
 /// Joins pages, as far back as all of them reach.
@@ -220,6 +237,12 @@ mod tests {
         };
         let pages = [page(&[8, 5, 2], None), page(&[9, 8, 4], Some(4))];
         assert_eq!(merge(pages.into_iter()), page(&[9, 8, 5, 4], Some(4)));
+
+        let (known, mut latest) = (page(&[8, 5, 2], None), page(&[12, 10], Some(10)));
+        assert!(!append_known(&mut latest, &known));
+        latest = page(&[12, 8], Some(8));
+        assert!(append_known(&mut latest, &known));
+        assert_eq!(latest, page(&[12, 8, 5, 2], None));
     }
 
     #[test]
