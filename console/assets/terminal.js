@@ -13,6 +13,8 @@ const TOUCH_KEYS = [
   ["↑", { name: "ArrowUp" }], ["→", { name: "ArrowRight" }],
 ];
 const RULER_COLUMNS = 100;
+/** Each new size rewraps the screen and makes programs redraw, so intermediate sizes are not reported. */
+const RESIZE_DELAY_MS = 100;
 const isApple = /Mac|iPhone|iPad/.test(navigator.platform);
 
 /** The key to send, or null if the browser should handle the event, for example by inserting text. */
@@ -50,6 +52,7 @@ class Terminal extends Island {
   #active = element("div", "terminal-active", this.#rows, this.#cursor, this.#input);
   #viewport = element("div", "terminal-viewport", this.#scrollback, this.#active, this.#ruler);
   #size = null;
+  #resizeTimer;
   #wasConnected = false;
 
   get #isConnected() {
@@ -74,7 +77,10 @@ class Terminal extends Island {
     this.#input.addEventListener("input", (event) => event.isComposing || this.#flushInput());
     this.#input.addEventListener("compositionstart", () => this.#input.classList.add("composing"));
     this.#input.addEventListener("compositionend", () => this.#flushInput());
-    new ResizeObserver(() => this.#measure()).observe(this.#viewport);
+    new ResizeObserver(() => {
+      clearTimeout(this.#resizeTimer);
+      this.#resizeTimer = setTimeout(() => this.#measure(), RESIZE_DELAY_MS);
+    }).observe(this.#viewport);
     this.append(this.#viewport, element("div", "terminal-keys", ...TOUCH_KEYS.map((key) => this.#touchKey(...key))));
   }
 
@@ -100,7 +106,10 @@ class Terminal extends Island {
     this.#input.disabled = !this.#isConnected;
     // Without a session, the viewport takes the text area's place, so that the keyboard can scroll it.
     this.#viewport.tabIndex = this.#isConnected ? -1 : 0;
-    if (this.#isConnected && !this.#wasConnected) this.#focus();
+    if (this.#isConnected && !this.#wasConnected) {
+      this.#focus();
+      this.scrollIntoView({ block: "nearest" });
+    }
     this.#wasConnected = this.#isConnected;
   }
 
@@ -111,6 +120,7 @@ class Terminal extends Island {
     const rows = Math.floor(this.#viewport.clientHeight / height);
     if (columns === this.#size?.columns && rows === this.#size?.rows) return;
     this.#size = { columns, rows };
+    this.#scrollToEnd();
     this.send({ ready: this.#size });
   }
 

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_kubectl::client::{Http, query};
 use rkube_kubectl::error::Error;
 use rkube_report::diagnostics::DELETED_POD_PARAMETER;
+use rkube_why::kinds::POD;
 use serde::Serialize;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -83,8 +84,9 @@ pub struct Follower {
     position: Option<Position>,
     /// Whether a response with lines was not read to its end, so that the next one must contain the position.
     is_interrupted: bool,
-    /// The restart count up to which previous instances have been read.
-    restarts: i64,
+    /// The restart count up to which previous instances have been read. `None` after a broken stream, because the
+    /// pod's status may then lack a restart.
+    restarts: Option<i64>,
     reported_exit: Option<Exit>,
     has_problem: bool,
 }
@@ -97,7 +99,7 @@ impl Follower {
             color,
             position: None,
             is_interrupted: false,
-            restarts: 0,
+            restarts: Some(0),
             reported_exit: None,
             has_problem: false,
         }
@@ -125,6 +127,7 @@ impl Follower {
                     delay
                 }
                 Err(Interruption::Failed(error)) => {
+                    self.restarts = self.restarts.filter(|_| self.position.is_none());
                     // The watch is about to report the deletion of a pod that was not found.
                     if !error.is_not_found() || delay > RETRY_DELAY {
                         self.report_problem(Some(error.unprefixed())).await;
@@ -146,14 +149,14 @@ impl Follower {
     /// Reads the container's previous instance if that is new, and then the current one.
     async fn read_instances(&mut self) -> Result<(), Interruption> {
         let is_running = self.target.is_running;
-        if self.target.restarts > self.restarts {
+        if Some(self.target.restarts) > self.restarts {
             match self.read("previous", true).await {
                 Err(Interruption::Failed(error)) if is_unavailable(&error) => {}
                 other => other?,
             }
         }
         // The count also decreases, when a StatefulSet's pod is replaced.
-        self.restarts = self.target.restarts;
+        self.restarts = Some(self.target.restarts);
         if is_running {
             self.report_exit().await;
         }
@@ -180,11 +183,12 @@ impl Follower {
         self.report_problem(None).await;
         let expects_position = self.is_interrupted;
         let (mut splitter, mut seek) = (Splitter::default(), Seek(self.position));
-        let mut allowance = Allowance::default();
+        let (mut allowance, mut is_empty) = (Allowance::default(), true);
         loop {
             let start = Instant::now();
             let Some(piece) = pieces.next().await else { break };
             let piece = piece.map_err(Interruption::Failed)?;
+            is_empty &= piece.is_empty();
             allowance.refill(start.elapsed(), self.shared.share.get());
             for line in splitter.push(&piece) {
                 let bytes = line.text.len() + line.dropped_bytes;
@@ -198,7 +202,7 @@ impl Follower {
         if let Some(line) = splitter.finish() {
             self.forward(line, &mut seek, expects_position).await?;
         }
-        self.is_interrupted = false;
+        self.is_interrupted &= is_empty;
         Ok(())
     }
 
@@ -212,8 +216,7 @@ impl Follower {
         if self.position.is_none() || self.is_interrupted {
             pairs.push(("tailLines", self.shared.share.get().to_string()));
         }
-        let (namespace, pod) = (&self.shared.namespace, &self.target.pod);
-        format!("/api/v1/namespaces/{namespace}/pods/{pod}/log{}", query(&pairs))
+        format!("{}/log{}", POD.path(&self.shared.namespace, &self.target.pod), query(&pairs))
     }
 
     /// Returns whether the line is new.
@@ -368,22 +371,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn log_continues_after_a_broken_stream_during_which_the_container_restarted() {
+    async fn log_continues_after_a_broken_stream_and_a_restart_that_is_reported_late() {
         let restarted = Target { restarts: 1, last_exit: exit(1, 3), ..running() };
         let steps = vec![
-            (
-                "follow=true&tailLines=2",
-                log("1a 2b") + "1970-01-01T00:0" + BREAK,
-                Some(restarted.clone()),
-            ),
+            ("follow=true&tailLines=2", log("1a 2b") + "1970-01-01T00:0" + BREAK, Some(running())),
             (
                 "previous=true&sinceTime=1970-01-01T00%3A00%3A02Z&tailLines=2",
                 log("2b 2c 3d"),
-                Some(restarted),
+                Some(running()),
             ),
-            ("follow=true&sinceTime=1970-01-01T00%3A00%3A03Z", log("4e"), None),
+            ("follow=true&sinceTime=1970-01-01T00%3A00%3A03Z", log("4e"), Some(restarted.clone())),
+            ("previous=true&sinceTime=1970-01-01T00%3A00%3A04Z", String::new(), Some(restarted)),
+            ("follow=true&sinceTime=1970-01-01T00%3A00%3A04Z", log("4e"), None),
         ];
-        let expected = ["1a", "2b", "2c", "3d", "The container exited with code 1.", "4e"];
+        let expected = ["1a", "2b", "2c", "3d", "4e", "The container exited with code 1."];
         assert_eq!(follow(running(), steps).await, expected);
     }
 

@@ -110,7 +110,7 @@ fn render(page: &Page, key: &str, namespace: &str, state: &State, choice: &Choic
             }
             @if !container.is_empty() { (ui::command(page, Command::new(namespace, exec))) }
             div.stack.tight.stream-notices role="status" {
-                (notice(page, namespace, state, &choice.target))
+                (notice(page, namespace, state))
                 @if let Some(obstacle) = &choice.obstacle { (ui::notice(Tone::Neutral, obstacle)) }
             }
             // Nothing after the terminal takes the focus, because Tab goes to the shell.
@@ -134,14 +134,14 @@ fn badge(state: &State) -> Markup {
             let tone = if *code == 0 { Tone::Neutral } else { Tone::Warning };
             ui::badge(tone, format!("The shell exited with code {code}"))
         }
-        State::FailedToStart(_) => ui::badge(Tone::Error, "Failed to connect"),
+        State::FailedToStart(..) => ui::badge(Tone::Error, "Failed to connect"),
         State::Lost(_) => ui::badge(Tone::Error, "Connection lost"),
     }
 }
 
-fn notice(page: &Page, namespace: &str, state: &State, target: &Target) -> Markup {
+fn notice(page: &Page, namespace: &str, state: &State) -> Markup {
     match state {
-        State::FailedToStart(error) if shell::is_missing(error) => {
+        State::FailedToStart(target, error) if shell::is_missing(error) => {
             let container = format!("--target={}", target.container);
             let debug = ["debug", "-it", &target.pod, "--image=busybox", &container];
             html! {
@@ -152,7 +152,7 @@ fn notice(page: &Page, namespace: &str, state: &State, target: &Target) -> Marku
                 (ui::command(page, Command::new(namespace, debug)))
             }
         }
-        State::FailedToStart(error) => {
+        State::FailedToStart(_, error) => {
             ui::notice(Tone::Error, format!("Failed to start a shell: {error}"))
         }
         State::Lost(error) => ui::notice(Tone::Error, format!("The session ended: {error}")),
@@ -197,8 +197,11 @@ mod tests {
         let choice = Choice::new(&page.route, &pods);
         for state in [
             State::Connected { target: choice.target.clone(), warning: Some(MARKUP.into()) },
-            State::FailedToStart(MARKUP.into()),
-            State::FailedToStart("executable file not found in $PATH".into()),
+            State::FailedToStart(choice.target.clone(), MARKUP.into()),
+            State::FailedToStart(
+                choice.target.clone(),
+                "executable file not found in $PATH".into(),
+            ),
             State::Lost(MARKUP.into()),
         ] {
             let html = render(&page, MARKUP, MARKUP, &state, &choice).into_string();

@@ -5,7 +5,7 @@ use super::screen::{Frame, Screen, Size};
 use super::shell::{KEEP_ALIVE_INTERVAL, Shell};
 use crate::route::is_path_segment;
 use crate::source::Feed;
-use rkube_api::uri::escape;
+use rkube_why::kinds::POD;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub enum State {
         warning: Option<String>,
     },
     Exited(u8),
-    FailedToStart(String),
+    FailedToStart(Target, String),
     Lost(String),
 }
 
@@ -87,9 +87,9 @@ impl Session<'_> {
     /// Runs a shell, and returns the state after it.
     async fn connect(&mut self, namespace: &str, target: Target) -> State {
         if !is_path_segment(&target.pod) {
-            return State::FailedToStart(format!("invalid pod name {:?}", target.pod));
+            return State::FailedToStart(target, "the pod's name is invalid".into());
         }
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{}", escape(&target.pod));
+        let path = POD.path(namespace, &target.pod);
         let start = Shell::start(self.feed.http().clone(), path, target.container.clone());
         // A start that was cancelled halfway would leave a shell without its guard.
         let mut start = tokio::task::spawn_local(start);
@@ -101,7 +101,7 @@ impl Session<'_> {
         };
         let shell = match started {
             Ok(shell) => shell,
-            Err(error) => return State::FailedToStart(error),
+            Err(error) => return State::FailedToStart(target, error),
         };
         self.feed.set(State::Connected { target, warning: shell.guard.as_ref().err().cloned() });
         self.relay(shell).await
