@@ -147,7 +147,7 @@ fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
                     @if changes.is_empty() && chosen_events.is_empty() {
                         (ui::empty(icons::CLOCK, "Nothing to show", "Choose a longer range or another filter."))
                     }
-                    ol.entries { @for entry in &entries[shown] { (list.entry(entry)) } }
+                    ol.timeline-entries { @for entry in &entries[shown] { (list.entry(entry)) } }
                     (paging)
                 }
             }
