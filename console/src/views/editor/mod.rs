@@ -266,7 +266,7 @@ mod tests {
         });
         let mut html =
             testing::settled(&page, |page| edit(page, MARKUP, "secret", MARKUP).body).await;
-        assert!(html.contains("data-version=\"sha256:") && !html.contains("s3cret"), "{html}");
+        assert!(html.contains("data-version=\"hmac:") && !html.contains("s3cret"), "{html}");
         let object = ObjectRef { kind: MARKUP.into(), name: MARKUP.into(), ..Default::default() };
         let review = Rc::new(Review { objects: vec![object], ..Review::default() });
         let problems =

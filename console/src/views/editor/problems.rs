@@ -1,5 +1,6 @@
 //! Finds the lines of the editor's text that errors and warnings refer to. No I/O.
 
+use crate::ui::shortened;
 use rkube_api::yaml::{self, Position, YamlError};
 use rkube_kubectl::cmd::error_places::field_errors;
 use rkube_kubectl::error::Error;
@@ -10,7 +11,7 @@ use rkube_why::object::text;
 pub const MAX_TEXT_BYTES: usize = 1 << 20;
 /// What rkubectl calls the text in its messages.
 pub const SOURCE: &str = "STDIN";
-const MAX_MESSAGE_CHARS: usize = 1000;
+const MAX_MESSAGE_BYTES: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
@@ -22,11 +23,7 @@ pub struct Problem {
 
 impl Problem {
     pub fn error(position: Option<Position>, message: &str) -> Self {
-        let message = match message.char_indices().nth(MAX_MESSAGE_CHARS) {
-            Some((end, _)) => format!("{}…", &message[..end]),
-            None => message.to_owned(),
-        };
-        Problem { is_error: true, position, message }
+        Problem { is_error: true, position, message: shortened(message, MAX_MESSAGE_BYTES) }
     }
 
     pub fn warning(position: Option<Position>, message: &str) -> Self {

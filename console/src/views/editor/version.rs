@@ -7,11 +7,14 @@ use super::problems::{self, Problem, SOURCE};
 use crate::plan;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use ring::hmac;
+use ring::rand::SystemRandom;
 use rkube_api::{meta, yaml_text};
 use rkube_kubectl::cmd::undo::without_server_fields;
 use rkube_kubectl::manifest::{self, Manifest};
 use rkube_report::diff::{Diff, HIDDEN, LAST_APPLIED};
 use serde_json::{Map, Value, json};
+use std::sync::LazyLock;
 
 /// The maps that [`editable`] always has, so that a patch removes single keys and keeps those that the text omits.
 const MAPS: [&str; 2] = ["annotations", "labels"];
@@ -53,9 +56,12 @@ pub fn diff(old: &Value, new: &Value) -> Diff {
     if is_secret(old) { plan::without_annotation_values(&diff) } else { diff }
 }
 
+/// The key never leaves this process, so a weak password cannot be guessed from its digest.
 pub fn digest(value: &Value) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, value.to_string().as_bytes());
-    format!("sha256:{}", BASE64_STANDARD.encode(digest))
+    static KEY: LazyLock<hmac::Key> = LazyLock::new(|| {
+        hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).expect("random bytes")
+    });
+    format!("hmac:{}", BASE64_STANDARD.encode(hmac::sign(&KEY, value.to_string().as_bytes())))
 }
 
 /// The part of a server's object that users write. A status update does not change it.
