@@ -10,6 +10,7 @@ mod assets;
 pub mod command;
 pub mod console;
 pub mod diff;
+pub mod events;
 pub mod findings;
 pub mod icons;
 mod launch;

@@ -157,7 +157,7 @@ fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
         html! { a href=(app.id.link(&page.route, "timeline", &[])) { "Show the timeline" } };
     html! {
         (problems(page, app, parts))
-        (ui::panel("Resources", || tree::render(page, app, parts.network()?, &parts.pods)))
+        (ui::panel("Resources", || Ok(tree::render(page, app, parts.network()?, &parts.pods))))
         @if parts.pods.is_ok() { (graphs::render(page, app, pods)) }
         div.columns.app-facts {
             (ui::panel("Details", || Ok(details::render(page, app))))

@@ -11,6 +11,7 @@ use crate::icons::{self, Icon};
 use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
+use crate::views::lists;
 use maud::{Markup, Render, html};
 use rkube_why::object::{counted, joined, list, text};
 use rkube_why::{ObjectRef, kinds};
@@ -33,22 +34,24 @@ pub fn render(
     app: &App,
     network: &Network,
     pods: &Result<Vec<Rc<Pod>>, Missing>,
-) -> Result<Markup, Missing> {
-    if let Err(Missing::Loading) = pods {
-        return Err(Missing::Loading);
-    }
+) -> Markup {
     let tree = Tree { page, app, network, pods: pods.as_deref().unwrap_or_default() };
     let (lanes, paging) = ui::paging(&page.route, app.workloads.len(), LANES_PER_PAGE);
     let failures = network.failures.iter().map(|(_, failure)| failure).chain(pods.as_ref().err());
-    Ok(html! {
+    let without_pods = match pods {
+        Ok(_) => "No pods",
+        Err(Missing::Loading) => "Loading the pods…",
+        Err(Missing::Failed(_)) => "Pods not shown",
+    };
+    html! {
         div.tree-frame {
             ul.tree.with-services[!network.services.is_empty()].with-routes[!network.routes.is_empty()] {
-                @for workload in &app.workloads[lanes] { (tree.lane(workload, pods.is_ok())) }
+                @for workload in &app.workloads[lanes] { (tree.lane(workload, without_pods)) }
             }
-            @for failure in failures { (failure) }
+            @for error in failures.filter_map(Missing::error) { (ui::error(error)) }
             (paging)
         }
-    })
+    }
 }
 
 struct Tree<'a> {
@@ -74,7 +77,7 @@ impl Tree<'_> {
         Card::new(icon, &object.name, Some(self.page.route.link_in("objects", object)))
     }
 
-    fn lane(&self, workload: &Workload, has_pods: bool) -> Markup {
+    fn lane(&self, workload: &Workload, without_pods: &str) -> Markup {
         let services = Vec::from_iter(self.network.services.iter().filter(|s| s.selects(workload)));
         let pods = self.pods.iter().map(Rc::as_ref).filter(|pod| self.app.runs_in(pod, workload));
         let pods = Vec::from_iter(pods);
@@ -100,7 +103,7 @@ impl Tree<'_> {
                     },
                     (_, Some(_)) => ul.tree-out aria-label="Pods" { (self.pod_list(workload, &pods, &used)) },
                     (_, None) => ul.tree-out {
-                        li { (Card::new(icons::POD, if has_pods { "No pods" } else { "Pods not shown" }, None)) }
+                        li { (Card::new(icons::POD, without_pods, None)) }
                     },
                 }
             }
@@ -221,7 +224,7 @@ impl Tree<'_> {
 
     fn link_to_all_pods(&self) -> String {
         let selector = self.app.selector().unwrap_or_default();
-        let params = [("ns", self.app.id.namespace.as_str()), ("selector", selector.as_str())];
+        let params = [("ns", self.app.id.namespace.as_str()), (lists::SELECTOR, selector.as_str())];
         self.page.route.link_with(&["resources", "pods"], &params)
     }
 
