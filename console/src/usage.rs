@@ -1,5 +1,5 @@
-//! The CPU and memory usage of nodes and pods. metrics.k8s.io reports only the present, so the console keeps the samples
-//! that it has seen.
+//! The CPU and memory usage of nodes and pods. metrics.k8s.io reports only the present, so the console keeps the
+//! samples that it has seen.
 
 use crate::page::Page;
 use crate::source::{Loaded, Missing};

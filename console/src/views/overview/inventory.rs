@@ -271,7 +271,8 @@ mod tests {
     #[test]
     fn a_pods_state_names_its_first_fault() {
         let waiting = |reason: &str| json!([{"state": {"waiting": {"reason": reason}}}]);
-        let condition = |kind: &str, status: &str, reason: &str| json!([{"type": kind, "status": status, "reason": reason}]);
+        let condition =
+            |kind, status, why| json!([{"type": kind, "status": status, "reason": why}]);
         let killed = json!([{"state": {"terminated": {"reason": "OOMKilled", "exitCode": 137}}}]);
         for (status, tone, text) in [
             (

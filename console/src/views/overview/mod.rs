@@ -67,13 +67,15 @@ fn verdict(page: &Page, report: &Report, is_settled: bool) -> Markup {
         Some(namespace) => command(namespace, &["why"]),
         None => command("", &["why", "-A"]),
     };
+    let is_denied = report.hidden.iter().any(|hidden| hidden.essential && hidden.error.is_none());
+    let unread = match page.route.namespace() {
+        None if is_denied => {
+            "The user may not read all namespaces. Choose one at the top of the page."
+        }
+        _ => "No problem was found, but some pods, workloads or Services could not be read.",
+    };
     let (tone, icon, title, hint) = match (report.is_conclusive(), is_settled) {
-        (false, _) => (
-            Tone::Warning,
-            icons::WARNING,
-            "The result is inconclusive",
-            "No problem was found, but some pods, workloads or Services could not be read.",
-        ),
+        (false, _) => (Tone::Warning, icons::WARNING, "The result is inconclusive", unread),
         (true, true) => (
             Tone::Ok,
             icons::CHECK,

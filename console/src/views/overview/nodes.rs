@@ -69,11 +69,9 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
         let (range, paging) = ui::paging(&page.route, cards.len(), PAGE_SIZE);
         let shown = &cards[range];
         let tiles = Tiles::of(shown);
-        let waiting = html! {
-            @if let Some(item) = &unscheduled {
-                (card(page, inventory, item, Tiles { per_card: MAX_WAITING_TILES, ..Tiles::of(unscheduled.as_slice()) }))
-            }
-        };
+        let few = Tiles { per_card: MAX_WAITING_TILES, ..Tiles::of(unscheduled.as_slice()) };
+        let waiting =
+            html! { @if let Some(item) = &unscheduled { (card(page, inventory, item, few)) } };
         Ok(html! {
             div.flush {
                 div.nodes-body.stack {
@@ -86,7 +84,7 @@ pub fn panel(page: &Page, inventory: &Inventory) -> Markup {
                             span.muted { "Nodes with problems come first" }
                         }
                     }
-                    // Among few nodes, it comes last so that their cards do not move when it appears.
+                    // The waiting pods come last among few nodes, whose cards would otherwise move.
                     @if is_paged { (waiting) }
                     @if !shown.is_empty() {
                         div.node-cards { @for item in shown { (card(page, inventory, item, tiles)) } }
@@ -177,22 +175,17 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
 }
 
 fn meter(gauge: &Gauge) -> Markup {
-    let amount = gauge.used.or(gauge.requested);
-    let (part, whole) = gauge.share(amount.unwrap_or(0));
-    html! {
-        div {
-            div.meter-text {
-                span { (gauge.name) }
-                span {
-                    @if gauge.used.is_none() && amount.is_some() {
-                        span.meter-legend.requested { span.visually-hidden { "Requested" } }
-                    }
-                    strong { @if amount.is_some() { (part) } @else { "–" } } " / " (whole)
-                }
-            }
-            (gauge.meter())
+    let text = match (gauge.used, gauge.requested) {
+        (Some(used), _) => {
+            let (part, whole) = gauge.share(used);
+            html! { strong { (part) } " / " (whole) }
         }
-    }
+        (None, Some(requested)) => {
+            html! { (format!("{:.0}% requested", gauge.percent(requested))) }
+        }
+        (None, None) => html! { ((gauge.format)(gauge.allocatable)) " allocatable" },
+    };
+    html! { div { div.meter-text { span { (gauge.name) } span { (text) } } (gauge.meter()) } }
 }
 
 /// `url` leads to a list that also has the pods for which there is no tile.
