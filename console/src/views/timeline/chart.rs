@@ -2,9 +2,9 @@
 //!
 //! Positions are percentages, so the server need not know the width.
 
-use super::entries::Event;
 use super::pods::{Phase, Track};
 use super::range::Window;
+use crate::events::Event;
 use crate::route::Route;
 use crate::ui::Tone;
 use jiff::Timestamp;

@@ -3,29 +3,15 @@
 use super::pods::Track;
 use super::range::Window;
 use crate::diff;
+use crate::events::{Event, newest_first};
 use jiff::{SignedDuration, Timestamp};
 use rkube_report::history::{Change, Gap, History, Operation, Origin};
-use rkube_why::ObjectRef;
-use rkube_why::object::{last_seen, number, text};
-use serde_json::Value;
 use std::cmp::Reverse;
 
-const MAX_MESSAGE_CHARS: usize = 400;
 /// Applies to warnings and to other events separately.
 const MAX_EVENTS: usize = 300;
 /// The number of consecutive normal events that share one entry.
 const MAX_RUN: usize = 12;
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Event {
-    /// The last occurrence.
-    pub time: Timestamp,
-    pub object: ObjectRef,
-    pub is_warning: bool,
-    pub reason: String,
-    pub message: String,
-    pub count: i64,
-}
 
 pub enum Entry<'a> {
     Change {
@@ -51,29 +37,6 @@ pub struct Filter {
     pub has_normal_events: bool,
     /// The writes in which a node only renews its conditions.
     pub has_heartbeats: bool,
-}
-
-impl Event {
-    pub fn new(event: Value) -> Option<Event> {
-        let object = &event["involvedObject"];
-        let message = text(&event["message"]).trim();
-        Some(Event {
-            time: last_seen(&event)?,
-            object: ObjectRef {
-                namespace: text(&object["namespace"]).into(),
-                api_version: text(&object["apiVersion"]).into(),
-                kind: text(&object["kind"]).into(),
-                name: text(&object["name"]).into(),
-            },
-            is_warning: event["type"] == "Warning",
-            reason: text(&event["reason"]).into(),
-            message: match message.char_indices().nth(MAX_MESSAGE_CHARS) {
-                Some((end, _)) => format!("{}…", &message[..end]),
-                None => message.into(),
-            },
-            count: number(&event["count"]).max(number(&event["series"]["count"])),
-        })
-    }
 }
 
 impl Filter {
@@ -134,9 +97,7 @@ pub fn collect<'a>(
 ) -> Vec<Entry<'a>> {
     let mut entries = Vec::new();
     for (is_warning, description) in [(true, "warnings"), (false, "normal events")] {
-        let mut chosen = events.to_vec();
-        chosen.retain(|event| event.is_warning == is_warning);
-        chosen.sort_by_key(|event| Reverse(event.time));
+        let chosen = newest_first(events.iter().copied().filter(|e| e.is_warning == is_warning));
         entries.extend(chosen.iter().take(MAX_EVENTS).map(|event| Entry::Events(vec![event])));
         entries.extend(chosen.get(MAX_EVENTS).map(|event| Entry::Limit(event.time, description)));
     }
@@ -211,7 +172,7 @@ mod tests {
     use super::*;
     use Operation::{Create, Delete, Update};
     use rkube_report::diff::Diff;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn at(millisecond: i64) -> Timestamp {
         Timestamp::from_millisecond(millisecond).unwrap()

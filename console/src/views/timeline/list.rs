@@ -1,8 +1,9 @@
 //! The markup of the list of changes and events.
 
-use super::entries::{Entry, Event};
+use super::entries::Entry;
 use super::range::Window;
 use crate::action::{self, Action, Target};
+use crate::events::Event;
 use crate::route::Route;
 use crate::ui::{self, Tone};
 use crate::{diff, icons};
@@ -14,6 +15,8 @@ use rkube_why::object::counted;
 
 /// The text of one change's differences. `rkubectl history` shows the rest.
 const MAX_DIFF_BYTES: usize = 3_000;
+/// A page can have hundreds of events.
+const MAX_MESSAGE_BYTES: usize = 400;
 
 pub struct List<'a> {
     pub route: &'a Route,
@@ -142,7 +145,7 @@ impl List<'_> {
             strong.toned[event.is_warning] { (escape(&event.reason)) } " "
             (self.object(&object.namespace, &object.type_name(), &object.name, object.to_string()))
             @if event.count > 1 { span.muted { " · " (event.count) " times" } }
-            div.entry-message { (event.message) }
+            div.entry-message { (ui::shortened(&event.message, MAX_MESSAGE_BYTES)) }
         }
     }
 

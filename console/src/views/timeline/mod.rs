@@ -15,6 +15,7 @@ mod tests;
 
 use crate::app::App;
 use crate::command::Command;
+use crate::events::Event;
 use crate::icons;
 use crate::page::{Page, View};
 use crate::route::{NO_NAMESPACE, Route};
@@ -22,7 +23,7 @@ use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
 use crate::watch::Objects;
 use chart::Chart;
-use entries::{Entry, Event};
+use entries::Entry;
 use jiff::Timestamp;
 use list::List;
 use maud::{Markup, html};
