@@ -1,5 +1,7 @@
 // Colors YAML one line at a time. This is an approximation: the server parses the text.
 
+import { Island } from "./island.js";
+
 /** Longer lines are data, such as base64. */
 const MAX_COLORED_CHARS = 500;
 const QUOTED = String.raw`"(?:[^"\\]|\\.)*"|'[^']*'`;
@@ -37,3 +39,15 @@ export function blockLines(lines) {
     return false;
   });
 }
+
+/** Shows the YAML in its attribute `data-text`. */
+class YamlText extends Island {
+  updated() {
+    if (this.textContent === this.dataset.text) return;
+    const lines = this.dataset.text.split("\n").slice(0, -1);
+    const isInBlock = blockLines(lines);
+    this.replaceChildren(...lines.map((line, at) => span("", ...(isInBlock[at] ? [line] : colorLine(line)), "\n")));
+  }
+}
+
+customElements.define("yaml-text", YamlText);

@@ -20,6 +20,7 @@ pub mod page;
 mod peer;
 pub mod plan;
 pub mod route;
+pub mod secret;
 mod server;
 pub mod source;
 mod tab;

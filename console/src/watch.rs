@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The size of one response, which bounds the memory that a list needs.
 const PAGE_ITEMS: usize = 500;
+/// How many objects are decoded before other tasks may run.
+const BATCH_ITEMS: usize = 25;
 /// The interval for a resource that the user may read but not watch.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Prevents a busy loop if the server closes each watch immediately.
@@ -57,6 +59,22 @@ impl<T> Default for Objects<T> {
 impl<T> Objects<T> {
     pub fn iter(&self) -> impl Iterator<Item = &T> + Clone {
         self.items.values()
+    }
+
+    async fn decode<S: DeserializeOwned>(
+        &mut self,
+        items: &[&RawValue],
+        project: &impl Fn(S) -> Option<T>,
+    ) -> Result<()> {
+        for batch in items.chunks(BATCH_ITEMS) {
+            for item in batch {
+                let identity: Identity = serde_json::from_str(item.get()).map_err(invalid)?;
+                let kept = project(serde_json::from_str(item.get()).map_err(invalid)?);
+                self.items.extend(kept.map(|kept| (identity.key(), kept)));
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 }
 
@@ -223,28 +241,33 @@ impl Request {
         feed: &Feed<Objects<T>>,
         project: &impl Fn(S) -> Option<T>,
     ) -> Result<String> {
-        let mut objects = Objects::default();
-        let mut path = format!("{}limit={PAGE_ITEMS}", self.prefix);
+        let fetch = async |token: &str| {
+            let from = if token.is_empty() { "" } else { "&continue=" };
+            let path = format!("{}limit={PAGE_ITEMS}{from}{}", self.prefix, escape(token));
+            feed.http().bytes(Method::GET, &path, self.accept, JSON, Vec::new()).await
+        };
+        let (mut objects, mut body) = (Objects::default(), fetch("").await?);
         loop {
-            let body = feed.http().bytes(Method::GET, &path, self.accept, JSON, Vec::new()).await?;
             let chunk: Chunk = serde_json::from_slice(&body).map_err(invalid)?;
+            let ListMetadata { resource_version, r#continue: token } = chunk.metadata;
             if let Some(columns) = chunk.column_definitions.filter(|columns| !columns.is_empty()) {
                 objects.columns = columns;
             }
-            for item in chunk.items.into_iter().flatten() {
-                let identity: Identity = serde_json::from_str(item.get()).map_err(invalid)?;
-                let kept = project(serde_json::from_str(item.get()).map_err(invalid)?);
-                objects.items.extend(kept.map(|kept| (identity.key(), kept)));
-            }
-            if chunk.metadata.r#continue.is_empty() {
+            let items = chunk.items.unwrap_or_default();
+            if token.is_empty() {
+                objects.decode(&items, project).await?;
                 feed.set(objects);
-                return Ok(chunk.metadata.resource_version);
+                return Ok(resource_version);
             }
-            if self.accept == TABLE && feed.get().is_err() {
-                feed.set(Objects { is_partial: true, ..objects.clone() });
-            }
-            let token = escape(&chunk.metadata.r#continue);
-            path = format!("{}limit={PAGE_ITEMS}&continue={token}", self.prefix);
+            let decoding = async {
+                objects.decode(&items, project).await?;
+                if self.accept == TABLE && feed.get().is_err() {
+                    feed.set(Objects { is_partial: true, ..objects.clone() });
+                }
+                Ok(())
+            };
+            // The server prepares the next page meanwhile.
+            body = futures::future::try_join(fetch(&token), decoding).await?.0;
         }
     }
 

@@ -139,3 +139,32 @@ async fn source_stops_when_a_render_does_not_read_it() {
     };
     LocalSet::new().run_until(stopping).await;
 }
+
+#[tokio::test]
+async fn table_shows_its_first_page_early_and_follows_new_columns() {
+    let table = |column: &str, name: &str, next: &str| {
+        json!({
+            "kind": "Table", "apiVersion": "meta.k8s.io/v1",
+            "metadata": {"resourceVersion": "1", "continue": next},
+            "columnDefinitions": [{"name": column}], "rows": [{"object": pod(name, "1")}],
+        })
+    };
+    let changed = vec![
+        ("limit=", vec![table("Old", "a", "x")]),
+        ("continue=x", vec![table("Old", "b", "")]),
+        ("watch=true", vec![event("ADDED", table("New", "c", ""))]),
+        ("limit=", vec![table("New", "c", "")]),
+    ];
+    let incomplete = changed[..1].to_vec();
+    for (script, expected) in
+        [(incomplete, &["1 Old, partial"][..]), (changed, &["2 Old", "1 New"])]
+    {
+        let page = page(script);
+        let state = || {
+            let rows = page.table("/api/v1/pods", |_: Value| Some(()))?;
+            let partial = if rows.is_partial { ", partial" } else { "" };
+            Ok(format!("{} {}{partial}", rows.items.len(), rows.columns[0].name).into())
+        };
+        expect_states(&page, state, expected).await;
+    }
+}

@@ -11,7 +11,7 @@ mod version;
 use crate::page::{Page, View};
 use crate::source::Missing;
 use crate::ui::{self, Tone};
-use crate::{diff, icons, plan};
+use crate::{diff, icons, plan, secret};
 use maud::{Markup, Render, html};
 use problems::{MAX_TEXT_BYTES, Problem};
 use review::Review;
@@ -98,13 +98,13 @@ impl<'a> Editor<'a> {
         let is_masked = draft.text.contains(HIDDEN);
         let tools = html! {
             span.grow.muted {
-                @if version::is_secret(base) {
+                @if secret::is_secret(base) {
                     "Values in " code { "data" } " are base64. Add " code { "stringData" } " to set plain text."
                 } @else {
                     "The status and the server's metadata are left out."
                 }
             }
-            @if version::has_masked_fields(base) {
+            @if !secret::masked_fields(base).is_empty() {
                 button.small type="button" data-editor=(if is_masked { "reveal" } else { "mask" }) {
                     (icons::LOCK) @if is_masked { "Show values" } @else { "Hide values" }
                 }

@@ -5,6 +5,7 @@
 
 use super::problems::{self, Problem, SOURCE};
 use crate::plan;
+use crate::secret::{is_secret, map_masked, masked, masked_fields};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
@@ -18,37 +19,8 @@ use std::sync::LazyLock;
 
 /// The maps that [`editable`] always has, so that a patch removes single keys and keeps those that the text omits.
 const MAPS: [&str; 2] = ["annotations", "labels"];
-/// The maps of a Secret whose values are masked. Some tools copy the whole object into an annotation.
-const MASKED: [&[&str]; 2] = [&["data"], &["metadata", "annotations"]];
 const IDENTITY: [&[&str]; 4] =
     [&["apiVersion"], &["kind"], &["metadata", "name"], &["metadata", "namespace"]];
-
-pub fn is_secret(object: &Value) -> bool {
-    object["apiVersion"] == "v1" && object["kind"] == "Secret"
-}
-
-/// The path and the value of each masked field. Only a Secret has any.
-fn masked_fields(object: &Value) -> Vec<(Vec<&str>, &Value)> {
-    let fields_of = |path: &'static [&'static str]| {
-        let map = meta::at(object, path).and_then(Value::as_object).into_iter().flatten();
-        map.map(move |(key, value)| ([path, &[key.as_str()]].concat(), value))
-    };
-    MASKED.into_iter().filter(|_| is_secret(object)).flat_map(fields_of).collect()
-}
-
-/// Copies an object, with what `replace` returns for each masked field.
-fn map_masked(object: &Value, replace: impl Fn(&[&str], &Value) -> Value) -> Value {
-    let mut copy = object.clone();
-    for (path, value) in masked_fields(object) {
-        *meta::at_mut(&mut copy, &path).expect("the copy has the same fields") =
-            replace(&path, value);
-    }
-    copy
-}
-
-pub fn has_masked_fields(object: &Value) -> bool {
-    !masked_fields(object).is_empty()
-}
 
 /// The differences between two versions, without masked values.
 pub fn diff(old: &Value, new: &Value) -> Diff {
@@ -75,7 +47,7 @@ pub fn editable(object: &Value) -> Value {
 
 /// The YAML of a version from [`editable`].
 pub fn text(version: &Value) -> String {
-    let mut shown = map_masked(version, |_, _| HIDDEN.into());
+    let mut shown = masked(version);
     if let Some(metadata) = shown["metadata"].as_object_mut() {
         metadata.retain(|_, value| !value.as_object().is_some_and(Map::is_empty));
     }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 /// The groups that most users look for. The others follow in alphabetical order.
 const FIRST_GROUPS: [&str; 4] = ["", "apps", "batch", "networking.k8s.io"];
+const PAGE_GROUPS: usize = 60;
 
 pub fn index(page: &Page) -> View {
     let route = &page.route;
@@ -36,14 +37,16 @@ fn groups(route: &Route, resources: &[ApiResource]) -> Markup {
         let hint = html! { a href=(route.with(&[(FILTER, "")])) { "Show all kinds" } };
         return ui::empty(icons::SEARCH, "No kind matches the filter", hint);
     }
+    let (range, paging) = ui::paging(route, groups.len(), PAGE_GROUPS);
     html! {
         div.kinds {
-            @for ((_, group), kinds) in groups {
+            @for ((_, group), kinds) in groups.into_iter().take(range.end).skip(range.start) {
                 (ui::panel(if group.is_empty() { "core" } else { group }, || Ok(html! {
                     ul.flush { @for resource in kinds.values() { (kind(route, resource)) } }
                 })))
             }
         }
+        (paging)
     }
 }
 

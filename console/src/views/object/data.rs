@@ -17,14 +17,10 @@ pub fn config_map(route: &Route, object: &Value) -> Markup {
     let all =
         Vec::from_iter(texts.chain(of("binaryData").map(|(key, value)| (key, text(value), true))));
     let (range, paging) = ui::paging(route, all.len(), PAGE_KEYS);
-    let entries = all[range].iter().map(|(key, content, is_binary)| match is_binary {
-        true => entry(key, "binary, in base64", html! {}, value(key, content, MAX_CONFIG_BYTES)),
-        false => entry(
-            key,
-            &counted(content.len(), "byte"),
-            html! {},
-            value(key, content, MAX_CONFIG_BYTES),
-        ),
+    let entries = all[range].iter().map(|(key, content, is_binary)| {
+        let note =
+            if *is_binary { "binary, in base64".into() } else { counted(content.len(), "byte") };
+        entry(key, &note, html! {}, value(key, content, MAX_CONFIG_BYTES))
     });
     panel(entries.collect(), paging)
 }

@@ -3,7 +3,7 @@
 mod data;
 mod describe;
 mod events;
-pub mod secret;
+mod reveal;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -17,7 +17,7 @@ use crate::command::Command;
 use crate::page::{Page, View};
 use crate::route::{NO_NAMESPACE, Route};
 use crate::source::Missing;
-use crate::{icons, ui, watch};
+use crate::{icons, secret, ui, watch};
 use maud::{Markup, html};
 use rkube_kubectl::discovery::ApiResource;
 use rkube_kubectl::error::Error;
@@ -82,7 +82,7 @@ fn content(
             html! { (ui::header(context, name, html! {})) (ui::empty(icons::SEARCH, &title, hint)) },
         );
     };
-    let masked = secret::is_secret(resource).then(|| secret::masked(original));
+    let masked = secret::is_secret(original).then(|| secret::masked(original));
     let object = masked.as_ref().unwrap_or(original);
     let subject = Subject { resource, namespace, name, object, row };
     let tab = match page.route.param(TAB) {
@@ -131,21 +131,12 @@ impl Subject<'_> {
     }
 }
 
-/// A table that the keyboard can scroll sideways.
-fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
-    html! {
-        div.table.list tabindex="0" role="group" aria-label=(label) {
-            table { thead { tr { @for heading in headings { th scope="col" { (heading) } } } } tbody { (rows) } }
-        }
-    }
-}
-
 fn tabs(route: &Route, subject: &Subject, current: &str) -> Markup {
     let own = |icon, label, tab| {
         (icon, label, route.link_with(&route.segments(), &[(TAB, tab)]), tab == current)
     };
     let mut tabs = vec![own(icons::INFO, "Summary", ""), own(icons::CONFIG, "YAML", "yaml")];
-    if !secret::is_secret(subject.resource) {
+    if !secret::is_secret(subject.object) {
         tabs.push(own(icons::LIST, "Describe", "describe"));
     }
     if !subject.uid().is_empty() {

@@ -1,19 +1,19 @@
 //! The first tab of an object: problems, details, conditions, contents and events.
 
-use super::{Subject, data, events, secret, table};
+use super::{Subject, data, events, reveal};
 use crate::app::AppId;
 use crate::page::Page;
 use crate::route::Route;
 use crate::ui::{self, Tone};
 use crate::views::lists::{self, Table};
-use crate::{findings, icons};
+use crate::{findings, icons, secret};
 use maud::{Markup, html};
 use rkube_kubectl::client::query;
+use rkube_report::diff::LAST_APPLIED;
 use rkube_why::ObjectRef;
 use rkube_why::object::{list, text, time};
 use serde_json::Value;
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The limits of labels, annotations and conditions. The YAML has the rest.
 const MAX_ITEMS: usize = 50;
 const MAX_TEXT_BYTES: usize = 500;
@@ -22,14 +22,14 @@ const MAX_TEXT_BYTES: usize = 500;
 pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
     let (route, object) = (&page.route, subject.object);
     let conditions = list(&object["status"]["conditions"]);
-    let is_secret = secret::is_secret(subject.resource);
+    let is_secret = secret::is_secret(object);
     html! {
         @if !is_secret { (problems(page, subject)) }
         div.columns {
             (ui::panel("Details", || Ok(details(route, subject))))
             (ui::panel("Metadata", || Ok(metadata(route, subject))))
         }
-        @if is_secret { (secret::panel(page, subject, original)) }
+        @if is_secret { (reveal::panel(page, subject, original)) }
         @if subject.is("ConfigMap") { (data::config_map(route, object)) }
         @if !conditions.is_empty() { (ui::panel("Conditions", || Ok(condition_table(conditions)))) }
         @if subject.is("Node") { (pods(page, subject.name)) }
@@ -39,8 +39,8 @@ pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
 
 /// What `rkubectl why` finds, or nothing.
 fn problems(page: &Page, subject: &Subject) -> Markup {
-    // Objects without a UID, such as metrics, are computed on request.
-    if subject.uid().is_empty() {
+    // Objects that cannot be watched, such as metrics, are computed on request and have no faults.
+    if !lists::supports(subject.resource, "watch") {
         return html! {};
     }
     let revision = text(&subject.object["metadata"]["resourceVersion"]);
@@ -133,7 +133,12 @@ fn condition_table(conditions: &[Value]) -> Markup {
         }
         @if conditions.len() > MAX_ITEMS { tr { td colspan="5" { (more(conditions.len() - MAX_ITEMS)) } } }
     };
-    table("Table of conditions", &["Type", "Status", "Changed", "Reason", "Message"], rows)
+    let headings = ["Type", "Status", "Changed", "Reason", "Message"];
+    html! {
+        div.table.list.conditions tabindex="0" role="group" aria-label="Table of conditions" {
+            table { thead { tr { @for heading in headings { th scope="col" { (heading) } } } } tbody { (rows) } }
+        }
+    }
 }
 
 /// Only a condition's name indicates whether it should be true.

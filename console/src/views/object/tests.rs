@@ -61,13 +61,13 @@ async fn message_reveals_one_key_until_it_is_hidden() {
         render(&page).into_string()
     };
     let steps = async {
-        let html = render_after(json!({"reveal": {"data": "other"}})).await;
+        let html = render_after(json!({"reveal": "data.other"})).await;
         assert!(
             html.contains("&lt;img") && !html.contains("<img") && !html.contains(PASSWORD),
             "{html}"
         );
-        assert!(render_after(json!({"reveal": {"data": "password"}})).await.contains(PASSWORD));
-        assert!(!render_after(json!({"hide": {"data": "password"}})).await.contains(PASSWORD));
+        assert!(render_after(json!({"reveal": "data.password"})).await.contains(PASSWORD));
+        assert!(!render_after(json!({"hide": "data.password"})).await.contains(PASSWORD));
     };
     let steps = tokio::time::timeout(Duration::from_secs(60), steps);
     tokio::task::LocalSet::new().run_until(steps).await.unwrap();
