@@ -19,14 +19,14 @@ const CONTROLS: &str = "button checkbox combobox DisclosureTriangle link listbox
     spinbutton switch tab textbox";
 
 /// Scrolls to an element and returns its center, or null while a click there would not reach it.
-const CLICK_TARGET: &str = "function () {
+const CLICK_TARGET: &str = "(() => {
     this.scrollIntoView({block: 'center', inline: 'nearest', behavior: 'instant'});
     const box = this.getClientRects()[0];
     if (!box || this.disabled) return null;
     const [x, y] = [box.x + box.width / 2, box.y + box.height / 2];
     const hit = document.elementFromPoint(x, y);
     return this.contains(hit) || [...this.labels ?? []].some(label => label.contains(hit)) ? {x, y} : null;
-}";
+})()";
 
 /// A Chromium process with a new profile and one tab.
 pub struct Browser {
@@ -182,6 +182,11 @@ impl Browser {
         Locator { browser: self, path: Vec::new() }
     }
 
+    /// The page's main content.
+    pub fn main(&self) -> Locator<'_> {
+        self.find("main", "")
+    }
+
     /// See [`Locator::find`].
     pub fn find(&self, role: &str, name: &str) -> Locator<'_> {
         self.page().find(role, name)
@@ -218,11 +223,15 @@ impl Browser {
         let is_unnamed_control = |node: &&Value| {
             CONTROLS.split(' ').any(|role| node["role"]["value"] == role)
                 && node["ignored"] == false
-                && string(&node["name"]["value"]).trim().is_empty()
+                && name_of(node).is_empty()
         };
-        let markup = |node| self.call_on(node, "function () { return this.outerHTML }");
+        let markup = |node| self.eval_on(&self.element_of(node)?, "this.outerHTML", true);
         let nodes = tree["nodes"].as_array().expect("nodes").iter();
-        nodes.filter(is_unnamed_control).filter_map(markup).map(|html| string(&html)).collect()
+        nodes
+            .filter(is_unnamed_control)
+            .filter_map(markup)
+            .map(|html| string(&html["value"]))
+            .collect()
     }
 
     /// Returns the exceptions and policy violations so far, for a test that expects them.
@@ -238,16 +247,19 @@ impl Browser {
         assert!(errors.is_empty(), "errors in {}:\n{}", self.url(), errors.join("\n"));
     }
 
-    /// Calls a JavaScript function with the element of an accessibility node as `this`.
-    fn call_on(&self, node: &Value, function: &str) -> Option<Value> {
+    /// The ID of an accessibility node's element.
+    fn element_of(&self, node: &Value) -> Option<Value> {
         let node = json!({"backendNodeId": node["backendDOMNodeId"]});
-        let element = self.try_call("DOM.resolveNode", node).ok()?;
-        let call = json!({
-            "objectId": element["object"]["objectId"], "functionDeclaration": function, "returnByValue": true,
-        });
+        Some(self.try_call("DOM.resolveNode", node).ok()?["object"]["objectId"].take())
+    }
+
+    /// Evaluates an expression with an element as `this`. The result has a `value` or an `objectId`.
+    fn eval_on(&self, element: &Value, expression: &str, by_value: bool) -> Option<Value> {
+        let function = format!("function () {{ return {expression} }}");
+        let call = json!({"objectId": element, "functionDeclaration": function, "returnByValue": by_value});
         let mut response = self.try_call("Runtime.callFunctionOn", call).ok()?;
-        assert!(response["exceptionDetails"].is_null(), "{function}: {response}");
-        Some(response["result"]["value"].take()).filter(|value| !value.is_null())
+        assert!(response["exceptionDetails"].is_null(), "{expression}: {response}");
+        Some(response["result"].take())
     }
 }
 
@@ -264,43 +276,67 @@ impl Drop for Browser {
 #[derive(Clone)]
 pub struct Locator<'a> {
     browser: &'a Browser,
-    /// The role and name of the element, after those of its ancestors.
-    path: Vec<(String, String)>,
+    /// The steps from the document to the element.
+    path: Vec<Step>,
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Role { role: String, name: String },
+    Text { selector: String, text: String },
 }
 
 impl Locator<'_> {
     /// The first descendant with an ARIA role and this accessible name, or else with a name that contains it.
     pub fn find(&self, role: &str, name: &str) -> Self {
-        let mut descendant = self.clone();
-        descendant.path.push((role.into(), name.into()));
-        descendant
+        self.then(Step::Role { role: role.into(), name: name.into() })
     }
 
-    fn node(&self) -> Option<Value> {
-        let document = self.browser.try_call("DOM.getDocument", json!({"depth": 0})).ok()?;
-        let root = json!({"backendDOMNodeId": document["root"]["backendNodeId"]});
-        self.path.iter().try_fold(root, |parent, (role, name)| {
-            let query = json!({"backendNodeId": parent["backendDOMNodeId"], "role": role});
-            let found = self.browser.try_call("Accessibility.queryAXTree", query).ok()?;
-            let nodes = found["nodes"].as_array()?.iter().filter(|node| node["ignored"] == false);
-            let name_of = |node: &Value| string(&node["name"]["value"]);
-            let matches = nodes.filter(|node| name_of(node).contains(name));
-            matches.min_by_key(|node| name_of(node).trim() != name).cloned()
+    /// The first descendant that matches a CSS selector and shows `text`, for elements that have no name.
+    pub fn with_text(&self, selector: &str, text: &str) -> Self {
+        self.then(Step::Text { selector: selector.into(), text: text.into() })
+    }
+
+    fn then(&self, step: Step) -> Self {
+        Locator { browser: self.browser, path: [&self.path[..], &[step]].concat() }
+    }
+
+    /// The protocol's ID of the element.
+    fn element(&self) -> Option<Value> {
+        let browser = self.browser;
+        let document =
+            browser.try_call("Runtime.evaluate", json!({"expression": "document"})).ok()?;
+        self.path.iter().try_fold(document["result"]["objectId"].clone(), |parent, step| match step {
+            Step::Role { role, name } => {
+                let query = json!({"objectId": parent, "role": role});
+                let found = browser.try_call("Accessibility.queryAXTree", query).ok()?;
+                let nodes = found["nodes"].as_array()?.iter().filter(|node| node["ignored"] == false);
+                let matches = nodes.filter(|node| name_of(node).contains(name));
+                browser.element_of(matches.min_by_key(|node| name_of(node) != name)?)
+            }
+            Step::Text { selector, text } => {
+                let search = format!(
+                    "[...this.querySelectorAll({selector:?})].find(found => found.innerText.includes({text:?}))"
+                );
+                browser.eval_on(&parent, &search, false)?.get("objectId").cloned()
+            }
         })
     }
 
     /// Evaluates a JavaScript expression with the element as `this`. Returns `None` for null or without an element.
     pub fn eval(&self, expression: &str) -> Option<Value> {
-        self.browser.call_on(&self.node()?, &format!("function () {{ return {expression} }}"))
+        let value = self.browser.eval_on(&self.element()?, expression, true)?["value"].take();
+        (!value.is_null()).then_some(value)
     }
 
     pub fn exists(&self) -> bool {
-        self.node().is_some()
+        self.element().is_some()
     }
 
     /// The rendered text, or the value of a field.
     pub fn text(&self) -> Option<String> {
-        self.eval("this.value ?? (this.body ?? this).innerText").as_ref().map(string)
+        let text = "this.matches?.('input, textarea') ? this.value : (this.body ?? this).innerText";
+        self.eval(text).as_ref().map(string)
     }
 
     /// Waits until the element exists and its text satisfies `condition`, and returns the text.
@@ -326,9 +362,9 @@ impl Locator<'_> {
     /// Waits until the element is enabled and not covered by another, and clicks it.
     #[track_caller]
     pub fn click(&self) {
-        let point = self.browser.wait(&format!("{:?} can be clicked", self.path), || {
-            self.browser.call_on(&self.node()?, CLICK_TARGET)
-        });
+        let point = self
+            .browser
+            .wait(&format!("{:?} can be clicked", self.path), || self.eval(CLICK_TARGET));
         for kind in ["mousePressed", "mouseReleased"] {
             let event = json!({"type": kind, "x": point["x"], "y": point["y"], "button": "left", "clickCount": 1});
             self.browser.call("Input.dispatchMouseEvent", event);
@@ -364,6 +400,11 @@ fn error_in(event: &Value) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// The accessible name of a node.
+fn name_of(node: &Value) -> &str {
+    node["name"]["value"].as_str().unwrap_or_default().trim()
 }
 
 fn string(value: &Value) -> String {

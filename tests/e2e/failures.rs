@@ -2,6 +2,7 @@
 
 use crate::Test;
 use crate::cluster::Cluster;
+use crate::console::Overview;
 use crate::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
@@ -85,31 +86,38 @@ fn killed_node(cluster: &Cluster) {
     let namespace = cluster.namespace("node");
     let ns = namespace.name.as_str();
     start(cluster, ns, "3");
+    let node = cluster.get(&["-n", ns, "pods"], "{.items[0].spec.nodeName}");
+    let node = node.as_str();
+    let overview = Overview::open(cluster, ns);
+    overview.shows_node(node, "Ready");
+    overview.shows_pods("pods run on the node", |nodes| nodes.contains(&node));
     // An immediate restart looks like a brief outage.
-    cluster.node("kill", "node-3");
-    cluster.node("start", "node-3");
-    cluster.node("kill", "node-3");
+    cluster.node("kill", node);
+    cluster.node("start", node);
+    cluster.node("kill", node);
     eventually("NotReady", 60, || {
         let path = "{.status.conditions[?(@.type=='Ready')].status}";
-        (cluster.get(&["node", "node-3"], path) == "Unknown").then_some(())
+        (cluster.get(&["node", node], path) == "Unknown").then_some(())
     });
     eventually("three run elsewhere", 90, || {
         let path = "{range .items[?(@.status.phase=='Running')]}{.spec.nodeName} {end}";
         let nodes = cluster.get(&["-n", ns, "pods"], path);
-        let elsewhere = nodes.split_whitespace().filter(|n| *n != "node-3").count();
+        let elsewhere = nodes.split_whitespace().filter(|n| *n != node).count();
         (elsewhere == 3).then_some(())
     });
-    cluster.node("start", "node-3");
+    overview.shows_node(node, "Unreachable");
+    overview.shows_pods("the pods have moved", |nodes| nodes.len() == 3 && !nodes.contains(&node));
+    cluster.node("start", node);
     eventually("Ready again, without taints", 60, || {
-        let ready =
-            cluster.get(&["node", "node-3"], "{.status.conditions[?(@.type=='Ready')].status}");
-        let taints = cluster.get(&["node", "node-3"], "{.spec.taints}");
+        let ready = cluster.get(&["node", node], "{.status.conditions[?(@.type=='Ready')].status}");
+        let taints = cluster.get(&["node", node], "{.spec.taints}");
         (ready == "True" && taints.is_empty()).then_some(())
     });
     eventually("nothing runs twice", 60, || {
         let names = cluster.get(&["-n", ns, "pods"], "{.items[*].metadata.name}");
         (names.split_whitespace().count() == 3).then_some(())
     });
+    overview.shows_node(node, "Ready");
 }
 
 fn all_killed(cluster: &Cluster) {

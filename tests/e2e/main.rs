@@ -11,6 +11,7 @@ mod cleanup;
 mod clients;
 mod compose;
 mod compose_commands;
+mod console;
 mod containers;
 mod control_plane;
 mod csi;
@@ -136,6 +137,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("gateway", gateway::TESTS),
         ("why", why::TESTS),
         ("browser", browser::TESTS),
+        ("console", console::TESTS),
         ("ingress_load", ingress_load::TESTS),
         ("compose_commands", compose_commands::TESTS),
         ("hosts", hosts::TESTS),
