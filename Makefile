@@ -16,8 +16,8 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, and a fake clock.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime
-# The baselines that the benchmarks compare against, and a load generator.
-BENCH_NEEDED := buildah:buildah etcd:etcd-server haproxy:haproxy wrk:wrk
+# The baselines that the benchmarks compare against, a browser and a load generator.
+BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \

@@ -1,7 +1,7 @@
 //! Benchmark of `rkubectl build`, compared with buildah on the same Dockerfile and context, and of how a build scales
 //! with its context. Each time is the wall-clock time of the whole command.
 
-use crate::process::{median, memory_mb, rkube};
+use crate::process::{median, memory_mb, rkubectl_path};
 use crate::up::Up;
 use crate::{Measurement, Target};
 use rand::rngs::SmallRng;
@@ -65,7 +65,7 @@ pub fn all() -> Vec<Measurement> {
 
     let digests = dir.path().join("cache");
     let rkubectl = |args: &[&str]| {
-        let mut command = Command::new(Path::new(rkube()).with_file_name("rkubectl"));
+        let mut command = Command::new(rkubectl_path());
         command.env("KUBECONFIG", up.kubeconfig()).env("XDG_CACHE_HOME", &digests).args(args);
         command
     };

@@ -3,15 +3,14 @@
 use crate::connection::{Connection, Credentials};
 use crate::large::deployment;
 use crate::load::over;
-use crate::process::{Server, block_on, cpu_all_us, load, median, memory_mb, rkube};
+use crate::process::{Server, block_on, cpu_all_us, load, median, memory_mb, rkubectl_path};
 use crate::scale::HollowNodes;
 use crate::{Measurement, Target};
 use serde_json::{Value, json};
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const NODES: usize = 200;
+pub const NODES: usize = 200;
 /// All Deployments are in one namespace, which is the worst case for a command that lists a namespace.
 const DEPLOYMENTS: usize = 1000;
 const REPLICAS: u32 = 10;
@@ -77,7 +76,7 @@ pub fn commands() -> Vec<Measurement> {
 }
 
 /// Creates the Deployments, and waits until all their pods are available.
-async fn fill(server: &Server) {
+pub async fn fill(server: &Server) {
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let create = async |connection: &mut Connection, index: usize| {
         connection.create(COLLECTION, deployment(index, REPLICAS).to_string().into()).await;
@@ -96,9 +95,9 @@ async fn fill(server: &Server) {
     }
 }
 
-/// Runs the rkubectl beside the server's binary, checks its exit code, and returns its stdout.
+/// Runs rkubectl, checks its exit code, and returns its stdout.
 fn rkubectl(server: &Server, line: &str, code: i32) -> String {
-    let output = Command::new(Path::new(rkube()).with_file_name("rkubectl"))
+    let output = Command::new(rkubectl_path())
         .args(line.split(' '))
         .env("KUBECONFIG", server.kubeconfig())
         .current_dir(server.dir.path())

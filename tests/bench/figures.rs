@@ -10,6 +10,7 @@
 mod api;
 mod builds;
 mod connection;
+mod console;
 mod cri;
 mod dns;
 mod explain;
@@ -114,6 +115,7 @@ const GROUPS: &[Group] = &[
     group("workloads-ended", false, || show(workloads::finished_jobs())),
     group("explain", false, || show(explain::commands())),
     group("history", false, || show(explain::write_cost())),
+    group("console", true, || show(console::all())),
     group("scheduler", false, || show(scheduler::alone::decisions())),
     group("scheduler-api", false, || show(scheduler::through_api::bound())),
     group("kv-puts", false, kv::puts),

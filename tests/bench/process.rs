@@ -19,6 +19,11 @@ pub fn rkube() -> &'static str {
     OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_rkube"))
 }
 
+/// The rkubectl beside [`rkube`].
+pub fn rkubectl_path() -> PathBuf {
+    Path::new(rkube()).with_file_name("rkubectl")
+}
+
 impl Server {
     /// Starts a server and waits until it is ready. Also returns the startup time.
     pub fn start() -> (Self, Duration) {
