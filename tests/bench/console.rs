@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const ROUNDS: usize = 7;
 const CHANGES: usize = 21;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+/// Shorter than the driver's timeout for a call.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(50);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// JavaScript conditions.
@@ -48,9 +50,18 @@ fn milliseconds(began: Instant) -> f64 {
 
 /// Waits for the first frame in which `condition` is true.
 fn wait_for_frame(browser: &Browser, condition: &str) {
-    browser.eval(&format!(
-        "(async () => {{ do await new Promise(requestAnimationFrame); while (!({condition})); }})()"
+    let is_met = browser.eval(&format!(
+        "(async deadline => {{
+            do await new Promise(requestAnimationFrame); while (!({condition}) && Date.now() < deadline);
+            return Date.now() < deadline;
+        }})(Date.now() + {})",
+        FRAME_TIMEOUT.as_millis()
     ));
+    assert!(
+        is_met == true,
+        "not within {FRAME_TIMEOUT:?}: {condition}\n{:?}",
+        browser.main().text()
+    );
 }
 
 /// Loads a URL, and returns the time until each of the conditions is true.
