@@ -118,9 +118,9 @@ fn large_cluster(server: &Server, browser: &Browser) -> Vec<Measurement> {
     let [why, why_memory] = medians(|| run(server, "why -A"));
     let console = start(server);
     let idle = memory_mb(console.pid(), "VmHWM:");
-    load(browser, &console.link, [VIEW_IS_COMPLETE]);
+    let [overview] = load(browser, &console.link, [VIEW_IS_COMPLETE]);
     let open = |path: &str| medians(|| load(browser, &console.url(path), [VIEW_IS_COMPLETE]))[0];
-    let (overview, application) = (open("/"), open("/apps/default/deployment/web-1"));
+    let (again, application) = (open("/"), open("/apps/default/deployment/web-1"));
     let [rows, list] = medians(|| {
         load(browser, &console.url("/resources/pods"), [LIST_HAS_ROWS, LIST_IS_COMPLETE])
     });
@@ -150,10 +150,10 @@ fn large_cluster(server: &Server, browser: &Browser) -> Vec<Measurement> {
             ),
         ),
         duration(
-            "  overview with findings",
+            "  first overview, with findings",
             overview,
             3000.0,
-            format!("rkubectl why -A: {why:.0} ms"),
+            format!("later loads: {again:.0} ms; rkubectl why -A: {why:.0} ms"),
         ),
         duration(
             "  page of one Deployment",
