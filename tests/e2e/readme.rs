@@ -30,6 +30,7 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl exec deploy/web", Outcome::Eventually, "Hello from rkube"),
     ("rkubectl apply -f manifests/ingress.yaml", Outcome::Succeeds, "/web created"),
     ("curl http://localhost/", Outcome::Eventually, "web version 1"),
+    ("rkubectl console", Outcome::Interrupted, "#code="),
     ("rkubectl logs", Outcome::Interrupted, "response:200"),
     ("rkubectl exec -it", Outcome::Succeeds, "answer 42"),
     ("rkubectl scale", Outcome::Succeeds, "scaled"),
