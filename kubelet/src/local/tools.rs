@@ -7,7 +7,13 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 use thiserror::Error;
+
+/// How long a busy mount is retried. A child process that another thread starts holds a copy of every open file until
+/// it calls exec, so a mount can be busy briefly after its last file was closed.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(500);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Why a tool failed.
 #[derive(Debug, Error)]
@@ -48,8 +54,12 @@ pub fn unmount(target: &Path) -> io::Result<()> {
     if !is_mount(target).unwrap_or(false) {
         return Ok(());
     }
-    match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
-        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
-        Err(error) => Err(error.into()),
+    let deadline = Instant::now() + BUSY_TIMEOUT;
+    loop {
+        match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
+            Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
+            Err(Errno::EBUSY) if Instant::now() < deadline => std::thread::sleep(BUSY_RETRY_DELAY),
+            Err(error) => return Err(error.into()),
+        }
     }
 }
