@@ -42,6 +42,7 @@ impl Welcome {
   rkubectl get nodes
   rkubectl {make}
   rkubectl get pods -o wide -w
+  rkubectl console        # the cluster in a browser
   curl http://localhost{port}/        # or in a browser
   {}        # and see what the cluster does
 ",
@@ -79,6 +80,7 @@ mod tests {
             "  export PATH='/my programs':$PATH\n",
             "  export KUBECONFIG=/tmp/a/admin.kubeconfig\n",
             "  rkubectl apply -f /src/manifests/deploy.yaml -f /src/manifests/ingress.yaml\n",
+            "  rkubectl console ",
             "  curl http://localhost:8080/ ",
             "  rkube node kill node-3 --data-dir /tmp/a ",
         ] {
