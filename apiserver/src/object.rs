@@ -40,6 +40,16 @@ pub fn packed_of(kind: &Kind, object: &Object) -> Result<Value, ApiError> {
     read(kind, object, managed::parse)
 }
 
+/// Like [`packed_of`], and also returns the metadata as it is stored.
+pub fn packed_with_metadata(kind: &Kind, object: &Object) -> Result<(Value, String), ApiError> {
+    let mut metadata = String::new();
+    let value = read(kind, object, |json| {
+        metadata.push_str(serde_json::from_slice::<OnlyMetadata<'_>>(json)?.metadata.get());
+        managed::parse(json)
+    })?;
+    Ok((value, metadata))
+}
+
 fn read(
     kind: &Kind,
     object: &Object,

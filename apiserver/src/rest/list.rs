@@ -434,6 +434,11 @@ fn respond_protobuf(
 
 fn respond_table(cx: &Cx, kind: &Kind, page: Page) -> Result<Response<Body>, ApiError> {
     let include = table::include_object(cx)?;
+    if include == table::IncludeObject::Metadata && cx.accepted.encoding != Encoding::Yaml {
+        let body = table::json_with_metadata(cx, kind, page.metadata(), &page.objects)?;
+        let size = body.len();
+        return Ok(respond_chunks(cx, std::iter::once(Ok(body.into())), size, Encoding::Json));
+    }
     let mut rows = Vec::with_capacity(page.objects.len());
     for object in &page.objects {
         let value = super::value_of(kind, object)?;

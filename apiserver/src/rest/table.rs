@@ -1,10 +1,12 @@
 //! Tables: the columns and rows that `kubectl get` prints.
 
 use crate::context::Cx;
-use crate::object::partial;
+use crate::object::{packed_with_metadata, partial};
 use rkube_api::registry::Kind;
-use rkube_api::{ApiError, FieldError};
+use rkube_api::{ApiError, FieldError, json_text};
+use rkube_store::Object;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// How much of its object a row includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +68,33 @@ pub fn table(cx: &Cx, metadata: Value, columns: Value, rows: Vec<Value>) -> Valu
         "kind": "Table", "apiVersion": format!("meta.k8s.io/{}", cx.accepted.meta_version),
         "metadata": metadata, "columnDefinitions": columns, "rows": rows,
     })
+}
+
+/// Serializes a `Table` whose rows include the metadata, which is copied as it is stored. Parsing and writing the
+/// managed fields would take longer than all the rest.
+///
+/// # Errors
+///
+/// 500 if a stored object is not valid JSON.
+pub fn json_with_metadata(
+    cx: &Cx,
+    kind: &Kind,
+    metadata: Value,
+    objects: &[Arc<Object>],
+) -> Result<String, ApiError> {
+    const END: &str = "]}";
+    // `rows` is the last key.
+    let mut text = json_text::to_string(&table(cx, metadata, columns(kind), Vec::new()));
+    text.truncate(text.len() - END.len());
+    let version = cx.accepted.meta_version;
+    let types = format!(r#""kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}""#);
+    for (index, object) in objects.iter().enumerate() {
+        let (value, metadata) = packed_with_metadata(kind, object)?;
+        let cells = Value::from(kind.strategy.cells(&value, cx.now)).to_string();
+        let start = if index == 0 { r#"{"cells":"# } else { r#",{"cells":"# };
+        text.extend([start, &cells, r#","object":{"#, &types, r#","metadata":"#, &metadata, "}}"]);
+    }
+    Ok(text + END)
 }
 
 /// Builds a `Table` with a single row.

@@ -231,6 +231,10 @@ async fn tables_and_partial_metadata_are_served() {
     assert_eq!(whole["rows"][0]["object"]["kind"], "Pod");
     let one = get(&format!("{PODS}/p"), TABLE).await;
     assert_eq!(one["rows"].as_array().unwrap().len(), 1);
+    // A list copies the stored metadata, whereas a get serializes it.
+    let row = &one["rows"][0]["object"];
+    assert!(row["metadata"]["managedFields"][0]["fieldsV1"].is_object(), "{row}");
+    assert_eq!(table["rows"][0]["object"], *row);
     let partial = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
     let list = get(PODS, partial).await;
     assert_eq!(list["kind"], "PartialObjectMetadataList");
