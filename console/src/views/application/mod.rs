@@ -172,7 +172,7 @@ fn overview(page: &Page, app: &App, parts: &Parts) -> Markup {
 /// The findings of `why`. The panel is absent while there are none.
 fn problems(page: &Page, app: &App, parts: &Parts) -> Markup {
     let Ok(network) = &parts.network else { return html! {} };
-    // `why` would report a stopped Compose service as a paused rollout.
+    // The header shows that a Compose service is stopped.
     let active = Vec::from_iter(app.workloads.iter().filter(|w| !w.health.is_stopped()));
     if active.is_empty() {
         return html! {};

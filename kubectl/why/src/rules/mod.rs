@@ -6,6 +6,7 @@ mod binding;
 mod capacity;
 pub mod case;
 mod claim;
+mod compose;
 pub mod container;
 pub mod crash;
 pub mod creation;
@@ -74,6 +75,9 @@ pub const PRELOADED: &[Kind] = &[kinds::EVENT, kinds::ENDPOINT_SLICE];
 
 /// Examines an object of any kind.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
+    if let Some(stopped) = compose::stopped(cluster, object) {
+        return stopped;
+    }
     let mut diagnosis = match Kind::of(object) {
         Some(kinds::POD) => {
             let mut diagnosis = pod::diagnose(cluster, object);

@@ -49,6 +49,22 @@ fn idle_workloads_are_explained() {
 }
 
 #[test]
+fn stopped_compose_service_is_not_a_fault() {
+    let labels = json!({"compose.rkube.dev/project": "shop", "compose.rkube.dev/service": "web"});
+    let project = |is_paused: bool| {
+        let workload = json!({"spec": {"paused": is_paused}, "status": {"updatedReplicas": 0}});
+        let pod = json!({"kind": "Pod", "metadata": {"name": "p"}, "spec": {"activeDeadlineSeconds": 1},
+            "status": {"phase": "Failed", "reason": "DeadlineExceeded"}});
+        let service = json!({"kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}}});
+        let objects = [with(deployment(&spec(json!({}))), workload), pod, service];
+        Fake::new(objects.map(|object| with(object, json!({"metadata": {"labels": labels}}))))
+    };
+    assert_finds(&why(&project(true)), "ComposeServiceStopped", &["compose start"]);
+    assert!(!project(true).survey().has_faults(), "{}", project(true).survey().text());
+    assert!(project(false).survey().has_faults());
+}
+
+#[test]
 fn rejections_name_their_source() {
     let examine = |message: &str| {
         let failure = json!({"status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": message}]}});
