@@ -79,12 +79,6 @@ pub struct Sample {
     pub amounts: BTreeMap<String, Amount>,
 }
 
-impl Sample {
-    pub fn total(&self) -> Amount {
-        self.amounts.values().copied().sum()
-    }
-}
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Series {
     /// Oldest first. There is a gap where no page showed the series.

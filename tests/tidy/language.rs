@@ -47,7 +47,17 @@ fn rejected_word(line: &str) -> Option<(&'static str, &'static str)> {
 
 #[test]
 fn code_and_documents_use_no_rejected_word() {
-    let patterns = ["*.rs", "*.md", "*.sh", "*.toml", "*.js", "*.css", "*.html", "Makefile", ":!tests/tidy/language.rs"];
+    let patterns = [
+        "*.rs",
+        "*.md",
+        "*.sh",
+        "*.toml",
+        "*.js",
+        "*.css",
+        "*.html",
+        "Makefile",
+        ":!tests/tidy/language.rs",
+    ];
     let mut git = Command::new("git");
     let files = git.arg("ls-files").args(patterns).current_dir(root()).output().expect("git");
     let files = String::from_utf8(files.stdout).unwrap();

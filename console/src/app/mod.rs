@@ -134,11 +134,6 @@ impl AppId {
         Some(AppId::new(namespace(object), ty, name))
     }
 
-    /// `None` for a Compose project.
-    pub fn object(&self) -> Option<ObjectRef> {
-        Some(ObjectRef::new(self.ty.kind()?, &self.namespace, &self.name))
-    }
-
     /// The link to the application's page, or to one of its tabs, such as `logs`.
     pub fn link(&self, route: &Route, tab: &str, params: &[(&str, &str)]) -> String {
         route.link_with(&["apps", &self.namespace, self.ty.word(), &self.name, tab], params)

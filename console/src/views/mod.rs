@@ -1,15 +1,15 @@
 //! The views, one for each kind of URL.
 
-pub mod application;
-pub mod applications;
+mod application;
+mod applications;
 mod choice;
-pub mod editor;
-pub mod lists;
-pub mod logs;
-pub mod object;
-pub mod overview;
-pub mod terminal;
-pub mod timeline;
+mod editor;
+mod lists;
+mod logs;
+mod object;
+mod overview;
+mod terminal;
+mod timeline;
 
 use crate::page::{Page, View};
 use crate::route::NO_NAMESPACE;
