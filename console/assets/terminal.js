@@ -1,7 +1,6 @@
 // The terminal: draws the frames of views/terminal/screen.rs, and reports keys, text and its size.
 
 import { element, styled } from "./ansi.js";
-import { notify } from "./connection.js";
 import { Island } from "./island.js";
 
 const NAMED_KEY = /^(Arrow\w+|Home|End|Page(Up|Down)|Insert|Delete|Backspace|Enter|Tab|Escape|F([1-9]|1[0-2]))$/;
@@ -124,8 +123,7 @@ class Terminal extends Island {
     this.send({ ready: this.#size });
   }
 
-  receive({ frame, notice }) {
-    if (notice) return notify(notice);
+  receive(frame) {
     const { scrollTop, scrollHeight, clientHeight } = this.#viewport;
     const isAtEnd = scrollHeight - scrollTop - clientHeight < 4;
     if (frame.clearsScrollback) this.#scrollback.replaceChildren();

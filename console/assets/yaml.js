@@ -1,5 +1,6 @@
 // Colors YAML one line at a time. This is an approximation: the server parses the text.
 
+import { element } from "./ansi.js";
 import { Island } from "./island.js";
 
 /** Longer lines are data, such as base64. */
@@ -12,12 +13,7 @@ const LINE = new RegExp(
 );
 const LITERAL = /^(-?\d[\d_.]*|true|false|yes|no|on|off|null|~) *$/i;
 
-export function span(className, ...children) {
-  const element = document.createElement("span");
-  element.className = className;
-  element.append(...children);
-  return element;
-}
+export const span = (className, ...children) => element("span", className, ...children);
 
 /** Returns the nodes for a line that is not part of a block scalar. */
 export function colorLine(line) {

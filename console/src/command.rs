@@ -1,6 +1,10 @@
 //! An rkubectl command, which the console shows to the user and executes.
 
+use rkube_kubectl::cli::{self, Verb};
+use rkube_kubectl::context::Context;
+use rkube_kubectl::error::{Error, Result};
 use rkube_kubectl::flags::GlobalFlags;
+use rkube_kubectl::io::{Captured, Io};
 use std::ffi::OsString;
 use std::fmt;
 
@@ -17,6 +21,24 @@ pub struct Output {
     pub code: u8,
     pub stdout: String,
     pub stderr: String,
+}
+
+/// A command that is ready to run, with what it prints.
+pub struct Prepared {
+    pub context: Context,
+    pub verb: Verb,
+    pub stdout: Captured,
+    pub stderr: Captured,
+}
+
+impl Prepared {
+    pub fn new(context: &Context, command: &Command, stdin: &str) -> Result<Self> {
+        let (io, stdout, stderr) = Io::memory(stdin);
+        let namespace = Some(command.namespace.clone()).filter(|name| !name.is_empty());
+        let verb =
+            cli::parse(command.words()).map_err(|error| Error::Plain(error.to_string()))?.verb;
+        Ok(Prepared { context: context.for_command(namespace, io), verb, stdout, stderr })
+    }
 }
 
 impl Command {

@@ -1,6 +1,6 @@
 //! What all tabs share: the user's connection to the cluster.
 
-use crate::command::{Command, Output};
+use crate::command::{Command, Output, Prepared};
 use rkube_kubectl::client::Http;
 use rkube_kubectl::context::Context;
 use rkube_kubectl::error::{Error, Result};
@@ -52,17 +52,15 @@ impl Console {
 
     /// Runs an rkubectl command in this process. Once started, it completes even if the future is dropped.
     pub async fn execute(&self, command: &Command, stdin: &str) -> Result<Output> {
-        let (io, stdout, stderr) = Io::memory(stdin);
-        let namespace = Some(command.namespace.clone()).filter(|name| !name.is_empty());
-        let context = self.context.for_command(namespace, io);
-        let words = command.words();
-        let code =
-            on_thread(false, async move || match rkube_kubectl::parse(&words, &context.io) {
-                Ok(cli) => rkube_kubectl::run(&context, cli.verb).await,
-                // A request for help has the code 0, but did not execute the command.
-                Err(code) => code.max(1),
-            });
-        Ok(Output { code: code.await?, stdout: stdout.text(), stderr: stderr.text() })
+        let context = self.context.for_command(None, Io::memory("").0);
+        let (command, stdin) = (command.clone(), stdin.to_owned());
+        let work = async move || {
+            let Prepared { context, verb, stdout, stderr } =
+                Prepared::new(&context, &command, &stdin)?;
+            let code = rkube_kubectl::run(&context, verb).await;
+            Ok(Output { code, stdout: stdout.text(), stderr: stderr.text() })
+        };
+        on_thread(false, work).await?
     }
 
     /// Runs work that would delay other tabs on a separate thread, with a context whose streams are in memory. Dropping

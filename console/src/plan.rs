@@ -1,18 +1,17 @@
 //! Plans: simulates a command on a copy of the cluster, and shows the report in the words of `rkubectl plan`.
 
-use crate::command::Command;
+use crate::command::{Command, Prepared};
 use crate::console::Console;
 use crate::diff;
+use crate::secret::without_annotation_values;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
-use rkube_kubectl::cli::{self, Verb};
 use rkube_kubectl::cmd::plan::render::{self, Section};
 use rkube_kubectl::cmd::{self, plan};
 use rkube_kubectl::context::Context;
-use rkube_kubectl::error::{Error, Result};
-use rkube_kubectl::io::{Captured, Io};
+use rkube_kubectl::error::Result;
 use rkube_kubectl::simulation;
-use rkube_report::diff::{Diff, HIDDEN, escape};
+use rkube_report::diff::escape;
 use rkube_report::plan::{Action, Change, Report};
 
 /// Further changes are only counted.
@@ -29,24 +28,6 @@ pub struct Simulated {
     pub result: Result<()>,
     /// What the command reports that it cannot do, such as restoring the data of a volume.
     pub notes: Vec<String>,
-}
-
-/// A command that is ready to run, with what it prints.
-pub struct Prepared {
-    pub context: Context,
-    pub verb: Verb,
-    pub stdout: Captured,
-    pub stderr: Captured,
-}
-
-impl Prepared {
-    pub fn new(context: &Context, command: &Command, stdin: &str) -> Result<Self> {
-        let (io, stdout, stderr) = Io::memory(stdin);
-        let namespace = Some(command.namespace.clone()).filter(|name| !name.is_empty());
-        let verb =
-            cli::parse(command.words()).map_err(|error| Error::Plain(error.to_string()))?.verb;
-        Ok(Prepared { context: context.for_command(namespace, io), verb, stdout, stderr })
-    }
 }
 
 /// Runs a command on a copy of the cluster. Returns `None` if the server offers no plans.
@@ -120,20 +101,6 @@ fn change(change: &Change, namespace: &str) -> Markup {
             @if change.diff_hidden { p.muted { "You may not read its fields." } }
         }
     }
-}
-
-/// For a Secret, whose data a [`Diff`] already hides. Some tools copy the whole object into an annotation.
-pub fn without_annotation_values(diff: &Diff) -> Diff {
-    let mut diff = diff.clone();
-    for field in
-        diff.fields.iter_mut().filter(|field| field.path.starts_with("metadata.annotations"))
-    {
-        let has_lines = !std::mem::take(&mut field.lines).is_empty();
-        for value in [&mut field.old, &mut field.new] {
-            *value = (has_lines || value.is_some()).then(|| HIDDEN.into());
-        }
-    }
-    diff
 }
 
 fn section(section: &Section) -> Markup {

@@ -67,7 +67,7 @@ impl Route {
 
     /// A link to a page about one object. `section` is `apps`, `objects` or `editor`.
     pub fn link_in(&self, section: &str, object: &ObjectRef) -> String {
-        let namespace = if object.namespace.is_empty() { NO_NAMESPACE } else { &object.namespace };
+        let namespace = namespace_segment(&object.namespace);
         self.link(&[section, namespace, &object.type_name(), &object.name])
     }
 
@@ -81,6 +81,11 @@ impl Route {
         );
         self.link_in(if is_application { "apps" } else { "objects" }, object)
     }
+}
+
+/// The segment of a URL for an object's namespace, which may be empty.
+pub fn namespace_segment(namespace: &str) -> &str {
+    if namespace.is_empty() { NO_NAMESPACE } else { namespace }
 }
 
 /// Whether a name stays one segment of an API path after the server has decoded it.

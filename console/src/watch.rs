@@ -95,8 +95,7 @@ impl Page {
         path: &str,
         project: impl Fn(S) -> Option<T> + 'static,
     ) -> Loaded<Objects<T>> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let request = Request { prefix: format!("{path}{separator}"), accept: JSON };
+        let request = Request::new(path, JSON);
         self.source(path, async move |feed| request.list(feed, &project).await.map(drop))
     }
 
@@ -119,8 +118,7 @@ impl Page {
         P: Fn(S) -> Option<T> + 'static,
     {
         const { assert!(size_of::<P>() == 0, "a projection must capture nothing") };
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let request = Request { prefix: format!("{path}{separator}"), accept };
+        let request = Request::new(path, accept);
         self.source(&format!("{accept} {path}"), async move |feed| {
             loop {
                 let revision = request.list(feed, &project).await?;
@@ -138,7 +136,7 @@ impl Page {
         name: &str,
     ) -> Loaded<Option<Value>> {
         let path = resource.path(Some(namespace), name);
-        let request = Request { prefix: named(resource, namespace, name) + "&", accept: JSON };
+        let request = Request::new(&named(resource, namespace, name), JSON);
         let (api_version, kind) = (resource.api_version(), resource.kind.clone());
         let name = name.to_owned();
         self.source(&path.clone(), async move |feed| {
@@ -235,6 +233,11 @@ impl Identity {
 }
 
 impl Request {
+    fn new(path: &str, accept: &'static str) -> Self {
+        let separator = if path.contains('?') { '&' } else { '?' };
+        Request { prefix: format!("{path}{separator}"), accept }
+    }
+
     /// Publishes the whole collection, and returns its revision. A table's first page is published ahead of the rest.
     async fn list<S: DeserializeOwned, T: Clone>(
         &self,

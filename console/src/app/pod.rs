@@ -54,8 +54,6 @@ pub struct Container {
     pub reason: String,
     pub is_ready: bool,
     pub restarts: i64,
-    /// The runtime's ID, which changes with each restart. Empty before the first start.
-    pub id: String,
     /// The most recent termination, of this instance or the previous one.
     pub last_exit: Option<Box<Exit>>,
 }
@@ -194,7 +192,6 @@ impl Container {
             reason: reason.into(),
             is_ready: status["ready"] == true,
             restarts: number(&status["restartCount"]),
-            id: text(&status["containerID"]).into(),
             last_exit: last_exit.map(Box::new),
         }
     }

@@ -9,8 +9,10 @@ pub use markup::{list, tone};
 
 use crate::console::Console;
 use crate::page::Page;
-use crate::source::Loaded;
+use crate::source::{Loaded, Missing};
+use crate::ui;
 use futures::{StreamExt, TryStreamExt};
+use maud::{Markup, html};
 use rkube_kubectl::cmd::why;
 use rkube_kubectl::context::Context;
 use rkube_kubectl::error::Result;
@@ -41,8 +43,17 @@ pub fn survey(page: &Page, namespace: Option<&str>, state: impl Hash) -> Loaded<
     examined(page, Subject::Survey(namespace.map(Into::into)), state)
 }
 
+/// A panel with the findings of [`explain`], which is absent while there are none.
+pub fn panel(page: &Page, objects: &[ObjectRef], state: impl Hash) -> Markup {
+    match explain(page, objects, state) {
+        Err(Missing::Loading) => html! {},
+        Ok(report) if report.findings.is_empty() && report.is_conclusive() => html! {},
+        report => ui::panel("Problems", || Ok(list(page, &*report?))),
+    }
+}
+
 /// What is wrong with some objects and their dependents. Objects that do not exist are skipped.
-pub fn explain(page: &Page, objects: &[ObjectRef], state: impl Hash) -> Loaded<Report> {
+fn explain(page: &Page, objects: &[ObjectRef], state: impl Hash) -> Loaded<Report> {
     examined(page, Subject::Objects(objects.to_vec()), state)
 }
 

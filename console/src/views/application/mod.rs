@@ -182,9 +182,5 @@ fn problems(page: &Page, app: &App, parts: &Parts) -> Markup {
     let objects = Vec::from_iter(active.iter().map(|w| &w.object).chain(entrances).cloned());
     let versions = app.workloads.iter().map(|w| w.value["metadata"]["resourceVersion"].as_str());
     let pods = parts.known_pods().iter().map(|pod| (&pod.status, pod.is_ready, pod.restarts()));
-    match findings::explain(page, &objects, (Vec::from_iter(versions), Vec::from_iter(pods))) {
-        Err(Missing::Loading) => html! {},
-        Ok(report) if report.findings.is_empty() && report.is_conclusive() => html! {},
-        report => ui::panel("Problems", || Ok(findings::list(page, &*report?))),
-    }
+    findings::panel(page, &objects, (Vec::from_iter(versions), Vec::from_iter(pods)))
 }

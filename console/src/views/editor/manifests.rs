@@ -2,8 +2,7 @@
 
 use super::problems::{self, Problem, SOURCE};
 use super::review::{self, Review};
-use crate::command::Command;
-use crate::plan::Prepared;
+use crate::command::{Command, Prepared};
 use rkube_kubectl::cli::Verb;
 use rkube_kubectl::cmd::apply::{self, ApplyArgs, Input};
 use rkube_kubectl::cmd::{plan, prerequisites};

@@ -4,8 +4,7 @@
 //! digests replace the values of a Secret, and in the text, [`HIDDEN`] does.
 
 use super::problems::{self, Problem, SOURCE};
-use crate::plan;
-use crate::secret::{is_secret, map_masked, masked, masked_fields};
+use crate::secret::{is_secret, map_masked, masked, masked_fields, without_annotation_values};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
@@ -25,7 +24,7 @@ const IDENTITY: [&[&str]; 4] =
 /// The differences between two versions, without masked values.
 pub fn diff(old: &Value, new: &Value) -> Diff {
     let diff = Diff::between(old, new);
-    if is_secret(old) { plan::without_annotation_values(&diff) } else { diff }
+    if is_secret(old) { without_annotation_values(&diff) } else { diff }
 }
 
 /// The key never leaves this process, so a weak password cannot be guessed from its digest.

@@ -6,7 +6,7 @@ use super::row::{Row, is_blank, restarts};
 use super::status;
 use crate::icons;
 use crate::page::Page;
-use crate::route::{NO_NAMESPACE, Route};
+use crate::route::{NO_NAMESPACE, Route, namespace_segment};
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use crate::watch::Objects;
@@ -154,7 +154,7 @@ impl<'a> Table<'a> {
 
     fn cell(&self, route: &Route, column: &Column, entry: Entry, status: Option<Tone>) -> Markup {
         let (text, ((namespace, _), row)) = (column.text(entry), entry);
-        let namespace = if namespace.is_empty() { NO_NAMESPACE } else { namespace };
+        let namespace = namespace_segment(namespace);
         let link = |namespace: &str, kind: &str, name: &str| {
             html! { a href=(route.link(&["objects", namespace, kind, name])) { (text) } }
         };

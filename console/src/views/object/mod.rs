@@ -15,7 +15,7 @@ use crate::action::{self, Action, Target};
 use crate::app::AppId;
 use crate::command::Command;
 use crate::page::{Page, View};
-use crate::route::{NO_NAMESPACE, Route};
+use crate::route::{Route, namespace_segment};
 use crate::source::Missing;
 use crate::{icons, secret, ui, watch};
 use maud::{Markup, html};
@@ -152,7 +152,7 @@ fn reference(resource: &ApiResource, namespace: &str, name: &str) -> ObjectRef {
 
 fn buttons(page: &Page, subject: &Subject) -> Markup {
     let (route, Subject { resource, namespace, name, .. }) = (&page.route, subject);
-    let scope = if namespace.is_empty() { NO_NAMESPACE } else { namespace };
+    let scope = namespace_segment(namespace);
     html! {
         @if let Some(app) = AppId::of(&subject.reference()) {
             a.button href=(app.link(route, "", &[])) { (icons::APPLICATION) "Application" }

@@ -44,11 +44,7 @@ fn problems(page: &Page, subject: &Subject) -> Markup {
         return html! {};
     }
     let revision = text(&subject.object["metadata"]["resourceVersion"]);
-    match findings::explain(page, &[subject.reference()], revision) {
-        Ok(report) if report.findings.is_empty() && report.is_conclusive() => html! {},
-        Err(missing) if missing.error().is_none() => html! {},
-        report => ui::panel("Problems", || Ok(findings::list(page, &*report?))),
-    }
+    findings::panel(page, &[subject.reference()], revision)
 }
 
 fn details(route: &Route, subject: &Subject) -> Markup {

@@ -1,7 +1,7 @@
 //! The source of a terminal: starts a shell on request, and connects it to the emulator and to the browser.
 
 use super::keys::{self, Key};
-use super::screen::{Frame, Screen, Size};
+use super::screen::{Screen, Size};
 use super::shell::{KEEP_ALIVE_INTERVAL, Shell};
 use crate::route::is_path_segment;
 use crate::source::Feed;
@@ -50,13 +50,6 @@ enum Message {
     Key(Key),
     Text(String),
     Paste(String),
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-enum Output {
-    Frame(Frame),
-    Notice(&'static str),
 }
 
 pub async fn run(feed: &Feed<State>, namespace: &str) {
@@ -145,7 +138,7 @@ impl Session<'_> {
                     (process_size, is_outdated) = (Some(self.size), true);
                 }
                 () = sleep_until(next_frame), if is_outdated && is_browser_ready => {
-                    self.feed.emit(Output::Frame(screen.frame())).await;
+                    self.feed.emit(screen.frame()).await;
                     (is_outdated, is_browser_ready) = (false, false);
                     next_frame = Instant::now() + FRAME_INTERVAL;
                 }
@@ -155,12 +148,12 @@ impl Session<'_> {
                     Message::Ready(_) => is_browser_ready = true,
                     message => if !enqueue(&mut input, &encode(message, &screen)) {
                         let notice = "Not sent: the terminal accepts at most 1 MiB of input at a time.";
-                        self.feed.emit(Output::Notice(notice)).await;
+                        self.feed.notify(notice).await;
                     }
                 },
             }
         }
-        self.feed.emit(Output::Frame(screen.frame())).await;
+        self.feed.emit(screen.frame()).await;
         shell.wait().await.map_or_else(State::Lost, State::Exited)
     }
 }

@@ -18,7 +18,7 @@ use crate::command::Command;
 use crate::events::Event;
 use crate::icons;
 use crate::page::{Page, View};
-use crate::route::{NO_NAMESPACE, Route};
+use crate::route::{Route, namespace_segment};
 use crate::source::{Loaded, Missing};
 use crate::ui::{self, Tone};
 use crate::watch::Objects;
@@ -49,7 +49,7 @@ pub fn link(route: &Route, object: &ObjectRef) -> String {
 
 /// A link from one timeline to another keeps the range.
 fn link_by_name(route: &Route, namespace: &str, resource: &str, name: &str) -> String {
-    let namespace = if namespace.is_empty() { NO_NAMESPACE } else { namespace };
+    let namespace = namespace_segment(namespace);
     let object = format!("{namespace}/{resource}/{name}");
     let [since, until] = ["since", "until"].map(|name| (name, route.param(name)));
     route.link_with(&["timeline"], &[("object", &object), since, until])

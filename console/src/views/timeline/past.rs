@@ -14,7 +14,7 @@ use rkube_kubectl::at::get_from;
 use rkube_kubectl::client::Http;
 use rkube_kubectl::error::Result;
 use rkube_report::history::{Change, History, MAX_LIMIT, Origin, Query, Versions, versions_path};
-use rkube_why::kinds::escape;
+use rkube_why::kinds::POD;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -114,8 +114,7 @@ async fn follow(feed: &Feed<Past>, subject: &Subject, range: Range, unfold: bool
 async fn read_deleted_pods(feed: &Feed<Past>) -> Result<()> {
     let unread = |(uid, life): (&String, &Life)| {
         let deleted = life.deleted.as_ref().filter(|deleted| deleted.pod.is_none())?;
-        let (namespace, name) = (escape(&deleted.namespace), escape(&deleted.name));
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
+        let path = POD.path(&deleted.namespace, &deleted.name);
         Some((uid.clone(), versions_path(&path, deleted.revision)))
     };
     let wanted = feed.get().map(|past| Vec::from_iter(past.lives.iter().filter_map(unread)));

@@ -8,7 +8,7 @@ use crate::route::{NO_NAMESPACE, is_path_segment};
 use crate::source::Missing;
 use rkube_kubectl::error::Error;
 use rkube_why::ObjectRef;
-use rkube_why::kinds::escape;
+use rkube_why::kinds::{EVENT, POD, escape};
 use std::collections::HashSet;
 
 /// Each poll sends one request for each workload of a Compose project.
@@ -33,7 +33,7 @@ impl Scope {
             subject: Subject::Timeline(namespace.map(Into::into)),
             namespace: namespace.unwrap_or_default().into(),
             objects: Vec::new(),
-            pods_path: Some(collection(namespace.unwrap_or_default(), "pods")),
+            pods_path: Some(POD.collection(namespace.unwrap_or_default())),
             members: HashSet::new(),
         }
     }
@@ -61,7 +61,7 @@ impl Scope {
         Ok(Scope {
             subject: Subject::Objects(vec![resource.path(Some(namespace), name)]),
             namespace: namespace.into(),
-            pods_path: AppId::of(&object).map(|_| collection(namespace, "pods")),
+            pods_path: AppId::of(&object).map(|_| POD.collection(namespace)),
             objects: vec![object],
             members: HashSet::new(),
         })
@@ -106,17 +106,10 @@ impl Scope {
         let kind = self.objects.first().filter(|_| self.pods_path.is_none());
         let kind = kind.map(|object| format!("involvedObject.kind={}", object.kind));
         let terms = kind.into_iter().chain(only_warnings.then(|| "type=Warning".into()));
-        let path = collection(&self.namespace, "events");
+        let path = EVENT.collection(&self.namespace);
         match Vec::from_iter(terms).join(",") {
             selector if selector.is_empty() => path,
             selector => format!("{path}?fieldSelector={}", escape(&selector)),
         }
-    }
-}
-
-fn collection(namespace: &str, resource: &str) -> String {
-    match namespace {
-        "" => format!("/api/v1/{resource}"),
-        _ => format!("/api/v1/namespaces/{}/{resource}", escape(namespace)),
     }
 }
