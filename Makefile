@@ -20,8 +20,9 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk
 
 .PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop vm package vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
-	conformance properties mutants cargo-mutants fuzz bench clean
+	soak-nodes soak-shop vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
+	conformance properties mutants cargo-mutants fuzz bench clean \
+	static package image
 
 ## Run a three-node cluster on this machine until Ctrl-C
 up: packages
@@ -41,10 +42,33 @@ build-quick:
 
 link = mkdir -p target/bin && ln -sf ../$(1)/rkube ../$(1)/rkubectl target/bin
 
-## Package static binaries as .deb, .rpm and .tar.gz in target/package
-package:
-	@manifests/packages.sh gcc:gcc /usr/include/stdio.h:libc6-dev jq:jq rpmbuild:rpm
-	packaging/build.sh target/package
+# ARCH is amd64 or arm64. CROSS is empty if it is this machine's.
+HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
+ARCH := $(HOST_ARCH)
+CROSS := $(filter-out $(HOST_ARCH),$(ARCH))
+MACHINE := $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))
+LINUX_TARGET := $(MACHINE)-unknown-linux-gnu
+STATIC := target/static/$(ARCH)
+PACKAGE_DIR := target/package$(if $(CROSS),-$(ARCH))
+CROSS_NEEDED := $(MACHINE)-linux-gnu-gcc:gcc-$(subst _,-,$(MACHINE))-linux-gnu qemu-$(MACHINE):qemu-user \
+	/usr/$(MACHINE)-linux-gnu/include/stdio.h:libc6-dev-$(ARCH)-cross
+
+static:
+	$(if $(filter amd64 arm64,$(ARCH)),,$(error ARCH must be amd64 or arm64))
+	@manifests/packages.sh gcc:gcc /usr/include/stdio.h:libc6-dev $(if $(CROSS),$(CROSS_NEEDED))
+	MAKEFLAGS= packaging/static.sh $(STATIC) $(LINUX_TARGET)
+
+## Package static binaries as .deb, .rpm and .tar.gz in target/package. With ARCH=arm64 or ARCH=amd64 on the other
+## architecture, cross-compile them into target/package-ARCH
+package: static
+	@manifests/packages.sh jq:jq rpmbuild:rpm
+	packaging/build.sh $(PACKAGE_DIR) $(STATIC) $(LINUX_TARGET)
+
+## Build the OCI image rkube:VERSION for this machine's architecture as target/rkube-image.tar
+image: $(if $(CROSS),,static)
+	$(if $(CROSS),$(error The image for $(ARCH) must be built on a machine of that architecture))
+	@manifests/packages.sh jq:jq mmdebstrap:mmdebstrap umoci:umoci
+	packaging/image.sh target/rkube-image.tar $(STATIC)
 
 packages:
 	@manifests/packages.sh $(NEEDED)

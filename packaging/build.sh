@@ -1,9 +1,20 @@
 #!/bin/sh
-# Builds static binaries and writes the .deb, .rpm, .tar.gz and SHA256SUMS to the given directory.
+# Writes the .deb, .rpm, .tar.gz and SHA256SUMS to DIRECTORY. BINDIR holds the binaries that static.sh built for TARGET.
 set -eu
 umask 022
-mkdir -p "${1:?usage: build.sh DIRECTORY}"
+usage='usage: build.sh DIRECTORY BINDIR TARGET'
+mkdir -p "${1:?$usage}"
 out=$(realpath "$1")
+binaries=$(realpath "${2:?$usage}")
+target=${3:?$usage}
+machine=${target%%-*}
+case $machine in
+x86_64) architecture=amd64 ;;
+aarch64) architecture=arm64 ;;
+*) echo "failed to package $target: only x86-64 and arm64 are supported" >&2 && exit 1 ;;
+esac
+# The binaries print their own completion scripts and manual pages.
+[ "$machine" = "$(uname -m)" ] && emulator= || emulator=qemu-$machine
 cd "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -11,30 +22,26 @@ root=$work/root
 share=$root/usr/share
 summary='Kubernetes-compatible orchestrator in one binary'
 
-# Only the final link is static, so that the libraries compiled by `make build` are reused.
-mkdir -p target
-cc -O2 -fPIE -c packaging/nss.c -o target/nss.o
 for program in rkube rkubectl; do
-    cargo rustc --locked --release --bin $program -- -C target-feature=+crt-static -C link-arg=target/nss.o
-    install -D -s target/release/$program "$root/usr/bin/$program"
+    install -D "$binaries/$program" "$root/usr/bin/$program"
     for script in bash:bash-completion/completions/$program zsh:zsh/vendor-completions/_$program \
         fish:fish/vendor_completions.d/$program.fish; do
-        "$root/usr/bin/$program" completion "${script%:*}" >"$work/script"
+        $emulator "$root/usr/bin/$program" completion "${script%:*}" >"$work/script"
         install -D -m 644 "$work/script" "$share/${script#*:}"
     done
 done
-version=$("$root/usr/bin/rkube" --version | cut -d' ' -f2)
+version=$($emulator "$root/usr/bin/rkube" --version | cut -d' ' -f2)
 mkdir -p "$share/man/man1"
-"$root/usr/bin/rkube" man-pages "$share/man/man1"
+$emulator "$root/usr/bin/rkube" man-pages "$share/man/man1"
 # Keep the repository's layout, so that relative links between the pages work.
 install -D -m 644 -t "$share/doc/rkube" LICENSE CHANGELOG.md SECURITY.md
 install -D -m 644 -t "$share/doc/rkube/docs" docs/*.md
 install -D -m 644 -t "$share/doc/rkube/docs/reference" docs/reference/*.md
-packaging/licenses.sh >"$share/doc/rkube/LICENSES-OF-OTHERS"
+packaging/licenses.sh "$target" >"$share/doc/rkube/LICENSES-OF-OTHERS"
 gzip -9n "$share"/man/man1/* "$share/doc/rkube/LICENSES-OF-OTHERS"
 rm -f "$out"/rkube[-_]*
 
-name=rkube-$version-linux-$(uname -m)
+name=rkube-$version-linux-$machine
 tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$root" --transform "s/^usr/$name/" usr
 
 # Removing the package also uninstalls a service that runs its binary. The data is kept.
@@ -66,14 +73,14 @@ if [ "\$1" = 0 ]; then $uninstall; fi
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 END
-rpmbuild --quiet -bb --define "_topdir $work/rpm" --define "_dbpath $work/rpm/db" "$work/rkube.spec"
+rpmbuild --quiet -bb --target "$machine-linux" --define "_topdir $work/rpm" --define "_dbpath $work/rpm/db" "$work/rkube.spec"
 mv "$work"/rpm/RPMS/*/*.rpm "$out"
 
 mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<END
 Package: rkube
 Version: $version
-Architecture: $(dpkg --print-architecture)
+Architecture: $architecture
 Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2

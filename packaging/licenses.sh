@@ -1,8 +1,10 @@
 #!/bin/sh
-# Prints the licences of all third-party code in the static binaries.
+# Prints the licences of all third-party code in the binaries for the given target.
 set -eu
-used=$(cargo tree --locked --package rkube --edges normal,no-proc-macro --prefix none | cut -d' ' -f1,2)
-cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" |
+target=${1:?usage: licenses.sh TARGET}
+used=$(cargo tree --locked --package rkube --target "$target" --edges normal,no-proc-macro --prefix none |
+    cut -d' ' -f1,2)
+cargo metadata --locked --format-version 1 --filter-platform "$target" |
     jq -r --arg used "$used" '.packages[] | select(.source) | "\(.name) v\(.version)" as $name
         | select($used | split("\n") | index($name)) | "\($name): \(.license // "see below")|\(.manifest_path)"' |
     while IFS='|' read -r title manifest; do
@@ -11,5 +13,6 @@ cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print ho
             -exec cat {} +
     done
 printf '\n==== the Rust standard library: MIT OR Apache-2.0\n'
+case $target in *-linux-gnu) ;; *) exit ;; esac
 printf '\n==== %s\n\n' "$(dpkg-query --show --showformat 'glibc ${Version} of Debian' libc6-dev)"
 cat /usr/share/common-licenses/LGPL-2.1
