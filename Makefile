@@ -22,7 +22,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 .PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
-	static package image
+	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows
 
 ## Run a three-node cluster on this machine until Ctrl-C
 up: packages
@@ -69,6 +69,39 @@ image: $(if $(CROSS),,static)
 	$(if $(CROSS),$(error The image for $(ARCH) must be built on a machine of that architecture))
 	@manifests/packages.sh jq:jq mmdebstrap:mmdebstrap umoci:umoci
 	packaging/image.sh target/rkube-image.tar $(STATIC)
+
+# The files of a release. CONTRIBUTING.md describes the procedure.
+DIST := target/dist
+
+## Copy this architecture's packages and image to target/dist
+dist-linux: package image
+	mkdir -p $(DIST) && cp $(PACKAGE_DIR)/rkube[-_]* $(DIST)
+	cp target/rkube-image.tar $(DIST)/rkube-$$(packaging/version.sh)-image-$(MACHINE).tar
+
+## On macOS, package rkubectl for both architectures in target/dist
+dist-macos:
+	packaging/client.sh $(DIST) aarch64-apple-darwin
+	packaging/client.sh $(DIST) x86_64-apple-darwin
+
+## On Debian, cross-compile and package rkubectl for Windows in target/dist
+dist-windows:
+	@manifests/packages.sh gcc:gcc jq:jq x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
+	packaging/client.sh $(DIST) x86_64-pc-windows-gnu
+
+## Add the install script and checksums to target/dist, and upload it as a draft release of TAG to the URL REPOSITORY
+release:
+	packaging/release.sh $(DIST) "$$REPOSITORY" "$$TAG"
+	gh release create "$$TAG" --repo "$$REPOSITORY" --draft --verify-tag --title "$$TAG" \
+		--notes "See [CHANGELOG.md]($$REPOSITORY/blob/$$TAG/CHANGELOG.md)." $(DIST)/*
+
+# The Rust release of CI and of the published binaries. A rust-toolchain.toml would make every user download it.
+RUST_TOOLCHAIN := 1.95.0
+
+## Use RUST_TOOLCHAIN in this checkout, and install it if necessary. `rustup override unset` reverts this
+toolchain:
+	@for tool in cargo-clippy rustfmt; do RUSTUP_AUTO_INSTALL=0 rustup which --toolchain $(RUST_TOOLCHAIN) $$tool >/dev/null 2>&1 \
+		|| rustup toolchain install $(RUST_TOOLCHAIN) --profile minimal --component clippy,rustfmt --no-self-update || exit; done
+	rustup override set $(RUST_TOOLCHAIN)
 
 packages:
 	@manifests/packages.sh $(NEEDED)
@@ -152,6 +185,13 @@ properties:
 lint:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
+
+## Check the GitHub workflows with actionlint
+lint-workflows: export PATH := $(PATH):$(CURDIR)/target/actionlint/bin
+lint-workflows:
+	@command -v actionlint >/dev/null || micromamba create -qy -p $(CURDIR)/target/actionlint -c conda-forge actionlint \
+		|| { echo 'actionlint is missing: install it, or install micromamba' >&2; exit 1; }
+	actionlint .github/workflows/*.yml
 
 ## Check the licences, sources and security advisories of all crates against deny.toml
 # Advisories are checked separately and last: that check fails without its database, and must not hide the other results.

@@ -2,6 +2,7 @@
 //! that the mutants still apply.
 
 mod imports;
+mod install_script;
 mod language;
 mod layers;
 
