@@ -20,6 +20,7 @@ use crate::pod::env::Placement;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
 use crate::starts::Starts;
+use crate::user_namespaces::UserNamespaces;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
@@ -111,6 +112,8 @@ pub struct Context {
     pub devices: Arc<Devices>,
     /// ResourceClaims and their DRA drivers.
     pub dra: Dra,
+    /// The ID ranges of pods with `hostUsers: false`.
+    pub user_namespaces: UserNamespaces,
     /// The node's current pressure conditions, each with its message.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
     /// Whether the node is shutting down.
@@ -165,6 +168,7 @@ impl Context {
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),
             dra: Dra::new(&config, client.clone(), &boot_id()),
+            user_namespaces: UserNamespaces::new(&config),
             pressures: watch::Sender::default(),
             shutdown: watch::Sender::default(),
             starts: Starts::new(config.start_stall_timeout),

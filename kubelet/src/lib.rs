@@ -47,6 +47,7 @@ mod sharing;
 pub mod shutdown;
 mod starts;
 mod usage;
+mod user_namespaces;
 pub mod var_log;
 
 pub use cgroup::names::as_slice;

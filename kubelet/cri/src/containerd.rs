@@ -7,7 +7,8 @@ use crate::config::{
 use crate::socket::channel;
 use crate::{
     AttachOptions, Code, Container, CriError, Event, ExecOptions, ExecOutput, Features, FsUsage,
-    Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats, Version, View,
+    HandlerFeatures, Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats,
+    Version, View,
 };
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
@@ -184,14 +185,26 @@ fn netns(info: &Map) -> Option<PathBuf> {
     network["path"].as_str().map(PathBuf::from)
 }
 
+fn handlers(reported: Vec<wire::RuntimeHandler>) -> BTreeMap<String, HandlerFeatures> {
+    let convert = |handler: wire::RuntimeHandler| {
+        let features = handler.features.unwrap_or_default();
+        let features = HandlerFeatures {
+            recursive_read_only: features.recursive_read_only_mounts,
+            user_namespaces: features.user_namespaces,
+        };
+        (handler.name, features)
+    };
+    reported.into_iter().map(convert).collect()
+}
+
 fn features(status: wire::StatusResponse, handler: &str) -> Features {
     let config = configuration(&status.info);
-    let mut handlers = status.runtime_handlers.into_iter();
-    let of_handler = handlers.find(|known| known.name == handler).and_then(|h| h.features);
+    let of_handler = handlers(status.runtime_handlers).remove(handler).unwrap_or_default();
     Features {
         cdi: config["enableCDI"] == true,
         selinux: config["enableSelinux"] == true,
-        recursive_read_only: of_handler.unwrap_or_default().recursive_read_only_mounts,
+        recursive_read_only: of_handler.recursive_read_only,
+        user_namespaces: of_handler.user_namespaces,
         strict_groups: status.features.unwrap_or_default().supplemental_groups_policy,
     }
 }
@@ -256,6 +269,7 @@ impl Runtime for Containerd {
         Ok(RuntimeStatus {
             runtime: readiness(&conditions, "RuntimeReady"),
             network: readiness(&conditions, "NetworkReady"),
+            handlers: handlers(response.runtime_handlers),
         })
     }
 
@@ -619,9 +633,12 @@ mod tests {
 
     #[test]
     fn features_depend_on_the_runtime_handler() {
-        let handler = |name: &str, recursive_read_only_mounts| wire::RuntimeHandler {
+        let handler = |name: &str, is_capable| wire::RuntimeHandler {
             name: name.into(),
-            features: Some(wire::RuntimeHandlerFeatures { recursive_read_only_mounts }),
+            features: Some(wire::RuntimeHandlerFeatures {
+                recursive_read_only_mounts: is_capable,
+                user_namespaces: is_capable,
+            }),
         };
         let status = wire::StatusResponse {
             info: BTreeMap::from([(
@@ -632,10 +649,17 @@ mod tests {
             features: Some(wire::RuntimeFeatures { supplemental_groups_policy: true }),
             ..wire::StatusResponse::default()
         };
-        let all =
-            Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
+        let all = Features {
+            selinux: true,
+            recursive_read_only: true,
+            strict_groups: true,
+            cdi: true,
+            user_namespaces: true,
+        };
         assert_eq!(features(status.clone(), ""), all);
-        assert_eq!(features(status, "vm"), Features { recursive_read_only: false, ..all });
+        let without = Features { recursive_read_only: false, user_namespaces: false, ..all };
+        assert_eq!(features(status.clone(), "vm"), without);
+        assert_eq!(features(status, "unknown"), without);
         // containerd 1.6 reports no features.
         assert_eq!(features(wire::StatusResponse::default(), ""), Features::default());
     }

@@ -7,8 +7,8 @@
 use crate::config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use crate::{
     AttachOptions, Code, Container, ContainerState, CriError, Event, ExecOptions, ExecOutput,
-    Features, FsUsage, Image, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats, Version,
-    View,
+    Features, FsUsage, HandlerFeatures, Image, Readiness, Result, Runtime, RuntimeStatus, Sandbox,
+    Stats, Version, View,
 };
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
@@ -75,6 +75,8 @@ pub struct Script {
     pub handlers: BTreeSet<String>,
     /// The optional features that the runtime reports.
     pub features: Features,
+    /// The features of particular handlers, which replace `features` and appear in the runtime's status.
+    pub handler_features: BTreeMap<String, HandlerFeatures>,
     /// The view returned for any image.
     pub view: View,
     /// Whether the runtime is unavailable.
@@ -89,6 +91,7 @@ struct State {
     sandboxes: BTreeMap<String, Sandbox>,
     containers: BTreeMap<String, Container>,
     configs: BTreeMap<String, ContainerConfig>,
+    sandbox_configs: BTreeMap<String, PodSandboxConfig>,
     pulled_by: Vec<String>,
     images: BTreeMap<String, Image>,
     count: u64,
@@ -131,6 +134,11 @@ impl FakeRuntime {
     /// The configuration that a container was created with.
     pub fn config_of(&self, id: &str) -> Option<ContainerConfig> {
         self.lock().configs.get(id).cloned()
+    }
+
+    /// The configuration that a sandbox was created with, or that came with the creation of a container.
+    pub fn sandbox_config_of(&self, id: &str) -> Option<PodSandboxConfig> {
+        self.lock().sandbox_configs.get(id).cloned()
     }
 
     /// The username of each pull; empty for an anonymous pull.
@@ -282,6 +290,7 @@ impl State {
             annotations: config.annotations.clone(),
         };
         self.sandboxes.insert(id.clone(), sandbox);
+        self.sandbox_configs.insert(id.clone(), config.clone());
         id
     }
 
@@ -339,12 +348,19 @@ impl Runtime for FakeRuntime {
             true => Readiness::NotReady("cni config uninitialized".into()),
             false => Readiness::Ready,
         };
-        Ok(RuntimeStatus { runtime: Readiness::Ready, network })
+        let handlers = self.lock().script.handler_features.clone();
+        Ok(RuntimeStatus { runtime: Readiness::Ready, network, handlers })
     }
 
-    async fn features(&self, _handler: &str) -> Result<Features> {
+    async fn features(&self, handler: &str) -> Result<Features> {
         self.enter("Status", None).await?;
-        Ok(self.lock().script.features)
+        let script = &self.lock().script;
+        Ok(match script.handler_features.get(handler) {
+            Some(&HandlerFeatures { recursive_read_only, user_namespaces }) => {
+                Features { recursive_read_only, user_namespaces, ..script.features }
+            }
+            None => script.features,
+        })
     }
 
     async fn run_sandbox(&self, config: &PodSandboxConfig, handler: &str) -> Result<String> {
@@ -392,11 +408,14 @@ impl Runtime for FakeRuntime {
         &self,
         sandbox: &str,
         config: &ContainerConfig,
-        _sandbox_config: &PodSandboxConfig,
+        sandbox_config: &PodSandboxConfig,
     ) -> Result<String> {
         let meta = config.metadata.clone().unwrap_or_default();
         self.enter("CreateContainer", Some(Call::Create(meta.name, meta.attempt))).await?;
-        Ok(self.lock().create(sandbox, config))
+        let mut state = self.lock();
+        let id = state.create(sandbox, config);
+        state.sandbox_configs.insert(id.clone(), sandbox_config.clone());
+        Ok(id)
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {

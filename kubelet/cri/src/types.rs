@@ -22,6 +22,17 @@ pub struct RuntimeStatus {
     pub runtime: Readiness,
     /// Whether the network is ready, with the reason if not, such as a missing CNI configuration.
     pub network: Readiness,
+    /// The runtime handlers by name, of which the default one has the empty name. containerd 1 reports none.
+    pub handlers: BTreeMap<String, HandlerFeatures>,
+}
+
+/// Optional features of one runtime handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct HandlerFeatures {
+    /// Recursive read-only mounts.
+    pub recursive_read_only: bool,
+    /// User namespaces with ID-mapped mounts.
+    pub user_namespaces: bool,
 }
 
 /// Optional features of a runtime.
@@ -35,6 +46,8 @@ pub struct Features {
     pub strict_groups: bool,
     /// Device injection by Container Device Interface names.
     pub cdi: bool,
+    /// User namespaces with ID-mapped mounts. A runtime without this feature may silently ignore a request for one.
+    pub user_namespaces: bool,
 }
 
 /// The mount of an image's files, as the runtime describes it.

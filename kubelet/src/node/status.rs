@@ -6,12 +6,12 @@ use crate::devices::{Count, is_extended};
 use crate::eviction::signal::Pressure;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus,
-    NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use rkube_cri::{Readiness, RuntimeStatus, Version};
+use rkube_cri::{HandlerFeatures, Readiness, RuntimeStatus, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -96,6 +96,7 @@ pub fn node_status(
         }),
         images: view.images.clone(),
         node_info: Some(info(view)),
+        runtime_handlers: runtime_handlers(view),
         volumes_in_use: (!view.volumes_in_use.is_empty())
             .then(|| view.volumes_in_use.iter().cloned().collect()),
         ..NodeStatus::default()
@@ -150,6 +151,18 @@ fn addresses(config: &KubeletConfig) -> Vec<NodeAddress> {
     let hostname = Some(("Hostname", config.node_name.clone()));
     let all = internal.chain(hostname);
     all.map(|(kind, address)| NodeAddress { type_: kind.to_owned(), address }).collect()
+}
+
+/// `None` while the runtime's status is unknown. An empty list replaces the handlers of a previous runtime.
+fn runtime_handlers(view: &View) -> Option<Vec<NodeRuntimeHandler>> {
+    let handler = |(name, features): (&String, &HandlerFeatures)| NodeRuntimeHandler {
+        name: Some(name.clone()),
+        features: Some(NodeRuntimeHandlerFeatures {
+            recursive_read_only_mounts: Some(features.recursive_read_only),
+            user_namespaces: Some(features.user_namespaces),
+        }),
+    };
+    Some(view.runtime.as_ref()?.as_ref().ok()?.handlers.iter().map(handler).collect())
 }
 
 fn info(view: &View) -> NodeSystemInfo {
@@ -266,6 +279,7 @@ mod tests {
             runtime: Some(Ok(RuntimeStatus {
                 runtime: Readiness::Ready,
                 network: Readiness::Ready,
+                handlers: BTreeMap::new(),
             })),
             pod_cidr: Some("10.42.0.0/24".into()),
             ..View::default()

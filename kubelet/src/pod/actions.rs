@@ -208,6 +208,7 @@ impl Job {
         for message in demands::without_effect(&demands, &capabilities) {
             self.warn("FieldWithoutEffect", message);
         }
+        self.allocate_ids().await?;
         let create = self.create_sandbox(attempt, &handler);
         let created = context.starts.sandboxes.run(&self.terminating, create).await;
         let Some(id) = created.transpose()? else { return Ok(None) };
@@ -240,11 +241,18 @@ impl Job {
         self.limit_pids()
             .await
             .map_err(|e| format!("failed to set the PID limit of pod {uid}: {e}"))?;
-        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let config = sandbox_config(&self.pod, attempt, &context.config, &resolv)?;
+        let config = self.sandbox_config(attempt)?;
         fs::create_dir_all(&config.log_directory)
             .map_err(|e| format!("failed to create {}: {e}", config.log_directory))?;
+        let _access = self.grant_access()?;
         context.runtime.run_sandbox(&config, handler).await.map_err(|error| error.message)
+    }
+
+    fn sandbox_config(&self, attempt: u32) -> Result<PodSandboxConfig, String> {
+        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        let mut config = sandbox_config(&self.pod, attempt, &self.context.config, &resolv)?;
+        self.map_sandbox(&mut config)?;
+        Ok(config)
     }
 
     /// Runs on a blocking thread, because the change may wait for systemd.
@@ -349,8 +357,8 @@ impl Job {
         if let Some((security, target)) = security.zip(target) {
             join_pid_namespace(security, target);
         }
-        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let sandbox_config = sandbox_config(&self.pod, sandbox.attempt, &context.config, &resolv)
+        let sandbox_config = self
+            .sandbox_config(sandbox.attempt)
             .map_err(|message| fail("CreateContainerConfigError", message))?;
         let launch = self.create_and_start(spec, attempt, &sandbox.id, &config, &sandbox_config);
         let started = context.starts.containers.run(&self.terminating, launch).await;
@@ -383,6 +391,8 @@ impl Job {
         if let Err(error) = self.limit(resources::pod_limits(&self.pod)).await {
             tracing::warn!(error, "failed to update the cgroup of the pod");
         }
+        let access = self.grant_access();
+        let _access = access.map_err(|why| self.start_failed(spec, "CreateContainerError", why))?;
         let id = match context.runtime.create_container(sandbox, config, sandbox_config).await {
             Err(error) if error.is_unanswered() => {
                 self.find_created(&spec.name, attempt).await.ok_or(error)
@@ -481,6 +491,7 @@ impl Job {
         let runtime = context.runtime.as_ref();
         context.devices.configure_container(&self.uid(), &spec.name, runtime, &mut config).await?;
         context.dra.configure_container(&self.pod, spec, runtime, &mut config).await?;
+        self.map_container(spec, &mut config)?;
         Ok(config)
     }
 
@@ -681,9 +692,10 @@ impl Job {
     }
 }
 
-/// Releases the volumes and plugin devices of a pod that has no processes, so that other pods can use them.
+/// Releases the volumes, plugin devices and ID range of a pod that has no processes, so that other pods can use them.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
     context.devices.release(uid)?;
+    context.user_namespaces.release(uid)?;
     let dir = context.config.pod_dir(uid);
     let unmount =
         move || unmount_below(&dir).map_err(|e| format!("failed to unmount volumes: {e}"));

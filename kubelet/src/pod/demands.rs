@@ -9,7 +9,10 @@
 
 use super::lifecycle;
 use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
+use crate::user_namespaces::{self, IDS_PER_POD};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};
+use kube::ResourceExt;
+use rkube_api::docker::NETWORKS;
 use rkube_cri::{Features, Runtime};
 use std::fs;
 use std::path::Path;
@@ -27,6 +30,8 @@ pub enum Need {
     RecursiveReadOnlyIfPossible,
     /// The runtime can omit the groups that the image defines for a user.
     StrictGroups,
+    /// The runtime handler supports user namespaces.
+    UserNamespaces,
     /// A feature that no node supports, with the reason.
     Never(&'static str),
 }
@@ -77,6 +82,11 @@ impl NodeFeatures {
             Need::StrictGroups => (
                 self.runtime.strict_groups,
                 "this node's container runtime always adds the groups of the image",
+            ),
+            Need::UserNamespaces => (
+                self.runtime.user_namespaces,
+                "the pod's runtime handler on this node does not support user namespaces, \
+                 which need containerd 2.0 and runc 1.2 or later",
             ),
             Need::Never(why) => (false, why),
         };
@@ -131,6 +141,13 @@ impl Collector {
             self.0.push(Demand { field, need });
         }
     }
+
+    /// Rejects a field of a pod with a user namespace if one of its IDs does not exist there.
+    fn add_if_unmapped<'a>(&mut self, ids: impl IntoIterator<Item = &'a i64>, field: String) {
+        let is_unmapped = ids.into_iter().any(|id| *id >= IDS_PER_POD.into());
+        let why = "a pod with hostUsers: false has only the IDs 0 to 65535";
+        self.add_if(is_unmapped, field, Need::Never(why));
+    }
 }
 
 /// The demands of a pod, including those of its init and regular containers.
@@ -138,6 +155,11 @@ pub fn of_pod(pod: &Pod) -> Vec<Demand> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let mut found = Collector::default();
     of_spec(spec, &mut found);
+    // The kernel forbids the rules that rewrite the ports of the pod's DNS server in such a network namespace.
+    let has_networks =
+        user_namespaces::is_requested(pod) && pod.annotations().contains_key(NETWORKS);
+    let why = "a pod with Docker networks cannot have a user namespace";
+    found.add_if(has_networks, "spec.hostUsers".into(), Need::Never(why));
     let main = spec.containers.iter().map(|container| ("containers", container));
     let init = spec.init_containers.iter().flatten().map(|container| ("initContainers", container));
     for (list, container) in init.chain(main) {
@@ -153,12 +175,19 @@ fn of_spec(spec: &PodSpec, found: &mut Collector) {
     // Admission rejects such a pod; this covers one that an earlier release accepted.
     let os = spec.os.as_ref().is_some_and(|os| os.name != "linux");
     never(os, "os.name", "this node runs Linux");
-    let users = spec.host_users == Some(false);
-    never(users, "hostUsers", "user namespaces are not supported");
     let group = spec.scheduling_group.is_some();
     never(group, "schedulingGroup", "scheduling groups are not supported");
+    let own_users = spec.host_users == Some(false);
+    found.add_if(own_users, "spec.hostUsers".into(), Need::UserNamespaces);
     let Some(security) = &spec.security_context else { return };
     let field = |name: &str| format!("spec.securityContext.{name}");
+    if own_users {
+        found.add_if_unmapped(&security.run_as_user, field("runAsUser"));
+        found.add_if_unmapped(&security.run_as_group, field("runAsGroup"));
+        found.add_if_unmapped(&security.fs_group, field("fsGroup"));
+        let groups = security.supplemental_groups.iter().flatten();
+        found.add_if_unmapped(groups, field("supplementalGroups"));
+    }
     let strict = security.supplemental_groups_policy.as_deref() == Some("Strict");
     found.add_if(strict, field("supplementalGroupsPolicy"), Need::StrictGroups);
     let selinux = security.se_linux_options.is_some();
@@ -184,7 +213,14 @@ pub fn of_container(pod: &Pod, list: &str, container: &Container) -> Vec<Demand>
         Some(Err(why)) => found.add_if(true, annotation, Need::Never(why)),
         None => {}
     }
+    // Checked for each start, because the runtime may have been replaced since the sandbox was created.
+    let own_users = user_namespaces::is_requested(pod);
+    found.add_if(own_users, "spec.hostUsers".into(), Need::UserNamespaces);
     let Some(security) = &container.security_context else { return found.0 };
+    if own_users {
+        found.add_if_unmapped(&security.run_as_user, field("securityContext.runAsUser"));
+        found.add_if_unmapped(&security.run_as_group, field("securityContext.runAsGroup"));
+    }
     // Privileged containers are unconfined.
     let confined = security.privileged != Some(true);
     let selinux = security.se_linux_options.is_some();
@@ -234,13 +270,18 @@ mod tests {
     #[test]
     fn unsupported_fields_are_rejected_by_name() {
         let weak = NodeFeatures::default();
-        let runtime =
-            Features { selinux: true, recursive_read_only: true, strict_groups: true, cdi: true };
+        let runtime = Features {
+            selinux: true,
+            recursive_read_only: true,
+            strict_groups: true,
+            cdi: true,
+            user_namespaces: true,
+        };
         let strong = NodeFeatures { runtime, selinux: true, apparmor: true };
         let profile = json!({"type": "RuntimeDefault"});
         // The field, its value, and whether a node with all features supports it.
         let cases = [
-            ("hostUsers", json!(false), false),
+            ("hostUsers", json!(false), true),
             ("os", json!({"name": "windows"}), false),
             ("schedulingGroup", json!({"podGroupName": "g"}), false),
             ("securityContext.supplementalGroupsPolicy", json!("Strict"), true),
@@ -258,6 +299,43 @@ mod tests {
             );
             assert_eq!(rejection(spec, &strong).is_none(), possible, "{field}");
         }
+    }
+
+    #[test]
+    fn ids_outside_the_user_namespace_are_rejected() {
+        let runtime = Features { user_namespaces: true, ..Features::default() };
+        let node = NodeFeatures { runtime, ..NodeFeatures::default() };
+        for field in [
+            "securityContext.runAsUser",
+            "securityContext.runAsGroup",
+            "securityContext.fsGroup",
+            "securityContext.supplementalGroups",
+            "containers.0.securityContext.runAsUser",
+            "containers.0.securityContext.runAsGroup",
+        ] {
+            let reject = |id: u32, host_users: bool| {
+                let value = if field.ends_with("Groups") { json!([1, id]) } else { json!(id) };
+                let mut spec = with(field, value);
+                spec["hostUsers"] = host_users.into();
+                rejection(spec, &node)
+            };
+            assert_eq!([reject(65535, false), reject(65536, true)], [None, None], "{field}");
+            let name = field.replace(".0", "{a}");
+            assert!(reject(65536, false).unwrap().starts_with(&format!("spec.{name} cannot")));
+        }
+    }
+
+    #[test]
+    fn user_namespace_excludes_docker_networks() {
+        let runtime = Features { user_namespaces: true, ..Features::default() };
+        let reject = |host_users: bool| {
+            let metadata = json!({"annotations": {NETWORKS: "{}"}});
+            let pod = json!({"metadata": metadata, "spec": with("hostUsers", host_users.into())});
+            let demands = of_pod(&serde_json::from_value(pod).unwrap());
+            unmet(&demands, &NodeFeatures { runtime, ..NodeFeatures::default() })
+        };
+        assert!(reject(false).unwrap().contains("Docker networks"));
+        assert_eq!(reject(true), None);
     }
 
     #[test]

@@ -36,6 +36,7 @@ mod options;
 mod patch;
 #[cfg(test)]
 mod simulation;
+mod users;
 mod views;
 
 pub(crate) use actions::clean;

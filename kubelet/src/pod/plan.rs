@@ -501,7 +501,8 @@ impl Draft<'_> {
         let is_unknown = state.ending == Some(Ending::Gone);
         let has_any = volumes::has_external(&state.pod)
             || devices::requests_extended_resources(&state.pod)
-            || dra::has_claims(&state.pod);
+            || dra::has_claims(&state.pod)
+            || crate::user_namespaces::is_requested(&state.pod);
         let is_released = state.released || !(is_unknown || has_any);
         if !is_released && !state.busy("prepare") {
             self.push(Action::Release);

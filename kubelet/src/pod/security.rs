@@ -54,7 +54,7 @@ pub fn namespaces(spec: &PodSpec) -> NamespaceOption {
         network: node_or(spec.host_network, NamespaceMode::Pod) as i32,
         pid: node_or(spec.host_pid, pid) as i32,
         ipc: node_or(spec.host_ipc, NamespaceMode::Pod) as i32,
-        target_id: String::new(),
+        ..NamespaceOption::default()
     }
 }
 

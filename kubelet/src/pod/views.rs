@@ -102,6 +102,7 @@ fn volume_mount(
             && volume.image.is_none()
             && volume.nfs.is_none(),
         propagation: propagation as i32,
+        ..Mount::default()
     })
 }
 

@@ -13,6 +13,7 @@ mod shutdown;
 mod starts;
 mod support;
 mod tls;
+mod user_namespaces;
 mod volumes;
 
 use k8s_openapi::ByteString;
