@@ -111,6 +111,9 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         .iter()
         .find(|e| e["type"] == "Warning" && e["reason"] != "FailedScheduling" || is_progress(e))?;
     let (message, workload) = (text(&event["message"]), &case.workload);
+    if let Some(finding) = rejected_field(case, message) {
+        return Some(finding);
+    }
     let scheduled = &crate::object::condition(case.pod, "PodScheduled")["lastTransitionTime"];
     let is_young = !scheduled.is_null() && case.cluster.age(scheduled) < SETUP_TIMEOUT;
     if is_progress(event)
@@ -150,11 +153,29 @@ fn setup_failure(case: &Case) -> Option<Finding> {
     Some(Finding::error("MountFailed", workload, cause).part(name).evidence(message).remedy(remedy))
 }
 
+/// Explains the message with which a node rejects a field of the pod's spec.
+fn rejected_field(case: &Case, message: &str) -> Option<Finding> {
+    let parts = pattern!(r"(spec\.\S+) cannot be applied: (.*)").captures(message)?;
+    let (field, why, workload) = (&parts[1], &parts[2], &case.workload);
+    let cause = format!("node {} cannot apply {field}", text(&case.pod["spec"]["nodeName"]));
+    let finding = Finding::error("PodRejected", workload, cause).evidence(why);
+    if field != "spec.hostUsers" {
+        return Some(finding.remedy(workload.edit("change the field or the node")));
+    }
+    let columns = "custom-columns=NAME:.metadata.name,HANDLERS:.status.runtimeHandlers[*].name,\
+        USER-NAMESPACES:.status.runtimeHandlers[*].features.userNamespaces";
+    let action = "correct what the message names, or select a node with user namespaces";
+    Some(finding.remedy(Remedy::new(action).run("", &["get", "nodes", "-o", columns])))
+}
+
 /// Explains an error with which the kubelet or the runtime failed to start a container.
 pub fn start_failure(case: &Case, container: Container, message: &str) -> Option<Finding> {
     let (workload, name) = (&case.workload, container.name());
     if is_about_reference(message) {
         return None;
+    }
+    if let Some(finding) = rejected_field(case, message) {
+        return Some(finding);
     }
     let executable = pattern!(r#"exec:? \\?"([^"\\]+)\\?": (.*)"#).captures(message);
     let (program, error) = executable.as_ref().map_or(("", ""), |c| (&c[1], &c[2]));

@@ -42,6 +42,24 @@ fn exits_are_explained_by_code_and_log() {
 }
 
 #[test]
+fn field_that_the_node_rejects_is_named() {
+    let spec = spec(json!({}));
+    let message = "Failed to create pod sandbox: spec.hostUsers cannot be applied: no ID range";
+    let rejected = event("Pod", "p", "FailedCreatePodSandBox", message);
+    assert_finds(
+        &why(&app(&spec, waiting("ContainerCreating", ""), [rejected])),
+        "PodRejected",
+        &["node n1 cannot apply spec.hostUsers", "no ID range", "features.userNamespaces"],
+    );
+    let message = "spec.containers{app}.securityContext.runAsUser cannot be applied: too high";
+    assert_finds(
+        &why(&app(&spec, waiting("CreateContainerConfigError", message), [])),
+        "PodRejected",
+        &["cannot apply spec.containers{app}.securityContext.runAsUser", "change the field"],
+    );
+}
+
+#[test]
 fn start_errors_are_explained() {
     let start =
         |error: &str| format!("runc create failed: unable to start container process: {error}");
