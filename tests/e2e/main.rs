@@ -48,6 +48,7 @@ mod shared_images;
 mod shop;
 mod subnets;
 mod usage;
+mod user_namespaces;
 mod why;
 mod workloads;
 
@@ -114,6 +115,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("containers", containers::TESTS),
         ("diagnostics", diagnostics::TESTS),
         ("pod_fields", pod_fields::TESTS),
+        ("user_namespaces", user_namespaces::TESTS),
         ("pod_network", pod_network::TESTS),
         ("policies", policies::TESTS),
         ("runtime", runtime::TESTS),

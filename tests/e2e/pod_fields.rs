@@ -165,9 +165,7 @@ fn await_sandbox_failure(cluster: &Cluster, ns: &str, pod: &str, words: &str) {
 fn unsupported_fields(cluster: &Cluster) {
     let namespace = cluster.namespace("refused");
     let ns = namespace.name.as_str();
-    pod(cluster, ns, "users", "", "hostUsers: false");
     pod(cluster, ns, "signal", "lifecycle: {stopSignal: SIGNONE}", "os: {name: linux}");
-    await_sandbox_failure(cluster, ns, "users", "spec.hostUsers cannot be applied: ");
     await_sandbox_failure(
         cluster,
         ns,
