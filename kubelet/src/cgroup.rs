@@ -5,6 +5,7 @@
 
 pub mod names;
 mod pressure;
+mod root;
 mod statistics;
 mod systemd;
 mod usage;

@@ -19,6 +19,13 @@ pub async fn run(socket: &Path, group: &str, args: &[&str]) -> io::Result<String
     stdout(&output.map_err(|e| io::Error::new(e.kind(), format!("failed to run ctr: {e}")))?)
 }
 
+/// The flag that selects the CRI's snapshotter, for subcommands that unpack an image. It is absent while the CRI is
+/// starting; the CRI then unpacks the image again if it uses another snapshotter than `ctr`.
+pub async fn snapshotter_flag(socket: &Path) -> Option<String> {
+    let snapshotter = rkube_cri::Containerd::new(&socket.to_string_lossy()).snapshotter().await;
+    Some(format!("--snapshotter={}", snapshotter.ok()?))
+}
+
 /// The standard output of a successful run, or the cause of its failure.
 pub fn stdout(output: &Output) -> io::Result<String> {
     match output.status.success() {

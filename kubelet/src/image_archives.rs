@@ -56,6 +56,7 @@ async fn unpack(socket: &Path, archive: impl AsyncRead + Unpin) -> io::Result<St
     let has_local = ctr::run(socket, "images", &["import", "--help"]).await?.contains("--local");
     let mut child = ctr::command(socket, "images", &["import"])
         .args(has_local.then_some("--local"))
+        .args(ctr::snapshotter_flag(socket).await)
         .arg("-")
         .stdin(Stdio::piped())
         .spawn()

@@ -33,6 +33,7 @@ mod log_files;
 mod metrics;
 pub mod mounts;
 pub mod node;
+pub mod overlay;
 mod objects;
 mod owners;
 mod plugins;
@@ -50,6 +51,7 @@ mod usage;
 mod user_namespaces;
 pub mod var_log;
 
+pub use cgroup::Cgroups;
 pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
 pub use context::{NoPodNetwork, PodNetwork};

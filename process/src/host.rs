@@ -1,4 +1,4 @@
-//! The name and IP address of the local machine.
+//! The name and IP address of the local machine, and whether this process runs in a user namespace.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -9,6 +9,12 @@ pub fn name(configured: &str) -> String {
     }
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     host.unwrap_or_else(|| "localhost".into()).to_lowercase()
+}
+
+/// Whether this process runs in a user namespace other than the initial one, which maps all IDs.
+pub fn in_user_namespace() -> bool {
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 /// The source address of the default route, preferring IPv4, or loopback if there is no default route. Sends no

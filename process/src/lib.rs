@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod child;
+pub mod data_dir;
 #[cfg(target_os = "linux")]
 pub mod descriptors;
 #[cfg(target_os = "linux")]

@@ -9,9 +9,9 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_cri::Runtime;
-use rkube_kubelet::{image_archives, processes};
+use rkube_kubelet::{image_archives, overlay, processes};
 use rkube_net::cni;
-use rkube_process::descriptors;
+use rkube_process::{descriptors, host};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -303,7 +303,21 @@ impl Containerd {
         }
         // TOML allows each table only once.
         let nri = if added.contains(NRI) { String::new() } else { nri(&self.dir) };
-        Ok(format!("{}{nri}{added}", config(&self.dir, self.selinux)))
+        Ok(format!("{}{nri}{added}", config(&self.dir, self.selinux, self.snapshotter())))
+    }
+
+    /// The line that selects the snapshotter, if the default does not work on the file system of containerd's
+    /// directory. The kubelet reports any other obstacle to overlayfs.
+    fn snapshotter(&self) -> &'static str {
+        if overlay::is_supported_in(&self.dir.join("root")) != Ok(false) {
+            return "";
+        }
+        tracing::warn!(
+            dir = %self.dir.display(),
+            "overlayfs does not support this file system, so each container gets a copy of its \
+             image; put the data directory on ext4, XFS or a container volume to avoid that"
+        );
+        "    snapshotter = \"native\"\n"
     }
 }
 
@@ -353,8 +367,10 @@ pub fn plugin_dir() -> &'static str {
 /// The configuration file. Nothing is shared with another containerd on the machine.
 ///
 /// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the node
-/// lacks CAP_SYS_RESOURCE. `ip_pref` makes a pod's first IP one of the cluster's primary IP family.
-fn config(dir: &Path, selinux: bool) -> String {
+/// lacks CAP_SYS_RESOURCE. `ip_pref` makes a pod's first IP one of the cluster's primary IP family. AppArmor profiles
+/// cannot be loaded from a user namespace.
+fn config(dir: &Path, selinux: bool, snapshotter: &str) -> String {
+    let apparmor = if host::in_user_namespace() { "  disable_apparmor = true\n" } else { "" };
     let d = dir.display();
     let pause = pause::IMAGE;
     let plugins = plugin_dir();
@@ -374,7 +390,7 @@ oom_score = -999
   restrict_oom_score_adj = true
   enable_cdi = true
   enable_selinux = {selinux}
-  netns_mounts_under_state_dir = true
+{apparmor}  netns_mounts_under_state_dir = true
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "{plugins}"
     ip_pref = "cni"
@@ -382,7 +398,7 @@ oom_score = -999
   [plugins."io.containerd.grpc.v1.cri".registry]
     config_path = "{d}/certs.d"
   [plugins."io.containerd.grpc.v1.cri".containerd]
-    default_runtime_name = "runc"
+{snapshotter}    default_runtime_name = "runc"
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
       runtime_type = "io.containerd.runc.v2"
       [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]

@@ -1,14 +1,16 @@
 //! Checks the host prerequisites for starting pods. The container runtime reports ready even if they are missing.
 
 use crate::context::Context;
+use crate::overlay;
 use rkube_api::family::Family;
 use rkube_net::cni;
 
-/// Checks the cgroup controllers, the OCI runtime and the CNI plugins. The error states the cause and the remedy.
+/// Checks cgroups, the OCI runtime, the CNI plugins and overlayfs. The error states the cause and the remedy.
 pub async fn check(context: &Context) -> Result<(), String> {
     let config = &context.config;
     if !config.cgroup_root.is_empty() {
         context.cgroups.check_controllers()?;
+        context.cgroups.check_creation(&config.cgroup_root)?;
     }
     // An external runtime configures its own OCI runtime and plugin directory.
     if let Some(dir) = &config.managed_runtime_cni_dir {
@@ -17,6 +19,8 @@ pub async fn check(context: &Context) -> Result<(), String> {
             return Err("runc is not in PATH; install the package runc".into());
         }
         cni::check_plugins(dir, config.node_ip.is_some_and(|ips| ips.has(Family::V6))).await?;
+        // A file system that overlayfs rejects is no obstacle, because containerd then copies layers.
+        overlay::is_supported_in(&config.data_dir)?;
     }
     Ok(())
 }

@@ -181,7 +181,9 @@ impl Sharing {
         let _guard = self.locks.acquire(digest).await;
         let labels = self.store.blob(id).await?.map(|config| config.labels).unwrap_or_default();
         if !labels.keys().any(|label| label.starts_with(SNAPSHOT_LABEL)) {
-            let unpacked = ctr::run(&self.socket, "snapshots", &["unpack", digest]).await;
+            let snapshotter = ctr::snapshotter_flag(&self.socket).await;
+            let args = Vec::from_iter(snapshotter.as_deref().into_iter().chain(["unpack", digest]));
+            let unpacked = ctr::run(&self.socket, "snapshots", &args).await;
             unpacked.map_err(|error| Error(format!("failed to unpack the image: {error}")))?;
         }
         Ok(())
