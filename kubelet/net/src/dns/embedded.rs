@@ -76,13 +76,19 @@ pub async fn listen(
     Ok(serve(udp, tcp, Arc::new(PodResolver { cluster, pod })))
 }
 
-/// Replaces the table of a previous agent. As with cluster DNS, a firewall in the pod sees only port 53.
+/// Replaces the table of a previous agent. As with cluster DNS, a firewall in the pod sees only port 53. In a user
+/// namespace, where recent kernels forbid rules that rewrite packets, the port is translated by NAT instead.
 fn rules(udp: u16, tcp: u16) -> String {
-    format!(
-        "table ip rkube-dns {{ }}
-delete table ip rkube-dns
-table ip rkube-dns {{
-  chain queries {{
+    let chains = match rkube_process::host::in_user_namespace() {
+        true => format!(
+            "  chain queries {{
+    type nat hook output priority -110;
+    ip daddr {RESOLVER} udp dport {PORT} dnat to {RESOLVER}:{udp}
+    ip daddr {RESOLVER} tcp dport {PORT} dnat to {RESOLVER}:{tcp}
+  }}"
+        ),
+        false => format!(
+            "  chain queries {{
     type filter hook input priority 200;
     ip daddr {RESOLVER} udp dport {PORT} udp dport set {udp}
     ip daddr {RESOLVER} tcp dport {PORT} tcp dport set {tcp}
@@ -91,9 +97,11 @@ table ip rkube-dns {{
     type filter hook output priority -310;
     ip saddr {RESOLVER} udp sport {udp} udp sport set {PORT}
     ip saddr {RESOLVER} tcp sport {tcp} tcp sport set {PORT}
-  }}
-}}
-"
+  }}"
+        ),
+    };
+    format!(
+        "table ip rkube-dns {{ }}\ndelete table ip rkube-dns\ntable ip rkube-dns {{\n{chains}\n}}\n"
     )
 }
 

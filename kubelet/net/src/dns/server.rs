@@ -1,13 +1,15 @@
 //! The cluster DNS server: UDP and TCP on port 53 of the cluster DNS IP, which every node has on its loopback device.
 //!
 //! The sockets are bound to [`LISTEN_PORT`], so that a DNS server on the host can bind port 53 on all addresses.
-//! nftables rules translate the port ([`chains`]).
+//! nftables rules translate the port ([`chains`]). In a user namespace, recent kernels forbid rules that rewrite
+//! packets; the node then has its own network namespace, so the sockets are bound to port 53.
 
 use super::resolver::{Outcome, PendingQuery, Resolver};
 use super::upstream::{MAX_MESSAGE, PORT, Transport, read_message, write_message};
 use crate::command::{NetError, add_address, ip_batch};
 use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
+use rkube_process::host;
 use rkube_process::listener::{ConnectionLimits, LimitedListener};
 use std::convert::Infallible;
 use std::io;
@@ -63,7 +65,7 @@ impl Responder for Resolver {
 pub(crate) fn chains(own: IpAddr, services: &str) -> String {
     let ip = Family::of(own).word();
     let to_dns = format!("{ip} daddr {own} meta l4proto {{ tcp, udp }} th dport {PORT} jump dns");
-    format!(
+    let nat = format!(
         "  chain dns {{
     jump {services}
     dnat to {own}
@@ -76,7 +78,13 @@ pub(crate) fn chains(own: IpAddr, services: &str) -> String {
     type nat hook output priority -110;
     {to_dns}
   }}
-  chain dns-queries {{
+"
+    );
+    if host::in_user_namespace() {
+        return nat;
+    }
+    format!(
+        "{nat}  chain dns-queries {{
     type filter hook input priority 200;
     {ip} daddr {own} udp dport {PORT} udp dport set {LISTEN_PORT}
     {ip} daddr {own} tcp dport {PORT} tcp dport set {LISTEN_PORT}
@@ -96,9 +104,10 @@ pub(crate) fn chains(own: IpAddr, services: &str) -> String {
 ///
 /// Fails if the address cannot be added or bound.
 pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
-    let at = SocketAddr::from((own, LISTEN_PORT));
+    let port = if host::in_user_namespace() { PORT } else { LISTEN_PORT };
+    let at = SocketAddr::from((own, port));
     ip_batch(&add_address(own, "lo")).await?;
-    let listen = |source| NetError::File { path: format!("port {LISTEN_PORT} of {own}"), source };
+    let listen = |source| NetError::File { path: format!("port {port} of {own}"), source };
     let udp = UdpSocket::bind(at).await.map_err(listen)?;
     let tcp = TcpListener::bind(at).await.map_err(listen)?;
     match serve(udp, tcp, resolver).await {}
