@@ -17,7 +17,7 @@ pub async fn run(args: HollowArgs) -> Result<()> {
             .await
             .context("failed to load the kubeconfig or in-cluster configuration")?,
     };
-    let config = HollowConfig::new(args.nodes, args.prefix);
+    let config = HollowConfig::new(0..args.nodes, args.prefix);
     rkube_hollow::run(config, client, stop).await.context("failed to simulate nodes")
 }
 

@@ -52,7 +52,15 @@ impl Fleet {
         let digits = name.strip_prefix(&self.config.prefix)?;
         let index: usize = digits.parse().ok()?;
         // "+7" and "007" parse as numbers, but are not names of simulated nodes.
-        (index < self.config.nodes && self.name(index) == name).then_some(index)
+        (self.config.nodes.contains(&index) && self.name(index) == name).then_some(index)
+    }
+
+    /// Continues the allocation of pod IPs after an address that an earlier run allocated.
+    pub fn reserve_address(&self, address: Ipv4Addr) {
+        let offset = u32::from(address).wrapping_sub(POD_RANGE);
+        if offset < POD_RANGE_SIZE {
+            self.addresses.fetch_max(offset + 1, Ordering::Relaxed);
+        }
     }
 
     /// Allocates a pod IP. Addresses wrap around after four million.
@@ -76,7 +84,7 @@ mod tests {
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
             Ok::<_, std::io::Error>(http::Response::new(kube::client::Body::empty()))
         });
-        Fleet::new(HollowConfig::new(nodes, "hollow-"), Client::new(service, "default"), 1)
+        Fleet::new(HollowConfig::new(0..nodes, "hollow-"), Client::new(service, "default"), 1)
     }
 
     #[tokio::test]
@@ -94,6 +102,10 @@ mod tests {
         let fleet = fleet(1);
         assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 0, 0));
         assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 0, 1));
+        fleet.reserve_address(Ipv4Addr::new(100, 64, 1, 7));
+        fleet.reserve_address(Ipv4Addr::new(100, 64, 0, 9));
+        fleet.reserve_address(Ipv4Addr::new(10, 42, 0, 1));
+        assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 1, 8));
         assert_eq!(node_address(0), Ipv4Addr::new(127, 1, 0, 1));
         assert_eq!(node_address(255), Ipv4Addr::new(127, 1, 1, 0));
     }

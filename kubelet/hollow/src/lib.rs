@@ -1,4 +1,5 @@
-//! Hollow nodes: simulated nodes that run pods instantly, thousands in one process, for scale tests.
+//! Hollow nodes: simulated nodes that run pods instantly, thousands in one process, for scale tests and for
+//! `rkube up --simulate`.
 //!
 //! Each node is only an API object with a renewed Lease. One watch serves all nodes. The action for a pod follows from
 //! the pod's last seen state alone ([`pod::decide`]), so no pod is stored and a restart has nothing to recover. Volumes
@@ -18,15 +19,15 @@ pub use send::HollowError;
 
 use fleet::Fleet;
 use kube::Client;
-use tokio::net::TcpListener;
+use std::collections::BTreeSet;
 use tokio_util::sync::CancellationToken;
 
-/// The number and names of the simulated nodes.
+/// The names of the simulated nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HollowConfig {
-    /// The number of nodes to simulate.
-    pub nodes: usize,
-    /// The node name prefix: node `n`, counted from 0, is named `<prefix><n>`.
+    /// The indexes of the nodes to simulate.
+    pub nodes: BTreeSet<usize>,
+    /// The node name prefix: the node with the index `n` is named `<prefix><n>`.
     pub prefix: String,
     /// The maximum number of requests in flight, for registrations and for pods.
     pub parallel_requests: usize,
@@ -34,8 +35,12 @@ pub struct HollowConfig {
 
 impl HollowConfig {
     /// A configuration with few enough concurrent requests not to starve the server of CPU.
-    pub fn new(nodes: usize, prefix: impl Into<String>) -> Self {
-        HollowConfig { nodes, prefix: prefix.into(), parallel_requests: 16 }
+    pub fn new(nodes: impl IntoIterator<Item = usize>, prefix: impl Into<String>) -> Self {
+        HollowConfig {
+            nodes: BTreeSet::from_iter(nodes),
+            prefix: prefix.into(),
+            parallel_requests: 16,
+        }
     }
 }
 
@@ -49,18 +54,22 @@ pub async fn run(
     client: Client,
     shutdown: CancellationToken,
 ) -> Result<(), HollowError> {
-    let listener = server::listen()?;
-    let port = listener.local_addr().map_err(HollowError::Listen)?.port();
-    let fleet = Fleet::new(config, client, port);
-    tokio::select! {
-        () = shutdown.cancelled() => Ok(()),
-        outcome = simulate(&fleet, listener) => outcome,
-    }
+    let nodes = config.nodes.len();
+    let registered = || tracing::info!(nodes, "simulated nodes are registered");
+    shutdown.run_until_cancelled(simulate(config, client, registered)).await.unwrap_or(Ok(()))
 }
 
-async fn simulate(fleet: &Fleet, listener: TcpListener) -> Result<(), HollowError> {
+/// Like [`run`], but runs until it is dropped, and calls `registered` once all nodes are Ready.
+pub async fn simulate(
+    config: HollowConfig,
+    client: Client,
+    registered: impl FnOnce(),
+) -> Result<(), HollowError> {
+    let listener = server::listen()?;
+    let port = listener.local_addr().map_err(HollowError::Listen)?.port();
+    let fleet = &Fleet::new(config, client, port);
     nodes::register_all(fleet).await?;
-    tracing::info!(nodes = fleet.config.nodes, "simulated nodes are registered");
+    registered();
     tokio::join!(nodes::renew_leases(fleet), pods::run(fleet), server::run(fleet, listener));
     Ok(())
 }
@@ -145,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn nodes_are_registered_and_their_pods_run() {
         let (fake, stop) = (Fake::default(), CancellationToken::new());
-        let running = run(HollowConfig::new(2, "hollow-"), fake.client(), stop.clone());
+        let running = run(HollowConfig::new(0..2, "hollow-"), fake.client(), stop.clone());
         let (outcome, ()) = tokio::join!(running, async {
             check_requests(&fake).await;
             stop.cancel();

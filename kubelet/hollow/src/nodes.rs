@@ -33,7 +33,7 @@ struct Identity {
 
 /// Registers all nodes as Ready.
 pub async fn register_all(fleet: &Fleet) -> Result<(), HollowError> {
-    stream::iter((0..fleet.config.nodes).map(Ok))
+    stream::iter(fleet.config.nodes.iter().copied().map(Ok))
         .try_for_each_concurrent(fleet.config.parallel_requests, |index| register(fleet, index))
         .await
 }
@@ -70,17 +70,17 @@ async fn renew(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
 
 /// Renews the Leases in turn, forever, each once every ten seconds.
 pub async fn renew_leases(fleet: &Fleet) {
-    let nodes = fleet.config.nodes;
-    if nodes == 0 {
+    let nodes = Vec::from_iter(fleet.config.nodes.iter().copied());
+    if nodes.is_empty() {
         return;
     }
     // Missed ticks are caught up: with many nodes they come faster than a busy process wakes.
-    let ticks = interval(RENEW_INTERVAL / nodes as u32);
+    let ticks = interval(RENEW_INTERVAL / nodes.len() as u32);
     let failing = AtomicBool::new(false);
     IntervalStream::new(ticks)
         .enumerate()
         .for_each_concurrent(MAX_CONCURRENT_RENEWALS, |(count, _)| {
-            keep_alive(fleet, count % nodes, &failing)
+            keep_alive(fleet, nodes[count % nodes.len()], &failing)
         })
         .await;
 }

@@ -32,6 +32,22 @@ pub struct Container {
 #[serde(default)]
 pub struct Status {
     pub phase: String,
+    #[serde(rename = "podIP")]
+    pub pod_ip: String,
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Condition {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
+}
+
+/// The pod's IPv4 address, if it has one.
+pub fn address(pod: &Pod) -> Option<Ipv4Addr> {
+    pod.status.as_ref()?.pod_ip.parse().ok()
 }
 
 /// The action for a pod.
@@ -58,6 +74,17 @@ pub fn decide(pod: &Pod) -> Action {
     match pod.status.as_ref().map_or("", |status| &status.phase) {
         "" | "Pending" => Action::Report,
         _ => Action::Ignore,
+    }
+}
+
+/// Like [`decide`], for a node that has just started. The node controller marks the pods of an unreachable node as not
+/// ready, and the node has to revert that. Later changes of a running pod's status are kept, so that a test can make them.
+pub fn decide_at_start(pod: &Pod) -> Action {
+    let is_unready = |c: &Condition| c.kind == "Ready" && c.status != "True";
+    let is_marked = |s: &Status| s.phase == "Running" && s.conditions.iter().any(is_unready);
+    match pod.metadata.deletion_timestamp.is_none() && pod.status.as_ref().is_some_and(is_marked) {
+        true => Action::Report,
+        false => decide(pod),
     }
 }
 
@@ -155,6 +182,14 @@ mod tests {
         for (value, action) in cases {
             assert_eq!(decide(&pod(value.clone())), action, "{value}");
         }
+    }
+
+    #[test]
+    fn unready_pod_is_reported_again_only_when_its_node_starts() {
+        let conditions = json!([{"type": "Ready", "status": "False"}]);
+        let pod =
+            pod(json!({"metadata": {}, "status": {"phase": "Running", "conditions": conditions}}));
+        assert_eq!([decide_at_start(&pod), decide(&pod)], [Action::Report, Action::Ignore]);
     }
 
     #[test]

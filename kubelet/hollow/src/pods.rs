@@ -35,20 +35,22 @@ async fn follow(fleet: &Fleet, queue: Queue) {
     let kind = ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&());
     let pods = Api::<Pod>::all_with(fleet.client.clone(), &kind);
     let mut pods = ListWatch::new(pods).fields("spec.nodeName!=");
+    let mut decide: fn(&Pod) -> Action = pod::decide_at_start;
     loop {
         match pods.next().await.applied() {
             Ok(pods) => {
+                pods.iter().filter_map(pod::address).for_each(|ip| fleet.reserve_address(ip));
                 for pod in pods {
-                    consider(fleet, &queue, pod).await;
+                    consider(fleet, &queue, decide(&pod), pod).await;
                 }
+                decide = pod::decide;
             }
             Err(error) => tracing::warn!(%error, "failed to list or watch pods"),
         }
     }
 }
 
-async fn consider(fleet: &Fleet, queue: &Queue, pod: Pod) {
-    let action = pod::decide(&pod);
+async fn consider(fleet: &Fleet, queue: &Queue, action: Action, pod: Pod) {
     if action != Action::Ignore && fleet.index(&pod.spec.node_name).is_some() {
         // The receiver lives as long as this task.
         let _ = queue.send((pod, action)).await;
@@ -85,7 +87,8 @@ async fn attempt(fleet: &Fleet, pod: &Pod, action: Action) -> Result<(), HollowE
         }
         Action::Report => {
             let host = node_address(fleet.index(&pod.spec.node_name).unwrap_or_default());
-            let change = pod::report(pod, host, fleet.next_address(), Timestamp::now());
+            let address = pod::address(pod).unwrap_or_else(|| fleet.next_address());
+            let change = pod::report(pod, host, address, Timestamp::now());
             let path = format!("{path}/status");
             send(client, Method::PATCH, &path, Content::StrategicMerge(change)).await.map(drop)
         }

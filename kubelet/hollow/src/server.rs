@@ -84,7 +84,9 @@ async fn serve(
 async fn handle(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let Some(name) = path.strip_prefix("/volumes/").filter(|name| !name.contains('/')) else {
-        return text_response(StatusCode::NOT_FOUND, "a simulated node serves only /volumes/\n");
+        let text = "the node is simulated: it runs no containers, so it has no logs, exec, \
+                    port forwarding, images or metrics\n";
+        return text_response(StatusCode::BAD_REQUEST, text);
     };
     let (status, text) = match method {
         Method::PUT => {
