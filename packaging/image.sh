@@ -9,7 +9,7 @@ out=$(realpath "$1")
 binaries=$(realpath "${2:?$usage}")
 cache=$(realpath "$(dirname "$0")/..")/target/image
 packages="containerd runc containernetworking-plugins nftables iptables iproute2 netbase mount kmod procps e2fsprogs
-    ca-certificates"
+    ca-certificates tini"
 # On Debian the image has the host's release, so that dynamically linked binaries also run in it.
 release=$(. /etc/os-release && [ "$ID" = debian ] && echo "$VERSION_CODENAME" || echo bookworm)
 version=$("$binaries/rkube" --version)
@@ -44,7 +44,9 @@ image=$work/layout:rkube
 install -D -s -t "$work/bin" "$binaries/rkube" "$binaries/rkubectl"
 tar --create --file "$work/bin.tar" --owner=0 --group=0 -C "$work" --transform 's,^,usr/,' bin
 umoci raw add-layer --image "$image" "$work/bin.tar"
-umoci config --no-history --image "$image" --config.entrypoint rkube --config.cmd up \
+# tini reaps the processes of killed nodes. Published ports do not reach a container's localhost.
+umoci config --no-history --image "$image" --config.entrypoint tini --config.entrypoint -- --config.entrypoint rkube \
+    --config.cmd up --config.env RKUBE_EXPOSE=true \
     --config.env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin --config.volume /var/lib/rkube \
     --config.exposedports 6443/tcp --config.exposedports 80/tcp --config.exposedports 443/tcp \
     --config.label org.opencontainers.image.title=rkube --config.label "org.opencontainers.image.version=$version"

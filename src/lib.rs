@@ -4,6 +4,7 @@
 mod agent;
 mod api_address;
 mod cli;
+mod doctor;
 mod help;
 mod hollow;
 mod member_join;
@@ -17,12 +18,12 @@ mod shutdown;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};
-use cli::{Cli, Command, LogFormat, NodeCommand, service_config};
+use cli::{Cli, Command, LogFormat, NodeCommand, service_config, user_defaults};
 use repeats::Repeats;
 use rkube_admin::{backup, config_file, image, kubeconfig, member, rotate, snapshot, token};
 use rkube_install::cleanup;
 use rkube_process::descriptors;
-use rkube_up::node_init;
+use rkube_up::{Launch, node_init};
 use std::process::ExitCode;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -30,25 +31,33 @@ use tracing_subscriber::{EnvFilter, fmt};
 
 /// Runs the command line and prints any error to standard error.
 pub fn main() -> ExitCode {
-    match try_main() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rkube: {}", rkube_client::chain(&*error));
-            ExitCode::FAILURE
-        }
-    }
+    try_main().unwrap_or_else(|error| {
+        eprintln!("rkube: {}", rkube_client::chain(&*error));
+        ExitCode::FAILURE
+    })
 }
 
-fn try_main() -> Result<()> {
-    let command = Cli::command();
+fn try_main() -> Result<ExitCode> {
+    let command = user_defaults::apply(Cli::command());
     let args = config_file::expand(std::env::args_os().collect(), &command)?;
     let cli = match command.try_get_matches_from(args) {
         Ok(matches) => Cli::from_arg_matches(&matches)?,
         Err(error) => error.exit(),
     };
-    if let Command::NodeInit(args) = &cli.command {
-        return node_init::run(args);
-    }
+    // These steps need a process with one thread, and logging starts a second one.
+    let success = |()| ExitCode::SUCCESS;
+    let launch = match &cli.command {
+        Command::NodeInit(args) => return node_init::run(args).map(success),
+        Command::RemoveDir { dir } => {
+            return rkube_up::remove_dir_in_user_namespace(dir).map(success);
+        }
+        Command::Up(args) => {
+            // An invalid file fails here, before the cluster starts.
+            scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
+            Some(Launch::prepare(args.clone())?)
+        }
+        _ => None,
+    };
     let repeats = start_logging(&cli.log, cli.log_format)?;
     rkube_transport::crypto::install();
     let is_daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
@@ -67,18 +76,16 @@ fn try_main() -> Result<()> {
         false => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = builder.enable_all().build().context("failed to start the async runtime")?;
-    let outcome = runtime.block_on(dispatch(cli));
+    let outcome = match launch {
+        Some(launch) => runtime.block_on(rkube_up::run(launch)),
+        None => runtime.block_on(dispatch(cli)).map(success),
+    };
     repeats.flush();
     outcome
 }
 
 async fn dispatch(cli: Cli) -> Result<()> {
     match cli.command {
-        Command::Up(args) => {
-            // An invalid file fails here, before the cluster starts.
-            scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
-            rkube_up::run(args).await
-        }
         Command::Server(args) => server::run(*args).await,
         Command::Agent(args) => agent::run(*args).await,
         Command::Token(command) => token::run(command).await,
@@ -89,6 +96,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Node(NodeCommand::Revoke { admin, name }) => {
             member::revoke_node(&admin, &name).await
         }
+        Command::Doctor(args) => doctor::run(&args).await,
         Command::Install(args) => rkube_install::install(&args, service_config::parse).await,
         Command::Upgrade => rkube_install::upgrade(service_config::parse).await,
         Command::Stop { all } => rkube_install::stop(all, service_config::parse).await,
@@ -102,7 +110,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::ManPages { dir } => help::man_pages(&dir),
         Command::Cleanup(args) => cleanup::run(args).await,
         Command::Hollow(args) => hollow::run(args).await,
-        Command::NodeInit(args) => node_init::run(&args),
+        Command::Up(_) | Command::NodeInit(_) | Command::RemoveDir { .. } => {
+            unreachable!("try_main runs these commands")
+        }
     }
 }
 

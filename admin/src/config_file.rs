@@ -50,7 +50,7 @@ fn subcommand_index(args: &[OsString]) -> Option<usize> {
 }
 
 fn config_path(args: &[OsString]) -> Option<String> {
-    let mut rest = args.iter().map(|a| a.to_string_lossy());
+    let mut rest = args.iter().take_while(|arg| *arg != "--").map(|a| a.to_string_lossy());
     while let Some(arg) = rest.next() {
         if arg == "--config" {
             return rest.next().map(|p| p.into_owned());

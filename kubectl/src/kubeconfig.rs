@@ -4,13 +4,19 @@ use crate::error::{Error, Result};
 use crate::flags::GlobalFlags;
 use crate::io::read_text;
 use crate::printers::yaml;
+use rkube_process::data_dir;
 use rkube_process::file::{PRIVATE, Replacement};
 use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// The admin kubeconfig of an `rkube` server on this machine.
-pub const ADMIN_KUBECONFIG: &str = "/var/lib/rkube/admin.kubeconfig";
+/// The admin kubeconfig of a cluster on this machine: the system's if this user can read it, and otherwise that of the
+/// user's own `rkube up`, if there is one.
+fn admin_kubeconfig() -> PathBuf {
+    let system = Path::new(data_dir::SYSTEM).join("admin.kubeconfig");
+    let own = data_dir::of_user().map(|dir| dir.join("admin.kubeconfig"));
+    own.filter(|own| own.exists() && std::fs::File::open(&system).is_err()).unwrap_or(system)
+}
 
 /// The lists of named entries, with the key of each entry's content.
 pub const SECTIONS: [(&str, &str); 3] =
@@ -52,7 +58,7 @@ impl Kubeconfig {
             Some(list) => Self::of_files(
                 std::env::split_paths(&list).filter(|p| !p.as_os_str().is_empty()).collect(),
             ),
-            None => Self::of_user(home_file(), PathBuf::from(ADMIN_KUBECONFIG)),
+            None => Self::of_user(home_file(), admin_kubeconfig()),
         }
     }
 

@@ -14,6 +14,9 @@ pub const UP: &str = "Examples:
   # Start a cluster with three nodes
   rkube up --nodes 3
 
+  # Run a test suite against a cluster with simulated nodes, as any user
+  rkube up --simulate --nodes 3 -- make integration-test
+
   # Discard the previous cluster and start a dual-stack one
   rkube up --fresh --ip-family dual
 
@@ -36,6 +39,13 @@ pub const AGENT: &str = "Examples:
 
   # Start a node that has already joined, with encrypted pod traffic
   rkube agent --server https://10.0.0.1:6443 --pod-network wireguard";
+
+pub const DOCTOR: &str = "Examples:
+  # Check whether this user can run `rkube up`, or check the installed service
+  rkube doctor
+
+  # Check a machine before installing a server
+  rkube doctor server";
 
 pub const INSTALL: &str = "Examples:
   # Install the first server

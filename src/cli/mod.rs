@@ -7,6 +7,7 @@
 mod access;
 mod examples;
 pub mod service_config;
+pub mod user_defaults;
 
 use access::AccessArgs;
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -70,6 +71,9 @@ pub enum Command {
     /// Run a node that joins an existing cluster
     #[command(after_help = examples::AGENT)]
     Agent(Box<AgentArgs>),
+    /// Check whether this machine can run rkube, and print a remedy for each problem
+    #[command(after_help = examples::DOCTOR)]
+    Doctor(DoctorArgs),
     /// Install a server or an agent as a system service and start it
     #[command(after_help = examples::INSTALL)]
     Install(InstallArgs),
@@ -138,6 +142,32 @@ pub enum Command {
     /// Run the init process of a node of `rkube up` (internal)
     #[command(hide = true)]
     NodeInit(NodeInitArgs),
+    /// Remove a directory that holds files of this user's subordinate IDs (internal)
+    #[command(hide = true)]
+    RemoveDir { dir: PathBuf },
+}
+
+/// `rkube doctor`
+#[derive(Clone, Debug, Args)]
+pub struct DoctorArgs {
+    /// What is going to run; defaults to the installed service if root runs this command, and
+    /// otherwise to up
+    pub purpose: Option<Purpose>,
+    #[command(flatten)]
+    pub data: DataDir,
+}
+
+/// What `rkube doctor` checks the machine for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Purpose {
+    /// `rkube up`, as the user who runs this command.
+    Up,
+    /// `rkube up --simulate`.
+    Simulate,
+    /// `rkube server` with a node.
+    Server,
+    /// `rkube agent`.
+    Agent,
 }
 
 /// Timeouts for detecting a failed node and evicting its pods.

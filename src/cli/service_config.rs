@@ -17,8 +17,8 @@ pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
     let config = Config::new(role, file, typed)?;
     let (data, node, server) = match config.cli()?.command {
         Command::Server(args) => {
-            let (secure_port, no_agent) = (args.secure_port, args.no_agent);
-            let server = Server { secure_port, joins: args.peers.join.is_some(), no_agent };
+            let (address, no_agent) = ((args.bind_address, args.secure_port).into(), args.no_agent);
+            let server = Server { address, joins: args.peers.join.is_some(), no_agent };
             (args.data, args.node, Some(server))
         }
         Command::Agent(args) => (args.data, args.node, None),

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use rkube_admin::args::{ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
 use rkube_api::family::Dual;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// `rkube up`
@@ -21,7 +22,14 @@ pub struct UpArgs {
     /// starting
     #[arg(long)]
     pub fresh: bool,
-    /// HTTPS port of the API server
+    /// Simulate the nodes: pods are reported as running, but no container starts. Needs no
+    /// privileges and no container runtime
+    #[arg(long, env = "RKUBE_SIMULATE", conflicts_with = "registry_images")]
+    pub simulate: bool,
+    /// Publish ports on all IPv4 addresses of this machine instead of only on localhost
+    #[arg(long, env = "RKUBE_EXPOSE")]
+    pub expose: bool,
+    /// HTTPS port of the API server; 0 selects a free port
     #[arg(long, env = "RKUBE_SECURE_PORT", default_value_t = 6443)]
     #[arg(value_name = "PORT")]
     pub secure_port: u16,
@@ -52,6 +60,10 @@ pub struct UpArgs {
     #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS", default_value_t = 10)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_toleration_seconds: i64,
+    /// Command to run with KUBECONFIG set once the simulated cluster is ready; the cluster stops
+    /// when the command exits, and its exit code is returned
+    #[arg(last = true, requires = "simulate")]
+    pub command: Vec<OsString>,
 }
 
 /// The subcommands of `rkube node` that act on a node of `rkube up`.
@@ -84,4 +96,7 @@ pub struct NodeInitArgs {
     /// do not survive a restart of the node
     #[arg(long, value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
+    /// File to mount at /etc/resolv.conf in the node
+    #[arg(long, value_name = "FILE")]
+    pub resolv_conf: Option<PathBuf>,
 }

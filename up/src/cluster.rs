@@ -2,74 +2,92 @@
 
 use crate::args::UpArgs;
 use crate::control::{Call, Control, Request, Verb};
+use crate::control_plane::{self, ControlPlane};
 use crate::host::Host;
-use crate::localhost;
+use crate::localhost::{self, Publisher};
 use crate::names::Names;
 use crate::node::{AgentSettings, Node};
-use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
+use crate::outside::Outside;
+use crate::process::{Process, own_program};
 use crate::progress::Progress;
 use crate::registry::Registry;
-use crate::welcome::Welcome;
-use anyhow::{Context, Result, bail};
+use crate::resolver::Resolver;
+use crate::rootless;
+use crate::simulation::Simulation;
+use crate::welcome::{Welcome, Workload};
+use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node as NodeObject, NodeCondition};
 use kube::{Api, Client, ResourceExt};
-use rkube_admin::args::DATA_DIR;
-use rkube_admin::{client, token};
+use rkube_admin::client::ReloadingClient;
+use rkube_admin::token;
 use rkube_api::family::pod_cidrs;
+use rkube_kubelet::Cgroups;
 use rkube_runtime::ListWatch;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The timeout for each startup step.
+/// How long the nodes may take to become Ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const CONTROL_PLANE: &str = "control-plane";
 
 /// The running processes and host resources.
 pub struct Cluster {
     args: UpArgs,
     names: Names,
+    publisher: Publisher,
     host: Option<Host>,
+    /// slirp4netns, and the task that publishes the API's port, in a rootless cluster.
+    rootless: Option<(Process, AbortOnDropHandle<()>)>,
+    resolver: Option<Resolver>,
     registry: Option<Registry>,
-    server: Option<Process>,
-    server_start_request: StartRequest,
+    control_plane: ControlPlane,
+    /// In a simulated cluster, these have no processes.
     nodes: Vec<Node>,
+    simulation: Option<Simulation>,
     settings: Option<AgentSettings>,
-    client: Option<Client>,
+    admin: Option<ReloadingClient>,
     began: Timestamp,
 }
 
 impl Cluster {
-    pub fn new(args: UpArgs, names: Names) -> Self {
-        let nodes = (1..=args.nodes).map(|index| Node::new(&names, index)).collect();
-        Cluster {
+    pub fn new(args: UpArgs, names: Names, outside: Outside) -> Result<Self> {
+        Ok(Cluster {
+            publisher: Publisher { outside, is_exposed: args.expose },
+            host: None,
+            rootless: None,
+            resolver: None,
+            registry: None,
+            control_plane: ControlPlane::new(&args, &names)?,
+            nodes: (1..=args.nodes).map(|index| Node::new(&names, index)).collect(),
+            simulation: None,
+            settings: None,
+            admin: None,
+            began: Timestamp::now(),
             args,
             names,
-            host: None,
-            registry: None,
-            server: None,
-            server_start_request: StartRequest::default(),
-            nodes,
-            settings: None,
-            client: None,
-            began: Timestamp::now(),
-        }
+        })
     }
 
     /// Starts everything and returns once every node is Ready.
     pub async fn start(&mut self, progress: &mut Progress) -> Result<()> {
-        progress.step("network");
-        self.host = Some(Host::set_up(&self.names, self.args.network.cluster_cidr).await?);
-        progress.done(&format!("network {} on {}", self.names.subnet, self.names.bridge()));
+        if !self.args.simulate {
+            progress.step("network");
+            self.set_up_host().await?;
+            let rootless = if self.rootless.is_some() { " in a user namespace" } else { "" };
+            let (subnet, bridge) = (self.names.subnet, self.names.bridge());
+            progress.done(&format!("network {subnet} on {bridge}{rootless}"));
+        }
 
         progress.step("control plane");
-        self.start_server().await?;
-        progress.done(&format!("control plane at {}", self.url()));
+        self.control_plane.start().await?;
+        self.admin = Some(ReloadingClient::new(self.names.kubeconfig()).await?);
+        progress.done(&format!("control plane at https://127.0.0.1:{}", self.args.secure_port));
 
         let mut mirrors = self.args.registry_mirrors.clone();
         if let Some(images) = self.args.registry_images.clone() {
@@ -84,7 +102,8 @@ impl Cluster {
         progress.step("nodes");
         self.start_nodes(mirrors).await?;
         let names: Vec<&str> = self.nodes.iter().map(|n| n.name.as_str()).collect();
-        progress.done(&format!("nodes {} started", names.join(", ")));
+        let how = if self.args.simulate { "simulated" } else { "started" };
+        progress.done(&format!("nodes {} {how}", names.join(", ")));
 
         progress.step("waiting until every node is Ready");
         self.wait_for_nodes().await?;
@@ -92,62 +111,35 @@ impl Cluster {
         Ok(())
     }
 
-    /// The API server's URL on this machine.
-    fn url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.args.secure_port)
+    /// Prepares the cgroups and the network for real nodes.
+    async fn set_up_host(&mut self) -> Result<()> {
+        // An agent cannot do this, because this process is outside of its PID namespace.
+        Cgroups::detect().vacate_root().map_err(|error| anyhow!(error))?;
+        if self.publisher.outside.is_separate() {
+            let port = self.args.secure_port;
+            let api = self.publisher.publish_loopback(port);
+            let api = api.with_context(|| format!("failed to listen on port {port}"))?;
+            let slirp = rootless::outbound::start(&self.names, &self.publisher.outside).await?;
+            self.rootless = Some((slirp, api));
+        }
+        self.host = Some(Host::set_up(&self.names, self.args.network.cluster_cidr).await?);
+        self.resolver = Resolver::start(&self.names).unwrap_or_else(|error| {
+            println!("  warning: nodes may be unable to resolve names: {error:#}");
+            None
+        });
+        Ok(())
     }
 
-    fn kubeconfig(&self) -> PathBuf {
-        self.args.data.data_dir.join("admin.kubeconfig")
-    }
-
-    async fn start_server(&mut self) -> Result<()> {
-        let toleration = self.args.default_toleration_seconds;
-        let mut command = vec![own_program().display().to_string(), "server".into()];
-        command.push("--no-agent".into());
-        for (flag, value) in [
-            ("--data-dir", self.args.data.data_dir.display().to_string()),
-            ("--secure-port", self.args.secure_port.to_string()),
-            ("--advertise-address", self.names.gateway().primary().to_string()),
-            ("--cluster-cidr", self.args.network.cluster_cidr.to_string()),
-            ("--service-cidr", self.args.network.service_cidr.to_string()),
-            ("--node-monitor-grace-period", self.args.node_monitor_grace_period.to_string()),
-            ("--default-not-ready-toleration-seconds", toleration.to_string()),
-            ("--default-unreachable-toleration-seconds", toleration.to_string()),
-        ] {
-            command.push(format!("{flag}={value}"));
-        }
-        command.extend(self.args.history.flags());
-        if let Some(file) = &self.args.scheduler.scheduler_config {
-            command.push(format!("--scheduler-config={}", file.display()));
-        }
-        let log = self.names.log(CONTROL_PLANE);
-        let tie = ParentDeathSignal::Terminate;
-        let server = Process::start("the control plane", tie, &command, &[], &log, false)?;
-        let server = self.server.insert(server);
-        let kubeconfig = self.args.data.data_dir.join("admin.kubeconfig");
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            if let Some(status) = server.ended() {
-                bail!("the control plane exited during startup ({status}):\n{}", server.log_tail());
-            }
-            match client::ready(&kubeconfig).await {
-                Ok(client) => {
-                    self.client = Some(client);
-                    return Ok(());
-                }
-                Err(error) if Instant::now() > deadline => {
-                    return Err(
-                        error.context("timed out waiting for the control plane to become ready")
-                    );
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
+    fn client(&self) -> Result<Client> {
+        self.admin.as_ref().map(ReloadingClient::client).context("the control plane is not started")
     }
 
     async fn start_nodes(&mut self, mirrors: Vec<String>) -> Result<()> {
-        let client = self.client.clone().context("the control plane is not started")?;
+        let client = self.client()?;
+        if self.args.simulate {
+            self.simulation = Some(Simulation::start(client, self.args.nodes).await?);
+            return Ok(());
+        }
         let settings = AgentSettings {
             server: format!(
                 "https://{}",
@@ -155,6 +147,7 @@ impl Cluster {
             ),
             token: token::create(&client, &json!({"role": "node"})).await?,
             mirrors,
+            resolv_conf: self.resolver.as_ref().map(|resolver| resolver.file.clone()),
         };
         let host = self.host.as_ref().context("the node network is not set up")?;
         let starts = self.nodes.iter_mut().map(|node| node.start(host, &settings));
@@ -164,7 +157,7 @@ impl Cluster {
     }
 
     async fn wait_for_nodes(&mut self) -> Result<()> {
-        let client = self.client.clone().context("the control plane is not started")?;
+        let client = self.client()?;
         let mut ready: BTreeMap<String, bool> =
             self.nodes.iter().map(|n| (n.name.clone(), false)).collect();
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
@@ -214,15 +207,20 @@ impl Cluster {
 
     /// Prints the suggested next commands.
     pub fn print_welcome(&self) {
-        let found = crate::in_path("rkubectl") && crate::in_path("rkube");
+        let found = in_path("rkubectl") && in_path("rkube");
         let demo = std::path::absolute("manifests").ok();
         let demo = demo.filter(|dir| dir.join("ingress.yaml").exists());
         let count = self.nodes.len();
         let welcome = Welcome {
             programs: own_program().parent().filter(|_| !found).map(Path::to_owned),
-            kubeconfig: Some(self.kubeconfig()).filter(|own| !is_found(own)),
-            demo: demo.filter(|_| self.registry.is_some()),
-            port: localhost::local_port(80),
+            kubeconfig: (!is_kubeconfig_found(&self.names)).then(|| self.names.kubeconfig()),
+            workload: match self.args.simulate {
+                true => Workload::Simulated,
+                false => Workload::Real {
+                    demo: demo.filter(|_| self.registry.is_some()),
+                    port: self.publisher.local_port(80),
+                },
+            },
             kill: self.names.command(&format!("node kill node-{count}")),
         };
         println!(
@@ -230,30 +228,29 @@ impl Cluster {
 A node that sends no heartbeat for {} s becomes NotReady; its pods are replaced {} s later
 (Kubernetes waits 300 s). Logs: {}
 
-ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the cluster.",
+ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the cluster.",
             welcome.text(),
             self.args.node_monitor_grace_period,
             self.args.default_toleration_seconds,
             self.names.log("*").display(),
+            if self.args.simulate { "simulated " } else { "" },
             if count == 1 { "" } else { "s" },
         );
     }
 
-    /// Serves `rkube node` requests and reports process exits until `stop` completes.
-    pub async fn supervise(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
+    /// Serves `rkube node` requests and reports process exits until it is dropped.
+    pub async fn supervise(&mut self) -> Result<Infallible> {
         let mut control = Control::listen(&self.names.control_socket())?;
-        let mut admin =
-            client::ReloadingClient::new(self.args.data.data_dir.join("admin.kubeconfig")).await?;
-        let client = admin.client();
-        let at_localhost = localhost::serve(client.clone(), self.names.clone());
-        let _localhost =
-            AbortOnDropHandle::new(tokio::spawn(async move { match at_localhost.await {} }));
+        let client = self.client()?;
+        let _localhost = (!self.args.simulate).then(|| {
+            let serve =
+                localhost::serve(client.clone(), self.names.clone(), self.publisher.clone());
+            AbortOnDropHandle::new(tokio::spawn(async move { match serve.await {} }))
+        });
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
         let mut ticker = tokio::time::interval(Duration::from_millis(500));
-        tokio::pin!(stop);
         loop {
             tokio::select! {
-                () = &mut stop => return Ok(()),
                 call = control.next() => self.handle_call(call?).await,
                 event = nodes.next() => for node in event.applied().unwrap_or_default() {
                     if let Err(error) = self.route_to(&node).await {
@@ -261,7 +258,9 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
                     }
                 },
                 _ = ticker.tick() => {
-                    admin.refresh().await;
+                    if let Some(admin) = &mut self.admin {
+                        admin.refresh().await;
+                    }
                     self.handle_exits().await;
                 }
             }
@@ -274,50 +273,31 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
     }
 
     async fn execute(&mut self, Request { verb, name }: &Request) -> Result<String> {
-        if name == CONTROL_PLANE {
-            return self.control_plane(*verb).await;
+        if name == control_plane::NAME {
+            return Ok(format!("{name} {}", self.control_plane.execute(*verb).await?));
         }
-        let known: Vec<String> = self.nodes.iter().map(|n| n.name.clone()).collect();
+        let (client, known) =
+            (self.client()?, Vec::from_iter(self.nodes.iter().map(|n| n.name.clone())));
         let Some(node) = self.nodes.iter_mut().find(|n| n.name == *name) else {
-            bail!("no node {name:?}; valid names are {} and {CONTROL_PLANE}", known.join(", "));
+            bail!(
+                "no node {name:?}; valid names are {} and {}",
+                known.join(", "),
+                control_plane::NAME
+            );
         };
+        if let Some(simulation) = &mut self.simulation {
+            return Ok(format!("{name} {}", simulation.execute(client, *verb, node.index).await?));
+        }
         match verb {
-            Verb::Stop => {
-                node.stop().await;
-                Ok(format!("{name} stopped"))
-            }
-            Verb::Kill => {
-                node.kill().await;
-                Ok(format!("{name} killed"))
-            }
+            Verb::Stop => node.stop().await,
+            Verb::Kill => node.kill().await,
             Verb::Start => {
                 let host = self.host.as_ref().context("the node network is not set up")?;
                 let settings = self.settings.as_ref().context("the cluster is not started yet")?;
-                Ok(format!("{name} {}", node.start(host, settings).await?))
+                return Ok(format!("{name} {}", node.start(host, settings).await?));
             }
         }
-    }
-
-    async fn control_plane(&mut self, verb: Verb) -> Result<String> {
-        match verb {
-            Verb::Start if self.server.as_mut().is_some_and(|s| s.ended().is_none()) => {
-                self.server_start_request.record();
-                return Ok(format!("{CONTROL_PLANE} is already running"));
-            }
-            Verb::Start => self.start_server().await?,
-            Verb::Stop => self.stop_server().await,
-            Verb::Kill => {
-                if let Some(mut server) = self.server.take() {
-                    server.kill().await;
-                }
-            }
-        }
-        let done = match verb {
-            Verb::Start => "started",
-            Verb::Stop => "stopped",
-            Verb::Kill => "killed",
-        };
-        Ok(format!("{CONTROL_PLANE} {done}"))
+        Ok(format!("{name} {}", verb.participle()))
     }
 
     /// Reports processes that have exited, and restarts those for which a start was requested while they were exiting.
@@ -330,18 +310,20 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
                 to_restart.push(node.name.clone());
             }
         }
-        if let Some(server) = &mut self.server
-            && let Some(status) = server.ended()
-        {
-            println!(
-                "the control plane exited ({status}); the nodes keep running; `{}` starts it again\n{}",
-                self.names.command(&format!("node start {CONTROL_PLANE}")),
-                server.log_tail()
-            );
-            self.server = None;
-            if self.server_start_request.take() {
-                to_restart.push(CONTROL_PLANE.into());
+        if let Some(message) = self.control_plane.exit_message() {
+            println!("{message}");
+            if self.control_plane.take_start_request() {
+                to_restart.push(control_plane::NAME.into());
             }
+        }
+        if let Some((slirp, _)) = &mut self.rootless
+            && slirp.id().is_some()
+            && let Some(status) = slirp.ended()
+        {
+            let tail = slirp.log_tail();
+            println!(
+                "slirp4netns exited ({status}); restart `rkube up` to restore outbound traffic\n{tail}"
+            );
         }
         for name in to_restart {
             match self.execute(&Request { verb: Verb::Start, name }).await {
@@ -351,29 +333,34 @@ ready: {count} node{}. Type these in another terminal; Ctrl-C here stops the clu
         }
     }
 
-    async fn stop_server(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            server.stop(Duration::from_secs(15)).await;
-        }
-    }
-
     /// Stops all processes and reverts the changes to the host.
     pub async fn stop(&mut self) {
-        futures::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
-        self.stop_server().await;
+        self.simulation = None;
+        if self.host.is_some() {
+            futures::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
+        }
+        self.control_plane.stop().await;
         if let Some(mut registry) = self.registry.take() {
             registry.process.stop(Duration::from_secs(5)).await;
         }
         if let Some(host) = self.host.take() {
             host.tear_down().await;
         }
+        if let Some((mut slirp, _)) = self.rootless.take() {
+            slirp.kill().await;
+        }
     }
 }
 
-/// Whether rkubectl finds this kubeconfig by default: it is at the default path and the user has no other.
-fn is_found(kubeconfig: &Path) -> bool {
+fn in_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
+/// Whether rkubectl finds the kubeconfig by default: it is at the default path and the user has no other.
+fn is_kubeconfig_found(names: &Names) -> bool {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    kubeconfig == Path::new(DATA_DIR).join("admin.kubeconfig")
+    names.is_default
         && std::env::var_os("KUBECONFIG").is_none()
         && !home.join(".kube/config").exists()
 }

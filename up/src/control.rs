@@ -22,6 +22,16 @@ pub enum Verb {
     Kill,
 }
 
+impl Verb {
+    pub fn participle(self) -> &'static str {
+        match self {
+            Verb::Stop => "stopped",
+            Verb::Start => "started",
+            Verb::Kill => "killed",
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
     pub verb: Verb,
@@ -86,7 +96,7 @@ pub struct Call {
 }
 
 impl Control {
-    /// Listens on `socket`. Only root can connect, because root owns the data directory.
+    /// Listens on `socket`. Only the user of `rkube up` and root can connect, because that needs write permission.
     pub fn listen(socket: &Path) -> Result<Self> {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)

@@ -42,7 +42,7 @@ impl Host {
         let keeper = AbortOnDropHandle::new(tokio::spawn(keeper));
         let forwarding = forwarding::enable(families)?;
         let connect = connect(&bridge, names.gateway(), names.subnet);
-        let add = format!("link add {bridge} type bridge\n{connect}");
+        let add = format!("link set lo up\nlink add {bridge} type bridge\n{connect}");
         ip_batch(&add).await.context("failed to create the node bridge")?;
         nft(&rules).await.context("failed to apply nftables rules for the node network")?;
         Ok(Host { names: names.clone(), forwarding, keeper })

@@ -5,46 +5,59 @@
 //! Killing `rkube up` therefore leaves only empty cgroups, a bridge and an nftables table, which the next start removes
 //! ([`leftovers`]).
 //!
+//! For a user other than root, all of this happens inside a user namespace ([`rootless`]). With `--simulate`, the nodes
+//! are hollow nodes in this process, and nothing on the host changes ([`simulation`]).
+//!
 //! Everything runs on one thread, because the kernel's parent-death signal is tied to the thread that spawned the
 //! child, and pool threads may exit.
 
 pub mod args;
 mod cluster;
+mod command;
 mod control;
+mod control_plane;
+mod data_dir;
 mod host;
+mod launch;
 mod leftovers;
 mod localhost;
 mod names;
 mod node;
 pub mod node_init;
+mod outside;
 mod process;
 mod progress;
 mod registry;
+mod resolver;
+mod rootless;
+mod simulation;
 mod welcome;
 
 pub use control::command as node_command;
+pub use launch::Launch;
+pub use rootless::{remove_dir, remove_dir_in_user_namespace};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow};
 use args::UpArgs;
 use cluster::Cluster;
 use ipnet::IpNet;
 use names::Names;
-use nix::fcntl::{Flock, FlockArg};
 use progress::Progress;
 use rkube_api::family::{Dual, Family};
-use std::fs::File;
 use std::path::Path;
+use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs the cluster until a termination signal arrives.
-pub async fn run(mut args: UpArgs) -> Result<()> {
-    args.network.check()?;
-    let subnet = node_subnet(&args)?;
-    preflight(&args)?;
-    std::fs::create_dir_all(&args.data.data_dir)
-        .with_context(|| format!("failed to create {}", args.data.data_dir.display()))?;
-    args.data.data_dir = args.data.data_dir.canonicalize()?;
-    let _lock = lock(&args.data.data_dir)?;
+/// Runs the cluster until a termination signal arrives, or until the command after `--` exits.
+pub async fn run(launch: Launch) -> Result<ExitCode> {
+    // The task of the simulated nodes is not `Send`.
+    tokio::task::LocalSet::new().run_until(run_cluster(&launch)).await
+}
+
+async fn run_cluster(launch: &Launch) -> Result<ExitCode> {
+    let args = &launch.args;
+    let mut names = Names::new(&args.data.data_dir, node_subnet(args)?);
+    names.is_default = launch.has_default_dir;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -57,26 +70,39 @@ pub async fn run(mut args: UpArgs) -> Result<()> {
     };
     tokio::pin!(stop);
 
-    let names = Names::new(&args.data.data_dir, subnet);
-    let again = names.command("up");
-    leftovers::remove(&names).await?;
-    if args.fresh {
-        remove_previous_data(&args.data.data_dir)?;
+    if !args.simulate {
+        leftovers::remove(&names).await?;
     }
-    let mut progress = Progress::new();
-    let mut cluster = Cluster::new(args, names);
-    let outcome = tokio::select! {
+    data_dir::prepare(args)?;
+    // Standard output belongs to the command.
+    let is_quiet = !args.command.is_empty();
+    let mut progress = Progress::new(is_quiet);
+    let mut cluster = Cluster::new(args.clone(), names.clone(), launch.outside.clone())?;
+    let started = tokio::select! {
         outcome = cluster.start(&mut progress) => outcome,
-        () = &mut stop => Err(anyhow::anyhow!("interrupted")),
+        () = &mut stop => Err(anyhow!("interrupted")),
     };
-    let outcome = match outcome {
-        Ok(()) => {
+    let outcome = match (started, args.command.split_first()) {
+        (Err(error), _) => Err(error),
+        (Ok(()), None) => {
             cluster.print_welcome();
-            cluster.supervise(stop).await
+            tokio::select! {
+                () = stop => Ok(ExitCode::SUCCESS),
+                error = cluster.supervise() => error.map(|never| match never {}),
+            }
         }
-        Err(error) => Err(error),
+        (Ok(()), Some((program, arguments))) => {
+            let kubeconfig = names.kubeconfig();
+            tokio::select! {
+                code = command::run(program, arguments, &kubeconfig, stop) => code,
+                error = cluster.supervise() => error.map(|never| match never {}),
+            }
+        }
     };
-    println!("\nstopping: the data directory is kept, and the next `{again}` reuses it");
+    let again = names.command(if args.simulate { "up --simulate" } else { "up" });
+    if !is_quiet {
+        println!("\nstopping: the data directory is kept, and the next `{again}` reuses it");
+    }
     cluster.stop().await;
     outcome
 }
@@ -95,71 +121,4 @@ fn node_subnet(args: &UpArgs) -> Result<Dual<IpNet>> {
     let needed =
         needed.map_err(|family| anyhow!("--node-subnet {given} has no {family} subnet"))?;
     Ok(Dual::first_of(needed.iter().chain(given.get(Family::V4))).unwrap_or(needed))
-}
-
-/// Fails early if root privileges or required programs are missing.
-fn preflight(args: &UpArgs) -> Result<()> {
-    ensure!(
-        nix::unistd::geteuid().is_root(),
-        "rkube up creates namespaces and containers: run it as root"
-    );
-    let mut needed = vec![
-        ("containerd", "containerd"),
-        ("ctr", "containerd"),
-        ("runc", "runc"),
-        ("ip", "iproute2"),
-        ("nft", "nftables"),
-        ("iptables", "iptables"),
-        ("unshare", "util-linux"),
-        ("nsenter", "util-linux"),
-        ("setpriv", "util-linux"),
-    ];
-    if args.registry_images.is_some() {
-        needed.extend([("docker-registry", "docker-registry"), ("skopeo", "skopeo")]);
-    }
-    let mut missing: Vec<&str> =
-        needed.iter().filter(|(tool, _)| !in_path(tool)).map(|(_, package)| *package).collect();
-    if rkube_net::cni::plugin_dir().is_none() {
-        missing.push("containernetworking-plugins");
-    }
-    missing.dedup();
-    ensure!(
-        missing.is_empty(),
-        "missing on this machine: {}; install them with `apt-get install --no-remove {}`",
-        missing.join(", "),
-        missing.join(" ")
-    );
-    Ok(())
-}
-
-fn in_path(tool: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(tool).is_file())
-}
-
-/// Ensures that only one `rkube up` uses a data directory.
-fn lock(data_dir: &Path) -> Result<Flock<File>> {
-    let path = data_dir.join("up.lock");
-    let file =
-        File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
-    match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-        Ok(lock) => Ok(lock),
-        Err(_) => {
-            bail!("another `rkube up` is running with the data directory {}", data_dir.display())
-        }
-    }
-}
-
-/// Removes the files of an earlier run, and leaves other files in the directory.
-fn remove_previous_data(data_dir: &Path) -> Result<()> {
-    for name in ["server", "nodes", "registry", "logs", "admin.kubeconfig"] {
-        let path = data_dir.join(name);
-        let removed = match std::fs::metadata(&path) {
-            Ok(meta) if meta.is_dir() => std::fs::remove_dir_all(&path),
-            Ok(_) => std::fs::remove_file(&path),
-            Err(_) => Ok(()),
-        };
-        removed.with_context(|| format!("failed to remove {}", path.display()))?;
-    }
-    Ok(())
 }

@@ -3,11 +3,13 @@
 
 use crate::welcome::quoted;
 use ipnet::IpNet;
-use rkube_admin::args::DATA_DIR;
 use rkube_api::family::{Dual, nth};
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+
+/// The start of a node's name, which its index follows.
+pub const NODE_PREFIX: &str = "node-";
 
 /// The names and addresses of one cluster.
 #[derive(Clone, Debug)]
@@ -15,6 +17,8 @@ pub struct Names {
     /// Eight hex digits of the data directory's hash.
     id: String,
     data_dir: PathBuf,
+    /// Whether commands find the data directory without `--data-dir`.
+    pub is_default: bool,
     /// The node subnets, starting with the cluster's primary family.
     pub subnet: Dual<IpNet>,
 }
@@ -23,7 +27,7 @@ impl Names {
     pub fn new(data_dir: &Path, subnet: Dual<IpNet>) -> Self {
         let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
         let id = hash.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
-        Names { id, data_dir: data_dir.to_owned(), subnet }
+        Names { id, data_dir: data_dir.to_owned(), is_default: false, subnet }
     }
 
     pub fn data_dir(&self) -> &Path {
@@ -74,10 +78,15 @@ impl Names {
 
     /// Returns an rkube command line for this cluster that can be pasted into a shell.
     pub fn command(&self, words: &str) -> String {
-        match self.data_dir == Path::new(DATA_DIR) {
+        match self.is_default {
             true => format!("rkube {words}"),
             false => format!("rkube {words} --data-dir {}", quoted(&self.data_dir)),
         }
+    }
+
+    /// The administrator's kubeconfig.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.data_dir.join("admin.kubeconfig")
     }
 
     /// A node's data directory.

@@ -1,12 +1,13 @@
 //! A node of `rkube up`: its namespaces, their init process, and the agent.
 
 use crate::host::Host;
-use crate::names::Names;
+use crate::names::{NODE_PREFIX, Names};
 use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use anyhow::{Context, Result, bail};
 use rkube_api::family::Dual;
 use rkube_transport::proxy::no_proxy_with;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -18,12 +19,14 @@ pub struct AgentSettings {
     pub server: String,
     pub token: String,
     pub mirrors: Vec<String>,
+    /// The file that replaces the host's `resolv.conf`.
+    pub resolv_conf: Option<PathBuf>,
 }
 
 pub struct Node {
     pub name: String,
     pub ip: Dual<IpAddr>,
-    index: u8,
+    pub index: u8,
     names: Names,
     /// `unshare`, which waits for the node's init process and kills it if `unshare` itself dies.
     init: Option<Process>,
@@ -36,7 +39,7 @@ pub struct Node {
 impl Node {
     pub fn new(names: &Names, index: u8) -> Self {
         Node {
-            name: format!("node-{index}"),
+            name: format!("{NODE_PREFIX}{index}"),
             ip: names.node_ip(index),
             index,
             names: names.clone(),
@@ -56,14 +59,16 @@ impl Node {
             return Ok("is already running");
         }
         if !running(&mut self.init) {
-            self.boot(host).await.with_context(|| format!("failed to start {}", self.name))?;
+            self.boot(host, settings)
+                .await
+                .with_context(|| format!("failed to start {}", self.name))?;
         }
         self.start_agent(settings)?;
         Ok("started")
     }
 
     /// Creates the namespaces and their init process. As after a reboot, the runtime state is empty.
-    async fn boot(&mut self, host: &Host) -> Result<()> {
+    async fn boot(&mut self, host: &Host, settings: &AgentSettings) -> Result<()> {
         crate::leftovers::remove_cgroup(&self.names.cgroup(Some(&self.name))).await;
         let runtime_state = self.names.node_dir(&self.name).join("agent/containerd/run");
         if runtime_state.exists() {
@@ -78,6 +83,8 @@ impl Node {
         command.extend(flags.split(' ').map(String::from));
         command.extend([own, "node-init".into(), "--hostname".into(), self.name.clone()]);
         command.extend(["--kubelet-dir".into(), drivers]);
+        command
+            .extend(settings.resolv_conf.iter().map(|f| format!("--resolv-conf={}", f.display())));
         let log = self.names.log(&self.name);
         let mut init =
             Process::start(&self.name, ParentDeathSignal::Kill, &command, &[], &log, true)?;

@@ -4,6 +4,7 @@
 //! If this process exits for any reason, the kernel kills the node's other processes.
 
 use crate::args::NodeInitArgs;
+use crate::resolver::RESOLV_CONF;
 use anyhow::{Context, Result};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -31,6 +32,9 @@ pub fn run(args: &NodeInitArgs) -> Result<()> {
     }
     mount_empty(var_log::ROOT, "mode=0755")?;
     mount_kubelet_dir(args.kubelet_dir.as_deref())?;
+    if let Some(file) = &args.resolv_conf {
+        bind(file, RESOLV_CONF)?;
+    }
     // Make mounts shared, as systemd does at boot, for volumes with `mountPropagation`. The namespace was created with
     // private mounts, so nothing propagates to the host. This comes last, so that no two mounts become peers.
     let none = None::<&str>;
@@ -62,8 +66,12 @@ fn mount_kubelet_dir(source: Option<&Path>) -> Result<()> {
         std::fs::create_dir_all(dir)
             .with_context(|| format!("failed to create {}", dir.display()))?;
     }
-    mount(Some(source), KUBELET_ROOT, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .with_context(|| format!("failed to mount {} at {KUBELET_ROOT}", source.display()))
+    bind(source, KUBELET_ROOT)
+}
+
+fn bind(source: &Path, target: &str) -> Result<()> {
+    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .with_context(|| format!("failed to mount {} at {target}", source.display()))
 }
 
 /// Reaps all exited children and returns whether any child remains.

@@ -7,16 +7,17 @@ use std::time::{Duration, Instant};
 pub struct Progress {
     began: Instant,
     bar: Option<ProgressBar>,
+    is_quiet: bool,
 }
 
 impl Progress {
-    pub fn new() -> Self {
-        Progress { began: Instant::now(), bar: None }
+    pub fn new(is_quiet: bool) -> Self {
+        Progress { began: Instant::now(), bar: None, is_quiet }
     }
 
     /// Starts a step. On a terminal, shows a spinner until [`Progress::done`].
     pub fn step(&mut self, what: &str) {
-        if std::io::stdout().is_terminal() {
+        if !self.is_quiet && std::io::stdout().is_terminal() {
             let bar = ProgressBar::new_spinner().with_message(what.to_string());
             if let Ok(style) = ProgressStyle::with_template("  {spinner} {msg}") {
                 bar.set_style(style);
@@ -31,6 +32,8 @@ impl Progress {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }
-        println!("  [{:5.2} s] {what}", self.began.elapsed().as_secs_f64());
+        if !self.is_quiet {
+            println!("  [{:5.2} s] {what}", self.began.elapsed().as_secs_f64());
+        }
     }
 }

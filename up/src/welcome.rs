@@ -8,12 +8,20 @@ pub struct Welcome {
     pub programs: Option<PathBuf>,
     /// The kubeconfig, if rkubectl would not find it by default.
     pub kubeconfig: Option<PathBuf>,
-    /// The directory of the demo manifests, if they exist and a registry serves their images.
-    pub demo: Option<PathBuf>,
-    /// The local port that forwards to port 80 of the nodes.
-    pub port: u16,
+    pub workload: Workload,
     /// The command that kills a node.
     pub kill: String,
+}
+
+/// The workload to suggest.
+pub enum Workload {
+    Simulated,
+    Real {
+        /// The directory of the demo manifests, if they exist and a registry serves their images.
+        demo: Option<PathBuf>,
+        /// The local port that forwards to port 80 of the nodes.
+        port: u16,
+    },
 }
 
 impl Welcome {
@@ -26,24 +34,31 @@ impl Welcome {
         if let Some(file) = &self.kubeconfig {
             text += &format!("\n  export KUBECONFIG={}\n", quoted(file));
         }
-        let make = match &self.demo {
-            Some(dir) => {
+        let create = "create deployment web --image=docker.io/library/nginx";
+        let make = match &self.workload {
+            Workload::Simulated => format!("{create} --replicas=3"),
+            Workload::Real { demo: Some(dir), .. } => {
                 let [demo, way] =
                     ["deploy.yaml", "ingress.yaml"].map(|file| quoted(&dir.join(file)));
                 format!("apply -f {demo} -f {way}")
             }
-            None => "create deployment web --image=docker.io/library/nginx --port=80\n  \
-                     rkubectl expose deployment web --type=LoadBalancer"
-                .into(),
+            Workload::Real { demo: None, .. } => {
+                format!("{create} --port=80\n  rkubectl expose deployment web --type=LoadBalancer")
+            }
         };
-        let port = if self.port == 80 { String::new() } else { format!(":{}", self.port) };
+        let curl = match self.workload {
+            Workload::Simulated => String::new(),
+            Workload::Real { port, .. } => {
+                let port = if port == 80 { String::new() } else { format!(":{port}") };
+                format!("\n  curl http://localhost{port}/        # or in a browser")
+            }
+        };
         text += &format!(
             "
   rkubectl get nodes
   rkubectl {make}
   rkubectl get pods -o wide -w
-  rkubectl console        # the cluster in a browser
-  curl http://localhost{port}/        # or in a browser
+  rkubectl console        # the cluster in a browser{curl}
   {}        # and see what the cluster does
 ",
             self.kill
@@ -71,8 +86,7 @@ mod tests {
         let text = Welcome {
             programs: Some("/my programs".into()),
             kubeconfig: Some("/tmp/a/admin.kubeconfig".into()),
-            demo: Some("/src/manifests".into()),
-            port: 8080,
+            workload: Workload::Real { demo: Some("/src/manifests".into()), port: 8080 },
             kill: "rkube node kill node-3 --data-dir /tmp/a".into(),
         }
         .text();

@@ -8,10 +8,11 @@ use crate::args::CleanupArgs;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rkube_admin::args::DATA_DIR;
+use rkube_admin::args::{DATA_DIR, user_data_dir};
 use rkube_admin::config_file;
 use rkube_kubelet::processes::{self, Process};
 use rkube_node::clear_node;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,16 +22,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the cleanup and prints what it did.
 pub async fn run(args: CleanupArgs) -> Result<()> {
+    let (dir, user) = (absolute(&args.data.data_dir)?, nix::unistd::geteuid());
     ensure!(
-        nix::unistd::geteuid().is_root(),
-        "rkube cleanup must be run as root, because it stops containers"
+        user.is_root() || dir.metadata().is_ok_and(|dir| dir.uid() == user.as_raw()),
+        "rkube cleanup must be run as root, because {} is not a directory of this user",
+        dir.display()
     );
-    let dir = absolute(&args.data.data_dir)?;
     let mut done = stop_rkube(&dir).await?;
-    done.extend(rkube_up::remove_leftovers(&dir).await?);
-    done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
+    // The cluster of any other user leaves nothing outside of its directory and its cgroup.
+    if user.is_root() {
+        done.extend(rkube_up::remove_leftovers(&dir).await?);
+        done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
+    }
     if args.delete_data && dir.exists() {
-        std::fs::remove_dir_all(&dir)
+        rkube_up::remove_dir(&dir)
             .with_context(|| format!("failed to remove {}", dir.display()))?;
         done.push(format!("removed {}", dir.display()));
     }
@@ -82,8 +87,8 @@ fn uses_data_dir(process: &Process, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", process.pid));
     let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
     let cwd = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
-    let named =
-        cwd.join(data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment)));
+    let named = data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment));
+    let named = cwd.join(named.unwrap_or_else(|| user_data_dir().unwrap_or(DATA_DIR.into())));
     pid_namespace("self") == pid_namespace(&process.pid.to_string())
         && absolute(&named).is_ok_and(|named| named == dir)
 }
@@ -93,8 +98,9 @@ fn subcommand(arguments: &[String]) -> Option<&str> {
     arguments.iter().skip(1).map(String::as_str).find(|argument| verbs.contains(argument))
 }
 
-/// Determines an rkube's data directory from its command line, working directory and environment.
-fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> PathBuf {
+/// Determines an rkube's data directory from its command line, working directory and environment, unless it is
+/// the default.
+fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> Option<PathBuf> {
     let variable = |name: &str| {
         environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
     };
@@ -111,7 +117,7 @@ fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> PathBuf {
             None => {}
         }
     }
-    named.as_deref().or(variable("RKUBE_DATA_DIR")).unwrap_or(DATA_DIR).into()
+    named.as_deref().or(variable("RKUBE_DATA_DIR")).map(Into::into)
 }
 
 /// Resolves symbolic links, to match the paths of running processes. A missing path is only made absolute.
@@ -128,9 +134,10 @@ mod tests {
     fn data_dir_is_parsed_from_every_argument_form() {
         let of = |line: &str, environment| {
             let arguments: Vec<String> = line.split(' ').map(String::from).collect();
-            data_dir(&arguments, &std::env::temp_dir(), environment).display().to_string()
+            let dir = data_dir(&arguments, &std::env::temp_dir(), environment);
+            dir.map_or("default".into(), |dir| dir.display().to_string())
         };
-        assert_eq!(of("rkube server", "A=b\0"), "/var/lib/rkube");
+        assert_eq!(of("rkube server", "A=b\0"), "default");
         assert_eq!(of("rkube server --data-dir /a --secure-port 1", ""), "/a");
         assert_eq!(of("rkube agent --data-dir=/b", "RKUBE_DATA_DIR=/c\0"), "/b");
         assert_eq!(of("rkube agent", "A=b\0RKUBE_DATA_DIR=/c\0"), "/c");

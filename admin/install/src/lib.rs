@@ -12,6 +12,7 @@ use args::{CleanupArgs, InstallArgs, Role};
 use rkube_admin::args::DataDir;
 use rkube_admin::{client, member, token};
 use rkube_apiserver::pki::write_file;
+use rkube_doctor::{Nodes, Setup};
 use rkube_node::NodeArgs;
 use rkube_process::dir;
 use serde_json::json;
@@ -45,8 +46,8 @@ pub struct Service {
 
 /// The flags of `rkube server` that the installer needs.
 pub struct Server {
-    /// The API server's port.
-    pub secure_port: u16,
+    /// The address on which the API server listens.
+    pub address: SocketAddr,
     /// Whether the server joins an existing control plane.
     pub joins: bool,
     /// Whether the server runs without a node.
@@ -63,9 +64,14 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
         bail!("`rkube {}` is already installed; remove it with `rkube uninstall`", other.name());
     }
     let service = Service::new(args.role, &args.flags, parse)?;
-    if service.has_node() {
-        programs::check_dependencies(&service.node)?;
-    }
+    let setup = service.setup(installed.is_some());
+    // Without a running systemd, this may be an image for other machines.
+    let report = match systemd::is_running() {
+        true => rkube_doctor::examine(&setup).await,
+        false => rkube_doctor::examine_programs(&setup).await,
+    };
+    report.ensure_no_errors(&format!("`rkube {}`", args.role.name()))?;
+    report.print_warnings();
     let file = Path::new(CONFIG_FILE);
     if !args.flags.is_empty() || !file.exists() {
         dir::make_private(Path::new(CONFIG_DIR))?;
@@ -77,10 +83,16 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     service.start(true).await?;
     match &service.server {
         Some(server) if installed.is_none() && !server.joins && systemd::is_running() => {
-            print_join_commands(&service.kubeconfig(), server.secure_port).await
+            print_join_commands(&service.kubeconfig(), server.address.port()).await
         }
         _ => Ok(()),
     }
+}
+
+/// What `rkube doctor` checks for the installed service, if there is one and this user may read its settings.
+pub fn installed_setup(parse: ParseService) -> Result<Option<Setup>> {
+    let role = systemd::role().filter(|_| nix::unistd::geteuid().is_root());
+    role.map(|role| Ok(Service::new(role, &[], parse)?.setup(true))).transpose()
 }
 
 /// `rkube upgrade`. Changes nothing if this version cannot parse the configuration.
@@ -181,6 +193,20 @@ impl Service {
 
     fn has_node(&self) -> bool {
         self.server.as_ref().is_none_or(|server| !server.no_agent)
+    }
+
+    /// What the service needs from the machine.
+    pub fn setup(&self, may_be_running: bool) -> Setup {
+        let (mut nodes, kubelet) = (Nodes::None, &self.node.kubelet);
+        let mut ports = Vec::from_iter(self.server.iter().map(|s| (s.address, "--secure-port")));
+        if self.has_node() {
+            nodes = Nodes::Host {
+                has_external_runtime: self.node.container_runtime_endpoint.is_some(),
+            };
+            ports.push(((kubelet.kubelet_address, kubelet.kubelet_port).into(), "--kubelet-port"));
+        }
+        let path = programs::SERVICE_PATH.into();
+        Setup { may_be_running, path, ..Setup::new(nodes, &self.data.data_dir, ports) }
     }
 
     fn kubeconfig(&self) -> PathBuf {

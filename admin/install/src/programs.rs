@@ -1,8 +1,6 @@
-//! Installs rkube's executables at a stable path and checks for the programs that a node requires.
+//! Installs rkube's executables at a stable path.
 
-use anyhow::{Context, Result, ensure};
-use rkube_net::cni;
-use rkube_node::NodeArgs;
+use anyhow::{Context, Result};
 use rkube_process::file::Replacement;
 use std::path::{Path, PathBuf};
 
@@ -10,7 +8,7 @@ use std::path::{Path, PathBuf};
 const INSTALL_DIR: &str = "/usr/local/bin";
 const PACKAGE_PATH: &str = "/usr/bin/rkube";
 /// The default `PATH` of a systemd service.
-const PATH: [&str; 6] = ["/usr/local/sbin", INSTALL_DIR, "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+pub const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The files that [`install`] creates.
 pub fn copies() -> [PathBuf; 2] {
@@ -38,25 +36,4 @@ fn replace(from: &Path, to: &Path) -> Result<()> {
     let replacement = Replacement::new(to, 0o755)?;
     std::fs::copy(from, replacement.path())?;
     Ok(replacement.commit()?)
-}
-
-/// Fails with a list of all packages that the node is missing.
-pub fn check_dependencies(node: &NodeArgs) -> Result<()> {
-    let has = |program: &str| PATH.iter().any(|dir| Path::new(dir).join(program).exists());
-    let has_runtime = node.container_runtime_endpoint.is_some();
-    let needed = [
-        (has_runtime || has("containerd") && has("ctr"), "containerd"),
-        (has_runtime || has("runc"), "runc"),
-        (cni::plugin_dir().is_some(), "containernetworking-plugins"),
-        (has("nft"), "nftables"),
-        (has("ip"), "iproute2"),
-    ];
-    let missing =
-        Vec::from_iter(needed.iter().filter(|(has, _)| !has).map(|(_, package)| *package));
-    ensure!(
-        missing.is_empty(),
-        "a node requires binaries from these Debian packages: {}",
-        missing.join(" ")
-    );
-    Ok(())
 }

@@ -19,10 +19,20 @@ pub use snapshot::{SnapshotCommand, SnapshotRestoreArgs, SnapshotSaveArgs};
 pub use token::{TokenCommand, TokenCreateArgs, TokenDeleteArgs, TokenRole};
 
 use clap::Args;
-use std::path::PathBuf;
+use nix::unistd::{AccessFlags, access, geteuid};
+use std::path::{Path, PathBuf};
 
 /// The default data directory.
-pub const DATA_DIR: &str = "/var/lib/rkube";
+pub const DATA_DIR: &str = rkube_process::data_dir::SYSTEM;
+
+/// The directory that replaces [`DATA_DIR`] for a user other than root, unless that user has been given access to it.
+pub fn user_data_dir() -> Option<PathBuf> {
+    let system = Path::new(DATA_DIR);
+    let has_access = geteuid().is_root()
+        || access(system, AccessFlags::W_OK).is_ok()
+        || access(&system.join("admin.kubeconfig"), AccessFlags::R_OK).is_ok();
+    rkube_process::data_dir::of_user().filter(|_| !has_access)
+}
 
 /// The `--data-dir` flag.
 #[derive(Clone, Debug, Args)]

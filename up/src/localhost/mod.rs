@@ -2,40 +2,30 @@
 //! are on a separate network. Each port is forwarded as long as it has a target. If the host already uses a port,
 //! another one is chosen. Each mapping is printed, and listed in a ConfigMap ([`published`]).
 
+mod forward;
 mod published;
 mod udp;
 
+pub use forward::{Publisher, free_port, relay_tcp, relay_udp};
+
 use crate::names::Names;
+use forward::Forwarders;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, Client, Resource, ResourceExt};
 use rkube_api::balancer;
-use rkube_api::docker::localhost_key;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_api::host_port::HostPort;
-use rkube_net::netns;
 use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::{Error, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
-
-/// How long to wait for a connection to a node before trying the next one.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay after a failed accept or receive.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Added to a port below 1000 that is in use: 80 becomes 8080, and 443 becomes 8443.
-const FALLBACK_OFFSET: u16 = 8000;
 
 /// The target of a forwarded port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +47,7 @@ struct Target {
 type Targets = BTreeMap<(Transport, u16), Target>;
 
 /// Keeps the forwarded ports in sync with the cluster. Never returns.
-pub async fn serve(client: Client, names: Names) -> Infallible {
+pub async fn serve(client: Client, names: Names, publisher: Publisher) -> Infallible {
     let (ports, to_publish) = watch::channel(published::Ports::new());
     let _publisher =
         AbortOnDropHandle::new(tokio::spawn(published::keep(client.clone(), to_publish)));
@@ -68,7 +58,7 @@ pub async fn serve(client: Client, names: Names) -> Infallible {
     let mut ingresses = ListWatch::<Ingress>::new(Api::all(client.clone()));
     let (mut gateways, mut of_gateways) = (GatewayWatch::new(client), Vec::new());
     let (mut of_services, mut of_ingresses) = (BTreeMap::new(), BTreeMap::new());
-    let mut forwarders = Forwarders::default();
+    let mut forwarders = Forwarders::new(publisher);
     loop {
         tokio::select! {
             event = services.next() => apply_event(event, &mut of_services, of_service),
@@ -82,7 +72,8 @@ pub async fn serve(client: Client, names: Names) -> Infallible {
         let of_proxy = of_ingresses.values().chain([&of_gateways]);
         let all = of_proxy.chain(of_services.values()).chain(of_pods.values());
         let nodes: Vec<IpAddr> = addresses.values().flatten().copied().collect();
-        forwarders.set(targets(all.flatten(), &nodes));
+        let wanted = targets(all.flatten(), &nodes);
+        forwarders.set(wanted).await;
         let open = forwarders.ports();
         ports.send_if_modified(|known| std::mem::replace(known, open) != *known);
     }
@@ -270,161 +261,10 @@ fn at(nodes: &[IpAddr], port: u16) -> Vec<SocketAddr> {
     nodes.iter().map(|ip| SocketAddr::new(*ip, port)).collect()
 }
 
-/// The open forwarders, by the protocol and port on the nodes.
-#[derive(Default)]
-struct Forwarders(BTreeMap<(Transport, u16), Forwarder>);
-
-struct Forwarder {
-    /// The port on localhost.
-    local_port: u16,
-    target: watch::Sender<Target>,
-    _task: AbortOnDropHandle<()>,
-}
-
-impl Forwarders {
-    fn ports(&self) -> published::Ports {
-        let entry = |(&(transport, port), forwarder): (&(Transport, u16), &Forwarder)| {
-            (localhost_key(port, &transport.to_string()), forwarder.local_port.to_string())
-        };
-        self.0.iter().map(entry).collect()
-    }
-
-    /// Opens and closes forwarders to match `wanted`, and prints new or changed mappings.
-    fn set(&mut self, wanted: Targets) {
-        self.0.retain(|port, _| wanted.contains_key(port));
-        for (key @ (_, port), target) in wanted {
-            if let Some(forwarder) = self.0.get(&key) {
-                let old = forwarder.target.send_replace(target.clone());
-                if old.description != target.description {
-                    println!("{}", describe(port, forwarder.local_port, &target));
-                }
-                continue;
-            }
-            match Forwarder::open(port, target.clone()) {
-                Ok(forwarder) => {
-                    println!("{}", describe(port, forwarder.local_port, &target));
-                    self.0.insert(key, forwarder);
-                }
-                Err(error) => {
-                    println!("cannot publish {} on localhost: {error}", target.description)
-                }
-            }
-        }
-    }
-}
-
-impl Forwarder {
-    fn open(port: u16, target: Target) -> Result<Self, Error> {
-        let transport = target.transport;
-        let (target, known) = watch::channel(target);
-        let (at, task) = if transport == Transport::Udp {
-            let (at, v4, v6) = listen(port, udp::bind)?;
-            (at, tokio::spawn(udp::forward_all(v4, v6, known)))
-        } else {
-            let (at, v4, v6) = listen(port, bind)?;
-            (at, tokio::spawn(forward_tcp(v4, v6, known)))
-        };
-        Ok(Forwarder { local_port: at, target, _task: AbortOnDropHandle::new(task) })
-    }
-}
-
-/// Returns the local port that would currently be used for a port of the nodes.
-pub fn local_port(port: u16) -> u16 {
-    listen(port, bind).map_or(port, |(at, ..)| at)
-}
-
-/// Binds a socket and returns it with its port.
-type Bind<S> = fn(SocketAddr) -> Result<(u16, S), Error>;
-
-fn bind(address: SocketAddr) -> Result<(u16, TcpListener), Error> {
-    let listener = std::net::TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
-    Ok((listener.local_addr()?.port(), TcpListener::from_std(listener)?))
-}
-
-/// Listens on `port`, or on another port if it is in use. IPv6 is optional.
-fn listen<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
-    let above = (port < 1000).then(|| port + FALLBACK_OFFSET);
-    let mut outcome = listen_at(port, bind);
-    for other in above.into_iter().chain([0]) {
-        if !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
-            break;
-        }
-        outcome = listen_at(other, bind);
-    }
-    outcome
-}
-
-fn listen_at<S>(port: u16, bind: Bind<S>) -> Result<(u16, S, Option<S>), Error> {
-    let (port, v4) = bind((Ipv4Addr::LOCALHOST, port).into())?;
-    match bind((Ipv6Addr::LOCALHOST, port).into()) {
-        Ok((_, v6)) => Ok((port, v4, Some(v6))),
-        Err(error) if error.kind() == ErrorKind::AddrInUse => Err(error),
-        Err(_) => Ok((port, v4, None)),
-    }
-}
-
-/// Describes a mapping, with a clickable URL if the scheme is known.
-fn describe(
-    port: u16,
-    at: u16,
-    Target { description: what, transport, scheme, .. }: &Target,
-) -> String {
-    let address = match (*scheme, at) {
-        _ if *transport == Transport::Udp => format!("localhost:{at}/UDP"),
-        ("http", 80) | ("https", 443) => format!("{scheme}://localhost/"),
-        ("", _) => format!("localhost:{at}"),
-        _ => format!("{scheme}://localhost:{at}/"),
-    };
-    let why = match at == port {
-        true => String::new(),
-        false => format!(" (port {port} is already in use on this machine)"),
-    };
-    format!("{address} forwards to {what}{why}")
-}
-
-/// Forwards TCP connections. Dropping the future also closes the open connections.
-async fn forward_tcp(v4: TcpListener, v6: Option<TcpListener>, target: watch::Receiver<Target>) {
-    let mut open = JoinSet::new();
-    loop {
-        let second = async {
-            match &v6 {
-                Some(v6) => v6.accept().await,
-                None => std::future::pending().await,
-            }
-        };
-        let accepted = tokio::select! {
-            accepted = v4.accept() => accepted,
-            accepted = second => accepted,
-        };
-        while open.try_join_next().is_some() {}
-        match accepted {
-            Ok((stream, _)) => {
-                open.spawn(forward_connection(stream, target.borrow().clone()));
-            }
-            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
-        }
-    }
-}
-
-async fn forward_connection(mut near: TcpStream, Target { nodes, netns, .. }: Target) {
-    for node in nodes {
-        if let Ok(Ok(mut far)) =
-            tokio::time::timeout(CONNECT_TIMEOUT, netns::connect_tcp(netns.as_deref(), node)).await
-        {
-            // An error on either side closes the other side.
-            let _ = copy_bidirectional(&mut near, &mut far).await;
-            return;
-        }
-    }
-    let _ = near.set_zero_linger();
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::{Value, json};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn service(ports: Value, ingress: Value) -> Vec<(u16, Target)> {
         let service = json!({"metadata": {"name": "web", "namespace": "shop"},
@@ -438,7 +278,7 @@ mod tests {
             {"port": 9000, "appProtocol": "kubernetes.io/https"}]);
         let found = service(ports, json!([{"ip": "10.99.0.11"}]));
         let lines: Vec<String> =
-            found.iter().map(|(port, goal)| describe(*port, *port, goal)).collect();
+            found.iter().map(|(port, goal)| forward::describe(*port, *port, None, goal)).collect();
         assert_eq!(
             lines,
             [
@@ -502,39 +342,5 @@ mod tests {
         };
         assert_eq!(first("2026-01-01T00:00:00Z"), "service");
         assert_eq!(first("2026-01-02T00:00:00Z"), "ingress");
-    }
-
-    #[tokio::test]
-    async fn busy_port_is_replaced_and_connections_skip_a_dead_node() {
-        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = taken.local_addr().unwrap().port();
-        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let nodes = vec![dead, node.local_addr().unwrap()];
-        let forwarder = Forwarder::open(
-            port,
-            Target {
-                description: "it".into(),
-                transport: Transport::Tcp,
-                scheme: "http",
-                since: None,
-                netns: None,
-                nodes,
-            },
-        )
-        .unwrap();
-        assert_ne!(forwarder.local_port, port);
-        let line = describe(port, forwarder.local_port, &forwarder.target.borrow());
-        assert!(
-            line.ends_with(&format!("(port {port} is already in use on this machine)")),
-            "{line}"
-        );
-        let mut client = TcpStream::connect(("127.0.0.1", forwarder.local_port)).await.unwrap();
-        let (mut served, _) = node.accept().await.unwrap();
-        served.write_all(b"hello").await.unwrap();
-        drop(served);
-        let mut text = String::new();
-        client.read_to_string(&mut text).await.unwrap();
-        assert_eq!(text, "hello");
     }
 }

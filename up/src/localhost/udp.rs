@@ -1,6 +1,7 @@
 //! Forwards UDP from localhost to the nodes, with one socket for each client.
 
-use super::{RETRY_DELAY, Target};
+use super::Target;
+use super::forward::RETRY_DELAY;
 use rkube_net::netns::connect_udp;
 use std::collections::HashMap;
 use std::io::Error;
