@@ -209,7 +209,7 @@ newest:
 	rm -rf $(NEWEST)/tree && mkdir -p $(NEWEST)/tree
 	git ls-files -z --cached --others --exclude-standard \
 		| tar --create --null --files-from=- --ignore-failed-read | tar --extract -C $(NEWEST)/tree
-	cd $(NEWEST)/tree && cargo update && CARGO_TARGET_DIR=$(abspath $(NEWEST)/target) \
+	cd $(NEWEST)/tree && cargo update && RKUBE_COMMIT=$$(git rev-parse HEAD) CARGO_TARGET_DIR=$(abspath $(NEWEST)/target) \
 		cargo test --workspace --lib --test scenario
 
 ## Run only the end-to-end tests, which use real containers

@@ -16,6 +16,8 @@ pub struct Context {
     pub flags: GlobalFlags,
     /// The standard streams.
     pub io: Io,
+    /// The commit from which the binary was built.
+    pub commit: Option<&'static str>,
     http: OnceCell<Http>,
     kubeconfig: OnceCell<Kubeconfig>,
     discovered: OnceCell<Vec<ApiResource>>,
@@ -31,6 +33,7 @@ impl Context {
         Context {
             flags,
             io,
+            commit: None,
             http: OnceCell::new(),
             kubeconfig: OnceCell::new(),
             discovered: OnceCell::new(),

@@ -16,6 +16,7 @@ mod script;
 mod secrets;
 mod server;
 mod transport;
+mod version;
 mod wire;
 
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         ("completion", completion::TESTS),
         ("secrets", secrets::TESTS),
         ("transport", transport::TESTS),
+        ("version", version::TESTS),
         ("wire", wire::TESTS),
     ];
     for (group, tests) in groups {

@@ -1,6 +1,7 @@
 //! Repository rules that can be checked automatically: allowed dependencies between crates, file size, language, and
 //! that the mutants still apply.
 
+mod commit;
 mod imports;
 mod install_script;
 mod language;
@@ -56,6 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("rkube-client", &["rkube-transport"]),
+    ("rkube-commit", &[]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
     ("rkube-etcd-api", &[]),

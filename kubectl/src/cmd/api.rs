@@ -122,12 +122,15 @@ pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
         },
     };
     let mut shown = json!({"clientVersion": {"gitVersion": own, "platform": platform()}});
+    if let Some(commit) = ctx.commit {
+        shown["clientVersion"]["gitCommit"] = commit.into();
+    }
     if let Ok(Some(version)) = &server {
         shown["serverVersion"] = version.clone();
     }
     match args.output.as_str() {
         "" => {
-            ctx.io.line(format!("Client Version: {own}"));
+            ctx.io.line(format!("Client Version: v{}", crate::version(ctx.commit)));
             if let Some(version) = shown["serverVersion"]["gitVersion"].as_str() {
                 ctx.io.line(format!("Server Version: {version}"));
             }
