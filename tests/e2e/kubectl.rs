@@ -69,6 +69,8 @@ fn every_exec(cluster: &Cluster) {
             k(&["exec", "web", "--", "wget", "-qO-", "http://127.0.0.1:8080/"], "").ok();
             k(&["logs", "web"], "").ok().contains("response:200").then_some(())
         });
+        let rejected = k(&["logs", "web", "--previous"], "").fails();
+        assert!(rejected.contains("previous terminated container"), "{minor}: {rejected}");
     }
 }
 

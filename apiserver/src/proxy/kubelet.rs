@@ -19,7 +19,7 @@ use crate::proxy::translation::Translation;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
 use rkube_api::meta::metadata_str;
@@ -30,6 +30,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+/// The limit for the text with which a kubelet rejects a request for a log.
+const MAX_REASON_BYTES: usize = 64 << 10;
 
 /// Proxies a request to the kubelet.
 ///
@@ -79,6 +81,12 @@ pub async fn to_kubelet(
         let why =
             format!("node {node} runs an earlier release, which keeps no logs of deleted pods");
         return Err(ApiError::bad_request(why));
+    }
+    if is_log && backend.status() == StatusCode::BAD_REQUEST {
+        // kubectl shows the reason only if it is in a Status.
+        let text = Limited::new(backend.into_body(), MAX_REASON_BYTES).collect().await;
+        let text = text.map_err(|error| kubelets::unreachable(&kubelet, error.to_string()))?;
+        return Err(ApiError::bad_request(String::from_utf8_lossy(&text.to_bytes()).trim()));
     }
     Ok(reject_redirect(&backend).unwrap_or_else(|| stream_response(backend, sender)))
 }
