@@ -51,7 +51,7 @@ pub struct NodeFeatures {
     pub runtime: Features,
     /// Whether SELinux is enabled in the kernel.
     pub selinux: bool,
-    /// Whether AppArmor is enabled in the kernel.
+    /// Whether AppArmor is enabled in the kernel, and usable: a user namespace cannot load profiles.
     pub apparmor: bool,
 }
 
@@ -62,7 +62,8 @@ impl NodeFeatures {
         Ok(Self {
             runtime: runtime.features(handler).await.map_err(|error| error.message)?,
             selinux: Path::new("/sys/fs/selinux/enforce").exists(),
-            apparmor: enabled.is_ok_and(|text| text.starts_with('Y')),
+            apparmor: enabled.is_ok_and(|text| text.starts_with('Y'))
+                && !rkube_process::host::in_user_namespace(),
         })
     }
 

@@ -3,7 +3,8 @@
 use super::security::of_sandbox;
 use crate::config::KubeletConfig;
 use crate::pod::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use crate::user_namespaces::IDS_PER_POD;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 use kube::ResourceExt;
 use rkube_api::docker::{self, RESOLVER};
 use rkube_cri::Map;
@@ -35,6 +36,11 @@ pub fn sandbox_config(
     labels.extend(pod_labels(pod));
     labels.insert(CLUSTER.to_owned(), config.cluster_id.clone());
     let sysctls = spec.security_context.as_ref().and_then(|s| s.sysctls.clone());
+    let has_few_ids = spec.host_users == Some(false) || rkube_process::host::in_user_namespace();
+    let sysctl = |Sysctl { name, value }: Sysctl| {
+        let limited = has_few_ids.then(|| limit_ping_groups(&name, &value)).flatten();
+        (name, limited.unwrap_or(value))
+    };
     let (overhead, resources) = super::resources::of_sandbox(pod);
     Ok(PodSandboxConfig {
         // With host networking the sandbox shares the node's UTS namespace too, and runc rejects a hostname.
@@ -52,7 +58,7 @@ pub fn sandbox_config(
         linux: Some(LinuxPodSandboxConfig {
             cgroup_parent: config.cgroup_of(&uid),
             security_context: Some(of_sandbox(&spec)),
-            sysctls: sysctls.into_iter().flatten().map(|s| (s.name, s.value)).collect(),
+            sysctls: sysctls.into_iter().flatten().map(sysctl).collect(),
             overhead: Some(overhead),
             resources: Some(resources),
         }),
@@ -61,6 +67,16 @@ pub fn sandbox_config(
         // teardown.
         port_mappings: Vec::new(),
     })
+}
+
+/// The value for a `ping_group_range` that ends beyond the groups of a user namespace, which the kernel would reject.
+/// Docker's default, and so that of Compose services, is such a range.
+fn limit_ping_groups(name: &str, value: &str) -> Option<String> {
+    const LAST_GROUP: u32 = IDS_PER_POD - 1;
+    let (first, last) = value.trim().split_once(char::is_whitespace)?;
+    let is_beyond = name.replace('/', ".") == "net.ipv4.ping_group_range"
+        && last.trim().parse::<u32>().ok()? > LAST_GROUP;
+    is_beyond.then(|| format!("{first} {LAST_GROUP}"))
 }
 
 /// Labels that identify the pod of a sandbox or container.
@@ -310,6 +326,14 @@ mod tests {
     fn pod(spec: serde_json::Value) -> Pod {
         let meta = json!({"name": "web-1", "namespace": "team", "uid": "u1"});
         serde_json::from_value(json!({"metadata": meta, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn only_a_ping_range_beyond_a_user_namespace_is_limited() {
+        let ping = "net.ipv4.ping_group_range";
+        assert_eq!(limit_ping_groups(ping, "0\t2147483647").as_deref(), Some("0 65535"));
+        assert_eq!(limit_ping_groups(ping, "0 1000"), None);
+        assert_eq!(limit_ping_groups("net.ipv4.tcp_rmem", "4096 131072"), None);
     }
 
     #[test]
