@@ -5,7 +5,7 @@ use crate::containerd::{
     CHANGE_TIMEOUT, Containerd, QUERY_TIMEOUT, configuration, ignore_not_found, in_namespace,
 };
 use crate::types::{Map, View};
-use crate::{Code, CriError, Result};
+use crate::{Code, CriError, Result, Runtime};
 use rkube_proto::containerd::snapshots::{
     Mount, MountsRequest, RemoveSnapshotRequest, ViewSnapshotRequest,
 };
@@ -72,7 +72,13 @@ impl Containerd {
     pub async fn snapshotter(&self) -> Result<String> {
         let config = configuration(&self.runtime_info().await?);
         let named = config["containerd"]["snapshotter"].as_str().filter(|name| !name.is_empty());
-        Ok(named.unwrap_or(DEFAULT_SNAPSHOTTER).to_owned())
+        if let Some(name) = named {
+            return Ok(name.to_owned());
+        }
+        // containerd 2 omits it from the configuration, but names the directory of the images after it.
+        let dir = self.image_fs().await?.map(|usage| usage.mountpoint).unwrap_or_default();
+        let name = dir.rsplit_once("/io.containerd.snapshotter.v1.").map(|(_, name)| name);
+        Ok(name.unwrap_or(DEFAULT_SNAPSHOTTER).to_owned())
     }
 }
 
