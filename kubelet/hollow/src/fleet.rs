@@ -76,6 +76,13 @@ pub fn node_address(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, b.saturating_add(1), c, d)
 }
 
+/// The IP of a node's pods on the host network. It is in 198.18.0.0/15, which is reserved for tests, because the node's
+/// own loopback address is not a valid endpoint of a Service.
+pub fn host_network_address(index: usize) -> Ipv4Addr {
+    let [_, b, c, d] = (index as u32 + 1).to_be_bytes();
+    Ipv4Addr::new(198, 18 + b % 2, c, d)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +113,7 @@ mod tests {
         fleet.reserve_address(Ipv4Addr::new(100, 64, 0, 9));
         fleet.reserve_address(Ipv4Addr::new(10, 42, 0, 1));
         assert_eq!(fleet.next_address(), Ipv4Addr::new(100, 64, 1, 8));
+        assert_eq!(host_network_address(0), Ipv4Addr::new(198, 18, 0, 1));
         assert_eq!(node_address(0), Ipv4Addr::new(127, 1, 0, 1));
         assert_eq!(node_address(255), Ipv4Addr::new(127, 1, 1, 0));
     }

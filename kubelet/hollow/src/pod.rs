@@ -92,7 +92,7 @@ pub fn decide_at_start(pod: &Pod) -> Action {
 /// them as completed successfully instead.
 pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> Value {
     let (now, host) = (seconds(now), host.to_string());
-    let address = if pod.spec.host_network { host.clone() } else { address.to_string() };
+    let address = address.to_string();
     let runs = matches!(pod.spec.restart_policy.as_str(), "" | "Always");
     let condition = |kind: &str| {
         let holds = runs || !matches!(kind, "Ready" | "ContainersReady");
@@ -234,13 +234,5 @@ mod tests {
             let state = &status["containerStatuses"][0]["state"];
             assert_eq!(state["terminated"]["exitCode"].is_null(), phase == "Running");
         }
-    }
-
-    #[test]
-    fn a_pod_on_the_host_network_has_the_nodes_address() {
-        let pod = pod(json!({"metadata": {}, "spec": {"hostNetwork": true}}));
-        let host = Ipv4Addr::new(127, 1, 0, 1);
-        let patch = report(&pod, host, Ipv4Addr::new(100, 64, 0, 9), Timestamp::UNIX_EPOCH);
-        assert_eq!(patch["status"]["podIP"], "127.1.0.1");
     }
 }

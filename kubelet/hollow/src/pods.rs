@@ -2,7 +2,7 @@
 //!
 //! Events missed while the watch was down are harmless: the action follows from a pod's current state.
 
-use crate::fleet::{Fleet, node_address};
+use crate::fleet::{Fleet, host_network_address, node_address};
 use crate::pod::{self, Action, Pod};
 use crate::send::{Content, HollowError, send};
 use futures::StreamExt;
@@ -86,9 +86,12 @@ async fn attempt(fleet: &Fleet, pod: &Pod, action: Action) -> Result<(), HollowE
             send(client, Method::DELETE, &path, options).await.map(drop)
         }
         Action::Report => {
-            let host = node_address(fleet.index(&pod.spec.node_name).unwrap_or_default());
-            let address = pod::address(pod).unwrap_or_else(|| fleet.next_address());
-            let change = pod::report(pod, host, address, Timestamp::now());
+            let node = fleet.index(&pod.spec.node_name).unwrap_or_default();
+            let address = pod::address(pod).unwrap_or_else(|| match pod.spec.host_network {
+                true => host_network_address(node),
+                false => fleet.next_address(),
+            });
+            let change = pod::report(pod, node_address(node), address, Timestamp::now());
             let path = format!("{path}/status");
             send(client, Method::PATCH, &path, Content::StrategicMerge(change)).await.map(drop)
         }
