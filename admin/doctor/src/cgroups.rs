@@ -1,6 +1,7 @@
 //! Checks the cgroup controllers, and finds the cgroups that a user other than root may manage.
 
-use crate::{Finding, Setup};
+use crate::finding::Finding;
+use crate::setup::Setup;
 use nix::unistd::{AccessFlags, access, geteuid};
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,8 @@
 //! Checks the system clock, on which certificates, leases and tokens depend.
 
-use crate::{Finding, Nodes, Setup, programs};
+use crate::finding::Finding;
+use crate::programs;
+use crate::setup::{Nodes, Setup};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 

@@ -1,14 +1,15 @@
 //! Checks the data directory: its permissions, path, file system and free space.
 
-use crate::{Finding, Nodes, Setup};
+use crate::finding::Finding;
+use crate::setup::{Nodes, Setup};
 use nix::sys::statfs::{self, FsType, statfs};
 use nix::unistd::{AccessFlags, access};
 use std::path::Path;
 
 pub const SUBJECT: &str = "disk";
 const OTHER_DIR: &str = "choose another directory with --data-dir";
-/// The size of `sun_path`, without its terminator.
-const MAX_SOCKET_PATH_BYTES: usize = 107;
+/// containerd's limit, which is slightly below the kernel's.
+const MAX_SOCKET_PATH_BYTES: usize = 104;
 /// The default eviction threshold of a node, `imagefs.available`.
 const MIN_FREE_PERCENT: u64 = 15;
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -79,7 +80,7 @@ fn judge_path(nodes: Nodes, dir: &Path) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Severity;
+    use crate::finding::Severity;
 
     const UP: Nodes = Nodes::Namespaces { has_registry: false };
 
@@ -96,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_path_that_is_too_long_for_sockets_is_an_error() {
-        assert_eq!(judge_path(UP, Path::new(&"/".repeat(55))), None);
-        assert_eq!(judge_path(UP, Path::new(&"/".repeat(56))).unwrap().severity, Severity::Error);
+        assert_eq!(judge_path(UP, Path::new(&"/".repeat(52))), None);
+        assert_eq!(judge_path(UP, Path::new(&"/".repeat(53))).unwrap().severity, Severity::Error);
     }
 }

@@ -1,6 +1,5 @@
 //! The results of the checks, and their text.
 
-use crate::{disk, ports};
 use anyhow::{Result, ensure};
 use std::fmt;
 
@@ -80,12 +79,6 @@ impl Report {
         let errors: String = self.of(Severity::Error).map(|error| format!("\n{error}")).collect();
         ensure!(errors.is_empty(), "{what} cannot run on this machine:\n{errors}");
         Ok(())
-    }
-
-    /// Whether an error concerns more than the ports and the data directory, which every cluster needs.
-    pub fn prevents_containers(&self) -> bool {
-        self.of(Severity::Error)
-            .any(|error| ![ports::SUBJECT, disk::SUBJECT].contains(&error.subject))
     }
 
     /// Prints the warnings to standard error.

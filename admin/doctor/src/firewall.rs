@@ -1,6 +1,8 @@
 //! Checks whether the host firewall drops traffic that rkube cannot allow automatically.
 
-use crate::{Finding, Setup, programs};
+use crate::finding::Finding;
+use crate::programs;
+use crate::setup::Setup;
 use serde_json::Value;
 
 const SUBJECT: &str = "firewall";
@@ -63,7 +65,7 @@ fn judge(chains: &Value, has_iptables: bool) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Severity;
+    use crate::finding::Severity;
     use serde_json::json;
 
     #[test]

@@ -1,7 +1,8 @@
 //! Checks the kernel's version, modules and limits.
 
+use crate::finding::Finding;
 use crate::programs::{self, Version, parse_version};
-use crate::{Finding, Nodes, Setup};
+use crate::setup::{Nodes, Setup};
 use std::fs::read_to_string;
 
 /// The first release with overlayfs in user namespaces and mature cgroup v2 delegation.
@@ -96,7 +97,7 @@ pub fn inotify() -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Severity;
+    use crate::finding::Severity;
 
     #[test]
     fn an_old_kernel_is_a_warning() {

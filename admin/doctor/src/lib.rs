@@ -13,57 +13,11 @@ mod kernel;
 mod ports;
 mod privileges;
 mod programs;
+mod setup;
 pub mod subordinate;
 
 pub use finding::{Finding, Report, Severity};
-
-use nix::unistd::geteuid;
-use std::ffi::OsString;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-
-/// What is going to run on this machine.
-pub struct Setup {
-    pub nodes: Nodes,
-    pub data_dir: PathBuf,
-    /// The TCP addresses to listen on, each with the flag that changes its port.
-    pub ports: Vec<(SocketAddr, &'static str)>,
-    /// Whether a port may be in use by rkube, because this setup may be running already.
-    pub may_be_running: bool,
-    /// The `PATH` in which rkube will look for programs.
-    pub path: OsString,
-}
-
-/// The nodes that are going to run on this machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nodes {
-    /// Only a control plane runs.
-    None,
-    /// The nodes of `rkube up --simulate`.
-    Simulated,
-    /// The machine itself is a node.
-    Host { has_external_runtime: bool },
-    /// The nodes of `rkube up`, each in its own namespaces.
-    Namespaces { has_registry: bool },
-}
-
-impl Setup {
-    /// A setup with this process's `PATH`. For a user other than root, the directories of system programs are added.
-    pub fn new(nodes: Nodes, data_dir: &Path, ports: Vec<(SocketAddr, &'static str)>) -> Self {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let path = if geteuid().is_root() { path } else { programs::with_system_dirs(&path) };
-        Setup { nodes, data_dir: data_dir.to_owned(), ports, may_be_running: false, path }
-    }
-
-    fn runs_containers(&self) -> bool {
-        matches!(self.nodes, Nodes::Host { .. } | Nodes::Namespaces { .. })
-    }
-
-    /// Whether the nodes will run in a user namespace.
-    pub fn is_rootless(&self) -> bool {
-        matches!(self.nodes, Nodes::Namespaces { .. }) && !geteuid().is_root()
-    }
-}
+pub use setup::{Nodes, Setup};
 
 /// Runs all checks that apply to `setup`.
 pub async fn examine(setup: &Setup) -> Report {
@@ -101,4 +55,12 @@ async fn examine_for_containers(setup: &Setup) -> Vec<Finding> {
     }
     findings.extend(kernel::inotify());
     findings
+}
+
+impl Report {
+    /// Whether an error concerns more than the ports and the data directory, which every cluster needs.
+    pub fn prevents_containers(&self) -> bool {
+        self.of(Severity::Error)
+            .any(|error| ![ports::SUBJECT, disk::SUBJECT].contains(&error.subject))
+    }
 }

@@ -1,6 +1,6 @@
 //! Checks that a TCP port is free, and names the process that uses it.
 
-use crate::Finding;
+use crate::finding::Finding;
 use rkube_kubelet::processes::{self, Process};
 use std::fs;
 use std::io::ErrorKind;

@@ -1,6 +1,8 @@
 //! Checks that this process may create namespaces: as root with its capabilities, or in a user namespace.
 
-use crate::{Finding, Setup, programs};
+use crate::finding::Finding;
+use crate::programs;
+use crate::setup::Setup;
 use nix::unistd::{AccessFlags, access, geteuid};
 use std::fs::{File, read_to_string};
 

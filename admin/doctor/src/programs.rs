@@ -1,8 +1,8 @@
 //! Checks the programs that rkube runs, and runs programs for the other checks.
 
-use crate::{Finding, Nodes, Setup};
+use crate::finding::Finding;
+use crate::setup::{Nodes, Setup};
 use rkube_net::cni;
-use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,24 +10,12 @@ use tokio::process::Command;
 
 const SUBJECT: &str = "programs";
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The directories that Debian omits from the `PATH` of users other than root.
-const SYSTEM_DIRS: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 /// The programs whose versions are checked, with the oldest supported release.
 const MIN_VERSIONS: [(&str, Version); 3] =
     [("containerd", (1, 6)), ("runc", (1, 0)), ("nft", (0, 9))];
 
 /// A major and a minor version.
 pub type Version = (u32, u32);
-
-/// `path`, followed by the directories of system programs that it lacks.
-pub fn with_system_dirs(path: &OsStr) -> OsString {
-    let lacks = |dir: &&str| !std::env::split_paths(path).any(|other| other == Path::new(dir));
-    let mut extended = path.to_owned();
-    for dir in SYSTEM_DIRS.into_iter().filter(lacks) {
-        extended.push(if extended.is_empty() { dir.into() } else { format!(":{dir}") });
-    }
-    extended
-}
 
 /// The required programs, each with its Debian package.
 fn required(setup: &Setup) -> Vec<(&'static str, &'static str)> {
@@ -126,7 +114,7 @@ pub async fn run(setup: &Setup, program: &str, args: &[&str]) -> Result<String, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Severity;
+    use crate::finding::Severity;
 
     #[test]
     fn versions_are_compared_by_number() {
@@ -140,13 +128,5 @@ mod tests {
             let finding = judge_version("containerd", (1, 6), Ok(output.into()));
             assert_eq!(finding.severity, severity, "{output}");
         }
-    }
-
-    #[test]
-    fn system_directories_are_appended_once() {
-        let path = with_system_dirs("/usr/sbin:/bin".as_ref());
-        assert_eq!(path, "/usr/sbin:/bin:/usr/local/sbin:/sbin");
-        assert_eq!(with_system_dirs(&path), path);
-        assert_eq!(with_system_dirs("".as_ref()), "/usr/local/sbin:/usr/sbin:/sbin");
     }
 }

@@ -1,6 +1,7 @@
 //! The subordinate user and group IDs of a user, which the users in the containers of a rootless cluster get.
 
-use crate::{Finding, Setup};
+use crate::finding::Finding;
+use crate::setup::Setup;
 use nix::unistd::{User, geteuid};
 
 const SUBJECT: &str = "user IDs";
