@@ -1,5 +1,5 @@
 # Start with `make up` and `make test`. Both install the packages that they need.
-# Run them as root on Debian, with a Rust toolchain installed.
+# Run them as root on Debian, with a Rust toolchain installed. `make up` and `make simulate` also work without root.
 
 NODES ?= 3
 UP_FLAGS ?=
@@ -13,22 +13,32 @@ CARGO := MAKEFLAGS= cargo
 NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc \
 	/usr/lib/cni/ptp:containernetworking-plugins iptables:iptables nft:nftables ip:iproute2 \
 	docker-registry:docker-registry skopeo:skopeo umoci:umoci curl:curl pgrep:procps
+# Dependencies of a rootless cluster.
+ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
+NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, and a fake clock.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk
 
-.PHONY: up build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
+.PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows
 
 ## Run a three-node cluster on this machine until Ctrl-C
-up: packages
+up:
+	@$(MAKE) packages || { echo '`make simulate` runs a cluster with simulated nodes, which needs none of them.' >&2; exit 1; }
 	@$(MAKE) --jobs 2 $(if $(RELEASE),build,build-quick) images
 	$(if $(RELEASE),,@echo 'This build is not optimized. For an optimized one: make up RELEASE=1')
 	target/bin/rkube up --nodes $(NODES) --registry-images target/images $(UP_FLAGS)
+
+## Run a cluster with simulated nodes, which needs no privileges and no container runtime
+simulate:
+	@manifests/packages.sh gcc:gcc /usr/include/stdio.h:libc6-dev
+	@$(MAKE) $(if $(RELEASE),build,build-quick)
+	target/bin/rkube up --simulate --nodes $(NODES) $(UP_FLAGS)
 
 ## Build optimized rkube and rkubectl in target/release. target/bin links to the profile that was built last
 build:
@@ -149,7 +159,7 @@ test-slow: packages images clients
 	@rm -f target/test-times
 	$(TIMED) build cargo build --workspace --all-targets
 	@$(MAKE) suite-members
-	@$(MAKE) --jobs 2 $(addprefix suite-,$(filter-out members scenario,$(SUITES)) $(SEPARATE))
+	@$(MAKE) --jobs 2 $(addprefix suite-,$(filter-out members scenario,$(SUITES)) $(SEPARATE) anywhere)
 	@cat target/test-times
 
 ## Run `test`, then `test-slow`
@@ -174,8 +184,16 @@ $(addprefix suite-,readme $(SEPARATE)): SELECTION = --test e2e -- $*::
 suite-e2e: SELECTION = --test e2e -- $(patsubst %,--skip %::,readme $(SEPARATE))
 # These suites run API servers inside the test process.
 suite-libraries suite-unit: WRAPPER = tests/private-tmp.sh
+suite-anywhere: anywhere
+	for test in simulate rootless container; do $(TIMED) $$test tests/anywhere/$$test.sh || exit; done
 suite-%:
 	$(TIMED) $* $(WRAPPER) cargo test $(or $(SELECTION),--test $*)
+
+# Prepares tests/anywhere with the binaries in BINDIR.
+BINDIR := target/debug
+anywhere:
+	@manifests/packages.sh $(ROOTLESS_NEEDED) dnsmasq:dnsmasq-base jq:jq mmdebstrap:mmdebstrap
+	tests/anywhere/prepare.sh $(BINDIR)
 
 ## Run the library tests with CASES (default 20000) new random cases for each property
 properties:
@@ -256,6 +274,11 @@ vm: packages images build-quick
 		-p rkube-net -p rkube-kubelet --lib --test kubelet --test machines -- --ignored
 	skopeo copy --quiet oci:target/images/web_1 oci-archive:target/vm/web.tar:web:1
 	tests/vm/run.sh tests/vm/oom.sh
+	@# Under emulation, an unoptimized control plane is too slow for two nodes.
+	@$(MAKE) static
+	@$(MAKE) anywhere BINDIR=$(STATIC)
+	VM_INIT=systemd tests/vm/run.sh tests/anywhere/rootless.sh
+	tests/vm/run.sh tests/anywhere/container.sh
 
 ## Run a cluster on three VMs with systemd and the .deb package until Ctrl-C
 vms: vms-image
@@ -307,6 +330,18 @@ test-buildah: packages images $(BUILDAH_DIR)/bin/buildah
 $(BUILDAH_DIR)/bin/buildah:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs buildah from conda-forge." >&2; exit 1; }
 	micromamba create --yes --prefix $(abspath $(BUILDAH_DIR)) --override-channels --channel conda-forge buildah=1.43 netavark
+
+USERNS_DIR ?= target/userns
+
+## Test pods with `hostUsers: false`, with containerd 2 from Debian and runc from conda-forge
+test-userns: packages images $(USERNS_DIR)/bin/containerd
+	PATH="$(abspath $(USERNS_DIR))/bin:$$PATH" cargo test --test e2e -- --include-ignored user_namespaces::
+
+$(USERNS_DIR)/bin/containerd:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs runc from conda-forge." >&2; exit 1; }
+	micromamba create --yes --prefix $(abspath $(USERNS_DIR)) --override-channels --channel conda-forge runc=1.4
+	tests/vms/extras.sh $(USERNS_DIR)/debs
+	dpkg-deb --fsys-tarfile $(USERNS_DIR)/debs/containerd.deb | tar -x -C $(USERNS_DIR) --strip-components=2 ./usr/bin
 
 ## Run upstream's e2e suite against `rkube up`. E2E is the path of its binary. See docs/conformance.md
 conformance: NEEDED += jq:jq

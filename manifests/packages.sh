@@ -3,6 +3,7 @@
 # such as nft:nftables. A command or file provided by another package, such as Docker's, is accepted.
 # No package is ever removed.
 set -eu
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 missing=
 for need; do
     case $need in
@@ -12,6 +13,10 @@ for need; do
 done
 [ -n "$missing" ] || exit 0
 missing=$(printf '%s\n' $missing | sort -u)
+if [ "$(id -u)" != 0 ]; then
+    echo "packages are missing; as root, run: apt-get install --no-install-recommends --no-remove" $missing >&2
+    exit 1
+fi
 echo "installing:" $missing
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq

@@ -7,6 +7,7 @@ set -eu
 out=${1:?usage: build.sh DIRECTORY}
 mkdir -p "$out"
 here=$(cd "$(dirname "$0")" && pwd)
+[ "$(id -u)" = 0 ] || rootless=--rootless
 packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 
@@ -82,7 +83,7 @@ image() {
     rm -rf "$layout"
     umoci --log warn init --layout "$layout"
     umoci --log warn new --image "$layout:$version"
-    umoci --log warn unpack --image "$layout:$version" "$work/bundle"
+    umoci --log warn unpack ${rootless:-} --image "$layout:$version" "$work/bundle"
     "$name" "$work/bundle/rootfs" >&2
     chmod 755 "$work/bundle/rootfs/bin/$name"
     umoci --log warn repack --image "$layout:$version" "$work/bundle"

@@ -1,12 +1,13 @@
 #!/bin/sh
 # Builds the disk, kernel and initramfs of a VM in DIR: the host's Debian release with a node's prerequisites and
-# with what many hosts lack: project quotas, an NFS server, cgroup v2, firewalld and WireGuard. Packages come from
-# the host's apt sources.
+# with what many hosts lack: project quotas, an NFS server, cgroup v2, firewalld, WireGuard and systemd. Packages
+# come from the host's apt sources.
 set -eu
 out=${1:?usage: build.sh DIR}
 here=$(cd "$(dirname "$0")" && pwd)
 packages="linux-image-$(dpkg --print-architecture) containerd runc containernetworking-plugins nftables iptables
-    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools"
+    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools
+    systemd libpam-systemd dbus-user-session uidmap slirp4netns dnsmasq-base"
 
 stamp=$(cat "$0" | sha256sum)
 [ "$(cat "$out/.made-by" 2>/dev/null)" = "$stamp" ] && exit

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Runs a command in the VM of target/vm, and serves as a Cargo runner: run.sh BINARY ARGUMENTS.
 # The checkout is mounted read-only at its host path. VM_ACCEL=kvm is faster if the host supports KVM.
+# VM_INIT=systemd boots systemd first.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 vm=$root/target/vm
@@ -10,6 +11,7 @@ echo "$root" >"$job/root"
 pwd >"$job/dir"
 echo "modprobe loop" >"$job/command"
 for word; do printf "'%s' " "$(printf %s "$word" | sed "s/'/'\\\\''/g")"; done >>"$job/command"
+[ "${VM_INIT:-}" != systemd ] || touch "$job/systemd"
 truncate -s 8G "$job/data"
 qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg,thread=multi}" -smp 2 -m 2048 -nographic -no-reboot \
     -nodefaults -serial stdio -nic none \
