@@ -54,7 +54,8 @@ pub fn settings(root: &Command) -> String {
     let mut keys: Vec<(&Arg, String)> = Vec::new();
     let mut users: HashMap<String, Vec<String>> = HashMap::new();
     for command in commands {
-        for arg in arguments(command).filter(|arg| arg.get_id() != "config") {
+        for arg in arguments(command).filter(|arg| arg.get_id() != "config" && !arg.is_positional())
+        {
             let variable = arg.get_env().map(|name| format!("`{}`", name.display()));
             let (key, variable) = (arg.get_long().unwrap(), variable.unwrap_or_default());
             let value = match arg.get_action() {

@@ -1,10 +1,11 @@
 //! Benchmarks of the API server alone: startup, writes, reads, lists and watches.
 
-use crate::process::{Server, cpu_us, load, median};
+use crate::process::{Server, cpu_us, load, median, rkube};
 use crate::{Measurement, Target};
 use std::io::{BufRead, BufReader, Seek, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 /// Time from process start to API ready, on a fresh data directory.
 pub fn start() -> Vec<Measurement> {
@@ -19,13 +20,31 @@ pub fn start() -> Vec<Measurement> {
             })
             .collect(),
     );
-    vec![Measurement {
-        name: "process start to API ready (p50 of 5)",
-        value: fresh,
-        unit: "ms",
-        target: Target::Below(150.0),
-        note: "fresh data directory, certificates generated".into(),
-    }]
+    vec![
+        Measurement {
+            name: "process start to API ready (p50 of 5)",
+            value: fresh,
+            unit: "ms",
+            target: Target::Below(150.0),
+            note: "fresh data directory, certificates generated".into(),
+        },
+        Measurement {
+            name: "start and stop of three simulated nodes (p50 of 5)",
+            value: median((0..5).map(|_| simulated_cluster_millis()).collect()),
+            unit: "ms",
+            target: Target::Below(1000.0),
+            note: "rkube up --simulate -- true, with a fresh data directory".into(),
+        },
+    ]
+}
+
+fn simulated_cluster_millis() -> f64 {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut up = Command::new(rkube());
+    up.args(["up", "--simulate", "--nodes=3", "--secure-port=0", "--data-dir"]).arg(dir.path());
+    let began = Instant::now();
+    assert!(up.args(["--", "true"]).status().expect("rkube up").success());
+    began.elapsed().as_secs_f64() * 1000.0
 }
 
 /// Measures durable creates from 64 connections.
