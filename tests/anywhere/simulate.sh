@@ -27,6 +27,7 @@ output=$(admin up --simulate --data-dir "$work/home/second" 2>&1) && fail 'two c
 expect 'the error for a busy port' "$output" '*TCP 6443 is in use by rkube*--secure-port'
 output=$(rkube up --data-dir "$work/home/second" --secure-port 0 2>&1) && fail 'real nodes joined a simulated cluster'
 expect 'the error for a change of mode' "$output" '*holds a cluster with simulated nodes*'
+expect "root's cleanup beside a user's cluster" "$(rkube cleanup --cgroup-root "/${work##*/}")" 'nothing to clean up*'
 
 node=$(kubectl get pod db-0 -o 'jsonpath={.spec.nodeName}')
 before=$(kubectl get pod db-0 -o 'jsonpath={.status.podIP}')

@@ -6,13 +6,15 @@ use nix::fcntl::{Flock, FlockArg};
 use std::fs::File;
 use std::path::Path;
 
+/// The file that a running `rkube up` keeps open and locked.
+pub const LOCK_FILE: &str = "up.lock";
 /// An empty file that marks the data of a simulated cluster.
 const SIMULATED: &str = "simulated";
 
 /// Creates the directory, and ensures that only one `rkube up` uses it.
 pub fn lock(dir: &Path) -> Result<Flock<File>> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    let path = dir.join("up.lock");
+    let path = dir.join(LOCK_FILE);
     let file =
         File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

@@ -34,6 +34,7 @@ mod simulation;
 mod welcome;
 
 pub use control::command as node_command;
+pub use data_dir::LOCK_FILE;
 pub use launch::Launch;
 pub use rootless::{remove_dir, remove_dir_in_user_namespace};
 

@@ -8,10 +8,11 @@ use crate::args::CleanupArgs;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rkube_admin::args::{DATA_DIR, user_data_dir};
+use rkube_admin::args::DATA_DIR;
 use rkube_admin::config_file;
 use rkube_kubelet::processes::{self, Process};
 use rkube_node::clear_node;
+use rkube_up::LOCK_FILE;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -88,9 +89,18 @@ fn uses_data_dir(process: &Process, dir: &Path) -> bool {
     let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
     let cwd = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
     let named = data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment));
-    let named = cwd.join(named.unwrap_or_else(|| user_data_dir().unwrap_or(DATA_DIR.into())));
+    let is_named = |named: &Path| absolute(&cwd.join(named)).is_ok_and(|named| named == dir);
+    let has_lock = || {
+        let files = std::fs::read_dir(proc.join("fd")).into_iter().flatten().flatten();
+        files.filter_map(|file| file.path().read_link().ok()).any(|to| to == dir.join(LOCK_FILE))
+    };
     pid_namespace("self") == pid_namespace(&process.pid.to_string())
-        && absolute(&named).is_ok_and(|named| named == dir)
+        && match named {
+            Some(named) => is_named(&named),
+            // The default of `rkube up` depends on its user.
+            None if subcommand(&process.arguments) == Some("up") => has_lock(),
+            None => is_named(Path::new(DATA_DIR)),
+        }
 }
 
 fn subcommand(arguments: &[String]) -> Option<&str> {
