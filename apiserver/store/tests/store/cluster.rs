@@ -138,7 +138,8 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     second.change_members(MemberChange::Remove(leader)).await.unwrap();
     eventually("the old leader stops", || first.failure().is_some()).await;
     apply(&second, put(&pod("x", "alone"), "1")).await;
-    drop(third);
+    // A store reports its failure before it unlocks its directory.
+    third.shutdown().await.unwrap_err();
     let reopened = Store::open(named(&dir.path().join("3"), "c", Bootstrap::NewCluster));
     assert!(matches!(reopened, Err(StoreError::Removed)), "{:?}", reopened.err());
     second.shutdown().await.unwrap();
