@@ -5,7 +5,7 @@ use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long to wait for a killed process to exit.
@@ -24,6 +24,12 @@ impl Process {
     /// The name of its executable, without a path.
     pub fn program(&self) -> &str {
         self.arguments.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default()
+    }
+
+    /// The targets of its file descriptors, such as paths and `socket:[INODE]`. Empty if this user may not read them.
+    pub fn open_files(&self) -> impl Iterator<Item = PathBuf> {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten();
+        descriptors.filter_map(|descriptor| descriptor.ok()?.path().read_link().ok())
     }
 
     /// The argument that follows `flag`.

@@ -4,12 +4,12 @@
 use crate::localhost;
 use crate::names::Names;
 use anyhow::{Context, Result};
+use rkube_net::dns::upstream::{PORT, servers_in};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use tokio_util::task::AbortOnDropHandle;
 
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
-const PORT: u16 = 53;
 
 /// Forwards DNS from the bridge's address to the host's name servers, until it is dropped.
 pub struct Resolver {
@@ -22,7 +22,7 @@ impl Resolver {
     /// Returns `None` if the nodes can reach the host's name servers.
     pub fn start(names: &Names) -> Result<Option<Self>> {
         let settings = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
-        let servers = Vec::from_iter(settings.lines().filter_map(server));
+        let servers = servers_in(&settings);
         if servers.is_empty() || !servers.iter().all(IpAddr::is_loopback) {
             return Ok(None);
         }
@@ -36,10 +36,6 @@ impl Resolver {
             .with_context(|| format!("failed to write {}", file.display()))?;
         Ok(Some(Resolver { file, _tasks: [tcp, udp] }))
     }
-}
-
-fn server(line: &str) -> Option<IpAddr> {
-    line.trim_start().strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok()
 }
 
 /// The text of a `resolv.conf` with the search domains and options of `settings`, and one name server.

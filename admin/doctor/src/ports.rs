@@ -42,11 +42,9 @@ fn listener(port: u16) -> Option<Process> {
     };
     let sockets =
         Vec::from_iter(tables.iter().flatten().flat_map(|t| t.lines()).filter_map(socket));
-    processes::all().into_iter().find(|process| {
-        let files =
-            fs::read_dir(format!("/proc/{}/fd", process.pid)).into_iter().flatten().flatten();
-        files.filter_map(|file| fs::read_link(file.path()).ok()).any(|to| sockets.contains(&to))
-    })
+    processes::all()
+        .into_iter()
+        .find(|process| process.open_files().any(|to| sockets.contains(&to)))
 }
 
 #[cfg(test)]

@@ -90,10 +90,7 @@ fn uses_data_dir(process: &Process, dir: &Path) -> bool {
     let cwd = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
     let named = data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment));
     let is_named = |named: &Path| absolute(&cwd.join(named)).is_ok_and(|named| named == dir);
-    let has_lock = || {
-        let files = std::fs::read_dir(proc.join("fd")).into_iter().flatten().flatten();
-        files.filter_map(|file| file.path().read_link().ok()).any(|to| to == dir.join(LOCK_FILE))
-    };
+    let has_lock = || process.open_files().any(|file| file == dir.join(LOCK_FILE));
     pid_namespace("self") == pid_namespace(&process.pid.to_string())
         && match named {
             Some(named) => is_named(&named),

@@ -3,7 +3,7 @@
 use super::security::of_sandbox;
 use crate::config::KubeletConfig;
 use crate::pod::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
-use crate::user_namespaces::IDS_PER_POD;
+use crate::user_namespaces::{self, IDS_PER_POD};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 use kube::ResourceExt;
 use rkube_api::docker::{self, RESOLVER};
@@ -11,6 +11,7 @@ use rkube_cri::Map;
 use rkube_cri::config::{DnsConfig, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata};
 use rkube_net::dns::{aliases, embedded, upstream};
 use rkube_net::{PortMapping, Protocol};
+use rkube_process::host;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
@@ -36,9 +37,9 @@ pub fn sandbox_config(
     labels.extend(pod_labels(pod));
     labels.insert(CLUSTER.to_owned(), config.cluster_id.clone());
     let sysctls = spec.security_context.as_ref().and_then(|s| s.sysctls.clone());
-    let has_few_ids = spec.host_users == Some(false) || rkube_process::host::in_user_namespace();
+    let has_few_ids = || user_namespaces::is_requested(pod) || host::in_user_namespace();
     let sysctl = |Sysctl { name, value }: Sysctl| {
-        let limited = has_few_ids.then(|| limit_ping_groups(&name, &value)).flatten();
+        let limited = limit_ping_groups(&name, &value).filter(|_| has_few_ids());
         (name, limited.unwrap_or(value))
     };
     let (overhead, resources) = super::resources::of_sandbox(pod);

@@ -2,10 +2,9 @@
 
 use super::outbound::NAME_SERVER;
 use crate::resolver::{self, RESOLV_CONF};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use nix::mount::{MsFlags, mount};
 use rkube_doctor::cgroups::Membership;
-use rkube_kubelet::Cgroups;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -32,7 +31,7 @@ pub fn set_up(cgroups: &[Membership]) -> Result<()> {
     for Membership { hierarchy, dir } in cgroups.iter().filter(|c| c.dir != c.hierarchy) {
         bind(dir, hierarchy).with_context(|| format!("failed to mount {}", dir.display()))?;
     }
-    Cgroups::detect().vacate_root().map_err(|error| anyhow!(error))
+    Ok(())
 }
 
 /// Mounts a tmpfs on `dir`, with the original entries that `keep` accepts.

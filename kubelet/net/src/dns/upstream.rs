@@ -219,7 +219,8 @@ fn name_servers(own: IpAddr) -> Vec<SocketAddr> {
     others.map(|ip| SocketAddr::new(ip, PORT)).collect()
 }
 
-fn servers_in(text: &str) -> Vec<IpAddr> {
+/// The name servers in the text of a `resolv.conf`.
+pub fn servers_in(text: &str) -> Vec<IpAddr> {
     let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let servers = words.filter_map(|words| match words[..] {
         ["nameserver", ip, ..] => ip.parse().ok(),
