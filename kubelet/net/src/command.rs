@@ -37,6 +37,9 @@ pub enum NetError {
     /// A socket could not be opened.
     #[error("failed to open a socket: {0}")]
     Socket(std::io::Error),
+    /// The kernel rejected a transaction that was sent through netlink.
+    #[error("failed to change the elements of the nftables table {table}: {source}")]
+    Elements { table: String, source: std::io::Error },
     /// A file could not be read or written.
     #[error("{path}: {source}")]
     File { path: String, source: std::io::Error },

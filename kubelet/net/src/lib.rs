@@ -6,8 +6,8 @@
 //! ports and Services for the node's local processes ([`loopback`]), and virtual IPs that move between nodes
 //! ([`addresses`]).
 //!
-//! Pure functions compare the desired and the current state; `ip` and `nft` apply the result, one transaction per call.
-//! The kernel holds the state: a restart reads it back and changes only what differs.
+//! Pure functions compare the desired and the current state; `ip`, `nft` or netlink apply the result, one transaction
+//! per call. The kernel holds the state: a restart reads it back and changes only what differs.
 
 pub mod addresses;
 pub mod cni;
@@ -15,6 +15,7 @@ pub mod command;
 pub mod conntrack;
 pub mod devices;
 pub mod dns;
+mod elements;
 pub mod family;
 pub mod firewall;
 pub mod forwarding;

@@ -15,7 +15,7 @@ use rkube_net::route_notices::RouteNotices;
 use rkube_net::services::frontends::Frontends;
 use rkube_net::services::node_ports::{balanced, forwards};
 use rkube_net::services::proxy::{self, Proxy, Ranges};
-use rkube_net::services::{NodeInfo, Services, Target, rules};
+use rkube_net::services::{NodeInfo, Services};
 use rkube_net::{NetError, conntrack, routes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -72,26 +72,26 @@ impl Serving {
         here: &NodeInfo,
         host_ports: &HostPortList,
     ) -> Result<Duration, NetError> {
-        let (rules, further, fronts, ways, ports, health) = {
-            let services = services.read();
-            let fronts = Frontends::new(&services, here, host_ports);
-            let ways = joined(to_pods(host_ports), forwards(&services, here));
-            let rules: Vec<_> =
-                self.proxies.iter().map(|proxy| rules(&services, here, proxy.family())).collect();
-            let further =
-                Vec::from_iter(self.service_cidrs.iter().map(|range| outside(&services, range)));
-            (rules, further, fronts, ways, balanced(&services, here), health(&services))
-        };
+        let changed = services.write().take_changed();
+        self.proxies.iter_mut().for_each(|proxy| proxy.mark_changed(&changed));
+        for proxy in &mut self.proxies {
+            proxy.sync(services, here).await?;
+        }
+        let further = Vec::from_iter(self.proxies.iter().map(Proxy::further));
         if self.routed.as_ref() != Some(&further) {
             for ((range, ip), further) in self.service_cidrs.zip(self.ips).zip(&further) {
                 routes::to_services(range, ip).await?;
                 routes::to_service_addresses(further, ip).await?;
             }
-            self.routed = Some(further.clone());
+            self.routed = Some(further);
         }
-        for ((proxy, rules), further) in self.proxies.iter_mut().zip(rules).zip(&further) {
-            proxy.sync(rules, further).await?;
-        }
+        // These read all Services, so they come after the rules.
+        let (fronts, ways, ports, health) = {
+            let services = services.read();
+            let fronts = Frontends::new(&services, here, host_ports);
+            let ways = joined(to_pods(host_ports), forwards(&services, here));
+            (fronts, ways, balanced(&services, here), health(&services))
+        };
         self.clear_stale_conntrack(fronts, here).await;
         self.health.set(health);
         if let Err(error) = self.loopback.set(ways).await {
@@ -133,18 +133,6 @@ impl Serving {
             }
         }
     }
-}
-
-/// The addresses of Services that have the family of `range` but lie outside it.
-fn outside(services: &Services, range: IpNet) -> BTreeSet<IpAddr> {
-    let addresses = services.iter().filter_map(|(_, service)| match service.target {
-        Target::Address(addresses) => Some(addresses.iter()),
-        _ => None,
-    });
-    addresses
-        .flatten()
-        .filter(|ip| ip.is_ipv4() == range.addr().is_ipv4() && !range.contains(ip))
-        .collect()
 }
 
 /// Merges both maps; the entries of `first` take precedence.

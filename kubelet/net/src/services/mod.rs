@@ -10,8 +10,8 @@ mod object;
 pub mod proxy;
 pub mod ruleset;
 mod selection;
-
-pub use chains::rules;
+mod slots;
+mod table;
 
 use crate::nft::Protocol;
 use ipnet::IpNet;
@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use object::{service, slice};
 use rkube_api::docker::NetworkAliases;
 use rkube_api::family::{Dual, Family};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The label that names a slice's Service.
@@ -187,12 +187,15 @@ pub struct Services {
     owners: BTreeMap<Name, Name>,
     /// Whether the Services and the slices have been listed once.
     listed: (bool, bool),
+    /// The Services that were written, or whose slices were, since [`Services::take_changed`].
+    changed: BTreeSet<Name>,
 }
 
 impl Services {
     /// Replaces the known Services with a list, except those that `keep` selects.
     pub fn set_services(&mut self, all: &[core::Service], keep: impl Fn(&Name) -> bool) {
         self.listed.0 = true;
+        self.changed.extend(self.services.keys().cloned());
         self.services.retain(|name, _| keep(name));
         all.iter().for_each(|service| self.apply_service(service));
     }
@@ -200,6 +203,7 @@ impl Services {
     /// Adds or updates a Service.
     pub fn apply_service(&mut self, object: &core::Service) {
         let Some(name) = name_of(&object.metadata) else { return };
+        self.changed.insert(name.clone());
         match service(object) {
             Some(service) => self.services.insert(name, service),
             None => self.services.remove(&name),
@@ -208,7 +212,9 @@ impl Services {
 
     /// Removes a Service.
     pub fn delete_service(&mut self, object: &core::Service) {
-        name_of(&object.metadata).and_then(|name| self.services.remove(&name));
+        let Some(name) = name_of(&object.metadata) else { return };
+        self.services.remove(&name);
+        self.changed.insert(name);
     }
 
     /// Replaces the known slices with a list, except those that `keep` selects; `node` is this node's name.
@@ -219,6 +225,7 @@ impl Services {
         keep: impl Fn(&Name) -> bool,
     ) {
         self.listed.1 = true;
+        self.changed.extend(self.slices.keys().cloned());
         self.owners.retain(|name, _| keep(name));
         self.slices.retain(|(namespace, _), slices| {
             slices.retain(|name, _| keep(&(namespace.clone(), name.clone())));
@@ -233,6 +240,7 @@ impl Services {
         let Some((name, service)) = slice_names(object) else { return };
         let Some(slice) = slice(object, node) else { return };
         self.owners.insert((service.0.clone(), name.clone()), service.clone());
+        self.changed.insert(service.clone());
         self.slices.entry(service).or_default().insert(name, slice);
     }
 
@@ -245,6 +253,12 @@ impl Services {
         if slices.is_empty() {
             self.slices.remove(&service);
         }
+        self.changed.insert(service);
+    }
+
+    /// Returns the Services that may have changed since the last call, including deleted ones.
+    pub fn take_changed(&mut self) -> BTreeSet<Name> {
+        std::mem::take(&mut self.changed)
     }
 
     /// Whether both initial lists have arrived.
@@ -275,7 +289,7 @@ impl Services {
     /// How many ready endpoints a Service has on this node.
     pub fn local_endpoints(&self, service: &Name) -> usize {
         let endpoints = self.primary_slices(service).flat_map(|slice| &slice.endpoints);
-        let local: std::collections::BTreeSet<_> =
+        let local: BTreeSet<_> =
             endpoints.filter(|e| e.is_local && e.ready).map(|e| e.ip).collect();
         local.len()
     }

@@ -1,21 +1,25 @@
 //! Implements Services with nftables: a connection to a Service IP or a node port is translated to a random endpoint.
 //!
-//! Each IP family has a table [`NAME`]. Verdict maps lead from address, protocol and port to the chain of a Service
-//! port, so the cost per packet does not depend on the number of Services. Traffic to a Service IP that matches no
-//! endpoint is rejected immediately.
+//! Each IP family has a table [`NAME`]. Maps lead from address, protocol and port to an endpoint or to the chain of a
+//! Service port, so the cost per packet does not depend on the number of Services. Traffic to a Service IP that matches
+//! no endpoint is rejected immediately.
 //!
 //! Load balancer ports are ordinary ports of the node: a local process that listens on one takes precedence, which the
 //! kernel checks for every connection (`socket`). Connections from local processes to those ports go through
 //! [`crate::loopback`].
 
-use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, UNLESS_TAKEN};
-use super::ruleset::Ruleset;
+use super::chains::{ADDRESSES, BALANCERS, NODE_PORTS, ServiceRules, UNLESS_TAKEN, rules};
+use super::slots::{self, ENDPOINT, NODE_PORT_ENDPOINT, SlotChange};
+use super::table::{Change, Table};
+use super::{Name, NodeInfo, Services, Target};
 use crate::command::{NetError, nft, run};
 use crate::dns;
+use crate::elements::{ElementWriter, MAX_CHANGES};
 use crate::family::FamilyKeywords;
 use ipnet::IpNet;
+use parking_lot::RwLock;
 use rkube_api::family::{Family, OfFamily};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The name of the table in each IP family.
@@ -33,23 +37,36 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
         "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
         but_dns.unwrap_or_default()
     );
+    let (port_type, port) = ("inet_proto . inet_service", "meta l4proto . th dport");
+    let (address_type, destination) =
+        (format!("{address} . {port_type}"), format!("{ip} daddr . {port}"));
+    let maps = slots::maps(ENDPOINT, &address_type, family)
+        + &slots::maps(NODE_PORT_ENDPOINT, port_type, family);
+    let by_address = slots::rules(ENDPOINT, &destination, family);
+    let by_node_port = slots::rules(NODE_PORT_ENDPOINT, port, family);
     format!(
         "table {table} {{ }}
 delete table {table}
 table {table} {{
-  map {ADDRESSES} {{ type {address} . inet_proto . inet_service : verdict; }}
-  map {NODE_PORTS} {{ type inet_proto . inet_service : verdict; }}
-  map {BALANCERS} {{ type inet_proto . inet_service : verdict; }}
+  map {ADDRESSES} {{ type {address_type} : verdict; }}
+  map {NODE_PORTS} {{ type {port_type} : verdict; }}
+  map {BALANCERS} {{ type {port_type} : verdict; }}
+  {maps}
   set pods {{ type {address}; flags interval; elements = {{ {pods} }}; }}
   set further {{ type {address}; }}
+  chain node-port {{
+    {port} vmap @{NODE_PORTS}
+    {by_node_port}
+  }}
   chain services {{
-    {ip} daddr . meta l4proto . th dport vmap @{ADDRESSES}
-    {ip} daddr != {loopback} fib daddr type local meta l4proto . th dport vmap @{NODE_PORTS}
+    {destination} vmap @{ADDRESSES}
+    {by_address}
+    {ip} daddr != {loopback} fib daddr type local goto node-port
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat;
     jump services
-    fib daddr type local meta l4proto . th dport vmap @{BALANCERS}
+    fib daddr type local {port} vmap @{BALANCERS}
   }}
   chain output {{
     type nat hook output priority -100;
@@ -84,9 +101,15 @@ pub struct Ranges {
 pub struct Proxy {
     ranges: Ranges,
     /// The last written rules; `None` if the kernel's state is unknown.
-    applied: Option<Ruleset>,
+    applied: Option<Table>,
+    /// The node for which the rules were built.
+    here: NodeInfo,
+    /// The Services whose rules may be out of date.
+    changed: BTreeSet<Name>,
+    /// `None` until the socket is first needed, and after an error.
+    writer: Option<ElementWriter>,
     /// The elements of the set `further`: addresses of Services outside the primary range.
-    further: BTreeSet<IpAddr>,
+    further: BTreeMap<Name, IpAddr>,
     /// Whether the kernel supports the `socket` expression; `None` until that is first needed.
     sees_listeners: Option<bool>,
 }
@@ -94,46 +117,108 @@ pub struct Proxy {
 impl Proxy {
     /// A proxy for Services with addresses in these ranges.
     pub fn new(ranges: Ranges) -> Self {
-        Proxy { ranges, applied: None, further: BTreeSet::new(), sees_listeners: None }
+        Proxy {
+            ranges,
+            applied: None,
+            here: NodeInfo::default(),
+            changed: BTreeSet::new(),
+            writer: None,
+            further: BTreeMap::new(),
+            sees_listeners: None,
+        }
     }
 
     /// The IP family of this proxy's Services.
-    pub fn family(&self) -> Family {
+    fn family(&self) -> Family {
         self.ranges.services.family()
     }
 
-    /// Syncs the kernel's rules in one transaction. `further` are the addresses of Services outside the primary range.
+    /// Records the result of [`Services::take_changed`] for the next [`Proxy::sync`].
+    pub fn mark_changed(&mut self, names: &BTreeSet<Name>) {
+        self.changed.extend(names.iter().cloned());
+    }
+
+    /// The addresses of Services outside the primary range, as of the last [`Proxy::sync`].
+    pub fn further(&self) -> BTreeSet<IpAddr> {
+        self.further.values().copied().collect()
+    }
+
+    /// Syncs the kernel's rules in one transaction.
     ///
     /// # Errors
     ///
-    /// Fails if `nft` does. The next call then rewrites the whole table.
+    /// Fails if `nft` does or the kernel rejects the change. The next call then rewrites the whole table.
     pub async fn sync(
         &mut self,
-        mut wanted: Ruleset,
-        further: &BTreeSet<IpAddr>,
+        services: &RwLock<Services>,
+        here: &NodeInfo,
     ) -> Result<(), NetError> {
-        if wanted.elements.keys().any(|(map, _)| *map == BALANCERS) && !self.sees_listeners().await
-        {
-            wanted.elements.retain(|(map, _), _| *map != BALANCERS);
-            wanted.chains.retain(|_, rules| !rules.starts_with(UNLESS_TAKEN));
+        let (family, applied) = (self.family(), self.applied.take());
+        if applied.is_none() {
+            self.further.clear();
         }
-        let table = self.family().table(NAME);
-        let mut script = match self.applied.take() {
-            Some(made) => wanted.script(&made, &table),
-            None => {
-                self.further.clear();
-                base(self.ranges) + &wanted.script(&Ruleset::default(), &table)
-            }
-        };
-        for ip in self.further.symmetric_difference(further) {
+        let before = self.further();
+        let mut wanted = self.rebuild(&services.read(), here, applied.is_none());
+        if wanted.iter().any(|(_, rules)| rules.has_balancer()) && !self.sees_listeners().await {
+            wanted.iter_mut().for_each(|(_, rules)| rules.remove_balancer());
+        }
+        let (table, mut script) = (family.table(NAME), String::new());
+        let mut applied = applied.unwrap_or_else(|| {
+            script = base(self.ranges);
+            Table::default()
+        });
+        let Change { script: chains, slots } = applied.update(wanted, &table);
+        script += &chains;
+        let further = self.further();
+        for ip in before.symmetric_difference(&further) {
             let verb = if further.contains(ip) { "add" } else { "delete" };
             script += &format!("{verb} element {table} further {{ {ip} }}\n");
         }
-        self.further.clone_from(further);
-        if !script.is_empty() {
+        if !script.is_empty() || slots.len() > MAX_CHANGES {
+            script += &slots::script(&slots, &table);
             nft(&script).await?;
+        } else if !slots.is_empty() {
+            self.write_slots(&slots)
+                .await
+                .map_err(|source| NetError::Elements { table, source })?;
         }
-        self.applied = Some(wanted);
+        self.applied = Some(applied);
+        Ok(())
+    }
+
+    /// Builds the rules of the Services that have changed, or of `all`, and updates their addresses in `further`.
+    fn rebuild(
+        &mut self,
+        services: &Services,
+        here: &NodeInfo,
+        all: bool,
+    ) -> Vec<(Name, ServiceRules)> {
+        let (family, mut names) = (self.family(), std::mem::take(&mut self.changed));
+        if all || self.here != *here {
+            names.extend(services.iter().map(|(name, _)| name.clone()));
+            self.here.clone_from(here);
+        }
+        let build = |name: Name| {
+            let address = services.get(&name).and_then(|service| match service.target {
+                Target::Address(addresses) => addresses.get(family),
+                _ => None,
+            });
+            match address.filter(|ip| !self.ranges.services.contains(ip)) {
+                Some(ip) => self.further.insert(name.clone(), ip),
+                None => self.further.remove(&name),
+            };
+            let rules = rules(services, &name, here, family);
+            (name, rules)
+        };
+        names.into_iter().map(build).collect()
+    }
+
+    async fn write_slots(&mut self, slots: &[SlotChange]) -> std::io::Result<()> {
+        let writer = self.writer.take().map_or_else(ElementWriter::open, Ok)?;
+        let (family, changes) = (self.family(), slots.iter().map(SlotChange::element).collect());
+        // The kernel waits for the transactions of other processes.
+        let commit = tokio::task::spawn_blocking(move || writer.commit(family, NAME, changes));
+        self.writer = Some(commit.await??);
         Ok(())
     }
 

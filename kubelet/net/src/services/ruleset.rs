@@ -1,7 +1,6 @@
 //! An nftables table as data, and the script that changes one table into another.
 //!
-//! Only the difference is written, in one transaction: a change takes as long with ten thousand Services as with one,
-//! and no packet sees a partial change.
+//! Only the difference is written, in one transaction, so no packet sees a partial change.
 
 use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
@@ -20,6 +19,13 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
+    /// Adds the contents of another ruleset.
+    pub(super) fn extend(&mut self, other: Ruleset) {
+        self.sets.extend(other.sets);
+        self.chains.extend(other.chains);
+        self.elements.extend(other.elements);
+    }
+
     /// The script that changes `old` into `self` in `table` (family and name); empty if they are equal.
     pub fn script(&self, old: &Ruleset, table: &str) -> String {
         let mut out = String::new();
