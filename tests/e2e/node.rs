@@ -164,7 +164,7 @@ fn no_command(cluster: &Cluster) {
     );
     eventually("the failure is reported", 60, || {
         let described = cluster.rkubectl(&["-n", ns, "describe", "pod", "p"]).ok();
-        described.contains("no such file or directory").then_some(())
+        described.to_lowercase().contains("no such file or directory").then_some(())
     });
 }
 

@@ -177,8 +177,17 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
     if let Some(finding) = rejected_field(case, message) {
         return Some(finding);
     }
-    let executable = pattern!(r#"exec:? \\?"([^"\\]+)\\?": (.*)"#).captures(message);
-    let (program, error) = executable.as_ref().map_or(("", ""), |c| (&c[1], &c[2]));
+    // runc's form, then crun's. crun 1.8 does not name a file that it cannot execute.
+    let executable = (pattern!(r#"exec:? \\?"([^"\\]+)\\?": (.*)"#).captures(message))
+        .or_else(|| pattern!("(?:executable file|the path) `([^`]+)` (.*)").captures(message));
+    let (program, error) = match &executable {
+        Some(found) => (&found[1], &found[2]),
+        None if message.contains("open executable: ") => {
+            (text(&container.spec["command"][0]), message)
+        }
+        None => ("", ""),
+    };
+    let is_denied = pattern!("(?i)permission denied|is a directory|not permitted").is_match(error);
     let finding = if message.contains("runAsNonRoot") || message.contains("non-root policy") {
         let cause =
             format!("{container} must run as non-root, but its user is root or is not numeric");
@@ -190,7 +199,7 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
             .remedy(workload.patch_container(action, name, patch))
     } else if message.contains("exec format error") {
         crash::wrong_format(case, container)
-    } else if error.contains("permission denied") || error.contains("is a directory") {
+    } else if is_denied && !program.is_empty() {
         not_executable(case, container, program)
     } else if !program.is_empty() {
         not_found(case, container, program)
@@ -198,7 +207,7 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
         let cause = format!("{container} has no command, and neither has its image");
         Finding::error("CommandNotFound", workload, cause)
             .remedy(workload.edit("set the container's command"))
-    } else if message.contains("subPath") || message.contains("error mounting") {
+    } else if pattern!("subPath|error mounting|mount `").is_match(message) {
         bad_mount(case, container, message)
     } else {
         Finding::error(
@@ -269,7 +278,7 @@ fn bad_mount(case: &Case, container: Container, message: &str) -> Finding {
     if let Some(finding) = unknown_sub_path(case, container) {
         return finding;
     }
-    let action = match message.contains("not a directory") {
+    let action = match message.to_lowercase().contains("not a directory") {
         true => "mount a single file with subPath, and a directory without it",
         false => "correct the container's volumeMounts",
     };

@@ -218,7 +218,7 @@ fn known_error<'a>(
     code: i64,
 ) -> Option<Finding> {
     let (workload, lower) = (&case.workload, line.to_lowercase());
-    let path = pattern!(r#"(?:^|[ '"(‘])(/[\w.@+/-]+)"#).captures_iter(line).last();
+    let path = pattern!(r#"(?:^|[ '"(‘`])(/[\w.@+/-]+)"#).captures_iter(line).last();
     let path = path.as_ref().map_or("", |path| &path[1]);
     if lower.contains("exec format error") {
         Some(wrong_format(case, container))
@@ -228,7 +228,9 @@ fn known_error<'a>(
         Some(container::not_executable(case, container, path))
     } else if lower.contains("permission denied") && (!path.is_empty() || lower.contains("bind")) {
         Some(denied(case, container, path, lower.contains("bind")))
-    } else if lower.starts_with("exec /") && lower.ends_with("no such file or directory") {
+    } else if lower.starts_with("exec /") && lower.ends_with("no such file or directory")
+        || lower.contains("exec container process (missing dynamic library?)")
+    {
         let cause = format!(
             "the interpreter or dynamic loader of {path} does not exist in the image of {container}"
         );

@@ -204,7 +204,7 @@ impl<'c, 'a> Probe<'c, 'a> {
             let cause = format!("the {self} of {container} gets status {}", &status[1]);
             let finding = Finding::error("ProbeWrongPath", workload, cause);
             return Some(finding.remedy(workload.patch_container(action, container.name(), patch)));
-        } else if self.failure.contains("executable file not found") {
+        } else if pattern!("executable file (`.*` )?not found").is_match(self.failure) {
             (
                 format!("the {self} of {container} needs a program that the image lacks"),
                 workload.edit("probe with httpGet or tcpSocket, or add the program to the image"),

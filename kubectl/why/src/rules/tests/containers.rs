@@ -17,6 +17,12 @@ fn exits_are_explained_by_code_and_log() {
         (255, "exec /run.sh: no such file or directory", "CommandNotFound", "CRLF"),
         (
             1,
+            r#"{"msg":"exec container process (missing dynamic library?) `/run.sh`: No such file or directory"}"#,
+            "CommandNotFound",
+            "loader of /run.sh does not",
+        ),
+        (
+            1,
             "sh: can't create /tmp/x: Read-only file system",
             "ReadOnlyFileSystem",
             r#""mountPath":"/tmp""#,
@@ -76,6 +82,18 @@ fn start_errors_are_explained() {
             "MountFailed",
             "subPath",
         ),
+        (
+            "executable file `httpd -f` not found in $PATH: No such file or directory".into(),
+            "CommandNotFound",
+            r#"["sh","-c","httpd -f"]"#,
+        ),
+        (
+            "the path `/etc` is not a regular file: Operation not permitted".into(),
+            "CommandNotExecutable",
+            "/etc",
+        ),
+        ("open executable: Permission denied".into(), "CommandNotExecutable", "httpd -f"),
+        ("mount `/x` to `etc/a`: Not a directory".into(), "MountFailed", "subPath"),
         (
             "container has runAsNonRoot and image will run as root".into(),
             "RunsAsRoot",
