@@ -65,8 +65,7 @@ impl Cgroups {
                         and restart rkube"
                 .into());
         }
-        let list = self.v2.as_ref().map(|root| root.join("cgroup.controllers"));
-        let v2 = list.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+        let v2 = self.v2_controllers();
         let has = |name| {
             self.v1_dir(name, "").is_some() || v2.split_whitespace().any(|other| other == name)
         };
@@ -83,6 +82,16 @@ impl Cgroups {
                 .into());
         }
         Ok(())
+    }
+
+    /// Whether the v2 hierarchy has a controller although v1 hierarchies are mounted.
+    pub fn is_hybrid_with_v2_controllers(&self) -> bool {
+        !self.v1.is_empty() && !self.v2_controllers().trim().is_empty()
+    }
+
+    fn v2_controllers(&self) -> String {
+        let list = self.v2.as_ref().map(|root| root.join("cgroup.controllers"));
+        list.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default()
     }
 
     /// Creates a pod's cgroup with its limits. CPU shares are set later, see [`Cgroups::share`].

@@ -1,7 +1,8 @@
-//! The agent's behaviour while its container runtime or the API server is unavailable.
+//! The agent's behaviour while its container runtime or the API server is unavailable, and when its OCI runtime changes.
 
 use crate::Test;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, demo_images};
+use crate::machine::Machine;
 use crate::run::{eventually, run};
 use rkube_cri::Runtime;
 
@@ -11,6 +12,7 @@ pub const TESTS: &[Test] = &[
     ("container_exit_during_agent_startup_is_detected", end_during_start),
     ("pod_is_deleted_despite_a_truncated_cni_result", torn_result),
     ("pod_is_deleted_despite_a_task_of_an_exited_container", stray_task),
+    ("pods_keep_their_oci_runtime_when_the_default_changes", changed_oci_runtime),
 ];
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -143,4 +145,66 @@ spec:
     cluster.rkubectl(&["-n", ns, "delete", "pod", "p", "--grace-period=1", "--timeout=30s"]).ok();
     let dir = cluster.data_dir().join("nodes/node-2/agent/pods").join(uid);
     eventually("the pod's directory is removed", 30, || (!dir.exists()).then_some(()));
+}
+
+fn changed_oci_runtime(_: &Cluster) {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    // crun rejects a hybrid host whose v2 hierarchy has a controller, and writes into the mount point regardless.
+    shell(
+        "dir=/sys/fs/cgroup/unified
+        if mountpoint -q $dir; then umount $dir; mount -t tmpfs own $dir; fi",
+    );
+    let restart = |flags: &[&str], expected: &str| {
+        machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
+        machine.serve(flags);
+        let log = || std::fs::read_to_string(machine.dir.path().join("log")).unwrap();
+        eventually(expected, 30, || log().contains(expected).then_some(()));
+    };
+    let start = |pod: &str| {
+        shell(&format!(
+            "rkubectl run {pod} --image=web:1 --image-pull-policy=Never --command -- \
+                sh -c 'trap exit TERM; sleep 1000 & wait'
+            rkubectl wait --for=condition=Ready pod/{pod} --timeout=60s"
+        ))
+    };
+    // Restarts the container of a pod with an exec, and returns the runtime that has the new container.
+    let runtime_after_exit = |pod: &str| {
+        let status = "{.status.containerStatuses[0]";
+        let exec = |command: &str| machine.shell(&format!("rkubectl exec {pod} -- {command}")).code;
+        eventually("an exec succeeds", 30, || (exec("true") == 0).then_some(()));
+        exec("kill 1");
+        shell(&format!(
+            "rkubectl wait --for=jsonpath={status}.restartCount}}=1 pod/{pod} --timeout=60s >&2
+            rkubectl wait --for=condition=Ready pod/{pod} --timeout=60s >&2
+            id=$(rkubectl get pod {pod} -o jsonpath={status}.containerID}})
+            cd data/agent/containerd/run; ls -d ????/k8s.io/${{id##*/}} | cut -d/ -f1"
+        ))
+    };
+
+    machine.serve(&["--oci-runtime=runc"]);
+    machine.container_after("");
+    let images = demo_images();
+    shell(&format!(
+        "skopeo copy -q oci:{}/web_1 oci-archive:web.tar:web:1; rkube image load web.tar",
+        images.display()
+    ));
+    start("old");
+    restart(&[], "the default OCI runtime is crun");
+    start("new");
+    assert_eq!(runtime_after_exit("old"), "runc\n");
+    shell("rkubectl delete pod old --timeout=30s");
+
+    // This crun fails only the trial, so that it still serves the pod that it started.
+    shell(
+        r#"mount -t tmpfs own /mnt; cp $(command -v crun) /mnt/crun
+        printf '#!/bin/sh\ncase $* in *trial) echo broken >&2; exit 1; esac; exec /mnt/crun "$@"' >/mnt/script
+        chmod +x /mnt/script; mount --bind /mnt/script $(command -v crun)"#,
+    );
+    let cause = "crun failed to create a container: broken";
+    restart(&["--oci-runtime=crun"], &format!("--oci-runtime=crun cannot be applied: {cause}"));
+    restart(&[], &format!("the default OCI runtime is runc reason=\"{cause}"));
+    assert_eq!(runtime_after_exit("new"), "crun\n");
+    machine.cleanup();
+    machine.assert_nothing_left();
 }

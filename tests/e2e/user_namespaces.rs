@@ -42,7 +42,7 @@ fn isolated_or_rejected(cluster: &Cluster) {
     let namespace = cluster.namespace("users");
     let place = InNamespace { cluster, ns: &namespace.name };
     place.apply(&[pod("p", json!({}), json!({}))]);
-    let path = "{.status.runtimeHandlers[*].features.userNamespaces}";
+    let path = "{.status.runtimeHandlers[?(@.name=='runc')].features.userNamespaces}";
     if cluster.get(&["node/node-1"], path).contains("true") {
         host_root(&place, "p");
         return;

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The directories of an agent that have one entry per pod, sandbox or container.
-const STATE_DIRS: [&str; 6] = [
+const STATE_DIRS: [&str; 7] = [
     "pods",
     "logs",
     "containerd/run/runc/k8s.io",
+    "containerd/run/crun/k8s.io",
     "containerd/run/io.containerd.runtime.v2.task/k8s.io",
     "containerd/run/io.containerd.grpc.v1.cri/sandboxes",
     "containerd/run/io.containerd.grpc.v1.cri/netns",

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use rkube_admin::args::{ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
 use rkube_api::family::Dual;
+use rkube_kubelet::oci_runtime::OciRuntime;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -48,6 +49,10 @@ pub struct UpArgs {
     #[arg(long = "registry-mirror", env = "RKUBE_REGISTRY_MIRROR", value_delimiter = ',')]
     #[arg(value_name = "HOST=URL", help_heading = "Images")]
     pub registry_mirrors: Vec<String>,
+    /// Default OCI runtime of the nodes; `auto` selects crun if it is installed and works, and
+    /// otherwise runc
+    #[arg(long, env = "RKUBE_OCI_RUNTIME", default_value_t, value_name = "RUNTIME")]
+    pub oci_runtime: OciRuntime,
     /// Time in seconds without a lease renewal after which a node is marked not ready
     #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD", default_value_t = 50)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]

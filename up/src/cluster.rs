@@ -147,6 +147,7 @@ impl Cluster {
             ),
             token: token::create(&client, &json!({"role": "node"})).await?,
             mirrors,
+            oci_runtime: self.args.oci_runtime,
             resolv_conf: self.resolver.as_ref().map(|resolver| resolver.file.clone()),
         };
         let host = self.host.as_ref().context("the node network is not set up")?;

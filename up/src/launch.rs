@@ -63,5 +63,6 @@ fn setup(args: &UpArgs) -> Setup {
     };
     let is_local = !args.expose && (args.simulate || !nix::unistd::geteuid().is_root());
     let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-    Setup::new(nodes, &args.data.data_dir, vec![((ip, args.secure_port).into(), "--secure-port")])
+    let ports = vec![((ip, args.secure_port).into(), "--secure-port")];
+    Setup { oci_runtime: args.oci_runtime, ..Setup::new(nodes, &args.data.data_dir, ports) }
 }

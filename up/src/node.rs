@@ -5,6 +5,7 @@ use crate::names::{NODE_PREFIX, Names};
 use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use anyhow::{Context, Result, bail};
 use rkube_api::family::Dual;
+use rkube_kubelet::oci_runtime::OciRuntime;
 use rkube_transport::proxy::no_proxy_with;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ pub struct AgentSettings {
     pub server: String,
     pub token: String,
     pub mirrors: Vec<String>,
+    pub oci_runtime: OciRuntime,
     /// The file that replaces the host's `resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
 }
@@ -127,6 +129,7 @@ impl Node {
             ("--host-gateway-ip", self.names.gateway().to_string()),
             ("--data-dir", dir.display().to_string()),
             ("--cgroup-root", self.names.cgroup(Some(&self.name))),
+            ("--oci-runtime", settings.oci_runtime.to_string()),
         ] {
             command.push(format!("{flag}={value}"));
         }

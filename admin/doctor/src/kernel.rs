@@ -1,8 +1,9 @@
 //! Checks the kernel's version, modules and limits.
 
 use crate::finding::Finding;
-use crate::programs::{self, Version, parse_version};
+use crate::programs;
 use crate::setup::{Nodes, Setup};
+use rkube_kubelet::programs::{Version, parse_version};
 use std::fs::read_to_string;
 
 /// The first release with overlayfs in user namespaces and mature cgroup v2 delegation.

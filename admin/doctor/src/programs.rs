@@ -2,20 +2,17 @@
 
 use crate::finding::Finding;
 use crate::setup::{Nodes, Setup};
+use rkube_kubelet::Cgroups;
+use rkube_kubelet::oci_runtime::{self, Choice};
+use rkube_kubelet::programs::{self, Version, parse_version};
 use rkube_net::cni;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::Duration;
-use tokio::process::Command;
 
 const SUBJECT: &str = "programs";
-const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+const OCI_RUNTIME: &str = "OCI runtime";
 /// The programs whose versions are checked, with the oldest supported release.
 const MIN_VERSIONS: [(&str, Version); 3] =
     [("containerd", (1, 6)), ("runc", (1, 0)), ("nft", (0, 9))];
-
-/// A major and a minor version.
-pub type Version = (u32, u32);
 
 /// The required programs, each with its Debian package.
 fn required(setup: &Setup) -> Vec<(&'static str, &'static str)> {
@@ -68,6 +65,9 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
         judge_version(program, min, run(setup, program, &["--version"]).await)
     });
     findings.extend(futures::future::join_all(versions).await);
+    if present.iter().any(|(program, _)| *program == "containerd") {
+        findings.push(oci_runtime(setup).await);
+    }
     findings
 }
 
@@ -86,29 +86,31 @@ fn judge_version(program: &str, min: Version, output: Result<String, String>) ->
     }
 }
 
-/// Parses the start of a word such as `v1.7.24~ds1` or `6.1.0-18-amd64`.
-pub fn parse_version(word: &str) -> Option<Version> {
-    let (major, rest) = word.trim_start_matches('v').split_once('.')?;
-    let minor = rest.split(|c: char| !c.is_ascii_digit()).next()?;
-    Some((major.parse().ok()?, minor.parse().ok()?))
+/// Predicts the default OCI runtime. Only the agent can try a container, because that changes the host's cgroups.
+async fn oci_runtime(setup: &Setup) -> Finding {
+    let crun = async {
+        let file = oci_runtime::find_crun(&setup.path).await?;
+        // Rootless nodes see only the controllers that are delegated to them.
+        match !setup.is_rootless() && Cgroups::detect().is_hybrid_with_v2_controllers() {
+            true => Err("crun rejects hybrid cgroups with a controller in cgroup v2".into()),
+            false => Ok(file),
+        }
+    };
+    let detail = match setup.oci_runtime.choose(crun).await {
+        Ok(Choice::Crun(_)) => "crun, if it creates the agent's trial container".into(),
+        Ok(Choice::Runc(reason)) => format!("runc, because {reason}"),
+        Err(error) => return Finding::from_node_error(OCI_RUNTIME, &error),
+    };
+    Finding::ok(OCI_RUNTIME, detail)
 }
 
 pub fn find(setup: &Setup, program: &str) -> Option<PathBuf> {
-    std::env::split_paths(&setup.path).map(|dir| dir.join(program)).find(|file| file.is_file())
+    programs::find(&setup.path, program)
 }
 
 /// Runs a program, and returns its output or the cause of its failure.
 pub async fn run(setup: &Setup, program: &str, args: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(program);
-    command.args(args).env("PATH", &setup.path).stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(RUN_TIMEOUT, command.output()).await {
-        Ok(Ok(output)) if output.status.success() => {
-            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-        }
-        Ok(Ok(output)) => Err(rkube_process::child::failure(&output)),
-        Ok(Err(error)) => Err(format!("failed to run {program}: {error}")),
-        Err(_) => Err(format!("{program} timed out")),
-    }
+    programs::run(&setup.path, program, args).await
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! What is going to run on this machine, which selects the checks.
 
 use nix::unistd::geteuid;
+use rkube_kubelet::oci_runtime::OciRuntime;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ pub struct Setup {
     pub may_be_running: bool,
     /// The `PATH` in which rkube will look for programs.
     pub path: OsString,
+    pub oci_runtime: OciRuntime,
 }
 
 /// The nodes that are going to run on this machine.
@@ -37,7 +39,8 @@ impl Setup {
     pub fn new(nodes: Nodes, data_dir: &Path, ports: Vec<(SocketAddr, &'static str)>) -> Self {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = if geteuid().is_root() { path } else { with_system_dirs(&path) };
-        Setup { nodes, data_dir: data_dir.to_owned(), ports, may_be_running: false, path }
+        let (data_dir, oci_runtime) = (data_dir.to_owned(), OciRuntime::Auto);
+        Setup { nodes, data_dir, ports, may_be_running: false, path, oci_runtime }
     }
 
     pub(crate) fn runs_containers(&self) -> bool {

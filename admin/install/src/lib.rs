@@ -206,7 +206,8 @@ impl Service {
             ports.push(((kubelet.kubelet_address, kubelet.kubelet_port).into(), "--kubelet-port"));
         }
         let path = programs::SERVICE_PATH.into();
-        Setup { may_be_running, path, ..Setup::new(nodes, &self.data.data_dir, ports) }
+        let oci_runtime = self.node.oci_runtime;
+        Setup { may_be_running, path, oci_runtime, ..Setup::new(nodes, &self.data.data_dir, ports) }
     }
 
     fn kubeconfig(&self) -> PathBuf {

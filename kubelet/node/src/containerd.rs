@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_cri::Runtime;
+use rkube_kubelet::oci_runtime::{self, Choice, OciRuntime, RUNC_HANDLER};
 use rkube_kubelet::{image_archives, overlay, processes};
 use rkube_net::cni;
 use rkube_process::{descriptors, host};
@@ -31,6 +32,8 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
 const STABLE_UPTIME: Duration = Duration::from_secs(5);
 /// The Node Resource Interface plugin, which is enabled by default since containerd 2.
 const NRI: &str = "io.containerd.nri.v1.nri";
+/// The runtime handler for crun. A drop-in file may define the handler `crun`, and TOML allows each table only once.
+const CRUN_HANDLER: &str = "rkube-crun";
 
 /// A containerd that keeps all its files in one directory.
 pub struct Containerd {
@@ -40,11 +43,13 @@ pub struct Containerd {
     selinux: bool,
     /// Entries to add to containerd's `NO_PROXY`.
     direct: String,
+    /// The file of crun, if crun is the default runtime.
+    crun: Option<PathBuf>,
 }
 
 impl Containerd {
     pub fn new(dir: PathBuf, mirrors: Vec<(String, String)>) -> Self {
-        Containerd { dir, mirrors, selinux: false, direct: String::new() }
+        Containerd { dir, mirrors, selinux: false, direct: String::new(), crun: None }
     }
 
     /// Sets whether containerd labels containers for SELinux.
@@ -55,6 +60,28 @@ impl Containerd {
     /// Bypasses the proxy for pulls from these comma-separated domains and addresses.
     pub fn with_no_proxy(self, direct: String) -> Self {
         Containerd { direct, ..self }
+    }
+
+    /// Chooses the default OCI runtime, and logs the choice. A trial container gets a cgroup below `cgroup_root`.
+    pub async fn with_oci_runtime(self, setting: OciRuntime, cgroup_root: &str) -> Result<Self> {
+        let working_crun = async {
+            let crun =
+                oci_runtime::find_crun(&std::env::var_os("PATH").unwrap_or_default()).await?;
+            oci_runtime::try_crun(&crun, &self.dir.join("trial"), cgroup_root).await?;
+            Ok(crun)
+        };
+        let crun = match setting.choose(working_crun).await.map_err(anyhow::Error::msg)? {
+            Choice::Crun(file) => {
+                let reason = "it created a trial container";
+                tracing::info!(reason, file = %file.display(), "the default OCI runtime is crun");
+                Some(file)
+            }
+            Choice::Runc(reason) => {
+                tracing::info!(reason, "the default OCI runtime is runc");
+                None
+            }
+        };
+        Ok(Containerd { crun, ..self })
     }
 
     /// The path of the gRPC socket.
@@ -303,7 +330,31 @@ impl Containerd {
         }
         // TOML allows each table only once.
         let nri = if added.contains(NRI) { String::new() } else { nri(&self.dir) };
-        Ok(format!("{}{nri}{added}", config(&self.dir, self.selinux, self.snapshotter())))
+        let general = config(&self.dir, self.selinux, self.snapshotter());
+        Ok(format!("{general}{}{nri}{added}", self.runtimes()))
+    }
+
+    /// The name of the default runtime handler, followed by the tables of the handlers.
+    fn runtimes(&self) -> String {
+        let handler = |name: &str, program: &str| {
+            let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
+            let d = self.dir.display();
+            format!(
+                r#"    [{table}]
+      runtime_type = "io.containerd.runc.v2"
+      [{table}.options]
+        Root = "{d}/run/{program}"
+"#
+            )
+        };
+        let (default, crun) = match &self.crun {
+            Some(file) => {
+                let binary = format!("        BinaryName = \"{}\"\n", file.display());
+                (CRUN_HANDLER, handler(CRUN_HANDLER, "crun") + &binary)
+            }
+            None => (RUNC_HANDLER, String::new()),
+        };
+        format!("    default_runtime_name = \"{default}\"\n{}{crun}", handler(RUNC_HANDLER, "runc"))
     }
 
     /// The line that selects the snapshotter, if the default does not work on the file system of containerd's
@@ -364,7 +415,7 @@ pub fn plugin_dir() -> &'static str {
     cni::plugin_dir().unwrap_or(cni::PLUGIN_DIRS[0])
 }
 
-/// The configuration file. Nothing is shared with another containerd on the machine.
+/// The configuration file up to the runtimes. Nothing is shared with another containerd on the machine.
 ///
 /// `restrict_oom_score_adj` keeps containers at or above containerd's own score, which is `oom_score` unless the node
 /// lacks CAP_SYS_RESOURCE. `ip_pref` makes a pod's first IP one of the cluster's primary IP family. AppArmor profiles
@@ -398,12 +449,7 @@ oom_score = -999
   [plugins."io.containerd.grpc.v1.cri".registry]
     config_path = "{d}/certs.d"
   [plugins."io.containerd.grpc.v1.cri".containerd]
-{snapshotter}    default_runtime_name = "runc"
-    [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-      runtime_type = "io.containerd.runc.v2"
-      [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-        Root = "{d}/run/runc"
-"#
+{snapshotter}"#
     )
 }
 

@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
+use rkube_kubelet::oci_runtime::OciRuntime;
 use rkube_kubelet::{KubeletConfig, image_archives, var_log};
 use rkube_net::{cni, devices};
 use rkube_process::{Tasks, dir, host};
@@ -40,6 +41,11 @@ pub struct NodeArgs {
     #[arg(long = "registry-mirror", env = "RKUBE_REGISTRY_MIRROR", value_delimiter = ',')]
     #[arg(value_name = "HOST=URL", help_heading = "Images")]
     pub registry_mirrors: Vec<String>,
+    /// Default OCI runtime of the node's dedicated containerd; `auto` selects crun if it is
+    /// installed and works, and otherwise runc
+    #[arg(long, env = "RKUBE_OCI_RUNTIME", default_value_t, value_name = "RUNTIME")]
+    #[arg(help_heading = "Container runtime")]
+    pub oci_runtime: OciRuntime,
     /// Enable SELinux in the node's dedicated containerd; the machine needs an SELinux policy for
     /// containers
     #[arg(long, env = "RKUBE_SELINUX")]
@@ -126,7 +132,8 @@ impl Node {
             // Join first: containerd outlives the agent, and a node that is not allowed to join must not leave one
             // behind.
             let joined = self.join(token).await?;
-            let endpoint = self.start_containerd(&joined).await?;
+            let containerd = self.containerd(&joined).await?;
+            let endpoint = self.start_containerd(&containerd).await?;
             let Some(root) = stop.run_until_cancelled(self.cgroup_root(&endpoint)).await else {
                 return Ok(());
             };
@@ -134,7 +141,7 @@ impl Node {
             self.update_log_mounts(&config);
             image_archives::import_dir(&endpoint, &self.dir.join("images")).await;
             let servers = servers::connect(&self.servers, &self.files, &joined.membership)?;
-            self.work(config, &joined, servers, token, tasks, stop).await
+            self.work((config, containerd), &joined, servers, token, tasks, stop).await
         };
         run.boxed()
     }
@@ -189,7 +196,7 @@ impl Node {
         }
     }
 
-    fn containerd(&self, joined: &Joined) -> Result<Containerd> {
+    async fn containerd(&self, joined: &Joined) -> Result<Containerd> {
         let mut mirrors = Vec::new();
         for mirror in &self.args.registry_mirrors {
             let Some((host, url)) = mirror.split_once('=') else {
@@ -201,11 +208,21 @@ impl Node {
         let in_cluster =
             format!("{cluster_cidr},{service_cidr},{},.svc,.{cluster_domain}", joined.ips);
         let containerd = Containerd::new(self.dir.join("containerd"), mirrors);
-        Ok(containerd.with_selinux(self.args.selinux).with_no_proxy(in_cluster))
+        let containerd = containerd.with_selinux(self.args.selinux).with_no_proxy(in_cluster);
+        let setting = self.args.oci_runtime;
+        if self.args.container_runtime_endpoint.is_none() {
+            return containerd.with_oci_runtime(setting, &self.args.kubelet.cgroup_root).await;
+        }
+        ensure!(
+            setting == OciRuntime::Auto,
+            "--oci-runtime={setting} cannot be applied with --container-runtime-endpoint; \
+             select the OCI runtime in the configuration of the external runtime"
+        );
+        Ok(containerd)
     }
 
     /// The container runtime's endpoint: the configured one, or that of the managed containerd, which this starts.
-    async fn start_containerd(&self, joined: &Joined) -> Result<PathBuf> {
+    async fn start_containerd(&self, containerd: &Containerd) -> Result<PathBuf> {
         let named = self.args.container_runtime_endpoint.as_deref();
         let named = named.map(|named| Path::new(named.strip_prefix("unix://").unwrap_or(named)));
         external_runtime::record_socket(&self.dir, named)
@@ -213,7 +230,6 @@ impl Node {
         if let Some(socket) = named {
             return Ok(socket.to_owned());
         }
-        let containerd = self.containerd(joined)?;
         containerd.ready().await?;
         Ok(containerd.socket())
     }
@@ -228,7 +244,7 @@ impl Node {
 
     async fn work(
         &self,
-        config: KubeletConfig,
+        (config, containerd): (KubeletConfig, Containerd),
         joined: &Joined,
         servers: Endpoints,
         token: Option<&str>,
@@ -236,7 +252,6 @@ impl Node {
         stop: CancellationToken,
     ) -> Result<()> {
         let (client, membership) = (servers.client(), &joined.membership);
-        let containerd = self.containerd(joined)?;
         let dns = cluster_dns::new(membership);
         let pods = Arc::new(pod_network::Pods::new(dns.clone()));
         let external_conf_dir =

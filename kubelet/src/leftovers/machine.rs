@@ -19,8 +19,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The directories, relative to containerd's, that have an entry for each container.
-const BUNDLES: [&str; 7] = [
+const BUNDLES: [&str; 8] = [
     "run/runc/k8s.io",
+    "run/crun/k8s.io",
     "run/io.containerd.runtime.v2.task/k8s.io",
     "root/io.containerd.runtime.v2.task/k8s.io",
     "run/io.containerd.grpc.v1.cri/sandboxes",
@@ -205,10 +206,10 @@ impl Machine {
         if let Some(id) = process.shim_of(&self.containerd.join("containerd.sock")) {
             return Some(id.to_owned());
         }
-        let root = self.containerd.join("run/runc/k8s.io");
-        let is_runc = process.program() == "runc";
+        let runtime = ["runc", "crun"].into_iter().find(|name| process.program() == *name)?;
+        let root = self.containerd.join("run").join(runtime).join("k8s.io");
         let is_ours = process.value_of("--root").map(Path::new) == Some(&root);
-        process.arguments.last().filter(|_| is_runc && is_ours).cloned()
+        process.arguments.last().filter(|_| is_ours).cloned()
     }
 
     /// Network namespaces that contain no process.
@@ -317,11 +318,23 @@ mod tests {
     }
 
     #[test]
+    fn runtime_process_is_matched_by_its_state_directory() {
+        let container = |program: &str, root: &str| {
+            let line = format!("{program} --root {root}/k8s.io create id");
+            let process = Process { pid: 2, arguments: line.split(' ').map(Into::into).collect() };
+            machine(Path::new("/d")).container_of(&process)
+        };
+        assert_eq!(container("runc", "/d/containerd/run/runc").as_deref(), Some("id"));
+        assert_eq!(container("/bin/crun", "/d/containerd/run/crun").as_deref(), Some("id"));
+        assert_eq!(container("crun", "/run/crun"), None);
+    }
+
+    #[test]
     fn inventory_finds_containers_by_bundle_and_pods_by_directory() {
         let dir = tempfile::tempdir().unwrap();
         let id = "0123456789abcdef".repeat(4);
-        let bundle = dir.path().join("containerd").join(BUNDLES[1]).join(&id);
-        let hidden = dir.path().join("containerd").join(BUNDLES[2]).join(format!(".{id}"));
+        let bundle = dir.path().join("containerd").join(BUNDLES[2]).join(&id);
+        let hidden = dir.path().join("containerd").join(BUNDLES[3]).join(format!(".{id}"));
         fs::create_dir_all(bundle.join("rootfs")).unwrap();
         fs::create_dir_all(&hidden).unwrap();
         fs::create_dir_all(dir.path().join("pods/u1/volumes")).unwrap();

@@ -1,7 +1,7 @@
 //! Checks the host prerequisites for starting pods. The container runtime reports ready even if they are missing.
 
 use crate::context::Context;
-use crate::overlay;
+use crate::{overlay, programs};
 use rkube_api::family::Family;
 use rkube_net::cni;
 
@@ -14,8 +14,9 @@ pub async fn check(context: &Context) -> Result<(), String> {
     }
     // An external runtime configures its own OCI runtime and plugin directory.
     if let Some(dir) = &config.managed_runtime_cni_dir {
+        // Some pods need runc even where crun is the default.
         let path = std::env::var_os("PATH").unwrap_or_default();
-        if !std::env::split_paths(&path).any(|dir| dir.join("runc").is_file()) {
+        if programs::find(&path, "runc").is_none() {
             return Err("runc is not in PATH; install the package runc".into());
         }
         cni::check_plugins(dir, config.node_ip.is_some_and(|ips| ips.has(Family::V6))).await?;

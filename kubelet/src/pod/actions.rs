@@ -17,7 +17,9 @@ use crate::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
 use crate::mounts::unmount_below;
 use crate::node::machine::max_tasks;
+use crate::oci_runtime::RUNC_HANDLER;
 use crate::pod::containers::{Role, find_any};
+use crate::user_namespaces;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
@@ -201,8 +203,13 @@ impl Job {
     /// Returns None if the pod began to terminate while the start was queued.
     async fn try_sandbox(&self, attempt: u32) -> Result<Option<Sandbox>, String> {
         let (context, uid) = (&self.context, self.uid());
-        let handler =
+        let mut handler =
             context.objects.runtime_handler(&self.pod).await.map_err(|e| e.to_string())?;
+        // The default may be crun, which reports user namespaces but fails to create a sandbox with one.
+        let is_managed = context.config.managed_runtime_cni_dir.is_some();
+        if handler.is_empty() && is_managed && user_namespaces::is_requested(&self.pod) {
+            handler = RUNC_HANDLER.into();
+        }
         let demands = demands::of_pod(&self.pod);
         let capabilities = demands::verify(&demands, context.runtime.as_ref(), &handler).await?;
         for message in demands::without_effect(&demands, &capabilities) {

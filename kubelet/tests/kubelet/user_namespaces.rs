@@ -5,6 +5,7 @@ use super::{Node, container, phase};
 use nix::mount::{MsFlags, mount};
 use rkube_cri::config::{IdMapping, NamespaceMode, NamespaceOption, UserNamespace};
 use rkube_cri::{Call, HandlerFeatures, Runtime};
+use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
 
 /// A node whose default handler supports user namespaces, and whose user `kubelet` has `ranges` ranges from 65536.
@@ -117,6 +118,17 @@ async fn support_is_reported_and_required_for_each_handler() {
         node.api.until("/api/v1/nodes/n1", "current", |node| node.is_some_and(reports)).await;
         node.runtime.script(|script| script.handler_features.clear());
     }
+}
+
+#[tokio::test]
+async fn managed_containerd_uses_runc_instead_of_its_default_handler() {
+    let mut node = node(1).await;
+    std::fs::create_dir(node.dir.join("containerd")).unwrap();
+    node.settings = |config| KubeletConfig { managed_runtime_cni_dir: Some("/".into()), ..config };
+    node.restart().await;
+    set_support(&node, "runc", true);
+    node.running(&pod(&node, "web", json!({}))).await;
+    assert_eq!(node.runtime.list_sandboxes().await.unwrap()[0].handler, "runc");
 }
 
 #[tokio::test]
