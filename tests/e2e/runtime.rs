@@ -150,10 +150,11 @@ spec:
 fn changed_oci_runtime(_: &Cluster) {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
-    // crun rejects a hybrid host whose v2 hierarchy has a controller, and writes into the mount point regardless.
+    // crun rejects a hybrid host whose v2 hierarchy has a controller. crun expects cgroups at that path, so a v1
+    // hierarchy without controllers takes its place.
     shell(
         "dir=/sys/fs/cgroup/unified
-        if mountpoint -q $dir; then umount $dir; mount -t tmpfs own $dir; fi",
+        if mountpoint -q $dir; then umount $dir; mount --bind $dir/../systemd $dir; fi",
     );
     let restart = |flags: &[&str], expected: &str| {
         machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();

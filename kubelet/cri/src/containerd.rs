@@ -43,6 +43,7 @@ pub struct Containerd {
     image: ImageServiceClient<Channel>,
     events: EventsClient<Channel>,
     tasks: TasksClient<Channel>,
+    store: crate::Store,
     pub(crate) snapshots: SnapshotsClient<Channel>,
 }
 
@@ -59,6 +60,7 @@ impl Containerd {
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             events: EventsClient::new(channel.clone()),
             tasks: TasksClient::new(channel.clone()),
+            store: crate::Store::over(channel.clone()),
             snapshots: SnapshotsClient::new(channel),
         }
     }
@@ -183,6 +185,19 @@ fn netns(info: &Map) -> Option<PathBuf> {
     let namespaces = info["runtimeSpec"]["linux"]["namespaces"].as_array()?;
     let network = namespaces.iter().find(|namespace| namespace["type"] == "network")?;
     network["path"].as_str().map(PathBuf::from)
+}
+
+/// Adds `noexec` to the mounts at `paths` in an OCI runtime specification.
+fn with_noexec(spec: &[u8], paths: &[&str]) -> serde_json::Result<Vec<u8>> {
+    let mut spec: serde_json::Value = serde_json::from_slice(spec)?;
+    for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
+        if paths.iter().any(|path| mount["destination"] == *path)
+            && let Some(options) = mount["options"].as_array_mut()
+        {
+            options.push("noexec".into());
+        }
+    }
+    serde_json::to_vec(&spec)
 }
 
 fn handlers(reported: Vec<wire::RuntimeHandler>) -> BTreeMap<String, HandlerFeatures> {
@@ -360,6 +375,14 @@ impl Runtime for Containerd {
         };
         call!(self.runtime, create_container, "CreateContainer", name, CHANGE_TIMEOUT, message)
             .map(|response| response.container_id)
+    }
+
+    async fn set_noexec(&self, id: &str, paths: &[&str]) -> Result<()> {
+        let mut record = self.store.container(id).await?;
+        record.spec.value = with_noexec(&record.spec.value, paths).map_err(|error| {
+            CriError::new("UpdateContainer", id, Code::Other, error.to_string())
+        })?;
+        self.store.update_container(record).await
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {

@@ -478,6 +478,10 @@ impl Runtime for FakeRuntime {
         Err(CriError::new("ContainerStatus", id, Code::Other, "a fake container has no process"))
     }
 
+    async fn set_noexec(&self, _id: &str, _paths: &[&str]) -> Result<()> {
+        self.enter("UpdateContainer", None).await
+    }
+
     async fn writable_layer(&self, id: &str) -> Result<std::path::PathBuf> {
         Err(CriError::new("Mounts", id, Code::Other, "a fake container has no files"))
     }

@@ -70,6 +70,8 @@ pub trait Runtime: Send + Sync + 'static {
         config: &ContainerConfig,
         sandbox_config: &PodSandboxConfig,
     ) -> Result<String>;
+    /// Adds `noexec` to the mounts at these paths of a created container. The CRI has no field for mount options.
+    async fn set_noexec(&self, id: &str, paths: &[&str]) -> Result<()>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
     /// Updates the CPU and memory of a running container.

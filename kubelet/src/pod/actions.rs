@@ -430,6 +430,11 @@ impl Job {
 
     /// Starts a created container. If the runtime does not respond, the container may be running anyway.
     async fn start_created(&self, id: &str, spec: &Container) -> cri::Result<()> {
+        // The OCI runtime replaces the flags of the node's mount with the options of the container's mount.
+        let images = mounted::image_paths(&self.pod, spec);
+        if !images.is_empty() {
+            self.context.runtime.set_noexec(id, &images).await?;
+        }
         let mut delays = PollDelays::default();
         loop {
             let started = self.context.runtime.start_container(id).await;

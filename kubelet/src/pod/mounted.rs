@@ -33,6 +33,13 @@ pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a 
         .collect()
 }
 
+/// The paths at which a container mounts image volumes.
+pub fn image_paths<'a>(pod: &Pod, container: &'a Container) -> Vec<&'a str> {
+    let images = images(pod, container);
+    let mounts = container.volume_mounts.iter().flatten();
+    mounts.filter(|m| images.contains_key(&*m.name)).map(|m| m.mount_path.as_str()).collect()
+}
+
 /// The `volumeMounts` of a container's status. `images` has the references of its image volumes; `can_recurse` is
 /// whether this node supports recursive read-only mounts.
 pub fn mount_statuses(

@@ -38,18 +38,10 @@ impl Job {
     ) -> Result<(), String> {
         let Some(range) = self.id_range()? else { return Ok(()) };
         range.apply_to_container(config);
-        let images = super::mounted::images(&self.pod, spec);
-        let is_image = |path: &str| {
-            let mut mounts = spec.volume_mounts.iter().flatten();
-            mounts.any(|mount| mount.mount_path == path && images.contains_key(&*mount.name))
-        };
-        for mount in &mut config.mounts {
-            match is_image(&mount.container_path) {
-                // The kernel cannot ID-map an overlay. It also locks the flags of the mount, so the runtime must not
-                // clear `ro`, and cannot clear `noexec`.
-                true => mount.readonly = true,
-                false => range.apply_to_mount(mount),
-            }
+        // The kernel cannot ID-map an overlay.
+        let images = super::mounted::image_paths(&self.pod, spec);
+        for mount in config.mounts.iter_mut().filter(|m| !images.contains(&&*m.container_path)) {
+            range.apply_to_mount(mount);
         }
         Ok(())
     }

@@ -75,9 +75,6 @@ fn volume_mount(
             mount_sub_path(&source, &path, &place)?
         }
     };
-    // An image volume is read-only already. Requesting a read-only mount would make the runtime remount it and drop
-    // `noexec`.
-    let is_image = volume.image.is_some();
     let made_of_files = volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
@@ -90,8 +87,10 @@ fn volume_mount(
     Ok(Mount {
         container_path: wanted.mount_path.clone(),
         host_path: host_path.to_string_lossy().into_owned(),
-        readonly: !is_image
-            && (wanted.read_only == Some(true) || made_of_files || is_read_only(volume)),
+        readonly: wanted.read_only == Some(true)
+            || made_of_files
+            || volume.image.is_some()
+            || is_read_only(volume),
         recursive_read_only: matches!(
             wanted.recursive_read_only.as_deref(),
             Some("Enabled" | "IfPossible")

@@ -39,7 +39,11 @@ impl Store {
     /// It has its own connection, so that transfers do not delay CRI calls.
     pub fn new(endpoint: &str) -> Self {
         let path = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
-        Self { channel: crate::channel(path), lease: None }
+        Self::over(crate::channel(path))
+    }
+
+    pub(crate) fn over(channel: Channel) -> Self {
+        Self { channel, lease: None }
     }
 
     /// A client whose new blobs and snapshots belong to an existing lease.
