@@ -10,7 +10,7 @@ export CARGO_INCREMENTAL ?= 0
 CARGO := MAKEFLAGS= cargo
 # Dependencies of a node and of the demo's images and registry. Each entry is a command or a file,
 # followed by the package to install if it is missing.
-NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc \
+NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc crun:crun \
 	/usr/lib/cni/ptp:containernetworking-plugins iptables:iptables nft:nftables ip:iproute2 \
 	docker-registry:docker-registry skopeo:skopeo umoci:umoci curl:curl pgrep:procps
 # Dependencies of a rootless cluster.

@@ -26,7 +26,7 @@ provision:
         export RKUBE_REPOSITORY="${DEFAULT_REPOSITORY:?set it to the URL of the repository}"
         export DEBIAN_FRONTEND=noninteractive
         apt-get update
-        apt-get install --yes --no-install-recommends containerd runc containernetworking-plugins nftables \
+        apt-get install --yes --no-install-recommends containerd runc crun containernetworking-plugins nftables \
             iptables iproute2 e2fsprogs apparmor ca-certificates curl
         curl --fail --location --output /root/install.sh "$RKUBE_REPOSITORY/releases/latest/download/install.sh"
         sh /root/install.sh

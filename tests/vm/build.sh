@@ -5,8 +5,8 @@
 set -eu
 out=${1:?usage: build.sh DIR}
 here=$(cd "$(dirname "$0")" && pwd)
-packages="linux-image-$(dpkg --print-architecture) containerd runc containernetworking-plugins nftables iptables
-    iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools
+packages="linux-image-$(dpkg --print-architecture) containerd runc crun containernetworking-plugins nftables
+    iptables iproute2 procps quota xfsprogs e2fsprogs nfs-kernel-server nfs-common udev dbus firewalld wireguard-tools
     systemd libpam-systemd dbus-user-session uidmap slirp4netns dnsmasq-base"
 
 stamp=$(cat "$0" | sha256sum)
