@@ -7,8 +7,8 @@
 
 use crate::disk::{self, Disk};
 use crate::error::StoreError;
-use chacha20poly1305::aead::{AeadInPlace, KeyInit};
-use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
+use chacha20::{R20, hchacha};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -92,7 +92,8 @@ impl KeySource {
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path, ciphers: &[&Cipher]) -> Result<(), StoreError> {
-        let text: String = ciphers.iter().map(|cipher| format!("{:x}\n", cipher.key)).collect();
+        let line = |cipher: &&Cipher| cipher.key.map(|byte| format!("{byte:02x}")).concat() + "\n";
+        let text: String = ciphers.iter().map(line).collect();
         disk::replace(disk, &self.path(dir), text.as_bytes())?;
         disk::sync_dir(disk, dir)
     }
@@ -100,12 +101,9 @@ impl KeySource {
     fn cipher(&self, key: &[u8]) -> Arc<Cipher> {
         let mut prefix = [0; NONCE_PREFIX_BYTES];
         prefix.copy_from_slice(&self.random[KEY_BYTES..]);
-        Arc::new(Cipher {
-            key: *Key::from_slice(key),
-            aead: XChaCha20Poly1305::new(Key::from_slice(key)),
-            prefix,
-            sealed: AtomicU64::new(0),
-        })
+        let mut cipher = Cipher { key: [0; KEY_BYTES], prefix, sealed: AtomicU64::new(0) };
+        cipher.key.copy_from_slice(key);
+        Arc::new(cipher)
     }
 }
 
@@ -157,8 +155,7 @@ fn parse_key(text: &str) -> Option<[u8; KEY_BYTES]> {
 
 /// Encrypts and decrypts. All writers that use one key must share one `Cipher`, because it holds the nonce counter.
 pub(crate) struct Cipher {
-    key: Key,
-    aead: XChaCha20Poly1305,
+    key: [u8; KEY_BYTES],
     prefix: [u8; NONCE_PREFIX_BYTES],
     sealed: AtomicU64,
 }
@@ -182,26 +179,31 @@ impl Cipher {
         let length = out.len() - start + TAG_BYTES;
         let (before, sealed) = out.split_at_mut(start);
         let head = head(before, length);
-        let tag = self
-            .aead
-            .encrypt_in_place_detached(
-                XNonce::from_slice(&nonce),
-                &head,
-                &mut sealed[NONCE_BYTES..],
-            )
-            // Encryption fails only beyond 256 GiB, and a record's length has 32 bits.
-            .unwrap_or_default();
-        out.extend_from_slice(&tag);
+        let (key, nonce) = self.derive(&nonce);
+        let tag =
+            key.seal_in_place_separate_tag(nonce, Aad::from(head), &mut sealed[NONCE_BYTES..]);
+        out.extend_from_slice(tag.expect("a record is shorter than 256 GiB").as_ref());
     }
 
     /// Decrypts what [`Cipher::seal`] appended; None if key, bytes or associated data differ.
     pub(crate) fn open(&self, sealed: &[u8], head: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, rest) = sealed.split_at_checked(NONCE_BYTES)?;
-        let (text, tag) = rest.split_at_checked(rest.len().checked_sub(TAG_BYTES)?)?;
-        let (nonce, tag) = (XNonce::from_slice(nonce), Tag::from_slice(tag));
-        let mut text = text.to_vec();
-        self.aead.decrypt_in_place_detached(nonce, head, &mut text, tag).ok()?;
+        let (nonce, rest) = sealed.split_first_chunk()?;
+        let (text, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
+        let ((key, nonce), mut text) = (self.derive(nonce), text.to_vec());
+        key.open_in_place_separate_tag(nonce, Aad::from(head), Tag::from(*tag), &mut text, 0..)
+            .ok()?;
         Some(text)
+    }
+
+    /// Reduces XChaCha20-Poly1305 to ChaCha20-Poly1305, as draft-irtf-cfrg-xchacha defines it. ring has only the latter,
+    /// and is twice as fast as the crates that have both.
+    fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+        let (mut prefix, mut rest) = ([0; NONCE_PREFIX_BYTES], [0; NONCE_LEN]);
+        prefix.copy_from_slice(&nonce[..NONCE_PREFIX_BYTES]);
+        rest[4..].copy_from_slice(&nonce[NONCE_PREFIX_BYTES..]);
+        let subkey = hchacha::<R20>(&self.key.into(), &prefix.into());
+        let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("the subkey has 32 bytes");
+        (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(rest))
     }
 
     /// Returns a check value of [`SEAL_BYTES`] bytes by which [`Cipher::is_same_key`] recognizes this key.
