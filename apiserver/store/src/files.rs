@@ -96,8 +96,12 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
     make_dirs(&*disk, config.dir, &dirs)?;
     let key = config.key.find(&*disk, config.dir)?;
     rekey::run(&*disk, [&dirs.wal, &dirs.snap], &key)?;
-    let mut log = wal::scan(&*disk, &dirs.wal, &key)?;
-    let snapshot = snapshot::load(&*disk, &dirs.snap, &key, &mut Interner::default())?;
+    let (log, snapshot) = std::thread::scope(|scope| {
+        let scanning = scope.spawn(|| wal::scan(&*disk, &dirs.wal, &key));
+        let snapshot = snapshot::load(&*disk, &dirs.snap, &key, &mut Interner::default());
+        (scanning.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), snapshot)
+    });
+    let (mut log, snapshot) = (log?, snapshot?);
     let (start, identity) = check(&config, &log.recovered, snapshot.as_ref())?;
     let cipher = match key.cipher {
         Some(cipher) => cipher,

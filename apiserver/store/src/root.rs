@@ -93,7 +93,8 @@ impl Resource {
             self.remove_terms(old);
         }
         for place in 0..object.header.index.len() {
-            self.terms.insert(ByTerm { object: object.clone(), place: place as u32 });
+            let digest = Term::new(&object.header.index[place]).digest;
+            self.terms.insert(ByTerm { object: object.clone(), place: place as u32, digest });
         }
         old
     }
@@ -107,7 +108,7 @@ impl Resource {
     fn remove_terms(&mut self, object: &Arc<Object>) {
         for term in &object.header.index {
             let (namespace, name) = (&*object.key.namespace, &*object.key.name);
-            self.terms.remove(&TermAt { term, at: Some(At { namespace, name }) });
+            self.terms.remove(&TermAt { term: Term::new(term), at: Some(At { namespace, name }) });
         }
     }
 
@@ -139,7 +140,7 @@ impl Resource {
         after: Option<&'a Key>,
     ) -> impl Iterator<Item = Arc<Object>> + 'a {
         let at = after.map(|key| At { namespace: &key.namespace, name: &key.name });
-        let from = Bound::Excluded(TermAt { term, at });
+        let from = Bound::Excluded(TermAt { term: Term::new(term), at });
         self.terms
             .range::<_, TermAt>((from, Bound::Unbounded))
             .take_while(move |entry| entry.term() == term)
@@ -174,11 +175,12 @@ struct At<'a> {
     name: &'a str,
 }
 
-/// An object under one of its terms, ordered by term, namespace and name.
+/// An object under one of its terms, ordered by [`Term`], namespace and name.
 #[derive(Clone)]
 struct ByTerm {
     object: Arc<Object>,
     place: u32,
+    digest: u32,
 }
 
 impl ByTerm {
@@ -189,22 +191,61 @@ impl ByTerm {
     fn at(&self) -> TermAt<'_> {
         let key = &self.object.key;
         let at = Some(At { namespace: &key.namespace, name: &key.name });
-        TermAt { term: self.term(), at }
+        TermAt { term: Term { digest: self.digest, text: self.term() }, at }
     }
 }
 
 /// A lookup key in the index. Without `at`, it sorts before all objects of the term.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TermAt<'a> {
-    term: &'a str,
+    term: Term<'a>,
     at: Option<At<'a>>,
 }
 
+/// A term, ordered by its digest first. The tree's nodes hold the digests, so most comparisons need not follow the
+/// three pointers to the text, each of which is a cache miss.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Term<'a> {
+    digest: u32,
+    text: &'a str,
+}
+
+impl<'a> Term<'a> {
+    fn new(text: &'a str) -> Self {
+        Term { digest: crc32fast::hash(text.as_bytes()), text }
+    }
+}
+
+impl Ord for ByKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.at().cmp(&other.at())
+    }
+}
+
+impl Comparable<ByKey> for At<'_> {
+    fn compare(&self, entry: &ByKey) -> Ordering {
+        self.cmp(&entry.at())
+    }
+}
+
+impl Ord for ByTerm {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.digest.cmp(&other.digest).then_with(|| self.at().cmp(&other.at()))
+    }
+}
+
+impl Comparable<ByTerm> for TermAt<'_> {
+    fn compare(&self, entry: &ByTerm) -> Ordering {
+        self.term.digest.cmp(&entry.digest).then_with(|| self.cmp(&entry.at()))
+    }
+}
+
+/// Implements the traits that `Ord` and `Comparable` require.
 macro_rules! ordered_as {
     ($entry:ty, $query:ident) => {
         impl PartialEq for $entry {
             fn eq(&self, other: &Self) -> bool {
-                self.at() == other.at()
+                self.cmp(other).is_eq()
             }
         }
         impl Eq for $entry {}
@@ -213,19 +254,9 @@ macro_rules! ordered_as {
                 Some(self.cmp(other))
             }
         }
-        impl Ord for $entry {
-            fn cmp(&self, other: &Self) -> Ordering {
-                self.at().cmp(&other.at())
-            }
-        }
         impl Equivalent<$entry> for $query<'_> {
             fn equivalent(&self, entry: &$entry) -> bool {
-                *self == entry.at()
-            }
-        }
-        impl Comparable<$entry> for $query<'_> {
-            fn compare(&self, entry: &$entry) -> Ordering {
-                self.cmp(&entry.at())
+                self.compare(entry).is_eq()
             }
         }
     };

@@ -239,7 +239,7 @@ impl Records {
 
     fn remembered(&self, payload: &mut Vec<u8>, from: usize) -> usize {
         let mut more = 0;
-        for (index, id, outcome) in self.snapshot.state.remembered.iter().skip(from) {
+        for (index, id, outcome) in self.snapshot.state.remembered.iter(from) {
             if payload.len() >= CHUNK_BYTES {
                 break;
             }

@@ -136,18 +136,14 @@ impl State {
             let superseded = writes[place + 1..].iter().any(|later| later.key() == write.key());
             objects.push(match write {
                 _ if superseded => None,
-                Write::Put(key, new) => {
-                    let old = self.root.get(key).cloned();
-                    match old.filter(|old| old.equals(new)) {
-                        Some(unchanged) => Some(unchanged),
-                        None => {
-                            let created =
-                                self.root.get(key).map_or(revision, |o| o.created_revision);
-                            let object = Object::place(key.clone(), new, created, revision);
-                            Some(self.put(Arc::new(object), &mut events))
-                        }
+                Write::Put(key, new) => match self.root.get(key) {
+                    Some(unchanged) if unchanged.equals(new) => Some(unchanged.clone()),
+                    old => {
+                        let created = old.map_or(revision, |old| old.created_revision);
+                        let object = Object::place(key.clone(), new, created, revision);
+                        Some(self.put(Arc::new(object), &mut events))
                     }
-                }
+                },
                 Write::Delete(key) => self.delete(key, revision, &mut events),
             });
         }
@@ -260,9 +256,12 @@ impl Remembered {
         }
     }
 
-    /// Iterates over index, id and outcome, in insertion order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u128, StoredOutcome)> + '_ {
-        self.order.iter().map(|(index, id)| (*index, *id, self.outcomes[id]))
+    /// Iterates over index, id and outcome in insertion order, after the first `skipped`.
+    pub(crate) fn iter(
+        &self,
+        skipped: usize,
+    ) -> impl Iterator<Item = (u64, u128, StoredOutcome)> + '_ {
+        self.order.range(skipped..).map(|(index, id)| (*index, *id, self.outcomes[id]))
     }
 }
 
@@ -464,7 +463,7 @@ mod tests {
         assert!(state.remembered.get(6).is_none());
         assert!(state.remembered.get(109).is_none());
         assert!(state.remembered.get(110).is_some());
-        assert_eq!(state.remembered.iter().count(), MAX_REMEMBERED);
+        assert_eq!(state.remembered.iter(0).count(), MAX_REMEMBERED);
         let mut system = Vec::new();
         state.encode_system(&mut system);
         let mut read = State::default();

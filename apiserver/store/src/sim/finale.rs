@@ -98,7 +98,7 @@ impl World {
         let Some(process) = &machine.process else { return };
         let state = process.replica.state();
         let content: usize = state.root.clone().into_objects().map(|o| o.json_len() + 300).sum();
-        let remembered = 40 * state.remembered.iter().count();
+        let remembered = 40 * state.remembered.iter(0).count();
         let snapshots = 3 * (content + remembered + 4096) as u64;
         let log = 4 * self.plan.snapshot_every + 6 * self.plan.segment_bytes;
         let used = machine.disk.used();

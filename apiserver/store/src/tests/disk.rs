@@ -242,7 +242,7 @@ fn disk_usage_stays_bounded_under_lease_renewals() {
             early = most;
         }
     }
-    let remembered = state.remembered.iter().count();
+    let remembered = state.remembered.iter(0).count();
     println!(
         "{} updates, {} MiB of log, {snapshots} snapshots, at most {} KiB on disk ({} KiB after a \
          third), {} objects, {remembered} requests remembered, {:?}",

@@ -192,7 +192,7 @@ fn publish_info(mut state: State) -> State {
 }
 
 fn outcomes(state: &State) -> Vec<(u128, StoredOutcome)> {
-    state.remembered.iter().map(|(_, id, outcome)| (id, outcome)).collect()
+    state.remembered.iter(0).map(|(_, id, outcome)| (id, outcome)).collect()
 }
 
 fn objects(state: &State) -> Vec<(Key, u64, u64, bytes::Bytes, Header)> {
