@@ -310,7 +310,7 @@ target/earlier/%/rkube:
 UPSTREAM_DIR ?= target/upstream
 
 ## Send the same seeded writes to rkube and kube-apiserver and compare the responses. See CONTRIBUTING.md
-test-upstream: OPTIMIZED := $(foreach crate,api cel primitives apiserver upstream,--config profile.dev.package.rkube-$(crate).opt-level=2)
+test-upstream: OPTIMIZED := $(foreach crate,api cel apiserver upstream,--config profile.dev.package.rkube-$(crate).opt-level=2)
 test-upstream: $(UPSTREAM_DIR)/bin/kube-apiserver
 	cargo test $(OPTIMIZED) -p rkube-upstream --no-run
 	UPSTREAM_DIR=$(abspath $(UPSTREAM_DIR)) MANIFESTS=$(abspath $(MANIFESTS)) \

@@ -42,4 +42,4 @@ pub mod yaml_text;
 
 pub use error::{ApiError, Cause, FieldError, Reason};
 pub use meta::{GroupVersionKind, GroupVersionResource};
-pub use rkube_primitives::{duration, quantity, regexp};
+pub use rkube_primitives::{duration, json_scan, quantity, regexp};

@@ -22,11 +22,24 @@ pub fn from_json<K: DeserializeOwned>(
     json: &str,
     item_kind: Option<&GroupVersionKind>,
 ) -> serde_json::Result<K> {
-    serde_json::from_str(json).or_else(|error| match normalized(json, item_kind) {
-        // Decoding text again reuses the compiled decoder; decoding a `Value` would need a second one.
-        Some(json) => serde_json::from_str(&json),
-        None => Err(error),
-    })
+    decode_with(|json| serde_json::from_str(json), json, item_kind)
+}
+
+/// A function that decodes an object's JSON.
+pub type Decoder<K> = fn(&str) -> serde_json::Result<K>;
+
+/// Like [`from_json`], with another decoder than the type's own.
+///
+/// # Errors
+/// If `decode` rejects the object even after it is normalized.
+pub fn decode_with<K>(
+    decode: Decoder<K>,
+    json: &str,
+    item_kind: Option<&GroupVersionKind>,
+) -> serde_json::Result<K> {
+    // Decoding text again reuses the compiled decoder; decoding a `Value` would need a second one.
+    decode(json)
+        .or_else(|error| normalized(json, item_kind).map_or(Err(error), |json| decode(&json)))
 }
 
 fn normalized(json: &str, item_kind: Option<&GroupVersionKind>) -> Option<String> {

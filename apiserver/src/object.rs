@@ -6,12 +6,11 @@ use crate::http::codec;
 use bytes::Bytes;
 use jiff::Timestamp;
 use rkube_api::ApiError;
+use rkube_api::json_scan::{self, Scanner};
 use rkube_api::patch::managed;
 use rkube_api::registry::{self, Kind, index_terms};
-use rkube_api::schema::transcode;
+use rkube_api::schema::Transcoder;
 use rkube_store::{Header, Key, NewObject, Object};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -44,7 +43,7 @@ pub fn packed_of(kind: &Kind, object: &Object) -> Result<Value, ApiError> {
 pub fn packed_with_metadata(kind: &Kind, object: &Object) -> Result<(Value, String), ApiError> {
     let mut metadata = String::new();
     let value = read(kind, object, |json| {
-        metadata.push_str(serde_json::from_slice::<OnlyMetadata<'_>>(json)?.metadata.get());
+        metadata.push_str(metadata_text(json));
         managed::parse(json)
     })?;
     Ok((value, metadata))
@@ -87,7 +86,8 @@ pub fn encode(
     };
     let header = header(stored_kind, value, now, event_ttl);
     let object = NewObject::encode(value, header).map_err(ApiError::internal)?;
-    if is_too_deep(&object.json) {
+    // Checked in the text, because `managedFields` are packed in the value.
+    if json_scan::is_deeper_than(&object.json, MAX_DEPTH) {
         return Err(ApiError::bad_request(format!(
             "exceeded max depth: an object, with its managedFields, may nest at most {MAX_DEPTH} levels"
         )));
@@ -97,27 +97,7 @@ pub fn encode(
 
 /// serde_json reads 127 levels, and a list or a table adds up to three. Neither this server nor any component
 /// could read a deeper object again.
-const MAX_DEPTH: usize = 124;
-
-/// Whether the JSON nests deeper than [`MAX_DEPTH`]. It scans the text, because `managedFields` are packed in the
-/// parsed value.
-fn is_too_deep(json: &[u8]) -> bool {
-    if memchr::memchr2_iter(b'{', b'[', json).nth(MAX_DEPTH).is_none() {
-        return false;
-    }
-    let (mut depth, mut in_string, mut bytes) = (0, false, json.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => in_string = !in_string,
-            b'\\' => _ = bytes.next(),
-            b'{' | b'[' if !in_string && depth == MAX_DEPTH => return true,
-            b'{' | b'[' if !in_string => depth += 1,
-            b'}' | b']' if !in_string => depth -= 1,
-            _ => {}
-        }
-    }
-    false
-}
+const MAX_DEPTH: u32 = 124;
 
 /// The metadata that the store can use without parsing the object.
 fn header(kind: &Kind, value: &Value, now: Timestamp, event_ttl: Duration) -> Header {
@@ -176,14 +156,22 @@ pub fn json_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
 ///
 /// 406 if the kind has no protobuf encoding.
 pub fn message_of(kind: &Kind, object: &Object) -> Result<Bytes, ApiError> {
+    message_with(&mut Transcoder::new(kind.schema()), kind, object)
+}
+
+/// Like [`message_of`], for one of several objects that share a transcoder for the kind's schema.
+pub fn message_with(
+    transcoder: &mut Transcoder<'_>,
+    kind: &Kind,
+    object: &Object,
+) -> Result<Bytes, ApiError> {
     let schema = kind.schema();
     if kind.stored_as.is_some() {
         return codec::message(schema, kind, &packed_of(kind, object)?);
     }
-    let make = || {
-        let message = transcode(schema, codec::type_of(schema, kind)?, &object.json())?;
-        // Copy the message, so that no spare capacity is retained.
-        Ok(Bytes::copy_from_slice(&message))
+    let mut make = || {
+        let message = transcoder.transcode(codec::type_of(schema, kind)?, &object.json())?;
+        Ok(Bytes::copy_from_slice(message))
     };
     let mut failure = None;
     let message = object.encoding(PROTOBUF_SLOT, || {
@@ -208,18 +196,15 @@ pub fn partial_of(kind: &Kind, object: &Object, meta_version: &str) -> Result<By
     // Metadata is the same in both forms of a kind that is stored as another.
     let made = object.encoding(METADATA_SLOT, || {
         let json = object.json();
-        let read = serde_json::from_slice::<OnlyMetadata<'_>>(&json);
-        let metadata = read.map_or("null", |object| object.metadata.get());
         let head = r#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":"#;
-        [head, metadata, "}"].concat().into()
+        [head, metadata_text(&json), "}"].concat().into()
     });
     Ok(made.clone())
 }
 
-#[derive(Deserialize)]
-struct OnlyMetadata<'a> {
-    #[serde(borrow)]
-    metadata: &'a RawValue,
+fn metadata_text(object: &[u8]) -> &str {
+    let text = || Scanner::from_bytes(object).ok()?.enter("metadata")?.raw().ok();
+    text().unwrap_or("null")
 }
 
 /// Converts an object to `PartialObjectMetadata`.

@@ -1,6 +1,7 @@
-//! Quantities, durations and regular expressions in the syntax of Kubernetes and Go. Both `rkube-api`
-//! and `rkube-cel` use them, and `rkube-api` re-exports them.
+//! Quantities, durations and regular expressions in the syntax of Kubernetes and Go, which both `rkube-api` and
+//! `rkube-cel` use, and a scanner for JSON text. `rkube-api` re-exports them.
 
 pub mod duration;
+pub mod json_scan;
 pub mod quantity;
 pub mod regexp;

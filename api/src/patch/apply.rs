@@ -10,6 +10,7 @@ use super::fieldset::FieldSet;
 use super::structured::{self, Comparison};
 use super::twins::LAST_APPLIED;
 use crate::error::{ApiError, Cause, Reason};
+use crate::json_scan::Scanner;
 use crate::meta::{self, GroupVersionKind};
 use crate::schema::{Schema, TypeId, make_explicit};
 use jiff::Timestamp;
@@ -105,9 +106,7 @@ pub fn track_update(
             entries.push(LazyEntry::Parsed(Entry::of(writer, false)));
             entries.len() - 1
         });
-        let entry = entries[own].read();
-        entry.set.union(diff.changed);
-        entry.time = shown_time(writer.now);
+        entries[own].record(diff.changed, writer.now);
     }
     set_managed_fields(new, encode(entries));
 }
@@ -329,8 +328,22 @@ impl LazyEntry {
 
     fn subtract(&mut self, paths: &FieldSet) {
         match self {
-            LazyEntry::Raw(value) if !intersects(paths, text_of(value, "fieldsV1")) => {}
+            LazyEntry::Raw(value) if count_owned(value, paths) == 0 => {}
             _ => self.read().set.subtract(paths),
+        }
+    }
+
+    /// Adds the paths that the entry's manager changed. A manager mostly changes the same paths as before.
+    fn record(&mut self, changed: FieldSet, now: Timestamp) {
+        match self {
+            LazyEntry::Raw(value) if count_owned(value, &changed) == changed.len() => {
+                value["time"] = shown_time(now).into();
+            }
+            _ => {
+                let entry = self.read();
+                entry.set.union(changed);
+                entry.time = shown_time(now);
+            }
         }
     }
 
@@ -353,10 +366,12 @@ impl LazyEntry {
     }
 }
 
-/// Whether an entry's packed fields contain any of the paths. False if they cannot be parsed.
-fn intersects(paths: &FieldSet, fields: &str) -> bool {
-    !paths.is_empty()
-        && paths.intersects(&mut serde_json::Deserializer::from_str(fields)).unwrap_or(false)
+/// How many of the paths an entry's packed fields contain. Zero if they cannot be parsed.
+fn count_owned(entry: &Value, paths: &FieldSet) -> usize {
+    if paths.is_empty() {
+        return 0;
+    }
+    paths.count_in(&mut Scanner::new(text_of(entry, "fieldsV1"))).unwrap_or(0)
 }
 
 fn text_of<'v>(entry: &'v Value, key: &str) -> &'v str {
@@ -415,6 +430,9 @@ fn encode(mut entries: Vec<LazyEntry>) -> Value {
 
 /// Merges the oldest update entries into one per API version, until at most [`MAX_UPDATE_ENTRIES`] remain.
 fn fold_ancient(entries: &mut Vec<LazyEntry>) {
+    if entries.len() <= MAX_UPDATE_ENTRIES {
+        return;
+    }
     let mut updates: Vec<LazyEntry> = Vec::new();
     let mut others: Vec<LazyEntry> = Vec::new();
     for entry in entries.drain(..) {

@@ -4,6 +4,7 @@
 //! item>` or `i:<index>`. Keys are written sorted by name, so equal elements have equal text. Invariant: every node
 //! below the root is a member of the set or has children.
 
+use crate::json_scan::Scanner;
 use litemap::LiteMap;
 use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor,
@@ -87,12 +88,29 @@ impl FieldSet {
         both
     }
 
-    /// Whether any of the paths is in `fields`, a `FieldsV1` that is streamed rather than built in memory.
+    /// How many of the paths are in `fields`, the text of a `FieldsV1`, which is not built in memory.
     ///
     /// # Errors
-    /// If `fields` is not a valid `FieldsV1`.
-    pub fn intersects<'de, D: Deserializer<'de>>(&self, fields: D) -> Result<bool, D::Error> {
-        Intersects(self).deserialize(fields)
+    /// If `fields` is not a tree of objects.
+    pub fn count_in(&self, fields: &mut Scanner<'_>) -> serde_json::Result<usize> {
+        let (mut count, mut is_leaf, mut is_marked) = (0, true, false);
+        fields.fields(|below, element| {
+            (is_leaf, is_marked) = (false, is_marked || element == ".");
+            match self.child(&element) {
+                Some(child) => child.count_in(below).map(|more| count += more),
+                None => below.raw().map(drop),
+            }
+        })?;
+        Ok(count + usize::from(self.member && (is_leaf || is_marked)))
+    }
+
+    fn child(&self, element: &str) -> Option<&FieldSet> {
+        self.children.get(element).or_else(|| {
+            // A client may have serialized the item with different whitespace or key order.
+            let prefix = element.get(..2).filter(|prefix| matches!(*prefix, "k:" | "v:"))?;
+            let any = self.children.keys().any(|element| element.starts_with(prefix));
+            self.children.get(&*any.then(|| canonical_element(element).ok()).flatten()?)
+        })
     }
 
     /// All paths as upstream prints them: `.spec.containers[name="c"].image`.
@@ -113,7 +131,9 @@ impl FieldSet {
 
     /// Inserts a subtree, unless it is empty.
     pub(super) fn put(&mut self, element: Box<str>, child: FieldSet) {
-        if !child.is_empty() {
+        if !child.is_empty()
+            && let Some((element, child)) = self.children.try_append(element, child)
+        {
             self.children.insert(element, child);
         }
     }
@@ -227,51 +247,6 @@ impl Serialize for FieldSet {
     }
 }
 
-/// Walks a `FieldsV1` alongside a set to find whether they intersect.
-struct Intersects<'s>(&'s FieldSet);
-
-impl<'de> DeserializeSeed<'de> for Intersects<'_> {
-    type Value = bool;
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Intersects<'_> {
-    type Value = bool;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object of field path elements")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<bool, A::Error> {
-        let (mut met, mut leaf) = (false, true);
-        while let Some((own, child)) = map.next_key_seed(Key(|key: &str| self.lookup(key)))? {
-            leaf = false;
-            met |= own;
-            match child {
-                Some(child) if !met => met = map.next_value_seed(Intersects(child))?,
-                _ => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        Ok(met || leaf && self.0.member)
-    }
-}
-
-impl<'s> Intersects<'s> {
-    /// Whether the key marks the current path as a member of both sets, and the set's subtree for the key.
-    fn lookup(&self, key: &str) -> (bool, Option<&'s FieldSet>) {
-        let children = &self.0.children;
-        let found = children.get(key).or_else(|| {
-            // A client may have serialized the item with different whitespace or key order.
-            let prefix = key.get(..2).filter(|p| matches!(*p, "k:" | "v:"))?;
-            let any = children.keys().any(|element| element.starts_with(prefix));
-            children.get(&*any.then(|| canonical_element(key).ok()).flatten()?)
-        });
-        (key == "." && self.0.member, found)
-    }
-}
-
 /// An element as upstream prints it in a path.
 pub(super) fn shown(element: &str) -> String {
     let (kind, rest) = element.split_at(2);
@@ -295,6 +270,10 @@ mod tests {
 
     fn read(fields: &Value) -> Result<FieldSet, serde_json::Error> {
         FieldSet::deserialize(fields)
+    }
+
+    fn count(set: &FieldSet, fields: &Value) -> usize {
+        set.count_in(&mut Scanner::new(&fields.to_string())).unwrap()
     }
 
     #[test]
@@ -322,8 +301,8 @@ mod tests {
         let a = read(&json!({"k:{\"b\":1, \"a\":2}": {}})).unwrap();
         let b = read(&json!({"k:{\"a\":2,\"b\":1}": {}})).unwrap();
         assert_eq!(a, b);
-        assert!(b.intersects(&json!({"k:{\"b\": 1, \"a\":2}": {}})).unwrap());
-        assert!(!b.intersects(&json!({"k:{\"b\": 1, \"a\":3}": {}})).unwrap());
+        assert_eq!(count(&b, &json!({"k:{\"b\": 1, \"a\":2}": {}})), 1);
+        assert_eq!(count(&b, &json!({"k:{\"b\": 1, \"a\":3}": {}})), 0);
         for bad in [
             json!({"x": {}}),
             json!({"k:[]": {}}),
@@ -369,7 +348,7 @@ mod tests {
             prop_assert_eq!(rest.len(), a.len());
             prop_assert_eq!(rest.intersection(&a).len(), a.len());
             let fields = serde_json::to_value(&b).unwrap();
-            prop_assert_eq!(a.intersects(&fields).unwrap(), !both.is_empty());
+            prop_assert_eq!(count(&a, &fields), both.len());
             let mut none = a.clone();
             none.subtract(&a);
             prop_assert!(none.is_empty());

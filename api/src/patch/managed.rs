@@ -1,15 +1,13 @@
 //! The server's packed form of `metadata.managedFields`, in which each entry's `fieldsV1` is a string of JSON. Parsed,
 //! these fields would be half of a pod's tree, and most writes only pass them through.
 //!
-//! [`parse`] reads a stored object in packed form, [`pack`] and [`unpack`] convert between the forms, and [`Entries`]
-//! serializes either form as clients see it.
+//! [`parse`] reads a stored object in packed form, [`pack`] and [`unpack`] convert between the forms, and
+//! [`write_entries`] serializes either form as clients see it.
 
+use crate::json_scan::Scanner;
 use crate::meta;
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
-use serde_json::value::RawValue;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
-use std::fmt;
 
 /// The key of an entry's fields.
 pub(crate) const FIELDS: &str = "fieldsV1";
@@ -19,12 +17,31 @@ pub(crate) const FIELDS: &str = "fieldsV1";
 /// # Errors
 /// If it is not a JSON object, or its metadata or entries are malformed.
 pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
-    // Validates UTF-8 once, not for each string.
-    let text = str::from_utf8(json).map_err(serde_json::Error::custom)?;
-    let mut deserializer = serde_json::Deserializer::from_str(text);
-    let value = Level::Object.deserialize(&mut deserializer)?;
-    deserializer.end()?;
-    Ok(value)
+    let mut json = Scanner::from_bytes(json)?;
+    let entry = |json: &mut Scanner<'_>| object_with(json, FIELDS, |json| Ok(json.raw()?.into()));
+    let entries = |json: &mut Scanner<'_>| {
+        let mut list = Vec::new();
+        json.items(|json| entry(json).map(|entry| list.push(entry)))?;
+        Ok(Value::Array(list))
+    };
+    let metadata = |json: &mut Scanner<'_>| object_with(json, "managedFields", entries);
+    let object = object_with(&mut json, "metadata", metadata)?;
+    json.end().map(|()| object)
+}
+
+/// Decodes an object, and one of its fields with `read`.
+fn object_with(
+    json: &mut Scanner<'_>,
+    field: &str,
+    read: impl Fn(&mut Scanner<'_>) -> Result<Value, serde_json::Error>,
+) -> Result<Value, serde_json::Error> {
+    let mut map = Map::new();
+    json.fields(|json, name| {
+        let value = if name == field { read(json) } else { json.decode() }?;
+        map.insert(name.into_owned(), value);
+        Ok(())
+    })?;
+    Ok(Value::Object(map))
 }
 
 /// Serializes the `fieldsV1` of each `managedFields` entry to a string.
@@ -51,106 +68,41 @@ fn all_fields(object: &mut Value) -> impl Iterator<Item = &mut Value> {
     entries.into_iter().flatten().filter_map(|entry| entry.get_mut(FIELDS))
 }
 
-/// Writes the value of `managedFields` with its fields unpacked.
-pub struct Entries<'a>(pub &'a Value);
-
-impl Serialize for Entries<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Value::Array(entries) = self.0 else { return self.0.serialize(serializer) };
-        let mut seq = serializer.serialize_seq(Some(entries.len()))?;
-        for entry in entries {
-            match entry.as_object() {
-                Some(entry) => seq.serialize_element(&Entry(entry))?,
-                None => seq.serialize_element(entry)?,
-            }
+/// Appends the value of `managedFields` with its fields unpacked.
+///
+/// # Errors
+/// If a value cannot be serialized.
+pub fn write_entries(out: &mut Vec<u8>, entries: &Value) -> Result<(), serde_json::Error> {
+    let Value::Array(entries) = entries else { return serde_json::to_writer(out, entries) };
+    out.push(b'[');
+    for entry in entries {
+        match entry {
+            Value::Object(entry) => write_entry(out, entry)?,
+            other => serde_json::to_writer(&mut *out, other)?,
         }
-        seq.end()
+        out.push(b',');
     }
+    out.pop_if(|last| *last == b',');
+    out.push(b']');
+    Ok(())
 }
 
-struct Entry<'a>(&'a Map<String, Value>);
-
-impl Serialize for Entry<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(self.0.len()))?;
-        for (key, value) in self.0 {
-            let text = value.as_str().filter(|_| key == FIELDS);
-            match text.and_then(|text| serde_json::from_str::<&RawValue>(text).ok()) {
-                Some(fields) => map.serialize_entry(key, fields)?,
-                None => map.serialize_entry(key, value)?,
-            }
+fn write_entry(out: &mut Vec<u8>, entry: &Map<String, Value>) -> Result<(), serde_json::Error> {
+    // A client can send any string in place of the fields.
+    let is_json = |text: &&str| serde_json::from_str::<IgnoredAny>(text).is_ok();
+    out.push(b'{');
+    for (key, value) in entry {
+        serde_json::to_writer(&mut *out, key)?;
+        out.push(b':');
+        match value.as_str().filter(|_| key == FIELDS).filter(is_json) {
+            Some(fields) => out.extend_from_slice(fields.trim().as_bytes()),
+            None => serde_json::to_writer(&mut *out, value)?,
         }
-        map.end()
+        out.push(b',');
     }
-}
-
-/// The parser's position on the path from the object to an entry's fields.
-#[derive(Clone, Copy)]
-enum Level {
-    Object,
-    Metadata,
-    Entries,
-    Entry,
-}
-
-impl Level {
-    /// The level under `key`, if the key is on that path.
-    fn below(self, key: &str) -> Option<Level> {
-        match (self, key) {
-            (Level::Object, "metadata") => Some(Level::Metadata),
-            (Level::Metadata, "managedFields") => Some(Level::Entries),
-            _ => None,
-        }
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Level {
-    type Value = Value;
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        match self {
-            Level::Entries => deserializer.deserialize_seq(self),
-            _ => deserializer.deserialize_map(self),
-        }
-    }
-}
-
-impl<'de> Visitor<'de> for Level {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Level::Object => "an object",
-            Level::Metadata => "metadata",
-            Level::Entries => "a list of managed fields",
-            Level::Entry => "an entry of managed fields",
-        })
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let mut map = Map::new();
-        while let Some(key) = access.next_key::<String>()? {
-            let value = match self.below(&key) {
-                Some(level) => access.next_value_seed(level)?,
-                None if matches!(self, Level::Entry) && key == FIELDS => {
-                    access.next_value::<&RawValue>()?.get().into()
-                }
-                None => access.next_value()?,
-            };
-            map.insert(key, value);
-        }
-        Ok(Value::Object(map))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        if !matches!(self, Level::Entries) {
-            return Err(A::Error::custom("expected an object, found a list"));
-        }
-        let mut list = Vec::new();
-        while let Some(entry) = access.next_element_seed(Level::Entry)? {
-            list.push(entry);
-        }
-        Ok(Value::Array(list))
-    }
+    out.pop_if(|last| *last == b',');
+    out.push(b'}');
+    Ok(())
 }
 
 #[cfg(test)]
@@ -163,6 +115,12 @@ mod tests {
             {"manager": "m", "fieldsV1": {"f:spec": {"f:a": {}, "k:{\"name\":\"é\"}": {".": {}}}}},
             {"manager": "without fields"},
         ]}, "spec": {"fieldsV1": {"not": "these"}, "managedFields": [{"fieldsV1": {}}]}})
+    }
+
+    fn written(entries: &Value) -> String {
+        let mut out = Vec::new();
+        write_entries(&mut out, entries).unwrap();
+        String::from_utf8(out).unwrap()
     }
 
     #[test]
@@ -187,8 +145,7 @@ mod tests {
         let packed = parse(whole.to_string().as_bytes()).unwrap();
         let expected = whole["metadata"]["managedFields"].to_string();
         for form in [&packed, &whole] {
-            let entries = Entries(&form["metadata"]["managedFields"]);
-            assert_eq!(serde_json::to_string(&entries).unwrap(), expected);
+            assert_eq!(written(&form["metadata"]["managedFields"]), expected);
         }
     }
 
@@ -196,7 +153,7 @@ mod tests {
     fn invalid_json_stays_a_string() {
         let mut odd = json!({"metadata": {"managedFields": [{"fieldsV1": "{]"}]}});
         let entries = odd["metadata"]["managedFields"].clone();
-        assert_eq!(serde_json::to_value(Entries(&entries)).unwrap(), entries);
+        assert_eq!(written(&entries), entries.to_string());
         unpack(&mut odd);
         assert_eq!(odd["metadata"]["managedFields"], entries);
     }

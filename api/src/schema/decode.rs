@@ -658,8 +658,8 @@ impl Seen {
 }
 
 /// Decodes a struct's key to the field's position, or to its name if the field is unknown.
-pub(super) struct Key<'s> {
-    pub fields: &'s super::Fields,
+struct Key<'s> {
+    fields: &'s super::Fields,
 }
 
 impl<'de> DeserializeSeed<'de> for Key<'_> {

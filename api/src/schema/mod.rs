@@ -20,7 +20,7 @@ pub use decode::{
     CheckError, Decoded, FieldValidation, check, check_value, decode, decode_yaml, read_any,
 };
 pub use default::{apply_defaults, make_explicit};
-pub use transcode::transcode;
+pub use transcode::Transcoder;
 pub use validate::validate;
 
 use serde_json::{Value, json};
@@ -243,6 +243,12 @@ impl Fields {
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         // Compare byte by byte: most names differ in the first byte, which is cheaper than calling `memcmp`.
         self.0.binary_search_by(|f| f.name.bytes().cmp(name.bytes())).ok()
+    }
+
+    /// Like [`Self::position`], but faster for a name at `first` or shortly after it, as in a stored object.
+    pub(crate) fn position_from(&self, first: usize, name: &str) -> Option<usize> {
+        let offset = self.0[first..].iter().position(|field| *field.name == *name);
+        offset.map(|offset| first + offset).or_else(|| self.position(name))
     }
 
     /// The field at a position.

@@ -1,175 +1,150 @@
 //! Transcodes an object's JSON directly to its protobuf message. The bytes are the same as via a `Value` tree, but
 //! building that tree would take most of the time.
 
-use super::decode::Key;
 use super::protobuf::{check_form, walk_layout, write_field, write_item};
 use super::wire::Writer;
-use super::{FieldType, Scalar, Schema, TypeDef, TypeId};
+use super::{Field, FieldType, Scalar, Schema, TypeDef, TypeId};
 use crate::error::ApiError;
+use crate::json_scan::Scanner;
 use crate::patch::managed;
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor,
-};
-use serde_json::Value;
-use serde_json::value::RawValue;
-use std::fmt;
+use serde_json::{Result, Value};
+use std::ops::Range;
 
-/// Produces the same message as [`super::protobuf::encode_message`], from JSON bytes.
-///
-/// # Errors
-/// 406 if the type has no protobuf form, 500 if the input is not a JSON object.
-pub fn transcode(schema: &Schema, id: TypeId, json: &[u8]) -> Result<Vec<u8>, ApiError> {
-    let def = schema.get(id);
-    check_form(def)?;
-    // Validates UTF-8 once, not for each string.
-    let json = str::from_utf8(json).map_err(ApiError::internal)?;
-    let mut w = Writer::after(Vec::with_capacity(json.len()));
-    let mut source = serde_json::Deserializer::from_str(json);
-    source.deserialize_map(Structure { schema, def, w: &mut w }).map_err(ApiError::internal)?;
-    Ok(w.finish())
+/// Transcodes the objects of a list, one after the other. Neighbors are often replicas, so it remembers the last object
+/// or array in each field, and copies the encoding if the same text follows.
+pub struct Transcoder<'s> {
+    schema: &'s Schema,
+    message: Writer,
+    /// For each struct that is being written, where the message has each of its fields.
+    spans: Vec<Range<usize>>,
+    /// By type and position of the field. Empty until the second object, because a single object gains nothing.
+    recent: Vec<Vec<Recent>>,
 }
 
-/// Writes the fields of a struct.
-struct Structure<'a> {
-    schema: &'a Schema,
-    def: &'a TypeDef,
-    w: &'a mut Writer,
+/// The text of a field's value, and the encoded field.
+#[derive(Clone, Default)]
+struct Recent {
+    json: String,
+    encoded: Vec<u8>,
 }
 
-impl<'de> Visitor<'de> for Structure<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+impl<'s> Transcoder<'s> {
+    pub fn new(schema: &'s Schema) -> Self {
+        Transcoder { schema, message: Writer::default(), spans: Vec::new(), recent: Vec::new() }
     }
 
-    /// Fields are written in input order and then sorted by number.
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let Structure { schema, def, w } = self;
-        let start = w.len();
-        let mut spans = vec![0..0; def.fields.len()];
-        while let Some(position) = map.next_key_seed(Key { fields: &def.fields })? {
-            let Ok(position) = position else {
-                map.next_value::<IgnoredAny>()?;
-                continue;
-            };
-            let (field, from) = (def.fields.at(position), w.len() - start);
-            let (number, ty) = (field.number, &field.ty);
-            if *field.name != *managed::FIELDS {
-                map.next_value_seed(ValueWriter { schema, number, ty, is_field: true, w })?;
-            } else if let Some(fields) = map.next_value::<Option<&RawValue>>()? {
-                w.message(number, |w| w.string(1, fields.get()));
-            }
-            spans[position] = from..w.len() - start;
+    /// Produces the same message as [`super::protobuf::encode_message`], from the JSON of a stored object.
+    ///
+    /// # Errors
+    /// 406 if the type has no protobuf form, 500 if the input is not a JSON object.
+    pub fn transcode(&mut self, id: TypeId, json: &[u8]) -> std::result::Result<&[u8], ApiError> {
+        check_form(self.schema.get(id))?;
+        let mut buffer = std::mem::take(&mut self.message).finish();
+        if !buffer.is_empty() {
+            self.recent.resize(self.schema.types.len(), Vec::new());
         }
-        let written = w.split_off(start);
+        buffer.clear();
+        // Sorting a struct's fields copies them.
+        buffer.reserve(2 * json.len());
+        let mut w = Writer::after(buffer);
+        let mut json = Scanner::from_bytes(json).map_err(ApiError::internal)?;
+        self.structure(id, &mut json, &mut w).map_err(ApiError::internal)?;
+        self.message = w;
+        Ok(self.message.written())
+    }
+
+    /// Writes the fields of a struct in input order, and then sorts them by number.
+    fn structure(&mut self, id: TypeId, json: &mut Scanner<'_>, w: &mut Writer) -> Result<()> {
+        let (def, start, base) = (self.schema.get(id), w.len(), self.spans.len());
+        self.spans.resize(base + def.fields.len(), 0..0);
+        let mut next = 0;
+        json.fields(|json, name| {
+            let Some(position) = def.fields.position_from(next, &name) else {
+                return json.raw().map(drop);
+            };
+            let from = w.len();
+            self.recent_or_field((id, position), json, w)?;
+            (self.spans[base + position], next) = (from..w.len(), position + 1);
+            Ok(())
+        })?;
+        let unsorted = start..w.len();
+        self.copy_by_number(def, &self.spans[base..], w);
+        w.remove(unsorted);
+        self.spans.truncate(base);
+        Ok(())
+    }
+
+    fn copy_by_number(&self, def: &TypeDef, spans: &[Range<usize>], w: &mut Writer) {
         walk_layout(def, 0, w, &mut |position, number, w| {
-            let (field, bytes) = (def.fields.at(position), &written[spans[position].clone()]);
-            if bytes.is_empty() && field.is_always_there() {
-                write_field(schema, number, &field.ty, &Value::Null, w);
-            } else {
-                w.append(bytes);
+            let field = def.fields.at(position);
+            if !spans[position].is_empty() {
+                w.repeat(spans[position].clone());
+            } else if field.is_always_there() {
+                write_field(self.schema, number, &field.ty, &Value::Null, w);
             }
         });
-        Ok(())
     }
-}
 
-/// Writes a struct field, or an item of a list or map. Values other than strings, structs and a field's list or map are
-/// small or rare, and go through a `Value`.
-struct ValueWriter<'a> {
-    schema: &'a Schema,
-    number: u32,
-    ty: &'a FieldType,
-    is_field: bool,
-    w: &'a mut Writer,
-}
-
-impl ValueWriter<'_> {
-    fn write(self, value: impl Into<Value>) {
-        match (value.into(), self.is_field) {
-            (Value::Null, true) => {}
-            (value, true) => write_field(self.schema, self.number, self.ty, &value, self.w),
-            (value, false) => write_item(self.schema, self.number, self.ty, &value, self.w),
+    fn recent_or_field(
+        &mut self,
+        (id, position): (TypeId, usize),
+        json: &mut Scanner<'_>,
+        w: &mut Writer,
+    ) -> Result<()> {
+        let (fields, index) = (&self.schema.get(id).fields, id.0 as usize);
+        if self.recent.is_empty() || !matches!(json.peek(), Some(b'{' | b'[')) {
+            return self.field(fields.at(position), json, w);
         }
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for ValueWriter<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
-        source.deserialize_any(self)
-    }
-}
-
-macro_rules! as_values {
-    ($($visit:ident: $scalar:ty),*) => {$(
-        fn $visit<E: Error>(self, scalar: $scalar) -> Result<(), E> {
-            self.write(scalar);
-            Ok(())
+        self.recent[index].resize_with(fields.len(), Recent::default);
+        let recent = &self.recent[index][position];
+        if json.skip_if(&recent.json) {
+            w.append(&recent.encoded);
+            return Ok(());
         }
-    )*};
-}
-
-impl<'de> Visitor<'de> for ValueWriter<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    as_values!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64);
-
-    fn visit_unit<E: Error>(self) -> Result<(), E> {
-        self.write(());
+        let (before, from) = (json.clone(), w.len());
+        self.field(fields.at(position), json, w)?;
+        let recent = &mut self.recent[index][position];
+        json.text_since(&before).clone_into(&mut recent.json);
+        w.written()[from..].clone_into(&mut recent.encoded);
         Ok(())
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
-        match self.ty {
-            FieldType::Scalar(Scalar::String) => self.w.string(self.number, text),
-            _ => self.write(text),
-        }
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let (FieldType::List { item: ty, .. }, true) = (self.ty, self.is_field) else {
-            return Value::deserialize(SeqAccessDeserializer::new(items)).map(|v| self.write(v));
-        };
-        let ValueWriter { schema, number, w, .. } = self;
-        while items
-            .next_element_seed(ValueWriter { schema, number, ty, is_field: false, w })?
-            .is_some()
-        {}
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let ValueWriter { schema, number, .. } = self;
-        match self.ty {
-            FieldType::Struct(id) => {
-                let def = schema.get(*id);
-                self.w.message(number, |w| Structure { schema, def, w }.visit_map(map))
+    fn field(&mut self, field: &Field, json: &mut Scanner<'_>, w: &mut Writer) -> Result<()> {
+        let number = field.number;
+        match (&field.ty, json.peek()) {
+            (_, Some(b'n')) => json.raw().map(drop),
+            (FieldType::List { item, .. }, Some(b'[')) => {
+                json.items(|json| self.item(number, item, json, w))
             }
-            FieldType::Map { value: ty, .. } if self.is_field => {
-                while let Some(key) = map.next_key::<String>()? {
-                    self.w.message(number, |w| {
-                        w.string(1, &key);
-                        map.next_value_seed(ValueWriter {
-                            schema,
-                            number: 2,
-                            ty,
-                            is_field: false,
-                            w,
-                        })
-                    })?;
-                }
-                Ok(())
+            (FieldType::Map { value, .. }, Some(b'{')) => json.fields(|json, key| {
+                w.message(number, |w| {
+                    w.string(1, &key);
+                    self.item(2, value, json, w)
+                })
+            }),
+            (FieldType::List { .. } | FieldType::Map { .. }, _) => json.raw().map(drop),
+            _ if *field.name == *managed::FIELDS => {
+                json.raw().map(|fields| w.message(number, |w| w.string(1, fields)))
             }
-            _ => Value::deserialize(MapAccessDeserializer::new(map)).map(|v| self.write(v)),
+            (ty, _) => self.item(number, ty, json, w),
         }
+    }
+
+    /// Writes a single value. Values other than strings and structs are small or rare, and go through a `Value`.
+    fn item(
+        &mut self,
+        number: u32,
+        ty: &FieldType,
+        json: &mut Scanner<'_>,
+        w: &mut Writer,
+    ) -> Result<()> {
+        match (ty, json.peek()) {
+            (FieldType::Scalar(Scalar::String), Some(b'"')) => w.string(number, &json.string()?),
+            (FieldType::Struct(id), Some(b'{')) => {
+                w.message(number, |w| self.structure(*id, json, w))?;
+            }
+            _ => write_item(self.schema, number, ty, &json.decode()?, w),
+        }
+        Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! The protobuf wire format: an appending writer, and a reader for untrusted input.
 
+use std::ops::Range;
+
 /// Appends fields to a buffer.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
@@ -21,11 +23,18 @@ impl Writer {
         self.out.len()
     }
 
-    /// Removes and returns the bytes after offset `at`.
-    pub fn split_off(&mut self, at: usize) -> Vec<u8> {
-        let rest = self.out[at..].to_vec();
-        self.out.truncate(at);
-        rest
+    pub fn written(&self) -> &[u8] {
+        &self.out
+    }
+
+    /// Appends a copy of fields that were written before.
+    pub fn repeat(&mut self, fields: Range<usize>) {
+        self.out.extend_from_within(fields);
+    }
+
+    /// Removes fields that were written before.
+    pub fn remove(&mut self, fields: Range<usize>) {
+        self.out.drain(fields);
     }
 
     /// Appends fields that are already encoded.
@@ -92,9 +101,10 @@ impl Writer {
         if length < 0x80 {
             self.out[at] = length as u8;
         } else {
-            let mut prefix = Writer::default();
-            prefix.varint(length as u64);
-            self.out.splice(at..=at, prefix.out);
+            self.out[at] = length as u8 | 0x80;
+            self.varint(length as u64 >> 7);
+            let more = self.out.len() - (at + 1 + length);
+            self.out[at + 1..].rotate_right(more);
         }
         filled
     }

@@ -8,13 +8,13 @@ use crate::crd::versions;
 use crate::http::body::{Body, BoxError};
 use crate::http::negotiate::{self, Encoding, Shape};
 use crate::http::{codec, gzip, response};
-use crate::object::{json_of, message_of, partial_of};
+use crate::object::{json_of, message_with, partial_of};
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, URL_SAFE_NO_PAD};
 use base64::{Engine, alphabet};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use rkube_api::registry::Kind;
-use rkube_api::schema::{decode, protobuf};
+use rkube_api::schema::{Transcoder, decode, protobuf};
 use rkube_api::{ApiError, GroupVersionKind, Reason, json_text};
 use rkube_store::{Key, Object, Scope, View};
 use serde::{Deserialize, Serialize};
@@ -418,12 +418,13 @@ fn respond_protobuf(
 ) -> Result<Response<Body>, ApiError> {
     let (list_kind, api_version) = list_kind(cx, kind, shape);
     let mut items = Vec::with_capacity(page.objects.len());
+    let mut transcoder = Transcoder::new(kind.schema());
     for object in &page.objects {
         items.push(match shape {
             Shape::MetadataList => {
                 codec::partial_message(api.schema, &super::value_of(kind, object)?)?
             }
-            _ => message_of(kind, object)?,
+            _ => message_with(&mut transcoder, kind, object)?,
         });
     }
     let size = items.iter().map(Bytes::len).sum();

@@ -35,6 +35,8 @@ use tokio::time::Instant;
 
 /// The size of a chunk of initial objects.
 const CHUNK_BYTES: usize = 64 * 1024;
+/// What a line of JSON adds to its object.
+const MAX_ENVELOPE_BYTES: usize = r#"{"type":"MODIFIED","object":}"#.len() + 1;
 /// A socket write costs about the same for one event as for many. So after a delivery, a watcher batches events for
 /// this long per watcher of the same topic, and many watchers use a fraction of a core at any event rate. The first
 /// event after an idle period is never delayed.
@@ -347,7 +349,7 @@ impl Stream {
 
     /// Converts, filters and encodes a batch of events.
     async fn encode_batch(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
-        let bytes = events.iter().map(|event| event.object.json_len()).sum();
+        let bytes: usize = events.iter().map(|event| event.object.json_len()).sum();
         let delay = batch_delay(self.watch.watchers(), bytes);
         // A plan counts as idle while its watches sleep.
         let delay = delay.filter(|_| self.writer.api.sandbox().is_none());
@@ -355,7 +357,9 @@ impl Stream {
         let events =
             versions::to_served_events(&self.writer.api.webhooks, &self.writer.kind, events)
                 .await?;
-        let mut piece = Vec::new();
+        let is_all_sent = self.options.selection.is_everything() && self.writer.is_plain();
+        let size = if is_all_sent { bytes + events.len() * MAX_ENVELOPE_BYTES } else { 0 };
+        let mut piece = Vec::with_capacity(size);
         for event in &events {
             self.change(&mut piece, event)?;
         }

@@ -3,7 +3,7 @@
 use crate::journal::is_confidential;
 use crate::text::Text;
 use bytes::Bytes;
-use rkube_api::patch::managed::Entries;
+use rkube_api::patch::managed;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::io::Write as _;
@@ -166,7 +166,7 @@ fn write_metadata(
         separate(json);
         write_name(json, name)?;
         match name.as_str() {
-            "managedFields" => serde_json::to_writer(&mut *json, &Entries(value))?,
+            "managedFields" => managed::write_entries(json, value)?,
             _ => serde_json::to_writer(&mut *json, value)?,
         }
     }

@@ -4,6 +4,7 @@
 use crate::{ObjectKey, metrics};
 use kube::core::request::Request;
 use kube::{Api, Resource};
+use rkube_api::typed::Decoder;
 use rkube_api::{GroupVersionKind, typed};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -32,11 +33,11 @@ pub struct Undecodable {
 
 impl Undecodable {
     /// A stub object with only these fields, used to report the deletion.
-    pub(crate) fn stub<K: DeserializeOwned>(&self) -> Option<K> {
+    pub(crate) fn stub<K>(&self, decode: Decoder<K>) -> Option<K> {
         let namespace = Some(&self.namespace).filter(|namespace| !namespace.is_empty());
         let metadata = json!({"namespace": namespace, "name": self.name, "uid": self.uid,
             "resourceVersion": self.resource_version});
-        serde_json::from_str(&json!({"metadata": metadata}).to_string()).ok()
+        decode(&json!({"metadata": metadata}).to_string()).ok()
     }
 }
 
@@ -57,12 +58,13 @@ impl Skipped {
 }
 
 /// Decodes an object of `resource`. A failure is logged and counted.
-pub(crate) fn object<K: DeserializeOwned>(
+pub(crate) fn object<K>(
+    decode: Decoder<K>,
     resource: &str,
     json: &str,
     item_kind: Option<&GroupVersionKind>,
 ) -> Result<K, Undecodable> {
-    typed::from_json(json, item_kind).map_err(|error| report(resource, json, &error))
+    typed::decode_with(decode, json, item_kind).map_err(|error| report(resource, json, &error))
 }
 
 fn report(resource: &str, json: &str, error: &serde_json::Error) -> Undecodable {

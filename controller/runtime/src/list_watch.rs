@@ -8,21 +8,29 @@
 use crate::backoff::{Backoff, RECONNECT};
 use crate::decode::{self, Skipped, Undecodable};
 use futures::future::BoxFuture;
+use futures::io::copy_buf;
 use futures::stream::BoxStream;
 use futures::{AsyncBufReadExt, FutureExt, StreamExt};
 use http::header::{ACCEPT_ENCODING, HeaderValue};
+use kube::Error::SerdeError;
 use kube::api::{Api, ListMeta, ListParams, WatchParams};
 use kube::core::request::Request;
 use kube::core::watch::Bookmark;
 use kube::{Client, Resource, ResourceExt};
 use rkube_api::GroupVersionKind;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, Error as _};
-use serde_json::value::RawValue;
+use rkube_api::json_scan::Scanner;
+use rkube_api::typed::Decoder;
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde_json::from_str;
+use std::borrow::Cow;
+use std::collections::VecDeque;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
+/// Reading a page takes a quarter of the time that decoding it takes, so more tasks would be idle.
+const MAX_PAGES_DECODING: usize = 4;
 
 /// An event from listing and watching a kind.
 #[derive(Debug)]
@@ -53,7 +61,7 @@ impl<K> Event<K> {
     pub fn applied(self) -> kube::Result<Vec<K>> {
         let undecodable = |object: &Undecodable| {
             let why = format!("cannot decode {:?}", object.name);
-            Err(kube::Error::SerdeError(serde_json::Error::custom(why)))
+            Err(SerdeError(serde_json::Error::custom(why)))
         };
         match self {
             Event::Listed { items, skipped, .. } => match skipped.0.first() {
@@ -71,27 +79,46 @@ impl<K> Event<K> {
 /// The lines of a watch.
 type Lines = BoxStream<'static, std::io::Result<String>>;
 
-/// One line of a watch.
-#[derive(Deserialize)]
-struct WatchEvent<'a> {
-    #[serde(rename = "type")]
-    kind: &'a str,
-    #[serde(borrow)]
-    object: &'a RawValue,
+/// Splits one line of a watch into the event's type and its object.
+fn split_event(line: &str) -> serde_json::Result<(Cow<'_, str>, &str)> {
+    let (mut json, mut kind, mut object) = (Scanner::new(line), None, None);
+    json.fields(|json, name| match &*name {
+        "type" => json.string().map(|text| kind = Some(text)),
+        "object" => json.raw().map(|text| object = Some(text)),
+        _ => json.raw().map(drop),
+    })?;
+    json.end()?;
+    kind.zip(object).ok_or_else(|| serde_json::Error::custom("watch event without type or object"))
 }
 
-/// One page of a list.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Page<'a> {
-    #[serde(default)]
-    api_version: &'a str,
-    #[serde(default)]
-    kind: &'a str,
-    #[serde(default)]
-    metadata: ListMeta,
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
+/// The objects of a list.
+type Items<K> = Vec<Result<K, Box<Undecodable>>>;
+
+/// Decodes one page of a list.
+fn decode_page<K>(decoder: Decoder<K>, resource: &str, text: &str) -> serde_json::Result<Items<K>> {
+    let (mut json, mut items) = (Scanner::new(text), Vec::new());
+    let [mut api_version, mut kind] = [const { Cow::Borrowed("") }; 2];
+    json.fields(|json, name| match &*name {
+        _ if json.skip_if("null") => Ok(()),
+        "apiVersion" => json.string().map(|text| api_version = text),
+        "kind" => json.string().map(|text| kind = text),
+        "items" => json.items(|json| json.raw().map(|item| items.push(item))),
+        _ => json.raw().map(drop),
+    })?;
+    json.end()?;
+    let kind = kind.strip_suffix("List").map(|kind| GroupVersionKind::new(&api_version, kind));
+    let decode = |item| decode::object(decoder, resource, item, kind.as_ref()).map_err(Box::new);
+    Ok(items.into_iter().map(decode).collect())
+}
+
+/// Waits for a page to be decoded, and returns the buffer that held its text.
+async fn append_page<K>(
+    task: AbortOnDropHandle<(serde_json::Result<Items<K>>, Vec<u8>)>,
+    all: &mut Items<K>,
+) -> kube::Result<Vec<u8>> {
+    let (items, buffer) = task.await.map_err(|error| kube::Error::Service(error.into()))?;
+    all.extend(items.map_err(SerdeError)?);
+    Ok(buffer)
 }
 
 /// A complete list: the decoded objects, the skipped ones and the revision.
@@ -112,33 +139,54 @@ impl Collection {
         self.requests.url_path.rsplit('/').next().unwrap_or_default()
     }
 
-    async fn page(&self, params: &ListParams) -> kube::Result<String> {
+    /// Reads one page into `text`, whose allocation is reused.
+    async fn page(&self, params: &ListParams, mut text: Vec<u8>) -> kube::Result<String> {
         let request = match self.metadata_only {
             true => self.requests.list_metadata(params),
             false => self.requests.list(params),
         };
-        self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await
+        let body = self.client.request_stream(request.map_err(kube::Error::BuildRequest)?).await?;
+        text.clear();
+        copy_buf(body, &mut text).await.map_err(kube::Error::ReadEvents)?;
+        String::from_utf8(text).map_err(kube::Error::FromUtf8)
     }
 
-    /// Lists all objects, page by page.
-    async fn list<K: DeserializeOwned>(self, mut params: ListParams) -> kube::Result<List<K>> {
-        let (mut items, mut skipped) = (Vec::new(), Skipped::default());
-        loop {
-            let json = self.page(&params).await?;
-            let page: Page = serde_json::from_str(&json).map_err(kube::Error::SerdeError)?;
-            let kind = page.kind.strip_suffix("List");
-            let kind = kind.map(|kind| GroupVersionKind::new(page.api_version, kind));
-            for item in page.items.into_iter().flatten() {
-                match decode::object(self.resource(), item.get(), kind.as_ref()) {
-                    Ok(object) => items.push(object),
-                    Err(object) => skipped.0.push(object),
-                }
-            }
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+    /// Lists all objects. Each page but the last is decoded in a separate task, while the next ones are read.
+    async fn list<K: Send + 'static>(
+        self,
+        mut params: ListParams,
+        decoder: Decoder<K>,
+    ) -> kube::Result<List<K>> {
+        let (mut all, mut decoding, mut buffer) = (Vec::new(), VecDeque::new(), Vec::new());
+        let (last, revision) = loop {
+            let text = self.page(&params, std::mem::take(&mut buffer)).await?;
+            let metadata = Scanner::new(&text).enter("metadata").map(|mut json| json.decode());
+            let metadata: Option<ListMeta> = metadata.transpose().map_err(SerdeError)?;
+            let ListMeta { continue_, resource_version, .. } = metadata.unwrap_or_default();
+            params.continue_token = continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
-                return Ok((items, skipped, page.metadata.resource_version.unwrap_or_default()));
+                break (text, resource_version.unwrap_or_default());
+            }
+            let resource = self.resource().to_owned();
+            let task = async move { (decode_page(decoder, &resource, &text), text.into_bytes()) };
+            decoding.push_back(AbortOnDropHandle::new(tokio::spawn(task)));
+            let is_full = decoding.len() > MAX_PAGES_DECODING;
+            if let Some(oldest) = decoding.pop_front_if(|_| is_full) {
+                buffer = append_page(oldest, &mut all).await?;
+            }
+        };
+        for page in decoding {
+            append_page(page, &mut all).await?;
+        }
+        all.extend(decode_page(decoder, self.resource(), &last).map_err(SerdeError)?);
+        let (mut items, mut skipped) = (Vec::with_capacity(all.len()), Skipped::default());
+        for object in all {
+            match object {
+                Ok(object) => items.push(object),
+                Err(object) => skipped.0.push(*object),
             }
         }
+        Ok((items, skipped, revision))
     }
 
     async fn watch(self, params: WatchParams, revision: String) -> kube::Result<Lines> {
@@ -165,6 +213,7 @@ enum State<K> {
 /// Lists and watches the objects of a kind.
 pub struct ListWatch<K> {
     collection: Collection,
+    decoder: Decoder<K>,
     fields: Option<String>,
     labels: Option<String>,
     /// The last revision seen; `None` if a list is needed.
@@ -173,14 +222,23 @@ pub struct ListWatch<K> {
     state: State<K>,
 }
 
-impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
+impl<K: Resource + Send + 'static> ListWatch<K> {
     /// Covers all objects of `api`.
-    pub fn new(api: Api<K>) -> Self {
+    pub fn new(api: Api<K>) -> Self
+    where
+        K: DeserializeOwned,
+    {
+        Self::decoding(api, |json| from_str(json))
+    }
+
+    /// Like [`Self::new`], with another decoder than the type's own.
+    pub(crate) fn decoding(api: Api<K>, decoder: Decoder<K>) -> Self {
         let state = State::BackingOff(Instant::now());
         let requests = Request::new(api.resource_url());
         let (client, metadata_only) = (api.into_client(), K::metadata_api());
         ListWatch {
             collection: Collection { client, requests, metadata_only },
+            decoder,
             fields: None,
             labels: None,
             revision: None,
@@ -245,7 +303,7 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
             }
             None => {
                 let params = ListParams { field_selector, label_selector, ..ListParams::default() };
-                State::Listing(collection.list(params.limit(PAGE_SIZE)).boxed())
+                State::Listing(collection.list(params.limit(PAGE_SIZE), self.decoder).boxed())
             }
         };
     }
@@ -278,26 +336,30 @@ impl<K: Resource + DeserializeOwned + Send + 'static> ListWatch<K> {
     }
 
     fn watched(&mut self, line: &str) -> Option<Event<K>> {
-        let WatchEvent { kind, object } = match serde_json::from_str(line) {
+        let (kind, object) = match split_event(line) {
             Ok(event) => event,
             // The connection ended within the line, or the line is empty.
-            Err(error) if error.is_eof() => return None,
+            Err(_) if from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof()) => {
+                return None;
+            }
             Err(error) => {
                 self.revision = None;
-                return Some(self.fail(kube::Error::SerdeError(error)));
+                return Some(self.fail(SerdeError(error)));
             }
         };
-        let decode = || decode::object::<K>(self.collection.resource(), object.get(), None);
-        let event = match kind {
+        let decode = || decode::object(self.decoder, self.collection.resource(), object, None);
+        let event = match &*kind {
             "ADDED" | "MODIFIED" => Some(decode().map_or_else(Event::Undecodable, Event::Applied)),
-            "DELETED" => decode().map_or_else(|object| object.stub(), Some).map(Event::Deleted),
+            "DELETED" => {
+                decode().map_or_else(|object| object.stub(self.decoder), Some).map(Event::Deleted)
+            }
             _ => None,
         };
         let revision = match &event {
             Some(Event::Applied(object) | Event::Deleted(object)) => object.resource_version(),
             Some(Event::Undecodable(object)) => Some(object.resource_version.clone()),
             _ if kind == "BOOKMARK" => {
-                let bookmark = serde_json::from_str::<Bookmark>(object.get()).ok();
+                let bookmark = from_str::<Bookmark>(object).ok();
                 bookmark.map(|bookmark| bookmark.metadata.resource_version)
             }
             // An ERROR event, or a deletion that only a new list can report.
@@ -411,6 +473,33 @@ mod tests {
         assert_eq!(queries.len(), 4, "{queries:?}");
         assert!(queries[2].contains("resourceVersion=7"), "{queries:?}");
         assert!(queries[3].contains("resourceVersion=8"), "{queries:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pages_that_are_decoded_concurrently_keep_their_order() {
+        const PAGES: usize = 3 * MAX_PAGES_DECODING;
+        let (mut watch, _) = api(|query| {
+            let token = query.split('&').find_map(|pair| pair.strip_prefix("continue="));
+            let page: usize = token.map_or(0, |token| token.parse().unwrap());
+            let next = if page + 1 < PAGES { (page + 1).to_string() } else { String::new() };
+            list("7", &[&page.to_string()], &next)
+        });
+        let Event::Listed { items, .. } = watch.next().await else { panic!("a list") };
+        let names: Vec<String> = items.iter().map(ResourceExt::name_any).collect();
+        assert_eq!(names, Vec::from_iter((0..PAGES).map(|page| page.to_string())));
+    }
+
+    #[tokio::test]
+    async fn list_with_a_truncated_page_fails() {
+        for truncated in ["", "continue=more"] {
+            let (mut watch, _) = api(move |query| {
+                let is_last = query.contains("continue=more");
+                let mut page = list("7", &["a"], if is_last { "" } else { "more" });
+                page.body_mut().pop_if(|_| is_last != truncated.is_empty());
+                page
+            });
+            assert!(matches!(watch.next().await, Event::Failed(SerdeError(_))), "{truncated}");
+        }
     }
 
     #[tokio::test]

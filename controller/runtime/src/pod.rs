@@ -62,8 +62,8 @@ impl Spec {
     /// Decodes a spec without `nodeName`, sharing the result among all pods with the same text.
     pub(crate) fn shared<E>(
         node_name: Option<String>,
-        text: &[u8],
-        decode: impl FnOnce(&[u8]) -> Result<PodSpec, E>,
+        text: &str,
+        decode: impl FnOnce(&str) -> Result<PodSpec, E>,
     ) -> Result<Self, E> {
         let [slot, digest] = [0, 1].map(|salt: u8| DIGESTS.hash_one((salt, text)));
         let slot = slot as usize % SPEC_CACHE_SLOTS;
@@ -154,8 +154,7 @@ mod tests {
         };
         let [a, mut b, c] = [("a", 1), ("b", 1), ("c", 2)].map(|(node, priority)| {
             let text = format!(r#"{{"priority":{priority}}}"#);
-            Spec::shared(Some(node.into()), text.as_bytes(), |text| serde_json::from_slice(text))
-                .unwrap()
+            Spec::shared(Some(node.into()), &text, |text| serde_json::from_str(text)).unwrap()
         });
         assert!(Arc::ptr_eq(&a.rest, &b.rest));
         b.priority = Some(3);

@@ -1,10 +1,9 @@
 //! Computes the fields in which two objects differ.
 
-use super::{Walk, item_type};
+use super::{Walk, item_type, type_of_child};
 use crate::patch::fieldset::{self, FieldSet};
 use crate::schema::{FieldType, Schema, TypeId};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
 
 /// How an object differs from an older one.
 #[derive(Debug, Default, PartialEq)]
@@ -29,12 +28,16 @@ pub fn compare_stored(schema: &Schema, ty: TypeId, old: &Value, new: &Value) -> 
 }
 
 impl Comparison {
-    fn put(&mut self, element: impl Fn() -> Box<str>, below: Comparison) {
-        if !below.changed.is_empty() {
-            self.changed.put(element(), below.changed);
-        }
-        if !below.removed.is_empty() {
-            self.removed.put(element(), below.removed);
+    fn put(&mut self, element: impl FnOnce() -> Box<str>, below: Comparison) {
+        match (below.changed.is_empty(), below.removed.is_empty()) {
+            (true, true) => {}
+            (false, true) => self.changed.put(element(), below.changed),
+            (true, false) => self.removed.put(element(), below.removed),
+            (false, false) => {
+                let element = element();
+                self.changed.put(element.clone(), below.changed);
+                self.removed.put(element, below.removed);
+            }
         }
     }
 }
@@ -70,55 +73,80 @@ impl Comparer<'_> {
             (Some(old), Some(new)) => !has_parts || is_leaf(old, 0) || is_leaf(new, 1),
             (old, _) => old.is_none(),
         };
-        self.maps(maps, ty, &mut out);
-        self.lists(lists, item_type(ty), &mut out);
+        if maps.iter().any(Option::is_some) {
+            self.maps(maps, ty, &mut out);
+        }
+        if lists.iter().any(Option::is_some) {
+            self.lists(lists, item_type(ty), &mut out);
+        }
         out
     }
 
     fn maps(&self, [old, new]: [Fields<'_>; 2], ty: &FieldType, out: &mut Comparison) {
         let has = |map: Fields<'_>, name: &str| map.is_some_and(|map| map.contains_key(name));
-        let mut compare = |name: &str| {
-            let implicit = self.walk.field(ty, name).filter(|_| self.implicit);
-            let implicit = implicit.and_then(|field| field.implicit());
-            let [mut old, new] = [old, new].map(|map| map?.get(name).or(implicit));
+        let (has_old, has_new) = (old.is_some(), new.is_some());
+        let mut compare = |name: &str, old: Option<&Value>, new: Option<&Value>| {
+            if old.is_some() && old == new {
+                return;
+            }
+            let field = self.walk.field(ty, name);
+            let implicit = field.filter(|_| self.implicit).and_then(|field| field.implicit());
+            let mut old = old.or(implicit).filter(|_| has_old);
+            let new = new.or(implicit).filter(|_| has_new);
             // Upstream reads a stored empty list back as null.
-            if old != new && old.and_then(Value::as_array).is_some_and(Vec::is_empty) {
+            if old.and_then(Value::as_array).is_some_and(Vec::is_empty) && old != new {
                 old = implicit.or(old);
             }
-            out.put(
-                || fieldset::field(name),
-                self.values(old, new, self.walk.child_type(ty, name)),
-            );
+            out.put(|| fieldset::field(name), self.values(old, new, type_of_child(ty, field)));
         };
-        new.into_iter().flat_map(Map::keys).for_each(|name| compare(name));
-        old.into_iter().flat_map(Map::keys).filter(|k| !has(new, k)).for_each(|name| compare(name));
+        // Both maps are sorted by name.
+        let mut olds = old.into_iter().flatten().peekable();
+        for (name, value) in new.into_iter().flatten() {
+            while let Some((removed, value)) = olds.next_if(|(old, _)| *old < name) {
+                compare(removed, Some(value), None);
+            }
+            let old = olds.next_if(|(old, _)| *old == name);
+            compare(name, old.map(|(_, value)| value), Some(value));
+        }
+        olds.for_each(|(removed, value)| compare(removed, Some(value), None));
         if let FieldType::Struct(id) = ty
             && self.implicit
-            && old.is_some() != new.is_some()
+            && has_old != has_new
         {
             let fields = self.walk.schema.get(*id).fields.iter();
             let absent = fields.filter(|(k, f)| f.implicit().is_some() && !has(old.or(new), k));
-            absent.for_each(|(name, _)| compare(name));
+            absent.for_each(|(name, _)| compare(name, None, None));
         }
     }
 
     /// Items with the same key are compared as one value.
     fn lists(&self, lists: [Items<'_>; 2], ty: &FieldType, out: &mut Comparison) {
-        let mut by_element = BTreeMap::<Box<str>, [Vec<&Value>; 2]>::new();
-        for (side, list) in lists.into_iter().enumerate() {
-            for (element, item) in list.into_iter().flatten() {
-                by_element.entry(element).or_default()[side].push(item);
+        let [old, new] = lists.map(Option::unwrap_or_default);
+        let old = old.into_iter().map(|(element, item)| (element, Side::Old, item));
+        let new = new.into_iter().map(|(element, item)| (element, Side::New, item));
+        let mut items: Vec<_> = old.chain(new).collect();
+        items.sort_by(|a, b| a.0.cmp(&b.0));
+        for same_key in items.chunk_by_mut(|a, b| a.0 == b.0) {
+            let element = std::mem::take(&mut same_key[0].0);
+            let (old, new) = same_key.split_at(same_key.partition_point(|i| i.1 == Side::Old));
+            if old.iter().map(|item| item.2).eq(new.iter().map(|item| item.2)) {
+                continue;
             }
-        }
-        for (element, [old, new]) in by_element.into_iter().filter(|(_, [old, new])| old != new) {
-            let [one_old, one_new] = [&old, &new].map(|items| match items[..] {
-                [item] => Some(item),
+            let [one_old, one_new] = [old, new].map(|items| match items {
+                [(_, _, item)] => Some(*item),
                 _ => None,
             });
             let mut below = self.values(one_old, one_new, ty);
             below.changed.member |= new.len() > 1;
             below.removed.member |= old.len() > 1 && new.len() <= 1;
-            out.put(|| element.clone(), below);
+            out.put(|| element, below);
         }
     }
+}
+
+/// The list that an item is from.
+#[derive(Clone, Copy, PartialEq)]
+enum Side {
+    Old,
+    New,
 }

@@ -38,6 +38,16 @@ fn item_type(ty: &FieldType) -> &FieldType {
     }
 }
 
+/// The type of a map's value, or of a struct's `field`.
+fn type_of_child<'t>(ty: &'t FieldType, field: Option<&'t Field>) -> &'t FieldType {
+    match (ty, field) {
+        (FieldType::Map { value, .. }, _) => value,
+        (_, None | Some(Field { granular: Some(true), .. })) => &ANY,
+        (_, Some(Field { granular: Some(false), .. })) => &ATOMIC_MAP,
+        (_, Some(field)) => &field.ty,
+    }
+}
+
 impl<'s> Walk<'s> {
     fn is_granular(self, ty: &FieldType) -> bool {
         match ty {
@@ -59,12 +69,7 @@ impl<'s> Walk<'s> {
     where
         's: 't,
     {
-        match (ty, self.field(ty, name)) {
-            (FieldType::Map { value, .. }, _) => value,
-            (_, None | Some(Field { granular: Some(true), .. })) => &ANY,
-            (_, Some(Field { granular: Some(false), .. })) => &ATOMIC_MAP,
-            (_, Some(field)) => &field.ty,
-        }
+        type_of_child(ty, self.field(ty, name))
     }
 
     /// The path element of an item of an associative list. A missing key field has its default.

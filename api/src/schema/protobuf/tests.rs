@@ -1,7 +1,7 @@
 //! Tests of protobuf: round trips, hostile input, and a body from a real kubectl.
 
 use super::*;
-use crate::schema::{builtin, check, transcode};
+use crate::schema::{Transcoder, builtin, check};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -346,9 +346,17 @@ fn every_type_round_trips() {
 #[test]
 fn transcoding_json_matches_encoding_a_value() {
     let schema = builtin();
-    let same = |id: TypeId, value: &Value| {
-        let direct = transcode(schema, id, value.to_string().as_bytes());
-        assert_eq!(direct, encode_message(schema, id, value), "{}: {value}", schema.get(id).name);
+    let mut of_list = Transcoder::new(schema);
+    let mut same = |id: TypeId, value: &Value| {
+        let (json, expected) = (value.to_string(), encode_message(schema, id, value));
+        let check = |transcoder: &mut Transcoder<'_>| {
+            let direct = transcoder.transcode(id, json.as_bytes()).map(Vec::from);
+            assert_eq!(direct, expected, "{}: {value}", schema.get(id).name);
+        };
+        // Alone, after another object, and after an equal one.
+        check(&mut Transcoder::new(schema));
+        check(&mut of_list);
+        check(&mut of_list);
     };
     for (id, _) in schema.iter() {
         (1..=8u64).for_each(|seed| same(id, &Random(seed << 20 | 12345).structure(id, 0)));
@@ -360,7 +368,7 @@ fn transcoding_json_matches_encoding_a_value() {
         let spec = json!({"containers": odd, "volumes": [{"emptyDir": odd}], "priority": odd});
         same(id("core.v1.Pod"), &json!({"metadata": metadata, "spec": spec, "status": odd}));
     }
-    assert!(transcode(schema, id("core.v1.Pod"), b"[]").is_err());
+    assert!(of_list.transcode(id("core.v1.Pod"), b"[]").is_err());
 }
 
 proptest! {

@@ -26,8 +26,8 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{Api, Resource};
-use rkube_api::{csi::unique_name, typed};
-use serde::{Deserializer, Serialize, de::DeserializeOwned};
+use rkube_api::{csi::unique_name, json_scan::Scanner, typed};
+use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, sync::Arc};
 
 /// A kind that has a typed store and can be written through [`Client`](crate::Client).
@@ -72,7 +72,7 @@ macro_rules! cached {
         }
 
         fn read_trimmed(json: &str) -> serde_json::Result<Arc<Self>> {
-            typed::from_json(json, None).map(|Trimmed(object)| object)
+            typed::decode_with(Trimmed::read, json, None).map(|Trimmed(object)| object)
         }
     };
     (@stored $kind:ty $(, |$o:ident| $terms:expr)? $(, trim: $trim:path, read: $read:path)?) => {
@@ -91,8 +91,8 @@ macro_rules! cached {
                 }
             )?
             $(
-                fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-                    $read(source)
+                fn read(json: &mut Scanner<'_>) -> serde_json::Result<Self> {
+                    $read(json)
                 }
 
                 fn trim(&mut self) {

@@ -20,8 +20,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, api::ApiResource};
 use parking_lot::Mutex;
 use prune::Omit;
+use rkube_api::json_scan::Scanner;
 use rkube_process::Tasks;
-use serde::de::{DeserializeOwned, Deserializer};
+use serde::de::DeserializeOwned;
 use std::{
     any::{Any, TypeId},
     collections::HashMap,
@@ -68,14 +69,15 @@ pub trait Stored: Clone + Send + Sync + 'static {
     fn trim(&mut self) {}
 
     /// Decodes an object in its trimmed form, skipping most of what `trim` would drop.
-    fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Self, D::Error>
+    fn read(json: &mut Scanner<'_>) -> serde_json::Result<Self>
     where
         Self: DeserializeOwned,
     {
         const UNUSED_FIELDS: Omit = Omit::Within(&[("metadata", Omit::MANAGED_FIELDS)]);
-        let mut object: Self = UNUSED_FIELDS.decode(source)?;
+        let mut object: Self = UNUSED_FIELDS.decode(json)?;
         object.trim();
-        Ok(object)
+        // Cloning drops the spare capacity of decoded lists.
+        Ok(object.clone())
     }
 }
 
@@ -237,7 +239,7 @@ impl Caches {
         tokio::spawn(async move {
             let store = &store;
             let feed = || async {
-                let objects = ListWatch::new(api.clone()).fields(&fields);
+                let objects = ListWatch::decoding(api.clone(), Trimmed::read).fields(&fields);
                 match watch::feed(store.0.clone(), objects, &resource).await {}
             };
             let name = format!("cache of {resource}");

@@ -2,14 +2,13 @@
 //! dropped. A cached pod must therefore be patched, never written back whole.
 
 use super::Index;
-use super::prune::{self, Omit};
+use super::prune::Omit;
 use crate::pod::Spec;
 use crate::{ObjectKey, Pod, is_terminal};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec, PodStatus};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_api::claims::claim_name;
-use serde::de::{Deserializer, Error, MapAccess, Visitor};
-use std::fmt;
+use rkube_api::json_scan::Scanner;
+use serde_json::Result;
 
 pub(super) fn terms(pod: &Pod) -> Vec<(Index, String)> {
     let Some(spec) = &pod.spec else { return Vec::new() };
@@ -29,66 +28,85 @@ const UNUSED_FIELDS: Omit = {
     const CONTAINER: Omit = Within(&[("env", All), ("volumeMounts", All)]);
     // Omits the whole projected volume, because the token volume's name differs in each pod.
     const VOLUME: Omit = Within(&[("projected", Item)]);
-    Within(&[("containers", CONTAINER), ("initContainers", CONTAINER), ("volumes", VOLUME)])
+    Within(&[
+        ("containers", CONTAINER),
+        ("initContainers", CONTAINER),
+        ("volumes", VOLUME),
+        // `Spec` holds it separately.
+        ("nodeName", All),
+    ])
+};
+
+/// The conditions that matter only until a pod runs.
+const STARTUP_CONDITIONS: &[&str] =
+    &["PodReadyToStartContainers", "Initialized", "ContainersReady"];
+
+/// Fields that [`trim_running`] drops without reading them, unless it keeps the container statuses.
+const UNUSED_WHILE_RUNNING: Omit = {
+    use Omit::{All, ItemWith, Within};
+    const CONTAINER: Omit = Within(&[
+        ("containerID", All),
+        ("image", All),
+        ("imageID", All),
+        ("lastState", All),
+        ("resources", Within(&[("limits", All)])),
+        ("state", Within(&[("running", Within(&[("startedAt", All)]))])),
+        ("user", All),
+        ("volumeMounts", All),
+    ]);
+    const CONDITION: Omit = Within(&[("type", ItemWith(STARTUP_CONDITIONS))]);
+    Within(&[("conditions", CONDITION), ("containerStatuses", CONTAINER)])
 };
 
 /// Decodes a pod as [`trim`] would leave it. The trimmed spec is the same text for all replicas and throughout their
 /// lifetime, so it is decoded once.
-pub(super) fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Pod, D::Error> {
-    #[derive(serde::Deserialize)]
-    struct Parts {
-        #[serde(default, deserialize_with = "metadata")]
-        metadata: ObjectMeta,
-        #[serde(default, deserialize_with = "spec")]
-        spec: Option<Spec>,
-        status: Option<PodStatus>,
-    }
-    fn metadata<'de, D: Deserializer<'de>>(source: D) -> Result<ObjectMeta, D::Error> {
-        Omit::MANAGED_FIELDS.decode(source)
-    }
-    fn spec<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Spec>, D::Error> {
-        source.deserialize_any(SharedSpec)
-    }
-    let Parts { metadata, spec, status } = serde::Deserialize::deserialize(source)?;
-    let mut pod = Pod { metadata, spec, status };
-    trim_status(&mut pod);
+pub(super) fn read(json: &mut Scanner<'_>) -> Result<Pod> {
+    let (mut pod, mut status) = (Pod::default(), None);
+    json.fields(|json, name| {
+        match &*name {
+            _ if json.skip_if("null") => {}
+            "metadata" => pod.metadata = Omit::MANAGED_FIELDS.decode(json)?,
+            "spec" => pod.spec = Some(read_spec(json)?),
+            "status" => status = Some(json.raw()?),
+            _ => _ = json.raw()?,
+        }
+        Ok(())
+    })?;
+    pod.status = status.map(|status| read_status(&pod, status)).transpose()?;
+    shrink(&mut pod);
     Ok(pod)
 }
 
-struct SharedSpec;
+fn read_spec(json: &mut Scanner<'_>) -> Result<Spec> {
+    let node_name = json.clone().enter("nodeName").map_or(Ok(None), |mut name| name.decode())?;
+    Spec::shared(node_name, &UNUSED_FIELDS.text(json)?, |text| {
+        let mut spec = serde_json::from_str(text)?;
+        trim_spec(&mut spec);
+        Ok(spec)
+    })
+}
 
-impl<'de> Visitor<'de> for SharedSpec {
-    type Value = Option<Spec>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a pod's spec")
+fn read_status(pod: &Pod, text: &str) -> Result<PodStatus> {
+    let phase = Scanner::new(text).enter("phase").and_then(|mut phase| phase.string().ok());
+    let Some(spec) = running_spec(pod, phase.as_deref()) else { return serde_json::from_str(text) };
+    let mut status = UNUSED_WHILE_RUNNING.decode(&mut Scanner::new(text))?;
+    trim_running(&mut status, spec);
+    if status.container_statuses.is_some() {
+        status = serde_json::from_str(text)?;
+        trim_running(&mut status, spec);
     }
+    Ok(status)
+}
 
-    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
-        Ok(None)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let (mut node_name, mut text) = (None, Vec::with_capacity(1024));
-        text.push(b'{');
-        while let Some(name) = fields.next_key::<String>()? {
-            if name == "nodeName" {
-                node_name = fields.next_value()?;
-                continue;
-            }
-            serde_json::to_writer(&mut text, &name).map_err(A::Error::custom)?;
-            text.push(b':');
-            fields.next_value_seed(UNUSED_FIELDS.of(&name).copy_to(&mut text))?;
-            text.push(b',');
-        }
-        text.pop_if(|last| *last == b',');
-        text.push(b'}');
-        let decode = |text: &[u8]| {
-            let mut spec = prune::decode(text).map_err(A::Error::custom)?;
-            trim_spec(&mut spec);
-            Ok(spec)
-        };
-        Spec::shared(node_name, &text, decode).map(Some)
+/// Drops the spare capacity of the decoded lists that most pods have. Cloning the whole pod would take longer.
+fn shrink(Pod { metadata, status, .. }: &mut Pod) {
+    metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
+    let Some(status) = status else { return };
+    status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
+    status.host_ips.iter_mut().for_each(Vec::shrink_to_fit);
+    status.pod_ips.iter_mut().for_each(Vec::shrink_to_fit);
+    for containers in [&mut status.init_container_statuses, &mut status.container_statuses] {
+        *containers = containers.clone();
     }
 }
 
@@ -96,14 +114,17 @@ pub(super) fn trim(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
         trim_spec(spec);
     }
-    trim_status(pod);
+    let Some(mut status) = pod.status.take() else { return };
+    if let Some(spec) = running_spec(pod, status.phase.as_deref()) {
+        trim_running(&mut status, spec);
+    }
+    pod.status = Some(status);
 }
 
-fn trim_status(pod: &mut Pod) {
-    let Pod { metadata, spec: Some(spec), status: Some(status) } = pod else { return };
-    if status.phase.as_deref() == Some("Running") && metadata.deletion_timestamp.is_none() {
-        trim_running(status, spec);
-    }
+/// The spec of a pod in this phase, if it is running and not terminating.
+fn running_spec<'a>(pod: &'a Pod, phase: Option<&str>) -> Option<&'a PodSpec> {
+    let is_running = phase == Some("Running") && pod.metadata.deletion_timestamp.is_none();
+    pod.spec.as_deref().filter(|_| is_running)
 }
 
 /// Drops the fields that only the kubelet reads. A `Volume` struct alone takes 3 KiB, and every pod has one for its
@@ -132,8 +153,6 @@ fn trim_spec(spec: &mut PodSpec) {
 
 /// Drops a running pod's intermediate startup conditions, and its container statuses if all are unremarkable.
 fn trim_running(status: &mut PodStatus, spec: &PodSpec) {
-    const STARTUP_CONDITIONS: [&str; 3] =
-        ["PodReadyToStartContainers", "Initialized", "ContainersReady"];
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|condition| !STARTUP_CONDITIONS.contains(&condition.type_.as_str()));
     }
@@ -154,7 +173,16 @@ fn runs_as_specified(status: &ContainerStatus, spec: &PodSpec) -> bool {
 mod tests {
     use super::*;
     use rkube_api::patch::merge;
-    use serde_json::{from_value, json};
+    use serde_json::{Value, from_value, json};
+
+    /// Decodes a pod, and checks that the result is the same as trimming the whole pod.
+    fn read_and_compare(pod: Value) -> Pod {
+        let read = read(&mut Scanner::new(&pod.to_string())).unwrap();
+        let mut trimmed = from_value(pod).unwrap();
+        trim(&mut trimmed);
+        assert_eq!(read, trimmed);
+        read
+    }
 
     #[test]
     fn cached_pods_omit_kubelet_only_fields() {
@@ -181,15 +209,12 @@ mod tests {
                 "containers": containers, "initContainers": containers}}))
             .unwrap()
         };
-        let mut trimmed = pod(true);
-        trim(&mut trimmed);
-        assert_eq!(trimmed, pod(false));
-        assert_eq!(read(serde_json::to_value(pod(true)).unwrap()).unwrap(), pod(false));
+        assert_eq!(read_and_compare(json!(pod(true))), pod(false));
     }
 
     #[test]
     fn replicas_are_decoded_trimmed_and_share_their_spec() {
-        let replica = |name: &str, more: serde_json::Value| {
+        let replica = |name: &str, more: Value| {
             let token = json!({"name": format!("token-{name}"), "projected": {"sources": []}});
             let mut pod = json!({
                 "metadata": {"name": name},
@@ -198,10 +223,7 @@ mod tests {
                 "status": {"phase": "Running", "conditions": [{"type": "Initialized", "status": "True"}]},
             });
             merge::apply(&mut pod, &more);
-            let (read, mut trimmed) = (read(&pod).unwrap(), from_value(pod).unwrap());
-            trim(&mut trimmed);
-            assert_eq!(read, trimmed);
-            read
+            read_and_compare(pod)
         };
         let share =
             |a: &Pod, b: &Pod| std::ptr::eq(a.spec.as_deref().unwrap(), b.spec.as_deref().unwrap());
@@ -238,18 +260,16 @@ mod tests {
 
     #[test]
     fn container_statuses_are_kept_unless_all_run_as_specified() {
-        let stay = |of_pod: serde_json::Value, of_container: serde_json::Value| {
-            let mut status =
-                json!({"name": "c", "state": {"running": {}}, "allocatedResources": {"cpu": "1"}});
+        let stay = |of_pod: Value, of_container: Value| {
+            let mut status = json!({"name": "c", "image": "i", "allocatedResources": {"cpu": "1"},
+                "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}});
             merge::apply(&mut status, &of_container);
             let mut pod = json!({
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
                 "status": {"phase": "Running", "containerStatuses": [status]},
             });
             merge::apply(&mut pod, &of_pod);
-            let mut pod: Pod = serde_json::from_value(pod).unwrap();
-            trim(&mut pod);
-            pod.status.unwrap().container_statuses.is_some()
+            read_and_compare(pod).status.unwrap().container_statuses.is_some()
         };
         assert!(!stay(json!({}), json!({})));
         assert!(stay(

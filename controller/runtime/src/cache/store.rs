@@ -2,16 +2,17 @@
 //!
 //! An object is absent, present at a resourceVersion, or tombstoned (recently deleted, with its uid remembered).
 //! Invariants: a watch event or write response older than the stored object is ignored; a tombstoned uid never
-//! reappears; handlers see every change once and in order; only the lock that orders handlers is held while they run,
-//! so a handler may read.
+//! reappears; handlers see every change once and in order; no write lock on the state is held while they run, so a
+//! handler may read.
 
 use super::{Index, Stored, Trimmed};
 use crate::{ObjectKey, decode::Skipped};
+use foldhash::HashMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock};
 use slab::Slab;
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, VecDeque, hash_map::Entry},
+    collections::{BTreeMap, HashSet, VecDeque, hash_map::Entry},
     sync::Arc,
 };
 use tokio::sync::watch;
@@ -57,7 +58,9 @@ type Handler<K> = Box<dyn Fn(&Change<K>) -> bool + Send + Sync>;
 
 struct Shared<K> {
     state: RwLock<State<K>>,
-    handlers: Mutex<Vec<Handler<K>>>,
+    /// A change holds the write lock until every handler has seen it. New handlers hold the read lock while they see the
+    /// existing objects, so they run in parallel with each other.
+    handlers: RwLock<Mutex<Vec<Handler<K>>>>,
     synced: watch::Sender<bool>,
 }
 
@@ -65,7 +68,7 @@ struct State<K> {
     objects: Slab<Arc<K>>,
     /// Each key's slot in `objects`. Sorted, so that a namespace is a range.
     slots: BTreeMap<ObjectKey, usize>,
-    index: BTreeMap<Index, HashMap<String, HashSet<usize>>>,
+    index: BTreeMap<Index, HashMap<String, foldhash::HashSet<usize>>>,
     tombstones: HashSet<String>,
     tombstone_order: VecDeque<String>,
 }
@@ -82,7 +85,7 @@ impl<K> Default for Store<K> {
         };
         let shared = Shared {
             state: RwLock::new(state),
-            handlers: Mutex::new(Vec::new()),
+            handlers: RwLock::default(),
             synced: watch::Sender::new(false),
         };
         Store { shared: Arc::new(shared) }
@@ -158,14 +161,19 @@ impl<K: Stored> Store<K> {
     /// Calls `handler` for every existing object and then for every change, in order, until it returns false. It runs
     /// on the watch's task: it must be quick, and it may read any store but must not add handlers.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) -> bool + Send + Sync + 'static) {
-        let mut handlers = self.shared.handlers.lock();
-        for object in self.list() {
-            let key = ObjectKey::of(object.object_meta());
-            if !handler(&Change { key, old: None, new: Some(object) }) {
+        let handlers = self.shared.handlers.read();
+        // No writer can be waiting for the state, because each one locks the handlers first. So the handler can read.
+        let state = self.shared.state.read();
+        let mut change = Change { key: ObjectKey::default(), old: None, new: None };
+        for (key, slot) in &state.slots {
+            change.key.namespace.clone_from(&key.namespace);
+            change.key.name.clone_from(&key.name);
+            change.new = Some(state.objects[*slot].clone());
+            if !handler(&change) {
                 return;
             }
         }
-        handlers.push(Box::new(handler));
+        handlers.lock().push(Box::new(handler));
     }
 
     /// Stores an object from a watch event or write response, unless a newer version is stored.
@@ -174,25 +182,32 @@ impl<K: Stored> Store<K> {
     }
 
     pub(crate) fn keep(&self, Trimmed(object): Trimmed<K>) {
-        let mut handlers = self.shared.handlers.lock();
+        let mut handlers = self.shared.handlers.write();
         let change = self.shared.state.write().apply(object);
-        dispatch(&mut handlers, change);
+        dispatch(handlers.get_mut(), change);
     }
 
     /// Removes an object that the watch reported as deleted.
     pub fn delete(&self, object: &K) {
-        let mut handlers = self.shared.handlers.lock();
+        let mut handlers = self.shared.handlers.write();
         let change = self.shared.state.write().delete(object.object_meta());
-        dispatch(&mut handlers, change);
+        dispatch(handlers.get_mut(), change);
     }
 
     /// Replaces the contents with a full list and marks the store as synced.
     pub fn replace(&self, objects: Vec<K>) {
-        self.keep_only(objects.into_iter().map(Trimmed::from).collect(), &Skipped::default());
+        let objects: Vec<Trimmed<K>> = objects.into_iter().map(Trimmed::from).collect();
+        self.delete_unlisted(&objects, &Skipped::default());
+        objects.into_iter().for_each(|object| self.keep(object));
+        self.mark_synced();
     }
 
-    pub(super) fn keep_only(&self, objects: Vec<Trimmed<K>>, skipped: &Skipped) {
-        let mut handlers = self.shared.handlers.lock();
+    /// Removes the objects that a full list lacks.
+    pub(super) fn delete_unlisted(&self, objects: &[Trimmed<K>], skipped: &Skipped) {
+        let mut handlers = self.shared.handlers.write();
+        if self.is_empty() {
+            return;
+        }
         let listed: HashSet<ObjectKey> =
             objects.iter().map(|o| ObjectKey::of(o.0.object_meta())).collect();
         let gone: Vec<Arc<K>> = self
@@ -203,19 +218,18 @@ impl<K: Stored> Store<K> {
             .collect();
         for object in gone {
             let change = self.shared.state.write().delete(object.object_meta());
-            dispatch(&mut handlers, change);
+            dispatch(handlers.get_mut(), change);
         }
-        for Trimmed(object) in objects {
-            let change = self.shared.state.write().apply(object);
-            dispatch(&mut handlers, change);
-        }
-        drop(handlers);
+    }
+
+    /// Records that a full list has been stored.
+    pub(super) fn mark_synced(&self) {
         self.shared.synced.send_replace(true);
     }
 
     /// Drops the handlers once the watch has stopped. They hold stores, including this one, and would leak them.
     pub(super) fn close(&self) {
-        self.shared.handlers.lock().clear();
+        self.shared.handlers.write().get_mut().clear();
     }
 }
 
@@ -344,7 +358,7 @@ mod tests {
         let skipped = [("kept", "kept"), ("recreated", "new uid")].map(|(name, uid)| {
             crate::decode::Undecodable { name: name.into(), uid: uid.into(), ..Default::default() }
         });
-        store.keep_only(Vec::new(), &Skipped(skipped.into()));
+        store.delete_unlisted(&[], &Skipped(skipped.into()));
         assert_eq!(store.names("default", ""), ["kept".to_owned()].into());
     }
 

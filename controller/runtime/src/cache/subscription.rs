@@ -2,9 +2,10 @@
 
 use super::{Change, Store, Stored};
 use crate::ObjectKey;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     sync::{Arc, Weak},
 };
 use tokio::sync::Notify;
@@ -32,7 +33,7 @@ struct Waiting<K> {
 impl<K: Stored> Subscription<K> {
     /// Starts with every existing object.
     pub fn new(store: &Store<K>) -> Self {
-        let waiting = Waiting { order: VecDeque::new(), old: HashMap::new() };
+        let waiting = Waiting { order: VecDeque::new(), old: HashMap::default() };
         let pending = Arc::new(Pending { queue: Mutex::new(waiting), wake: Notify::new() });
         let weak = Arc::downgrade(&pending);
         store.on_change(move |change| enqueue(&weak, change));

@@ -3,7 +3,8 @@
 use super::Stored;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use serde::de::{Deserialize, DeserializeOwned, Deserializer};
+use rkube_api::json_scan::Scanner;
+use serde::de::DeserializeOwned;
 use std::{borrow::Cow, sync::Arc};
 
 /// An object without the fields that no component reads.
@@ -18,10 +19,11 @@ impl<K: Stored> From<K> for Trimmed<K> {
     }
 }
 
-impl<'de, K: Stored + DeserializeOwned> Deserialize<'de> for Trimmed<K> {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        // Cloning drops the spare capacity of decoded lists.
-        Ok(Trimmed(Arc::new(K::read(source)?.clone())))
+impl<K: Stored + DeserializeOwned> Trimmed<K> {
+    pub(super) fn read(json: &str) -> serde_json::Result<Self> {
+        let mut json = Scanner::new(json);
+        let object = K::read(&mut json)?;
+        json.end().map(|()| Trimmed(Arc::new(object)))
     }
 }
 

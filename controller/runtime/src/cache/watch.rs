@@ -2,7 +2,6 @@
 
 use super::{Store, Stored, Trimmed};
 use crate::list_watch::{Event, ListWatch};
-use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::fmt::Debug;
 
@@ -13,11 +12,19 @@ pub(super) async fn feed<K>(
     resource: &str,
 ) -> Infallible
 where
-    K: Stored + kube::Resource + DeserializeOwned + Debug,
+    K: Stored + kube::Resource + Debug,
 {
     loop {
         match objects.next().await {
-            Event::Listed { items, skipped, .. } => store.keep_only(items, &skipped),
+            Event::Listed { items, skipped, .. } => {
+                store.delete_unlisted(&items, &skipped);
+                for object in items {
+                    store.keep(object);
+                    // The tasks that the handlers wake can start before a long list is stored.
+                    tokio::task::coop::consume_budget().await;
+                }
+                store.mark_synced();
+            }
             Event::Undecodable(_) => {}
             Event::Applied(object) => store.keep(object),
             Event::Deleted(object) => store.delete(&object.0),
