@@ -108,7 +108,6 @@ impl Scheduler {
         let budgets = self.caches.store::<PodDisruptionBudget>();
         let synced = async {
             tokio::join!(
-                pods.wait_synced(),
                 nodes.wait_synced(),
                 namespaces.wait_synced(),
                 budgets.wait_synced(),
@@ -140,8 +139,15 @@ impl Scheduler {
             scheduler: self,
         };
         while !shutdown.is_cancelled() {
+            let knows_all_pods = pods.is_synced();
             runner.process_pending();
-            if runner.schedule() {
+            if !knows_all_pods {
+                // The snapshot is built while the first list of pods is still being stored.
+                tokio::select! {
+                    () = pods.wait_synced() => {}
+                    () = runner.wait(&shutdown) => {}
+                }
+            } else if runner.schedule() {
                 tokio::task::yield_now().await;
             } else {
                 runner.wait(&shutdown).await;

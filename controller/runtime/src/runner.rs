@@ -53,6 +53,8 @@ pub async fn run<C: Controller>(
         tasks.spawn(async move {
             loop {
                 work(controller.as_ref(), &queue, clock.as_ref(), &metrics).await;
+                // A full queue of keys that need no action would otherwise occupy the thread until it is empty.
+                tokio::task::coop::consume_budget().await;
             }
         });
     }
