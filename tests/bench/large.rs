@@ -168,7 +168,7 @@ async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
 }
 
 /// Counts objects with a paginated list, as kubectl does.
-async fn count(connection: &mut Connection, query: &str) -> usize {
+pub async fn count(connection: &mut Connection, query: &str) -> usize {
     #[derive(serde::Deserialize)]
     struct Page {
         metadata: Value,

@@ -1,8 +1,9 @@
 //! Benchmarks with hollow nodes in a separate process: ten thousand pods on a thousand nodes.
 
 use crate::connection::Credentials;
-use crate::process::{Server, block_on, cpu_us, load, memory_mb, resident_mb, rkube};
+use crate::process::{Server, block_on, cpu_all_us, cpu_us, load, memory_mb, resident_mb, rkube};
 use crate::{Measurement, Target};
+use serde_json::Value;
 use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -77,6 +78,66 @@ fn leases(server: &Server) -> Vec<Measurement> {
     ]
 }
 
+/// The cost of heartbeats in a cluster without pods, once all nodes have their pod CIDRs.
+pub fn steady_leases(nodes: usize) -> Vec<Measurement> {
+    /// Longer than the grace period after which a node without heartbeats is NotReady.
+    const PERIOD: Duration = Duration::from_secs(60);
+    let ((server, _), began) = (Server::start(), Instant::now());
+    let hollow = HollowNodes::start(&server, nodes);
+    let results = block_on(async {
+        let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
+        let mut connection = credentials.connect().await;
+        let mut get = async |path: &str| -> Value {
+            serde_json::from_slice(&connection.get(path).await.expect("a response").1)
+                .expect("JSON")
+        };
+        while get(&format!("/api/v1/nodes/hollow-{}", nodes - 1)).await["spec"]["podCIDR"].is_null()
+        {
+            assert!(began.elapsed() < Duration::from_secs(900), "the last node gets no pod CIDR");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let started = began.elapsed();
+        let mut counters = async || {
+            let revision = get("/api/v1/pods").await["metadata"]["resourceVersion"].take();
+            let revision = revision.as_str().and_then(|text| text.parse().ok());
+            [revision.expect("a revision"), cpu_all_us(server.pid()), cpu_all_us(hollow.pid())]
+        };
+        let before = counters().await;
+        tokio::time::sleep(PERIOD).await;
+        let after = counters().await;
+        let [writes, cpu, nodes_cpu] = [0, 1, 2].map(|at| after[at] - before[at]);
+        let lost = "/api/v1/events?fieldSelector=reason%3DNodeNotReady";
+        let figure =
+            |name, value, unit, target, note| Measurement { name, value, unit, target, note };
+        vec![
+            figure(
+                "server CPU per lease renewal",
+                cpu / writes,
+                "µs",
+                Target::Below(100.0),
+                format!("the nodes {:.0} µs", nodes_cpu / writes),
+            ),
+            figure(
+                "renewals",
+                writes / PERIOD.as_secs_f64(),
+                "/s",
+                Target::Above(nodes as f64 / 10.0 * 0.98),
+                format!("set up in {started:.0?}; {:.0} MB", resident_mb(server.pid())),
+            ),
+            figure(
+                "NodeNotReady events",
+                crate::large::count(&mut connection, lost).await as f64,
+                "",
+                Target::Below(0.0),
+                String::new(),
+            ),
+        ]
+    });
+    hollow.stop();
+    server.stop();
+    results
+}
+
 /// The CPU time of a small durable write after an idle period, in microseconds.
 fn lone_sync() -> f64 {
     let (file, before) = (tempfile::tempfile().expect("a file"), cpu_us(std::process::id()));
@@ -124,7 +185,7 @@ pub fn wait_for_nodes(server: &Server, count: usize) {
         loop {
             let (status, body) = connection.get("/api/v1/nodes").await.expect("a response");
             assert_eq!(status, 200);
-            let list: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+            let list: Value = serde_json::from_slice(&body).expect("JSON");
             let nodes = list["items"].as_array().expect("nodes");
             let usable = nodes.iter().filter(|node| node["spec"]["taints"].is_null()).count();
             if usable == count {

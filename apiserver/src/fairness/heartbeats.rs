@@ -6,8 +6,9 @@
 use crate::http::request_info::RequestInfo;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
+use rkube_api::json_scan::Scanner;
 use rkube_store::{Key, Object, Scope, View};
-use serde::Deserialize;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,8 +20,9 @@ pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// With fewer nodes, renewals are too rare to batch.
 const MIN_NODES: usize = 100;
-/// The number of renewals that fills a batch.
-const BATCH_SIZE: usize = 32;
+/// The number of renewals that fills a batch. Within these limits, it is those that arrive in 40 ms.
+const BATCH_SIZES: RangeInclusive<usize> = 32..=128;
+const NODES_PER_BATCHED_RENEWAL: usize = 250;
 const MAX_DELAY: Duration = Duration::from_millis(200);
 /// Leases are renewed every ten seconds. The renewal of a lease this old is not delayed, so that a client that renews
 /// many leases sequentially never falls further behind.
@@ -31,28 +33,30 @@ const OVERDUE_AGE: SignedDuration = SignedDuration::from_secs(12);
 pub struct Heartbeats(Mutex<Option<Batch>>);
 
 struct Batch {
-    size: usize,
+    /// How many more renewals fill the batch.
+    free: usize,
     until: Instant,
     full: CancellationToken,
 }
 
 impl Heartbeats {
     /// Returns when the batch that this renewal joins is full or has waited long enough.
-    pub async fn gather(&self) {
-        let (until, full) = self.join(Instant::now());
+    pub async fn gather(&self, nodes: usize) {
+        let (until, full) = self.join(nodes, Instant::now());
         let _ = tokio::time::timeout_at(until, full.cancelled()).await;
     }
 
-    fn join(&self, now: Instant) -> (Instant, CancellationToken) {
+    fn join(&self, nodes: usize, now: Instant) -> (Instant, CancellationToken) {
         let mut open = self.0.lock();
-        open.take_if(|batch| batch.size == BATCH_SIZE || batch.until <= now);
+        open.take_if(|batch| batch.free == 0 || batch.until <= now);
         let batch = open.get_or_insert_with(|| Batch {
-            size: 0,
+            free: (nodes / NODES_PER_BATCHED_RENEWAL)
+                .clamp(*BATCH_SIZES.start(), *BATCH_SIZES.end()),
             until: now + MAX_DELAY,
             full: CancellationToken::new(),
         });
-        batch.size += 1;
-        if batch.size == BATCH_SIZE {
+        batch.free -= 1;
+        if batch.free == 0 {
             batch.full.cancel();
         }
         (batch.until, batch.full.clone())
@@ -69,22 +73,18 @@ pub fn is_heartbeat(info: &RequestInfo) -> bool {
 /// Whether this node's renewal may be delayed: the cluster is large enough and the lease is not overdue.
 pub fn may_wait(view: &View, node: &str, now: Timestamp) -> bool {
     let renewed = || renewed_at(&*view.get(&Key::new(LEASES, LEASE_NAMESPACE, node))?);
-    view.count(&Scope::all("nodes")) >= MIN_NODES
+    count_nodes(view) >= MIN_NODES
         && renewed().is_some_and(|at| now.duration_since(at) < OVERDUE_AGE)
+}
+
+pub fn count_nodes(view: &View) -> usize {
+    view.count(&Scope::all("nodes"))
 }
 
 /// A lease's `spec.renewTime`.
 pub fn renewed_at(lease: &Object) -> Option<Timestamp> {
-    #[derive(Deserialize)]
-    struct Lease {
-        spec: Spec,
-    }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Spec {
-        renew_time: Timestamp,
-    }
-    serde_json::from_slice::<Lease>(&lease.json()).ok().map(|lease| lease.spec.renew_time)
+    let json = lease.json();
+    Scanner::from_bytes(&json).ok()?.enter("spec")?.enter("renewTime")?.decode().ok()
 }
 
 #[cfg(test)]
@@ -107,18 +107,27 @@ mod tests {
     }
 
     #[test]
+    fn batch_grows_with_the_cluster() {
+        let size = |nodes| {
+            let (heartbeats, now) = (Heartbeats::default(), Instant::now());
+            (1..1000).find(|_| heartbeats.join(nodes, now).1.is_cancelled())
+        };
+        assert_eq!([1000, 20_000, 100_000].map(size), [32, 80, 128].map(Some));
+    }
+
+    #[test]
     fn batch_is_released_when_full_or_after_the_maximum_delay() {
         let (heartbeats, start) = (Heartbeats::default(), Instant::now());
-        let (until, full) = heartbeats.join(start);
+        let (until, full) = heartbeats.join(MIN_NODES, start);
         assert_eq!(until, start + MAX_DELAY);
         let later = start + MAX_DELAY / 2;
-        for _ in 1..BATCH_SIZE {
+        for _ in 1..*BATCH_SIZES.start() {
             assert!(!full.is_cancelled());
-            assert_eq!(heartbeats.join(later).0, until);
+            assert_eq!(heartbeats.join(MIN_NODES, later).0, until);
         }
         assert!(full.is_cancelled());
-        let (until, full) = heartbeats.join(later);
+        let (until, full) = heartbeats.join(MIN_NODES, later);
         assert_eq!((until, full.is_cancelled()), (later + MAX_DELAY, false));
-        assert_eq!(heartbeats.join(until).0, until + MAX_DELAY);
+        assert_eq!(heartbeats.join(MIN_NODES, until).0, until + MAX_DELAY);
     }
 }

@@ -82,7 +82,8 @@ pub async fn handle(
             && heartbeats::is_heartbeat(&info)
             && heartbeats::may_wait(&api.storage.view(), &info.name, Timestamp::now())
         {
-            api.heartbeats.gather().await;
+            let nodes = heartbeats::count_nodes(&api.storage.view());
+            api.heartbeats.gather(nodes).await;
         }
         let handler = pin!(match plan {
             None => routes::route(api, &identity, info.clone(), query, request).left_future(),

@@ -18,7 +18,7 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/le
 /// How often each lease is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Real nodes do not wait for each other, and a server batches renewals.
-const MAX_CONCURRENT_RENEWALS: usize = 128;
+const MAX_CONCURRENT_RENEWALS: usize = 512;
 
 #[derive(Deserialize)]
 struct Identified {
