@@ -100,14 +100,21 @@ fn read_status(pod: &Pod, text: &str) -> Result<PodStatus> {
 
 /// Drops the spare capacity of the decoded lists that most pods have. Cloning the whole pod would take longer.
 fn shrink(Pod { metadata, status, .. }: &mut Pod) {
-    metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
+    metadata.owner_references.iter_mut().for_each(reallocate);
     let Some(status) = status else { return };
-    status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
-    status.host_ips.iter_mut().for_each(Vec::shrink_to_fit);
-    status.pod_ips.iter_mut().for_each(Vec::shrink_to_fit);
+    status.conditions.iter_mut().for_each(reallocate);
+    status.host_ips.iter_mut().for_each(reallocate);
+    status.pod_ips.iter_mut().for_each(reallocate);
     for containers in [&mut status.init_container_statuses, &mut status.container_statuses] {
         *containers = containers.clone();
     }
+}
+
+/// Moves a list to an allocation of its length. With `shrink_to_fit`, mimalloc would keep a block that is half used.
+fn reallocate<T>(list: &mut Vec<T>) {
+    let mut exact = Vec::with_capacity(list.len());
+    exact.append(list);
+    *list = exact;
 }
 
 pub(super) fn trim(pod: &mut Pod) {
