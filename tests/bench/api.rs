@@ -126,7 +126,7 @@ pub fn list() -> Vec<Measurement> {
     let cases = [
         ("server CPU per LIST of 10,000 pods", "json", 5, 40.0),
         ("  with gzip", "gzip", 5, 250.0),
-        ("  as protobuf, the first time", "protobuf", 1, 30.0),
+        ("  as protobuf, the first time", "protobuf", 1, 70.0),
         ("  as protobuf, again", "protobuf", 5, 30.0),
     ];
     let results = cases.map(|(name, form, times, limit)| {

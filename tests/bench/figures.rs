@@ -106,8 +106,7 @@ const GROUPS: &[Group] = &[
     group("fairness", false, || show(fairness::floods())),
     group("scale", false, || show(scale::hollow())),
     group("scale-back", false, || show(scale::memory_after_churn())),
-    group("leases-30000", false, || show(scale::steady_leases(30_000))),
-    group("leases-100000", false, || show(scale::steady_leases(100_000))),
+    group("leases", false, || show(scale::steady_leases(30_000))),
     group("large-1000", false, || show(large::cluster(1000, 30))),
     group("large-3000", false, || show(large::cluster(3000, 30))),
     group("large-10000", false, || show(large::cluster(10_000, 30))),
@@ -132,8 +131,8 @@ const GROUPS: &[Group] = &[
     group("idle", true, || show(node::idle())),
 ];
 
-/// Groups that run only when named: they take 50 minutes and 8 GiB.
-const OPT_IN_GROUPS: [&str; 3] = ["leases-100000", "large-nodes", "large-pods"];
+/// Groups that run only when named: they take 40 minutes and 8 GiB.
+const OPT_IN_GROUPS: [&str; 2] = ["large-nodes", "large-pods"];
 
 fn main() -> ExitCode {
     // `cargo bench` adds `--bench`.

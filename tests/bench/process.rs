@@ -67,8 +67,8 @@ impl Server {
             .args(["server", "--no-agent", "--log", "warn", "--advertise-address", "127.0.0.1"])
             .args(["--bind-address", "127.0.0.1", "--secure-port", &port.to_string()])
             .args(["--peer-port", &peer_port.to_string()])
-            // Enough pod CIDRs for 131,072 nodes, from a reserved range.
-            .args(["--cluster-cidr", "240.0.0.0/7"])
+            // Enough pod CIDRs for 32,768 nodes.
+            .args(["--cluster-cidr", "10.128.0.0/9"])
             .args(more)
             .arg("--data-dir")
             .arg(dir.path())
