@@ -196,7 +196,7 @@ impl Cipher {
     }
 
     /// Reduces XChaCha20-Poly1305 to ChaCha20-Poly1305, as draft-irtf-cfrg-xchacha defines it. ring has only the latter,
-    /// and is twice as fast as the crates that have both.
+    /// but is faster than the crate chacha20poly1305, which has both.
     fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
         let (mut prefix, mut rest) = ([0; NONCE_PREFIX_BYTES], [0; NONCE_LEN]);
         prefix.copy_from_slice(&nonce[..NONCE_PREFIX_BYTES]);

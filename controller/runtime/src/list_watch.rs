@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
-/// Reading a page takes a quarter of the time that decoding it takes, so more tasks would be idle.
+/// Limits the memory for the text of pages that are read but not yet decoded.
 const MAX_PAGES_DECODING: usize = 4;
 
 /// An event from listing and watching a kind.
