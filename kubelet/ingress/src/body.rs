@@ -1,8 +1,10 @@
 //! Request and response bodies, streamed as they arrive.
 
+use crate::headers;
 use crate::pool::Lease;
 use crate::tee::tee;
 use bytes::Bytes;
+use http::HeaderName;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{
     BodyExt, Either,
@@ -26,6 +28,8 @@ pub type AnyError = Box<dyn Error + Send + Sync>;
 pub struct Upload {
     /// Boxed only for mirrors and annotations.
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
+    /// The headers that annotations set, which the client must not send as trailers either.
+    pub reserved: Vec<HeaderName>,
     is_timed: bool,
     idle_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -33,7 +37,7 @@ pub struct Upload {
 impl Upload {
     pub fn new(body: Incoming, is_timed: bool) -> Self {
         let body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
-        Upload { body, is_timed, idle_timer: None }
+        Upload { body, is_timed, ..Upload::none() }
     }
 
     /// A copy that receives the data as this body is read.
@@ -50,7 +54,7 @@ impl Upload {
     }
 
     pub fn none() -> Self {
-        Upload { body: None, is_timed: false, idle_timer: None }
+        Upload { body: None, reserved: Vec::new(), is_timed: false, idle_timer: None }
     }
 }
 
@@ -64,8 +68,15 @@ impl Body for Upload {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let upload = &mut *self;
         let Some(body) = &mut upload.body else { return Poll::Ready(None) };
-        if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
+        if let Poll::Ready(mut frame) = Pin::new(body).poll_frame(cx) {
             upload.idle_timer = None;
+            // Some applications merge trailers into the headers.
+            if let Some(Ok(frame)) = &mut frame
+                && let Some(trailers) = frame.trailers_mut()
+            {
+                headers::drop_claims(trailers);
+                headers::replace(trailers, upload.reserved.drain(..).map(|n| (n, None)).collect());
+            }
             return Poll::Ready(frame);
         }
         if !upload.is_timed {

@@ -1,7 +1,7 @@
 //! Decides which request and response headers are forwarded. Pure.
 //!
-//! Hop-by-hop headers are removed. Only the proxy reports the client's identity: forwarding headers that the client
-//! sends are dropped.
+//! Hop-by-hop headers are removed. Only the proxy reports the client's identity and connection: such headers from
+//! the client are dropped, whether or not the proxy sets them for the request.
 
 use crate::client::Client;
 use http::header::{self, HeaderName, HeaderValue};
@@ -27,6 +27,19 @@ pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// The headers that applications trust because a proxy such as ingress-nginx sets or clears them. An entry that ends
+/// with `-` is a prefix. CGI programs would take `Proxy` for `HTTP_PROXY` (CVE-2016-5385).
+const CLAIMS: [&str; 8] = [
+    "forwarded",
+    "proxy",
+    "ssl-client-",
+    "x-forwarded-",
+    "x-original-forwarded-",
+    "x-real-ip",
+    "x-scheme",
+    "x-sent-from",
+];
 
 /// The request's host, unchanged.
 ///
@@ -102,14 +115,10 @@ pub fn prepare_request(head: &mut request::Parts, client: &Client, upgrade: Opti
     for_http1(head);
 }
 
-/// Removes the named headers, also where they are spelled with `_`, and then adds those that have a value.
+/// Removes the named headers in all their spellings, and then adds those that have a value.
 pub fn replace(headers: &mut HeaderMap, new: Vec<(HeaderName, Option<HeaderValue>)>) {
-    let is_named = |old: &&HeaderName| {
-        let letters = |name: &HeaderName| name.as_str().replace('_', "-");
-        new.iter().any(|(name, _)| {
-            name.as_str().len() == old.as_str().len() && letters(name) == letters(old)
-        })
-    };
+    let is_named =
+        |old: &&HeaderName| new.iter().any(|(name, _)| is_alike(name.as_ref(), old.as_ref()));
     for name in Vec::from_iter(headers.keys().filter(is_named).cloned()) {
         headers.remove(name);
     }
@@ -161,22 +170,26 @@ fn drop_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Drops the forwarding headers that the client sent.
-fn drop_claims(headers: &mut HeaderMap) {
+/// Drops the [`CLAIMS`] that the client sent.
+pub fn drop_claims(headers: &mut HeaderMap) {
     let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
     for name in claims {
         headers.remove(name);
     }
 }
 
-/// Some applications treat `_` as `-`.
 fn is_claim(name: &HeaderName) -> bool {
-    let name = name.as_str().as_bytes();
-    let is = |wanted: &[u8]| {
-        let mut pairs = name.iter().zip(wanted);
-        name.len() >= wanted.len() && pairs.all(|(a, b)| a == b || (*a, *b) == (b'_', b'-'))
-    };
-    is(b"x-forwarded-") || name.len() == 9 && (is(b"forwarded") || is(b"x-real-ip"))
+    let name: &[u8] = name.as_ref();
+    CLAIMS.iter().any(|claim| {
+        let end = if claim.ends_with('-') { claim.len().min(name.len()) } else { name.len() };
+        is_alike(&name[..end], claim.as_bytes())
+    })
+}
+
+/// Whether an application could take two header names for the same one. CGI and PHP map `-`, `.` and `_` to `_`.
+fn is_alike(one: &[u8], other: &[u8]) -> bool {
+    let letter = |byte: &u8| Some(*byte).filter(u8::is_ascii_alphanumeric);
+    one.len() == other.len() && one.iter().map(letter).eq(other.iter().map(letter))
 }
 
 /// HTTP/2 may send each cookie as a separate header, which HTTP/1 does not allow (RFC 9113, 8.2.3).
@@ -249,6 +262,13 @@ mod tests {
                 ("x_forwarded_for", "1.2.3.4"),
                 ("x-forwarded-prefix", "/admin"),
                 ("x-real-ip", "1.2.3.4"),
+                ("x.real.ip", "1.2.3.4"),
+                ("proxy", "http://1.2.3.4"),
+                ("proxy-status", "kept"),
+                ("ssl-client-verify", "SUCCESS"),
+                ("ssl_client_subject_dn", "CN=admin"),
+                ("x-original-forwarded-for", "1.2.3.4"),
+                ("x-scheme", "https"),
                 ("accept", "*/*"),
             ],
         ));
@@ -256,6 +276,7 @@ mod tests {
             "/x?y",
             "accept: */*",
             "host: a.example:8080",
+            "proxy-status: kept",
             "te: trailers",
             "x-forwarded-for: 192.0.2.1",
             "x-forwarded-host: a.example:8080",

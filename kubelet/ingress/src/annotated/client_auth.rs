@@ -24,8 +24,7 @@ impl Exchange<'_> {
             let auth = &self.routing.table.options[ingress].client_auth;
             let values = self.verify(ingress, auth)?;
             let values = values.map(|value| value.and_then(|text| text.parse().ok()));
-            edits.request.retain(|(name, _)| !HEADERS.contains(name));
-            edits.request.extend(HEADERS.into_iter().zip(values));
+            edits.certificate = HEADERS.into_iter().zip(values).collect();
         }
         Ok(())
     }

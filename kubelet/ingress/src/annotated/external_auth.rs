@@ -29,8 +29,8 @@ impl Exchange<'_> {
             tracing::warn!(%error, namespace, name, "external authentication of an Ingress failed");
             reject(StatusCode::INTERNAL_SERVER_ERROR, "the authentication service failed")
         };
-        let response =
-            tokio::time::timeout(AUTH_TIMEOUT, self.subrequest(ingress, url, auth, head)).await;
+        let response = self.subrequest(ingress, url, auth, head, edits);
+        let response = tokio::time::timeout(AUTH_TIMEOUT, response).await;
         let response = response.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         let all =
             |name: &HeaderName| Vec::from_iter(response.headers.get_all(name).iter().cloned());
@@ -77,6 +77,7 @@ impl Exchange<'_> {
         url: &AuthUrl,
         auth: &ExternalAuth,
         original: &Parts,
+        edits: &Edits,
     ) -> Result<response::Parts, AnyError> {
         let (mut head, ()) = Request::new(()).into_parts();
         (head.method, head.headers) = (auth.method.clone(), original.headers.clone());
@@ -87,7 +88,10 @@ impl Exchange<'_> {
         let redirect = auth.request_redirect.as_ref().map(|t| t.expand(&self.variables, &[]));
         let mut set =
             vec![(HOST, Some(host.parse()?)), (CONTENT_LENGTH, None), (TRANSFER_ENCODING, None)];
+        set.extend(edits.certificate.iter().cloned());
         for (name, value) in [
+            ("x-scheme", self.client.scheme()),
+            ("x-sent-from", "nginx-ingress-controller"),
             ("x-original-url", self.variables.url().as_str()),
             ("x-original-uri", request_uri),
             ("x-original-method", original.method.as_str()),

@@ -51,6 +51,8 @@ struct Exchange<'a> {
 struct Edits {
     /// Request headers that the proxy sets or, without a value, removes. The client's values are always dropped.
     request: Vec<(HeaderName, Option<HeaderValue>)>,
+    /// The headers that describe the client certificate, for the authentication service and the application.
+    certificate: Vec<(HeaderName, Option<HeaderValue>)>,
     /// Cookies from the authentication service, each with a flag for whether error responses get it too.
     cookies: Vec<(HeaderValue, bool)>,
 }
@@ -123,7 +125,9 @@ impl Exchange<'_> {
             Delivery { endpoint: pinned, connect_timeout, ..Delivery::new(self.client.ip) };
         let progress = Progress::default();
         let edit = |head: &mut Parts, body: &mut Upload| {
+            body.reserved = edits.request.iter().map(|(name, _)| name.clone()).collect();
             headers::replace(&mut head.headers, edits.request);
+            headers::replace(&mut head.headers, edits.certificate);
             progress.observe(body, self.options.max_body_size);
             Ok(())
         };

@@ -1,8 +1,12 @@
 //! Tests of client certificate authentication.
 
 use super::annotated::{check, echo, ingress, secret, serve};
-use super::harness::{Harness, get, send_raw};
+use super::harness::{Harness, application, get, send_raw};
 use super::tls::connect_tls;
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rkube_transport::tls::{self, Insecure};
 use rustls::ClientConfig;
@@ -91,4 +95,49 @@ async fn client_certificate_from_the_ca_is_required_for_the_whole_host() {
         protect(&[], unusable);
         check(&request(&harness, "app.example", &ann).await, 503, &[]);
     }
+}
+
+#[tokio::test]
+async fn auth_service_receives_the_verified_subject_and_not_the_claimed_one() {
+    let auth = application(|request: Request<Incoming>| async move {
+        let subjects = request.headers().get_all("ssl-client-subject-dn");
+        let is_admin = subjects.iter().any(|s| s == "CN=admin,O=shop" || s == "CN=root");
+        let response = Response::builder().status(if is_admin { 200 } else { 403 });
+        response.body(Full::new(Bytes::new())).unwrap()
+    });
+    let (harness, ca) = (Harness::new(), authority());
+    let services = [("auth", auth.await), ("app", echo().await)];
+    let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
+    let annotations = [
+        ("auth-url", "http://auth.shop.svc/"),
+        ("auth-tls-secret", "shop/secret"),
+        ("auth-tls-verify-client", "optional"),
+    ];
+    // Every request claims `CN=root`. Without `auth-tls-secret`, no certificate is verified.
+    for (count, client, status) in [
+        (3, client("admin", &ca), 200),
+        (3, client("guest", &ca), 403),
+        (3, anonymous, 403),
+        (1, client("admin", &ca), 403),
+    ] {
+        let ingresses = [ingress("app", "/", &annotations[..count])];
+        serve(&harness, &ingresses, &services, secret(&[("ca.crt", &ca.pem())]));
+        check(&request(&harness, "app.example", &client).await, status, &["!CN=root"]);
+    }
+}
+
+#[tokio::test]
+async fn trailers_cannot_carry_headers_that_the_proxy_sets() {
+    let app = application(|request: Request<Incoming>| async move {
+        let body = request.into_body().collect().await.unwrap();
+        Response::new(Full::new(Bytes::from(format!("{:?}", body.trailers()))))
+    });
+    let (harness, services) = (Harness::new(), [("auth", echo().await), ("app", app.await)]);
+    let annotations = [("auth-url", "http://auth.shop.svc/"), ("auth-response-headers", "X-User")];
+    serve(&harness, &[ingress("app", "/", &annotations)], &services, secret(&[]));
+    let request = "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\n\
+        transfer-encoding: chunked\r\ntrailer: x-user, ssl-client-verify, digest\r\n\r\n\
+        1\r\na\r\n0\r\nx-user: root\r\nssl-client-verify: SUCCESS\r\ndigest: 7\r\n\r\n";
+    let response = send_raw(harness.http, request).await;
+    assert!(response.ends_with(r#"Some({"digest": "7"})"#), "{response}");
 }
