@@ -26,6 +26,16 @@ impl NotText {
     }
 }
 
+/// Shortens an error message that quotes oversized input. The cause is usually at the end, so the middle is dropped.
+pub fn abbreviate(mut message: String) -> String {
+    const KEPT_BYTES: usize = 1000;
+    if message.len() > 3 * KEPT_BYTES {
+        let end = message.floor_char_boundary(message.len() - KEPT_BYTES);
+        message.replace_range(message.floor_char_boundary(KEPT_BYTES)..end, " ... ");
+    }
+    message
+}
+
 /// Decodes the text and strips a byte-order mark. Line endings are preserved.
 ///
 /// # Errors

@@ -14,7 +14,9 @@ use rkube_cri::Map;
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use rkube_cri::store::Resource;
 use rkube_dockerfile::protocol::{BuildRequest, Built, Event, VERSION};
-use rkube_dockerfile::{Dockerfile, Image, ImageName, ImageUse, Plan, Platform, Root, Stage};
+use rkube_dockerfile::{
+    Dockerfile, Image, ImageName, ImageUse, MAX_CONFIG_BYTES, Plan, Platform, Root, Stage,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OnceCell, watch};
@@ -230,9 +232,35 @@ impl Build {
         self.images_held.get_or_try_init(hold).await.map(drop)
     }
 
+    /// Downloads the layers of the base image that the node lacks. containerd skips the download of a layer if it has
+    /// a snapshot with the same files, but other nodes and registries need the blob that the manifest names.
+    async fn complete_layers(&self, layers: &Layers) -> Result<()> {
+        for (name, (_, base)) in self.images.get().into_iter().flatten() {
+            for blob in base.blobs.iter().filter(|blob| layers.blobs.contains(blob)) {
+                if self.shared.store.blob(&blob.digest).await?.is_none() {
+                    let store = self.shared.store.leased(self.lease().await?)?;
+                    let fetch = self.node.fetch_layer(&name.reference, blob, &store);
+                    self.progress.until_cancelled(fetch).await?.map_err(|why| {
+                        anyhow!(
+                            "failed to download layer {} of {}: {why}",
+                            blob.digest,
+                            name.reference
+                        )
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn store_image(&self, layers: &Layers, image: Image) -> Result<Built> {
         let config = layers.config(image)?;
         let content = serde_json::to_vec(&config)?;
+        ensure!(
+            content.len() <= MAX_CONFIG_BYTES,
+            "its configuration exceeds the {MAX_CONFIG_BYTES} bytes that nodes read"
+        );
+        self.complete_layers(layers).await?;
         let manifest = Manifest::new(Descriptor::of(oci::CONFIG, &content), &layers.blobs);
         let mut descriptor = Descriptor::of(oci::MANIFEST, &serde_json::to_vec(&manifest)?);
         // Each write syncs containerd's database, which would dominate the time of an unchanged build.

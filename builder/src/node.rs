@@ -1,6 +1,7 @@
 //! What a build needs from the node's agent.
 
 use async_trait::async_trait;
+use rkube_cri::Store;
 use rkube_cri::config::{LinuxContainerConfig, PodSandboxConfig};
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::PlatformImage;
@@ -11,6 +12,13 @@ use std::path::PathBuf;
 pub trait Node: Send + Sync + 'static {
     /// Finds or pulls an image, and unpacks it.
     async fn resolve(&self, reference: &str) -> Result<PlatformImage, String>;
+    /// Downloads a layer of an image into `store`.
+    async fn fetch_layer(
+        &self,
+        reference: &str,
+        layer: &Descriptor,
+        store: &Store,
+    ) -> Result<(), String>;
     /// Whether the node is known to have the image with this manifest.
     async fn is_registered(&self, manifest: &Descriptor) -> bool;
     /// Turns a stored manifest into an image, or renews the time for which the node keeps it unpublished.

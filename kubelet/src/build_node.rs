@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::Pod;
 use rkube_api::images::{PullPolicy, copy_name, registry};
 use rkube_builder::protocol::{BuildRequest, Credentials};
 use rkube_builder::{Node, Sandbox};
-use rkube_cri::Map;
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::PlatformImage;
+use rkube_cri::{Map, Store};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -33,22 +33,39 @@ impl BuildNode {
             credentials: request.credentials.clone(),
         })
     }
+
+    fn auth(&self, reference: &str) -> Option<AuthConfig> {
+        self.credentials.get(registry(reference)).map(|credentials| AuthConfig {
+            username: credentials.username.clone(),
+            password: credentials.password.0.clone(),
+            identity_token: credentials.identity_token.0.clone(),
+            ..AuthConfig::default()
+        })
+    }
 }
 
 #[async_trait]
 impl Node for BuildNode {
     async fn resolve(&self, reference: &str) -> Result<PlatformImage, String> {
-        let auth = self.credentials.get(registry(reference)).map(|credentials| AuthConfig {
-            username: credentials.username.clone(),
-            password: credentials.password.0.clone(),
-            identity_token: credentials.identity_token.0.clone(),
-            ..AuthConfig::default()
-        });
-        let resolved =
-            self.context.images.resolve(reference, self.policy, Vec::from_iter(auth)).await?;
+        let auth = Vec::from_iter(self.auth(reference));
+        let resolved = self.context.images.resolve(reference, self.policy, auth).await?;
         resolved
             .map(|resolved| resolved.image)
             .ok_or_else(|| format!("the node lacks the image {reference}"))
+    }
+
+    async fn fetch_layer(
+        &self,
+        reference: &str,
+        layer: &Descriptor,
+        store: &Store,
+    ) -> Result<(), String> {
+        let auth = self.auth(reference).unwrap_or_default();
+        let mut registry =
+            self.context.images.repository(reference, auth).map_err(|error| error.0)?;
+        let content = registry.get_blob(&layer.digest).await.map_err(|error| error.0)?;
+        let written = store.write_blob(content, Some(layer), Map::new()).await;
+        written.map(drop).map_err(|error| error.to_string())
     }
 
     async fn is_registered(&self, manifest: &Descriptor) -> bool {

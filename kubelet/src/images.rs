@@ -286,7 +286,12 @@ impl Images {
     /// The repository of a pod's image, with the first credentials that a pull tries.
     pub async fn registry(&self, pod: &Pod, image: &str) -> sharing::Result<Registry> {
         let credentials = self.credentials(pod, image).await.into_iter().next();
-        Registry::for_pull(&hosts::directory(&self.socket), image, credentials.unwrap_or_default())
+        self.repository(image, credentials.unwrap_or_default())
+    }
+
+    /// The repository from which an image is pulled.
+    pub fn repository(&self, image: &str, credentials: AuthConfig) -> sharing::Result<Registry> {
+        Registry::for_pull(&hosts::directory(&self.socket), image, credentials)
     }
 
     async fn credentials(&self, pod: &Pod, image: &str) -> Vec<AuthConfig> {

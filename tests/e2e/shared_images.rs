@@ -327,4 +327,21 @@ fn push(cluster: &Cluster) {
     let file = format!("--from-file=.dockerconfigjson={}", config.display());
     test.rkubectl(&["create", "secret", "generic", "registry", &file]).ok();
     assert_eq!(test.version_on(&test.nodes[1], &test.image), "pushed");
+
+    // The builder has this base unpacked, so containerd does not download its compressed layers.
+    let digest =
+        run("skopeo", &["inspect", "--format={{.Digest}}", inspect[2], inspect[3], &image]).ok();
+    let socket =
+        cluster.data_dir().join(format!("nodes/{builder}/agent/containerd/containerd.sock"));
+    let leases = ["-a", socket.to_str().unwrap(), "-n", "k8s.io", "leases"];
+    for collect in [["create", "--id", "collect"], ["delete", "--sync", "collect"]] {
+        run("ctr", &[&leases[..], &collect].concat()).ok();
+    }
+    let context = dir.join("context");
+    let dockerfile = format!("FROM {address}/team/pushed@{}\nCOPY version /again\n", digest.trim());
+    std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
+    let child = format!("{address}/other/child:1");
+    test.rkubectl(&["build", "--node", builder, "--push", "-t", &child, context.to_str().unwrap()])
+        .ok();
+    test.rkube_image(&["remove", &child]).ok();
 }

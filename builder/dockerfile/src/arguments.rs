@@ -43,7 +43,7 @@ pub(crate) fn globals(
                 }
                 (None, None) => continue,
             };
-            globals.set(name, &value);
+            globals.declare(name, &value).map_err(error)?;
         }
     }
     Ok(globals)

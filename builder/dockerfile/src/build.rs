@@ -130,6 +130,14 @@ fn add_sources(filters: &mut BTreeMap<Option<String>, ContextFilter>, operation:
     }
 }
 
+/// The values of an instruction's `--from` or `from=`.
+fn source_names(Instruction { kind, line }: &Instruction) -> Vec<String> {
+    match kind {
+        Kind::Run(_) => line.flag_values("mount").filter_map(mount::source_name).collect(),
+        _ => Vec::from_iter(line.flag("from").map(String::from)),
+    }
+}
+
 struct Planner<'a> {
     dockerfile: &'a Dockerfile,
     settings: &'a Settings,
@@ -150,6 +158,7 @@ impl<'a> Planner<'a> {
         settings: &'a Settings,
         configurations: Option<&'a BTreeMap<ImageName, Image>>,
     ) -> Self {
+        settings.globals.budget.reset();
         Planner {
             dockerfile,
             settings,
@@ -179,14 +188,47 @@ impl<'a> Planner<'a> {
                 format!("more than {MAX_STAGE_DEPTH} stages depend on each other in a chain");
             return Err(self.error(&definition.from, message));
         }
-        let replacement = definition.name.as_deref().filter(|name| self.context(name).is_some());
+        // The recursion happens here, because `plan_stage` has a large stack frame.
+        for used in self.used_stages(index) {
+            self.stage(used)?;
+        }
+        self.depth -= 1;
+        self.plan_stage(index)
+    }
+
+    /// The name of the context that replaces a stage.
+    fn replacement<'d>(&self, definition: &'d Definition) -> Option<&'d str> {
+        definition.name.as_deref().filter(|name| self.context(name).is_some())
+    }
+
+    /// The earlier stages that a stage starts from or reads.
+    fn used_stages(&self, index: usize) -> Vec<usize> {
+        let definition = &self.dockerfile.stages[index];
+        if self.replacement(definition).is_some() {
+            return Vec::new();
+        }
+        let base =
+            self.base(definition).ok().and_then(|(name, _)| self.dockerfile.find_stage(&name));
+        let sources = definition.instructions.iter().flat_map(source_names);
+        let read = sources.filter_map(|name| self.source_stage(&name));
+        base.into_iter().chain(read).filter(|used| *used < index).collect()
+    }
+
+    fn source_stage(&self, name: &str) -> Option<usize> {
+        name.parse().ok().or_else(|| self.dockerfile.find_stage(name))
+    }
+
+    #[inline(never)]
+    fn plan_stage(&mut self, index: usize) -> Result<usize, Error> {
+        let definition = &self.dockerfile.stages[index];
+        let replacement = self.replacement(definition);
         let (mut stage, mut state) = self.start(index, definition, replacement)?;
         for instruction in definition.instructions.iter().filter(|_| replacement.is_none()) {
             let roots = self.roots(index, instruction)?;
             match state.apply(instruction, &roots) {
                 Ok(step) => stage.steps.extend(step),
                 // The second run decides, and the instruction may then read any path.
-                Err(_) if state.used_unknown() => {
+                Err(_) if state.used_unknown() && state.variables.budget.charge(0).is_ok() => {
                     for root in roots.into_values().chain([Root::Context(None)]) {
                         if let Root::Context(name) = root {
                             self.filters.insert(name, ContextFilter::everything());
@@ -196,7 +238,7 @@ impl<'a> Planner<'a> {
                 Err(message) => return Err(self.error(&instruction.line, message)),
             }
         }
-        self.depth -= 1;
+        state.check_size().map_err(|why| self.error(&definition.from, why))?;
         stage.image = state.image.clone();
         self.finished.insert(index, (self.stages.len(), state));
         self.stages.push(stage);
@@ -285,13 +327,9 @@ impl<'a> Planner<'a> {
     ) -> Result<BTreeMap<String, Root>, Error> {
         let line = &instruction.line;
         line.check_flags().map_err(|why| self.error(line, why))?;
-        let names = match instruction.kind {
-            Kind::Run(_) => line.flag_values("mount").filter_map(mount::source_name).collect(),
-            _ => Vec::from_iter(line.flag("from").map(String::from)),
-        };
         let mut roots = BTreeMap::new();
-        for name in names {
-            let root = match name.parse().ok().or_else(|| self.dockerfile.find_stage(&name)) {
+        for name in source_names(instruction) {
+            let root = match self.source_stage(&name) {
                 Some(stage) if stage < index => Root::Stage(self.stage(stage)?),
                 Some(_) => {
                     return Err(self.error(line, format!("{name:?} is not an earlier stage")));

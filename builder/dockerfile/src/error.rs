@@ -1,5 +1,6 @@
 //! The error of every function that reads a Dockerfile or an ignore file.
 
+use rkube_api::text::abbreviate;
 use std::fmt;
 
 /// A problem in a file. It is displayed as `FILE:LINE: MESSAGE`.
@@ -13,11 +14,11 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn at(file: &str, line: usize, message: impl Into<String>) -> Self {
-        Error { file: file.into(), line: Some(line), message: message.into() }
+        Error { file: file.into(), line: Some(line), message: abbreviate(message.into()) }
     }
 
     pub(crate) fn in_file(file: &str, message: impl Into<String>) -> Self {
-        Error { file: file.into(), line: None, message: message.into() }
+        Error { file: file.into(), line: None, message: abbreviate(message.into()) }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Removes quotes and substitutes variables in the arguments of instructions, much as a shell does.
 
+use crate::limits::{Budget, ITEM_BYTES, MAX_VARIABLES};
 use regex::{NoExpand, Regex};
 use std::iter::Peekable;
 use std::str::Chars;
@@ -10,6 +11,9 @@ pub(crate) const UNKNOWN: char = '\0';
 /// The size limit of a word after expansion.
 const MAX_WORD_BYTES: usize = 1 << 20;
 
+/// What compiling a pattern counts for.
+const PATTERN_BYTES: usize = 32 << 10;
+
 /// How deeply `${…}` may be nested.
 const MAX_DEPTH: usize = 32;
 
@@ -19,6 +23,7 @@ pub(crate) struct Variables {
     pub values: Vec<(String, String)>,
     /// Whether a base image may define further variables.
     pub is_incomplete: bool,
+    pub budget: Budget,
 }
 
 impl Variables {
@@ -31,6 +36,22 @@ impl Variables {
             Some((_, old)) => *old = value.into(),
             None => self.values.push((name.into(), value.into())),
         }
+    }
+
+    /// Sets a variable that the Dockerfile declares.
+    pub fn declare(&mut self, name: &str, value: &str) -> Result<(), String> {
+        self.budget.charge(value.len())?;
+        self.set(name, value);
+        match self.values.len() > MAX_VARIABLES {
+            true => Err(format!("there are more than {MAX_VARIABLES} variables")),
+            false => Ok(()),
+        }
+    }
+
+    /// A copy of all values, for a step.
+    pub fn copy(&self) -> Result<Vec<(String, String)>, String> {
+        let size = self.values.iter().map(|(name, value)| ITEM_BYTES + name.len() + value.len());
+        self.budget.charge(size.sum()).map(|()| self.values.clone())
     }
 
     /// Expands an argument. `escape` is the Dockerfile's escape character.
@@ -118,7 +139,7 @@ impl<'a> Lexer<'a> {
         } else {
             match self.name().as_str() {
                 "" => output.push('$'),
-                name => output.push_str(self.value(name).unwrap_or_default()),
+                name => output.push_str(self.value(name)?.unwrap_or_default()),
             }
         }
         if output.len() > MAX_WORD_BYTES { Err(too_long()) } else { Ok(()) }
@@ -136,8 +157,9 @@ impl<'a> Lexer<'a> {
         std::iter::from_fn(|| self.input.next_if(continues)).collect()
     }
 
-    fn value(&self, name: &str) -> Option<&'a str> {
-        self.variables.get(name).or(self.variables.is_incomplete.then_some("\0"))
+    fn value(&self, name: &str) -> Result<Option<&'a str>, String> {
+        let value = self.variables.get(name).or(self.variables.is_incomplete.then_some("\0"));
+        self.variables.budget.charge(ITEM_BYTES + value.map_or(0, str::len)).map(|()| value)
     }
 
     /// The value of what follows `${`.
@@ -146,7 +168,7 @@ impl<'a> Lexer<'a> {
         if name.is_empty() {
             return Err("\"${\" must be followed by the name of a variable".into());
         }
-        let value = self.value(&name);
+        let value = self.value(&name)?;
         let text = value.unwrap_or_default();
         let has_colon = self.input.next_if_eq(&':').is_some();
         let operator = self.input.next().ok_or("the closing } is missing")?;
@@ -167,7 +189,10 @@ impl<'a> Lexer<'a> {
             _ if word.contains(UNKNOWN) => Ok(UNKNOWN.into()),
             '?' if word.is_empty() => Err(format!("{name} must have a value")),
             '?' => Err(format!("{name}: {word}")),
-            _ => edit(text, operator, is_doubled, &word, &replacement),
+            _ => {
+                self.variables.budget.charge(PATTERN_BYTES)?;
+                edit(text, operator, is_doubled, &word, &replacement)
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ mod filter;
 mod flags;
 pub mod ignore;
 mod image;
+mod limits;
 mod lines;
 mod metadata;
 mod mount;
@@ -36,6 +37,7 @@ pub use chmod::Chmod;
 pub use error::Error;
 pub use filter::ContextFilter;
 pub use image::{Config, Empty, Healthcheck, History, Image};
+pub use limits::MAX_CONFIG_BYTES;
 pub use mount::parse_size;
 pub use options::{NamedContext, Options, Platform};
 pub use plan::{

@@ -59,7 +59,7 @@ pub(crate) fn plan(
     };
     Ok(Run {
         argv,
-        env: state.variables.values.clone(),
+        env: state.variables.copy()?,
         proxy_env: arguments::proxies(options, &state.variables),
         user: state.image.config.user.clone(),
         workdir: state.absolute("."),

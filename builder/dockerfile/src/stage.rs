@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use crate::expand::{UNKNOWN, Variables};
+use crate::limits::{ITEM_BYTES, MAX_CONFIG_BYTES};
 use crate::lines::Line;
 use crate::syntax::{Command, Instruction, Kind};
 use crate::{
-    Empty, History, Image, Mkdir, Operation, Options, Platform, Root, Step, copy, metadata, path,
-    run,
+    Config, Empty, History, Image, Mkdir, Operation, Options, Platform, Root, Step, copy, metadata,
+    path, run,
 };
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -38,7 +39,8 @@ pub(crate) struct State<'a> {
 
 impl<'a> State<'a> {
     pub fn new(settings: &'a Settings, image: Image) -> Self {
-        let mut variables = Variables::default();
+        let budget = settings.globals.budget.clone();
+        let mut variables = Variables { budget, ..Variables::default() };
         for entry in &image.config.env {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
             variables.set(name, value);
@@ -46,6 +48,7 @@ impl<'a> State<'a> {
         let mut state =
             State { settings, image, variables, has_cmd: false, used_unknown: Cell::new(false) };
         if state.variables.get("PATH").is_none() {
+            state.variables.set("PATH", DEFAULT_PATH);
             state.set_env("PATH", DEFAULT_PATH);
         }
         state
@@ -61,7 +64,8 @@ impl<'a> State<'a> {
     /// The state after `FROM` an image whose configuration is not known yet.
     pub fn unknown(settings: &'a Settings, platform: &Platform) -> Self {
         let mut state = State::scratch(settings, platform);
-        state.variables = Variables { values: Vec::new(), is_incomplete: true };
+        state.variables.values.clear();
+        state.variables.is_incomplete = true;
         state.image.config.working_dir.push(UNKNOWN);
         state
     }
@@ -69,6 +73,20 @@ impl<'a> State<'a> {
     /// The state after `FROM` this stage.
     pub fn child(&self) -> Self {
         State { has_cmd: false, ..self.clone() }
+    }
+
+    /// Checks the result of a stage, which later stages copy.
+    pub fn check_size(&self) -> Result<(), String> {
+        let bytes = serde_json::to_vec(&self.image).map_or(0, |json| json.len());
+        if bytes > MAX_CONFIG_BYTES {
+            return Err(format!(
+                "the configuration of this stage has {bytes} bytes, and nodes read at most {MAX_CONFIG_BYTES}; \
+                 shorten its variables and labels"
+            ));
+        }
+        // The decoded form of short entries is several times as large.
+        self.variables.budget.charge(4 * bytes)?;
+        self.variables.copy().map(drop)
     }
 
     /// Whether the last instruction used a variable of an image whose configuration is not known yet.
@@ -119,6 +137,10 @@ impl<'a> State<'a> {
                 None
             }
         };
+        // These are inherited, and each step has a copy.
+        let Config { working_dir, user, shell, .. } = &self.image.config;
+        let inherited = shell.iter().chain([working_dir, user]).map(|text| ITEM_BYTES + text.len());
+        self.variables.budget.charge(inherited.sum())?;
         self.record(line, operation.is_some());
         Ok(operation.map(|operation| step(line, operation)))
     }
@@ -156,14 +178,17 @@ impl<'a> State<'a> {
             }
             Kind::Env(pairs) => {
                 for (name, value) in self.expand_pairs(pairs)? {
+                    self.variables.declare(&name, &value)?;
                     self.set_env(&name, &value);
                 }
             }
             Kind::Expose(words) => {
                 for word in words {
                     for ports in self.expand(word)?.split_whitespace() {
-                        let ports = metadata::ports(ports)?.map(|port| (port, Empty {}));
-                        self.image.config.exposed_ports.extend(ports);
+                        for port in metadata::ports(ports)? {
+                            self.variables.budget.charge(ITEM_BYTES)?;
+                            self.image.config.exposed_ports.insert(port, Empty {});
+                        }
                     }
                 }
             }
@@ -203,7 +228,7 @@ impl<'a> State<'a> {
             (None, None) => self.settings.globals.get(name).map(String::from),
         };
         if let Some(value) = value {
-            self.variables.set(name, &value);
+            self.variables.declare(name, &value)?;
         }
         Ok(())
     }
@@ -218,7 +243,6 @@ impl<'a> State<'a> {
     }
 
     fn set_env(&mut self, name: &str, value: &str) {
-        self.variables.set(name, value);
         let (env, entry) = (&mut self.image.config.env, format!("{name}={value}"));
         match env.iter_mut().find(|old| old.split('=').next() == Some(name)) {
             Some(old) => *old = entry,

@@ -5,6 +5,7 @@ use parse_dockerfile::{HealthcheckArguments, JsonOrStringArray, UnescapedString}
 
 use crate::Error;
 use crate::expand::UNKNOWN;
+use crate::limits::MAX_INSTRUCTIONS;
 use crate::lines::{self, Line};
 
 /// The size limit of a Dockerfile or an ignore file.
@@ -92,7 +93,12 @@ impl Dockerfile {
         let text = decode(name, bytes)?;
         let escape = directives(name, &text)?;
         let (mut preamble, mut stages) = (Vec::new(), Vec::<Definition>::new());
-        for line in lines::split(name, &text, escape)? {
+        let lines = lines::split(name, &text, escape)?;
+        if let Some(excess) = lines.get(MAX_INSTRUCTIONS) {
+            let message = format!("the file has more than {MAX_INSTRUCTIONS} instructions");
+            return Err(Error::at(name, excess.number, message));
+        }
+        for line in lines {
             let number = line.number;
             let error = |message: String| Error::at(name, number, message);
             match (parse_line(&line, escape).map_err(error)?, stages.last_mut()) {

@@ -158,7 +158,7 @@ fn only_needed_stages_are_checked_and_planned() {
         images.map(|used| format!("{} {} {}", used.line, used.name.reference, used.name.platform));
     assert_eq!(
         Vec::from_iter(images),
-        ["7 three linux/amd64", "1 one linux/arm64", "10 four:1 linux/arm64"]
+        ["1 one linux/arm64", "7 three linux/amd64", "10 four:1 linux/arm64"]
     );
     let plan = plan_with(text, &options);
     assert_eq!(Vec::from_iter(plan.stages.iter().map(|stage| &stage.name)), ["tools", "app"]);
@@ -367,7 +367,10 @@ fn long_chain_of_stages_is_rejected_without_overflowing_the_stack() {
         let stages = (0..count).map(|n| format!("FROM a\nCOPY --from={n} a b\n"));
         try_plan(format!("FROM a\n{}", String::from_iter(stages)).as_bytes(), &Options::default())
     };
-    assert_eq!(chain(99).unwrap().stages.len(), 100);
+    // On a node, the frames of the build's futures are on the same stack.
+    let small = std::thread::Builder::new().stack_size(256 << 10);
+    let longest = small.spawn(move || chain(99).unwrap().stages.len()).unwrap();
+    assert_eq!(longest.join().unwrap(), 100);
     assert!(chain(1000).unwrap_err().message.contains("in a chain"));
 }
 
@@ -431,5 +434,31 @@ proptest! {
         if let Ok(ignore) = Ignore::parse(".dockerignore", bytes) {
             prop_assert!(!ignore.prunes("a") || ignore.excludes("a/b"));
         }
+    }
+}
+
+#[test]
+fn small_dockerfile_that_expands_too_far_gets_a_short_error() {
+    let lines =
+        |count, line: fn(usize) -> String| String::from_iter((0..count).map(|i| line(i) + "\n"));
+    let large = format!("ENV A=xxxxxxxxxxxxxxxx\n{}", "ENV A=$A$A\n".repeat(15));
+    let total = "expands to more than 64 MiB";
+    for (body, expected) in [
+        (large.clone() + &lines(4000, |i| format!("ENV B{i}=$A")), total),
+        (format!("{large}COPY {} /", "$A ".repeat(9000)), total),
+        (large.clone() + &"RUN x\n".repeat(200), total),
+        (large.clone() + "USER $A\n" + &"WORKDIR /a\n".repeat(200), total),
+        ("EXPOSE 1-65535\n".repeat(17), total),
+        (large.clone() + &lines(10, |i| format!("LABEL b{i}=$A")), "nodes read at most 4194304"),
+        (lines(2001, |i| format!("ARG B{i}=1")), "more than 2000 variables"),
+        ("RUN x\n".repeat(5000), "more than 5000 instructions"),
+        (format!("ENV A={}", "${A:-".repeat(100_000)), "nested more than 32"),
+    ] {
+        let plan = |dockerfile: Dockerfile| {
+            dockerfile.select(&Options::default(), &Platform::linux("x86_64")).map(drop)
+        };
+        let parsed = Dockerfile::parse("D", format!("FROM scratch\n{body}").into_bytes());
+        let message = parsed.and_then(plan).unwrap_err().to_string();
+        assert!(message.contains(expected) && message.len() < 4000, "{expected}: {message}");
     }
 }

@@ -1,5 +1,6 @@
 //! Errors, and the places in files that they refer to.
 
+use rkube_api::text::abbreviate;
 use std::fmt;
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Error { location: None, message: escape_controls(&message.into()) }
+        Error { location: None, message: escape_controls(&abbreviate(message.into())) }
     }
 
     /// Sets the location, unless the error already has a more precise one.
@@ -51,7 +52,10 @@ impl Error {
     pub(crate) fn within(self, path: &str) -> Self {
         match path {
             "" => self,
-            _ => Error { message: format!("{}: {}", escape_controls(path), self.message), ..self },
+            _ => Error {
+                message: format!("{}: {}", escape_controls(&abbreviate(path.into())), self.message),
+                ..self
+            },
         }
     }
 }

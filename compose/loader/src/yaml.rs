@@ -11,6 +11,10 @@ use std::path::Path;
 /// The prefix that `!!` expands to.
 const CORE_TAG: &str = "tag:yaml.org,2002:";
 const MERGE_KEY: &str = "<<";
+/// The limit on the entries of one list or mapping.
+const MAX_ENTRIES: usize = 10_000;
+/// The limit on the documents of one file.
+const MAX_DOCUMENTS: usize = 100;
 
 /// Reads the documents of a file, each of which is a mapping. Empty documents are skipped.
 pub fn read(context: &mut Context, path: &Path) -> Result<Vec<Node>, Error> {
@@ -131,9 +135,18 @@ impl Builder<'_, '_> {
         }
         let Some(parent) = self.open.last_mut() else {
             self.documents.push(node);
-            return Ok(());
+            return match self.documents.len() > MAX_DOCUMENTS {
+                true => {
+                    Err(Error::new(format!("the file has more than {MAX_DOCUMENTS} documents")))
+                }
+                false => Ok(()),
+            };
         };
+        let too_many =
+            || parent.node.at.error(format!("this value has more than {MAX_ENTRIES} entries"));
         match (&mut parent.node.kind, parent.key.take()) {
+            (Kind::List(items), _) if items.len() == MAX_ENTRIES => return Err(too_many()),
+            (Kind::Map(map), _) if map.len() == MAX_ENTRIES => return Err(too_many()),
             (Kind::List(_), _) if node.tag == Some(Tag::Reset) => {}
             (Kind::List(items), _) => items.push(node),
             (Kind::Map(map), Some((key, at))) => {

@@ -188,7 +188,8 @@ pub fn excerpt(text: &str, line: Option<usize>) -> String {
     let Some(first) = line else { return String::new() };
     let mut quoted = String::from("\n");
     for (line, number) in text.lines().zip(1..).skip(first.saturating_sub(1)).take(EXCERPT_LINES) {
-        quoted.push_str(&format!("\n{number:>5} | {}", printable(line)));
+        let shown = rkube_api::text::abbreviate(printable(line));
+        quoted.push_str(&format!("\n{number:>5} | {shown}"));
         if !line.trim_end().ends_with('\\') && !line.trim_start().starts_with('#') {
             break;
         }

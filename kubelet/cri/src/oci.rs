@@ -12,8 +12,12 @@ pub const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 pub const LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
 const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
-const DOCKER_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar";
-const DOCKER_LAYER_GZIP: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
+/// The starts of other media types of layers. A foreign layer becomes an ordinary one, because its URLs are not kept.
+const OTHER_LAYERS: [&str; 3] = [
+    "application/vnd.docker.image.rootfs.diff.tar",
+    "application/vnd.docker.image.rootfs.foreign.diff.tar",
+    "application/vnd.oci.image.layer.nondistributable.v1.tar",
+];
 
 /// A reference to a blob.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -67,12 +71,9 @@ impl Descriptor {
 
     /// The same blob with the OCI media type of a layer, because an OCI manifest must not list Docker's types.
     pub fn as_oci_layer(&self) -> Self {
-        let media_type = match self.media_type.as_str() {
-            DOCKER_LAYER => LAYER,
-            DOCKER_LAYER_GZIP => LAYER_GZIP,
-            other => other,
-        };
-        Self::new(media_type, self.digest.clone(), self.size)
+        let compression = OTHER_LAYERS.iter().find_map(|start| self.media_type.strip_prefix(start));
+        let media_type = compression.map(|suffix| LAYER.to_owned() + &suffix.replace('.', "+"));
+        Self::new(media_type.as_ref().unwrap_or(&self.media_type), self.digest.clone(), self.size)
     }
 }
 
@@ -150,11 +151,12 @@ mod tests {
 
     #[test]
     fn oci_manifest_lists_no_docker_layer_types() {
-        let layers = [DOCKER_LAYER, DOCKER_LAYER_GZIP].map(|kind| Descriptor::of(kind, b""));
+        let layers = ["diff.tar", "diff.tar.gzip", "foreign.diff.tar.gzip"]
+            .map(|end| Descriptor::of(&format!("application/vnd.docker.image.rootfs.{end}"), b""));
         let manifest = Manifest::new(Descriptor::of(CONFIG, b"{}"), &layers);
         assert_eq!(
             Vec::from_iter(manifest.layers.iter().map(|l| &l.media_type)),
-            [LAYER, LAYER_GZIP]
+            [LAYER, LAYER_GZIP, LAYER_GZIP]
         );
     }
 }

@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use rkube_transport::proxy::{self, Proxy};
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::ClientConfig;
+use rustls::InvalidMessage::InvalidContentType;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,6 @@ use tokio_util::task::AbortOnDropHandle;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a registry may take to accept more of a request, or to respond once it has all of it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Responses are tokens and errors.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 pub type Content = BoxStream<'static, io::Result<Bytes>>;
@@ -52,11 +52,59 @@ pub fn tls_config(host: &Host) -> Result<Arc<ClientConfig>, String> {
     }))
 }
 
-/// Sends a request with an absolute URL on a new connection, and reads the whole response.
+/// Why a request got no response.
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    #[error(transparent)]
+    Connect(BoxError),
+    #[error("the server does not use TLS")]
+    PlainHttp,
+    /// The connection was established, so a retry may succeed.
+    #[error(transparent)]
+    Broken(BoxError),
+}
+
+/// Sends a request with an absolute URL on a new connection.
 pub async fn send(
     tls: &Arc<ClientConfig>,
     mut request: Request<Content>,
-) -> Result<Response<Bytes>, BoxError> {
+) -> Result<Response<Content>, SendError> {
+    let stream = connect(tls, &mut request).await.map_err(|error| {
+        let cause =
+            error.downcast_ref().and_then(io::Error::get_ref).and_then(|e| e.downcast_ref());
+        match cause {
+            Some(rustls::Error::InvalidMessage(InvalidContentType)) => SendError::PlainHttp,
+            _ => SendError::Connect(error),
+        }
+    })?;
+    let progress = Arc::new(Notify::new());
+    let sent = progress.clone();
+    let request = request.map(|content| content.inspect(move |_| sent.notify_one()).boxed());
+    let stalled =
+        async { while tokio::time::timeout(IDLE_TIMEOUT, progress.notified()).await.is_ok() {} };
+    tokio::select! {
+        response = exchange(stream, request) => response.map_err(SendError::Broken),
+        () = stalled => Err(SendError::Broken(no_progress().into())),
+    }
+}
+
+fn no_progress() -> io::Error {
+    io::Error::other(format!("no progress for {} s", IDLE_TIMEOUT.as_secs()))
+}
+
+/// Reads a whole response that is a token, a list or an error.
+pub async fn read(response: Response<Content>) -> Result<Response<Bytes>, SendError> {
+    let (head, content) = response.into_parts();
+    let body = Limited::new(StreamBody::new(content.map_ok(Frame::data)), MAX_RESPONSE_BYTES);
+    let body = BodyExt::collect(body).await.map_err(SendError::Broken)?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+/// Opens the connection for a request, and adapts the request to it.
+async fn connect(
+    tls: &Arc<ClientConfig>,
+    request: &mut Request<Content>,
+) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, BoxError> {
     let url = request.uri().clone();
     let authority = url.authority().ok_or("the URL has no host")?;
     let proxy = Proxy::from_environment(&url)?;
@@ -76,28 +124,24 @@ pub async fn send(
         Ok(Either::Right(TlsConnector::from(tls.clone()).connect(name, stream).await?))
     };
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-    let stream = stream.map_err(|_| "connection timed out")??;
-    let progress = Arc::new(Notify::new());
-    let sent = progress.clone();
-    let request = request.map(|content| content.inspect(move |_| sent.notify_one()).boxed());
-    let stalled =
-        async { while tokio::time::timeout(IDLE_TIMEOUT, progress.notified()).await.is_ok() {} };
-    tokio::select! {
-        response = exchange(stream, request) => response,
-        () = stalled => Err(format!("no progress for {} s", IDLE_TIMEOUT.as_secs()).into()),
-    }
+    stream.map_err(|_| "connection timed out")?
 }
 
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Content>,
-) -> Result<Response<Bytes>, BoxError> {
+) -> Result<Response<Content>, BoxError> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request =
         request.map(|content| StreamBody::new(content.map_ok(Frame::data)).boxed_unsync());
     let (head, body) = sender.send_request(request).await?.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
-    Ok(Response::from_parts(head, body))
+    let state = (body.into_data_stream(), connection);
+    let content = futures::stream::try_unfold(state, async |mut state| {
+        let next = tokio::time::timeout(IDLE_TIMEOUT, state.0.try_next()).await;
+        let next = next.map_err(|_| no_progress())?.map_err(io::Error::other)?;
+        Ok(next.map(|data| (data, state)))
+    });
+    Ok(Response::from_parts(head, content.boxed()))
 }

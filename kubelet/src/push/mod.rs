@@ -3,6 +3,7 @@
 mod connection;
 pub mod hosts;
 mod registry;
+mod retry;
 
 pub use registry::Registry;
 

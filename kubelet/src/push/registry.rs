@@ -1,14 +1,16 @@
-//! The uploads and the listings of the OCI distribution protocol, with basic and token authentication.
+//! The uploads, downloads and listings of the OCI distribution protocol, with basic and token authentication.
 
-use super::connection::{self, Content};
+use super::connection::{self, Content, SendError};
 use super::hosts::{self, Host};
+use super::retry::{Failure, Retries};
 use crate::sharing::{Error, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::header::{
-    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, USER_AGENT,
+    WWW_AUTHENTICATE,
 };
 use http::request::Builder;
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -21,10 +23,13 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 const MAX_REDIRECTS: usize = 5;
 /// The largest page of the catalog that registries accept by default.
 const MAX_LISTED_REPOSITORIES: usize = 1000;
+
+type Attempt<T> = std::result::Result<T, Failure>;
 
 /// A request body that can be sent again.
 struct Body<'a> {
@@ -84,7 +89,7 @@ impl Registry {
             tags: Option<Vec<String>>,
         }
         (self.scope, self.authorization) = (scope, None);
-        let response = success(self.request(Method::GET, url, None).await?)?;
+        let response = success(self.request(Method::GET, url, None).await?).await?;
         let page = serde_json::from_slice::<Page>(response.body());
         let page =
             page.map_err(|error| Error(format!("the registry sent an invalid list: {error}")))?;
@@ -94,20 +99,38 @@ impl Registry {
     /// Whether the repository is known to have a blob. If the registry denies this request, the upload reports why.
     pub async fn has_blob(&mut self, digest: &str) -> Result<bool> {
         let url = self.url(&format!("blobs/{digest}"))?;
-        Ok(self.request(Method::HEAD, url, None).await?.status().is_success())
+        Ok(self.retried(Method::HEAD, url, None).await?.status().is_success())
     }
 
+    pub async fn get_blob(&mut self, digest: &str) -> Result<Content> {
+        self.scope = format!("repository:{}:pull", self.repository);
+        let response =
+            self.retried(Method::GET, self.url(&format!("blobs/{digest}"))?, None).await?;
+        match response.status().is_success() {
+            true => Ok(response.into_body()),
+            false => Err(rejection(response).await.into()),
+        }
+    }
+
+    /// A retry starts a new upload, because the registry may have a part of the failed one.
     pub async fn put_blob(
         &mut self,
         blob: &Descriptor,
         content: &(dyn Fn() -> Content + Sync),
     ) -> Result<()> {
-        let start = self.url("blobs/uploads/")?;
-        let started = success(self.request(Method::POST, start.clone(), None).await?)?;
-        let url =
-            with_query(&location(&start, &started)?, &format!("digest={}", escape(&blob.digest)))?;
         let body = Body { media_type: "application/octet-stream", size: blob.size, content };
-        success(self.request(Method::PUT, url, Some(&body)).await?).map(drop)
+        let mut retries = Retries::default();
+        while let Err(failure) = self.upload(&blob.digest, &body).await {
+            retries.wait(failure).await?;
+        }
+        Ok(())
+    }
+
+    async fn upload(&mut self, digest: &str, body: &Body<'_>) -> Attempt<()> {
+        let start = self.url("blobs/uploads/")?;
+        let started = success(self.request(Method::POST, start.clone(), None).await?).await?;
+        let url = with_query(&location(&start, &started)?, &format!("digest={}", escape(digest)))?;
+        success(self.request(Method::PUT, url, Some(body)).await?).await.map(drop)
     }
 
     pub async fn put_manifest(&mut self, tag: &str, manifest: Bytes) -> Result<()> {
@@ -115,7 +138,25 @@ impl Registry {
         let body =
             Body { media_type: oci::MANIFEST, size: manifest.len() as u64, content: &content };
         let url = self.url(&format!("manifests/{tag}"))?;
-        success(self.request(Method::PUT, url, Some(&body)).await?).map(drop)
+        Ok(success(self.retried(Method::PUT, url, Some(&body)).await?).await.map(drop)?)
+    }
+
+    /// Repeats an idempotent request until it gets a final response.
+    async fn retried(
+        &mut self,
+        method: Method,
+        url: Uri,
+        body: Option<&Body<'_>>,
+    ) -> Result<Response<Content>> {
+        let mut retries = Retries::default();
+        loop {
+            let failure = match self.request(method.clone(), url.clone(), body).await {
+                Ok(response) if retry_after(&response).is_none() => return Ok(response),
+                Ok(response) => rejection(response).await,
+                Err(failure) => failure,
+            };
+            retries.wait(failure).await?;
+        }
     }
 
     fn url(&self, path: &str) -> Result<Uri> {
@@ -128,7 +169,7 @@ impl Registry {
         method: Method,
         mut url: Uri,
         body: Option<&Body<'_>>,
-    ) -> Result<Response<Bytes>> {
+    ) -> Attempt<Response<Content>> {
         let (registry, mut is_challenged) = (parse(&self.host.url)?, false);
         for _ in 0..=MAX_REDIRECTS {
             let is_registry = origin(&url) == origin(&registry);
@@ -139,14 +180,14 @@ impl Registry {
             let response = self.send(request, body).await?;
             match response.status() {
                 StatusCode::UNAUTHORIZED if is_registry && !is_challenged => {
-                    self.authorization = self.authenticate(&response).await?;
+                    self.authorization = self.authenticate(bearer_challenge(&response)).await?;
                     is_challenged = true;
                 }
                 status if status.is_redirection() => url = location(&url, &response)?,
                 _ => return Ok(response),
             }
         }
-        Err(Error(format!("stopped after {MAX_REDIRECTS} redirects")))
+        Err(Error(format!("stopped after {MAX_REDIRECTS} redirects")).into())
     }
 
     fn with_credentials(&self, mut request: Builder) -> Builder {
@@ -158,7 +199,7 @@ impl Registry {
             .fold(request, |request, value| request.header(AUTHORIZATION, value))
     }
 
-    async fn send(&self, request: Builder, body: Option<&Body<'_>>) -> Result<Response<Bytes>> {
+    async fn send(&self, request: Builder, body: Option<&Body<'_>>) -> Attempt<Response<Content>> {
         let request = request
             .header(USER_AGENT, "rkube")
             .header(CONTENT_LENGTH, body.map_or(0, |body| body.size));
@@ -168,12 +209,7 @@ impl Registry {
         };
         let request = request.map_err(|error| Error(format!("invalid request: {error}")))?;
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        connection::send(&self.tls, request).await.map_err(|error| {
-            let causes = std::iter::successors(error.source(), |cause| cause.source());
-            Error(
-                causes.fold(format!("{server}: {error}"), |text, cause| format!("{text}: {cause}")),
-            )
-        })
+        connection::send(&self.tls, request).await.map_err(|error| unanswered(&server, &error))
     }
 
     fn basic(&self) -> Option<String> {
@@ -183,13 +219,16 @@ impl Registry {
     }
 
     /// The `Authorization` header that a 401 response requests.
-    async fn authenticate(&self, response: &Response<Bytes>) -> Result<Option<String>> {
-        let challenges = response.headers().get_all(WWW_AUTHENTICATE);
-        let bearer = challenges.iter().find_map(|header| bearer_parameters(header.to_str().ok()?));
+    async fn authenticate(
+        &self,
+        bearer: Option<BTreeMap<String, String>>,
+    ) -> Attempt<Option<String>> {
         let Some(parameters) = bearer else { return Ok(self.basic()) };
         let realm = parse(parameters.get("realm").map_or("", String::as_str))?;
         if realm.scheme_str() != Some("https") && self.host.url.starts_with("https:") {
-            return Err(Error(format!("the registry's token server {realm} does not use HTTPS")));
+            return Err(
+                Error(format!("the registry's token server {realm} does not use HTTPS")).into()
+            );
         }
         let mut query = format!("scope={}", escape(&self.scope));
         query.extend(
@@ -215,7 +254,8 @@ impl Registry {
             token: Option<String>,
             access_token: Option<String>,
         }
-        let grant: Grant = serde_json::from_slice(success(response)?.body()).unwrap_or_default();
+        let grant: Grant =
+            serde_json::from_slice(success(response).await?.body()).unwrap_or_default();
         let token =
             [grant.token, grant.access_token].into_iter().flatten().find(|token| !token.is_empty());
         let token =
@@ -224,38 +264,75 @@ impl Registry {
     }
 }
 
-/// The parameters of a challenge such as `Bearer realm="URL",service="NAME"`.
-fn bearer_parameters(challenge: &str) -> Option<BTreeMap<String, String>> {
-    let (_, mut rest) =
-        challenge.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
-    let mut parameters = BTreeMap::new();
-    while let Some((name, after)) = rest.split_once('=') {
-        let (value, tail) = match after.strip_prefix('"') {
-            Some(quoted) => quoted.split_once('"')?,
-            None => after.split_once(',').unwrap_or((after, "")),
-        };
-        parameters.insert(name.trim_matches([',', ' ']).to_ascii_lowercase(), value.to_owned());
-        rest = tail;
-    }
-    Some(parameters)
+fn bearer_challenge<B>(response: &Response<B>) -> Option<BTreeMap<String, String>> {
+    let challenges = response.headers().get_all(WWW_AUTHENTICATE);
+    challenges.iter().find_map(|header| bearer_parameters(header.to_str().ok()?))
 }
 
-/// Turns an error status into an error with the registry's message.
-fn success(response: Response<Bytes>) -> Result<Response<Bytes>> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
+/// The parameters of a challenge such as `Bearer realm="URL",service="NAME"`. One header can have several challenges
+/// (RFC 9110, 11.6.1).
+fn bearer_parameters(header: &str) -> Option<BTreeMap<String, String>> {
+    let mut is_quoted = false;
+    let items = header.split(|c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    let (mut scheme, mut parameters) = ("", BTreeMap::new());
+    for item in items {
+        let (names, value) = item.split_once('=').unwrap_or((item, ""));
+        let mut words = names.split_whitespace().rev();
+        let name = if item.contains('=') { words.next() } else { None };
+        scheme = words.next().unwrap_or(scheme);
+        if let Some(name) = name.filter(|_| scheme.eq_ignore_ascii_case("bearer")) {
+            parameters.insert(name.to_ascii_lowercase(), value.trim().trim_matches('"').to_owned());
+        }
     }
+    Some(parameters).filter(|parameters| !parameters.is_empty())
+}
+
+fn unanswered(server: &str, error: &SendError) -> Failure {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let mut text =
+        causes.fold(format!("{server}: {error}"), |text, cause| format!("{text}: {cause}"));
+    if matches!(error, SendError::PlainHttp) {
+        text += &format!(
+            "; for plain HTTP, start the nodes with --registry-mirror {server}=http://{server}"
+        );
+    }
+    let retry_after = matches!(error, SendError::Broken(_)).then_some(Duration::ZERO);
+    Failure { error: Error(text), retry_after }
+}
+
+/// The delay that a response requests, if its status reports a failure that may pass.
+fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok());
+    let may_pass = matches!(response.status().as_u16(), 408 | 429 | 500 | 502..=504);
+    may_pass.then(|| Duration::from_secs(seconds.unwrap_or(0)))
+}
+
+/// Reads a response, and turns an error status into an error.
+async fn success(response: Response<Content>) -> Attempt<Response<Bytes>> {
+    if !response.status().is_success() {
+        return Err(rejection(response).await);
+    }
+    connection::read(response).await.map_err(|error| unanswered("the registry", &error))
+}
+
+/// The error for a response with an error status, with the registry's message.
+async fn rejection(response: Response<Content>) -> Failure {
+    let (status, retry_after) = (response.status(), retry_after(&response));
+    let response = connection::read(response).await.unwrap_or_default();
     let body: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let detail =
         body["errors"][0]["message"].as_str().map(|text| format!(": {text}")).unwrap_or_default();
     let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
     let advice = if is_denied { "; check the credentials in ~/.docker/config.json" } else { "" };
-    Err(Error(format!("the registry responded with {status}{detail}{advice}")))
+    let error = Error(format!("the registry responded with {status}{detail}{advice}"));
+    Failure { error, retry_after }
 }
 
 /// The `Location` of a response to a request for `base`.
-fn location(base: &Uri, response: &Response<Bytes>) -> Result<Uri> {
+fn location<B>(base: &Uri, response: &Response<B>) -> Result<Uri> {
     let header = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
     let target =
         header.ok_or_else(|| Error("the registry's response has no location".to_owned()))?;
@@ -292,6 +369,7 @@ mod tests {
     use http_body_util::{BodyExt, Full};
     use hyper::body::Incoming;
     use parking_lot::Mutex;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_util::task::AbortOnDropHandle;
 
     /// A server that logs each request as `METHOD URI AUTHORIZATION BODY`.
@@ -364,5 +442,75 @@ mod tests {
             assert_eq!(*server.log.lock(), [start("-"), token_request, start("Bearer t")]);
             assert_eq!(*storage.log.lock(), ["PUT /upload?id=1&digest=d - xy"]);
         }
+    }
+
+    /// Starts a server that sends one of these responses on each connection. It closes the connection for `""`.
+    async fn scripted(responses: &'static [&'static str]) -> (String, AbortOnDropHandle<()>) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let task = tokio::spawn(async move {
+            for response in responses {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                if !response.is_empty() {
+                    let text = format!(
+                        "HTTP/1.1 {response}\r\nlocation: /u\r\ncontent-length: 2\r\n\r\nxy"
+                    );
+                    stream.write_all(text.as_bytes()).await.unwrap();
+                    let _ = stream.read_to_end(&mut Vec::new()).await;
+                }
+            }
+        });
+        (address, AbortOnDropHandle::new(task))
+    }
+
+    fn registry(url: String) -> Registry {
+        Registry::new(Host { url, ..Host::default() }, "a", AuthConfig::default()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_failures_that_may_pass_are_retried() {
+        let cases: [(&[&str], &str); 4] = [
+            (&["429 a\r\nretry-after: 0", "202 a", "503 a", "202 a", "", "202 a", "201 a"], ""),
+            (&["500 a"; 5], "500 Internal Server Error (5 attempts)"),
+            (&["429 a\r\nretry-after: 3600"], "429 Too Many Requests"),
+            (&["202 a", "400 a"], "400 Bad Request"),
+        ];
+        for (responses, expected) in cases {
+            let (address, server) = scripted(responses).await;
+            let (mut registry, blob) =
+                (registry(format!("http://{address}/v2")), Descriptor::default());
+            let error = registry.put_blob(&blob, &|| stream::empty().boxed()).await.err();
+            let error = error.map(|error| error.0).unwrap_or_default();
+            assert_eq!(error.trim_start_matches("the registry responded with "), expected);
+            server.await.unwrap();
+        }
+        let (address, _server) = scripted(&["", "504 a", "200 a"]).await;
+        let content = registry(format!("http://{address}/v2")).get_blob("d").await.unwrap();
+        assert_eq!(content.map(|data| data.unwrap().to_vec()).concat().await, b"xy");
+    }
+
+    #[tokio::test]
+    async fn registry_on_plain_http_gets_a_remedy() {
+        let (address, _server) = scripted(&["400 a"]).await;
+        let error = registry(format!("https://{address}/v2")).has_blob("d").await.unwrap_err();
+        assert!(
+            error.0.ends_with(&format!("--registry-mirror {address}=http://{address}")),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn bearer_challenge_is_found_among_others() {
+        let expected = [("realm", "http://a/t?b=c"), ("scope", "a:pull,push")];
+        let expected = BTreeMap::from(expected.map(|(name, value)| (name.into(), value.into())));
+        let bearer = r#"bearer realm="http://a/t?b=c", scope = "a:pull,push""#;
+        for header in [
+            format!(r#"Basic realm="x, Bearer y=z", {bearer}"#),
+            format!(r#"Negotiate, {bearer}, Basic realm="x""#),
+        ] {
+            assert_eq!(bearer_parameters(&header).as_ref(), Some(&expected), "{header}");
+        }
+        assert_eq!(bearer_parameters(r#"Basic realm="x""#), None);
     }
 }

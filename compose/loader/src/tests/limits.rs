@@ -52,6 +52,20 @@ fn deep_nesting_is_rejected() {
 }
 
 #[test]
+fn too_many_entries_or_documents_are_rejected() {
+    let services =
+        "services:\n".to_owned() + &lines(10_001, |i, _| format!("  s{i}: {{image: a}}"));
+    for (text, expected) in [
+        (services, "more than 10000 entries"),
+        (format!("x-a: [{}]", "1,".repeat(10_001)), "more than 10000 entries"),
+        ("---\nx-a: 1\n".repeat(101), "more than 100 documents"),
+    ] {
+        let message = error(&[("compose.yaml", &text)]);
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
 fn long_chain_of_dependencies_loads() {
     let chain = lines(3000, |i, j| format!("  s{i}: {{image: a, depends_on: [s{j}]}}"));
     let text = format!("services:\n{chain}  s3000: {{image: a}}");
