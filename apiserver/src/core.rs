@@ -9,6 +9,7 @@ use crate::config::ApiServerConfig;
 use crate::crd::served::Served;
 use crate::fairness::Fairness;
 use crate::fairness::heartbeats::Heartbeats;
+use crate::fairness::turns::Turns;
 use crate::http::body::{Body, RequestBody};
 use crate::http::plan_path::PlanPath;
 use crate::http::query::Query;
@@ -19,6 +20,7 @@ use crate::monitoring::denials::Denials;
 use crate::monitoring::diagnostics::Diagnostics;
 use crate::monitoring::health::CaughtUp;
 use crate::monitoring::metrics::Metrics;
+use crate::monitoring::status_failures::StatusFailures;
 use crate::openapi::OpenApi;
 use crate::outbound::aggregated::Aggregation;
 use crate::outbound::dial::Dialer;
@@ -71,6 +73,8 @@ pub struct Core {
     pub audit: Option<Audit>,
     /// Flow control between users.
     pub fairness: Fairness,
+    /// The slots for queries of the history.
+    pub history_turns: Arc<Turns>,
     /// Batches lease renewals.
     pub heartbeats: Heartbeats,
     /// Authenticates bearer tokens.
@@ -80,6 +84,7 @@ pub struct Core {
     pub diagnostics: Diagnostics,
     /// The requests that were denied to pods and are yet to be recorded.
     pub denials: Denials,
+    pub status_failures: StatusFailures,
     /// Cancelled when watches must end.
     pub stopping: CancellationToken,
     /// The served kinds, including custom ones, and their discovery documents.

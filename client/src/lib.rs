@@ -75,7 +75,22 @@ struct Endpoint {
     url: String,
     /// Configured at startup, and therefore never removed.
     is_configured: bool,
-    client: Option<kube::Client>,
+    /// By [`Lane`].
+    clients: [Option<kube::Client>; 2],
+}
+
+/// A connection has a limited number of streams. Renewals of node leases have their own, so that they never wait for one.
+#[derive(Clone, Copy)]
+enum Lane {
+    Common,
+    Heartbeat,
+}
+
+impl Lane {
+    fn of(request: &Request<Body>) -> Self {
+        let is_lease = request.uri().path().contains("/namespaces/kube-node-lease/leases/");
+        if is_lease && request.method() == Method::PATCH { Lane::Heartbeat } else { Lane::Common }
+    }
 }
 
 impl Endpoints {
@@ -91,7 +106,12 @@ impl Endpoints {
     /// Uses new credentials for future requests. Requests in flight are not affected.
     pub fn reconnect(&self, config: kube::Config) {
         *self.shared.factory.lock() = Box::new(move |url| member_client(&config, url));
-        self.shared.state.lock().list.iter_mut().for_each(|endpoint| endpoint.client = None);
+        self.shared
+            .state
+            .lock()
+            .list
+            .iter_mut()
+            .for_each(|endpoint| endpoint.clients = Default::default());
     }
 
     /// Like [`Self::new`], with a custom client factory. All clients but the first are created on first use.
@@ -104,7 +124,7 @@ impl Endpoints {
     ) -> Result<Self, kube::Error> {
         let endpoints = Self::lazy(urls, make);
         // Report configuration errors now instead of at the first request.
-        endpoints.current()?;
+        endpoints.current(Lane::Common)?;
         Ok(endpoints)
     }
 
@@ -165,7 +185,7 @@ impl Endpoints {
         let mut remaining = self.shared.state.lock().list.len();
         loop {
             remaining = remaining.saturating_sub(1);
-            let (url, client) = self.current()?;
+            let (url, client) = self.current(Lane::of(&request))?;
             let copy = if remaining > 0 { copy_of(&request) } else { None };
             match client.send(request).await {
                 Ok(response) => {
@@ -190,15 +210,15 @@ impl Endpoints {
         }
     }
 
-    fn current(&self) -> Result<(String, kube::Client), kube::Error> {
+    fn current(&self, lane: Lane) -> Result<(String, kube::Client), kube::Error> {
         let mut state = self.shared.state.lock();
         let at = state.current;
         let endpoint = state.list.get_mut(at);
         let endpoint =
             endpoint.ok_or_else(|| kube::Error::Service("no API server is configured".into()))?;
-        let client = match &endpoint.client {
+        let client = match &mut endpoint.clients[lane as usize] {
             Some(client) => client.clone(),
-            None => endpoint.client.insert(self.shared.factory.lock()(&endpoint.url)?).clone(),
+            empty => empty.insert(self.shared.factory.lock()(&endpoint.url)?).clone(),
         };
         Ok((endpoint.url.clone(), client))
     }
@@ -208,7 +228,7 @@ impl From<kube::Client> for Endpoints {
     /// Wraps an existing client for a single server.
     fn from(client: kube::Client) -> Self {
         let only =
-            Endpoint { url: String::new(), is_configured: true, client: Some(client.clone()) };
+            Endpoint { url: String::new(), is_configured: true, clients: Default::default() };
         let state = State { list: vec![only], ..State::default() };
         Self::with(state, Box::new(move |_| Ok(client.clone())))
     }
@@ -222,7 +242,11 @@ impl State {
     fn add(&mut self, urls: &[String], is_configured: bool) {
         for url in urls {
             if self.list.iter().all(|e| e.url != *url) {
-                self.list.push(Endpoint { url: url.clone(), is_configured, client: None });
+                self.list.push(Endpoint {
+                    url: url.clone(),
+                    is_configured,
+                    clients: Default::default(),
+                });
             }
         }
     }
@@ -412,6 +436,32 @@ mod tests {
             assert_eq!(client.send(request(Method::GET)).await.unwrap().status(), 200);
         }
         assert_eq!(*requested.lock(), ["a", "b", "c", "c"]);
+    }
+
+    #[tokio::test]
+    async fn lease_is_renewed_while_every_stream_is_taken() {
+        let make = |_: &str| {
+            let only_stream = Arc::new(tokio::sync::Mutex::new(()));
+            let send = move |request: Request<Body>| {
+                let only_stream = only_stream.clone();
+                async move {
+                    let _taken = only_stream.lock().await;
+                    match request.method() == Method::GET {
+                        true => std::future::pending().await,
+                        false => Ok::<_, BoxError>(Response::new(Body::empty())),
+                    }
+                }
+            };
+            Ok(kube::Client::new(tower::service_fn(send), "default"))
+        };
+        let endpoints = Endpoints::with_factory(&["a".into()], make).unwrap();
+        let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
+        let renewal = endpoints.send(Request::patch(lease).body(Body::empty()).unwrap());
+        tokio::select! {
+            biased;
+            _ = endpoints.send(request(Method::GET)) => unreachable!(),
+            sent = tokio::time::timeout(std::time::Duration::from_secs(10), renewal) => assert!(sent.unwrap().is_ok()),
+        }
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-const MAX_PODS: usize = 1000;
+const MAX_PODS: u64 = 1000;
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The kept logs of one node.
@@ -71,25 +71,39 @@ impl DeletedLogs {
         }
     }
 
-    /// Keeps the most recently deleted pods that fit the limits, and returns them.
+    /// Removes what exceeds the limits, and returns the rest.
     fn prune(&self, mut known: Measured, now: SystemTime) -> Measured {
-        let entries = names(&self.root).filter_map(|name| {
-            let found = known.remove(&name).or_else(|| measure(&self.root.join(&name)))?;
-            Some((name, found))
-        });
-        let mut entries = Vec::from_iter(entries);
-        entries.sort_unstable_by_key(|(_, (deleted, _))| Reverse(*deleted));
-        let (mut kept, mut total) = (Measured::new(), 0);
-        for (name, (deleted, bytes)) in entries {
+        // The pods of each namespace, newest first.
+        let mut namespaces = HashMap::<String, Vec<(String, (SystemTime, u64))>>::new();
+        for name in names(&self.root) {
+            let found = known.remove(&name).or_else(|| measure(&self.root.join(&name)));
+            let Some((deleted, bytes)) = found else { continue };
             let is_recent = now.duration_since(deleted).unwrap_or_default() < self.max_age;
-            if is_recent && total + bytes <= self.max_bytes && kept.len() < MAX_PODS {
-                total += bytes;
-                kept.insert(name, (deleted, bytes));
+            if is_recent && bytes <= self.max_bytes {
+                let namespace = name.split('_').next().unwrap_or_default().to_owned();
+                namespaces.entry(namespace).or_default().push((name, (deleted, bytes)));
             } else {
                 self.remove(&name);
             }
         }
-        kept
+        let mut namespaces = Vec::from_iter(namespaces.into_values());
+        for pods in &mut namespaces {
+            pods.sort_unstable_by_key(|(_, (deleted, _))| Reverse(*deleted));
+        }
+        // The largest namespace loses its oldest pod, so that no tenant can displace the logs of another.
+        for (limit, counts_bytes) in [(self.max_bytes, true), (MAX_PODS, false)] {
+            let usage = |pods: &[(String, (_, u64))]| match counts_bytes {
+                true => pods.iter().map(|(_, (_, bytes))| bytes).sum(),
+                false => pods.len() as u64,
+            };
+            while namespaces.iter().map(|pods| usage(pods)).sum::<u64>() > limit
+                && let Some(largest) = namespaces.iter_mut().max_by_key(|pods| usage(pods))
+                && let Some((name, _)) = largest.pop()
+            {
+                self.remove(&name);
+            }
+        }
+        namespaces.into_iter().flatten().collect()
     }
 
     fn remove(&self, name: &str) -> bool {
@@ -128,7 +142,8 @@ mod tests {
 
     /// Deletes a pod whose log directory is old, and returns where its logs would be kept.
     fn delete(config: &KubeletConfig, pod: &str, bytes: usize) -> PathBuf {
-        let (logs, dir) = (DeletedLogs::new(config), config.log_dir("n", pod, "u"));
+        let (namespace, pod) = pod.split_once('/').unwrap_or(("n", pod));
+        let (logs, dir) = (DeletedLogs::new(config), config.log_dir(namespace, pod, "u"));
         fs::create_dir_all(dir.join("c")).unwrap();
         fs::write(dir.join("c/0.log"), vec![b'x'; bytes]).unwrap();
         fs::File::open(&dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
@@ -169,5 +184,18 @@ mod tests {
     fn a_limit_of_zero_keeps_nothing() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!delete(&config(dir.path(), 0), "p", KIB).exists());
+    }
+
+    #[test]
+    fn namespace_displaces_only_its_own_logs() {
+        for (pods, bytes) in [(5, 200 * KIB), (MAX_PODS + 5, 0)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut config = config(dir.path(), 3600);
+            config.deleted_pod_log_max_size <<= if bytes == 0 { 20 } else { 0 };
+            let quiet = delete(&config, "quiet/p", 100 * KIB);
+            (0..pods).for_each(|n| drop(delete(&config, &format!("flood/p{n}"), bytes)));
+            let kept = DeletedLogs::new(&config).prune(Measured::new(), SystemTime::now());
+            assert!(quiet.exists() && kept.len() < pods as usize, "{} of {pods}", kept.len());
+        }
     }
 }

@@ -17,6 +17,8 @@ const RELEASES: &[(&str, &[Test])] = &[
     ("8891ca8", &[RESUMES, IS_RESTORED, ("its_claims_are_bound", binds_claims)]),
     // The last release without `revision-times.json`.
     ("a5b6d45", &[RESUMES, IS_RESTORED, ("its_changes_are_in_the_history", has_history)]),
+    // The last release with `history/4`.
+    ("85ef82b7", &[RESUMES, IS_RESTORED, ("its_history_is_kept", keeps_history)]),
 ];
 const RESUMES: Test = ("its_cluster_resumes", resumes);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);
@@ -99,6 +101,17 @@ fn has_history(stored: &Stored) {
         assert!(history.contains(text), "{text} is missing:\n{history}");
     }
     assert!(!cluster.data_dir().join("server/history/3").exists(), "it has the values of Secrets");
+    cluster.stop_and_check_cleanup();
+}
+
+fn keeps_history(stored: &Stored) {
+    let mut cluster = cluster_of(stored);
+    cluster.environment.push(("RKUBE_HISTORY_MAX_AGE", "36500d"));
+    cluster.up();
+    let history = cluster.rkubectl(&["history", "configmap/kept"]).ok();
+    assert!(history.contains("data.second: added two"), "{history}");
+    let journal = cluster.data_dir().join("server/history");
+    assert!(journal.join("5").exists() && !journal.join("4").exists());
     cluster.stop_and_check_cleanup();
 }
 

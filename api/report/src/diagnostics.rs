@@ -19,6 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+/// The reason of the event about an object whose status updates keep being rejected.
+pub const STATUS_FAILURE_REASON: &str = "StatusUpdateFailed";
+
 /// The query parameter of `pods/log` that requests the logs of the most recently deleted pod of that name.
 pub const DELETED_POD_PARAMETER: &str = "deleted";
 

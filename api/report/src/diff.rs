@@ -3,6 +3,7 @@
 //! A [`Diff`] is meant for people: values are text, the server's bookkeeping is left out, the size is bounded, and the
 //! values of a Secret never enter it.
 
+use crate::terminal::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,19 +113,6 @@ impl Diff {
     }
 }
 
-/// Escapes control characters, and the characters that reorder or break text, so that a user's text cannot control a
-/// terminal.
-pub fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => escaped.extend(c.escape_default()),
-            false => escaped.push(c),
-        }
-    }
-    escaped
-}
-
 fn compare(old: &Value, new: &Value, with_status: bool) -> Diff {
     let is_secret = old["kind"] == "Secret" || new["kind"] == "Secret";
     let mut walk = Walk { diff: Diff::default(), is_secret, with_status };
@@ -170,8 +158,11 @@ impl Walk {
         }
     }
 
+    /// Some tools copy a Secret's data into an annotation.
     fn is_hidden(&self, path: &str) -> bool {
-        self.is_secret && matches!(path.split(['.', '[']).next(), Some("" | "data" | "stringData"))
+        let field = path.split(['.', '[']).next();
+        let is_data = matches!(field, Some("" | "data" | "stringData"));
+        self.is_secret && (is_data || path.starts_with("metadata.annotations"))
     }
 
     fn list(&mut self, path: &str, old: &[Value], new: &[Value]) {
@@ -396,5 +387,20 @@ mod tests {
         let long = |middle: &str| json!({"a": format!("{0}{middle}{0}", "é".repeat(5000))});
         let line = rendered(long("OLD"), long("NEW")).remove(0);
         assert!(line.contains("OLD") && line.contains("NEW") && line.len() < 1000, "{line}");
+    }
+
+    #[test]
+    fn annotations_of_a_secret_are_hidden() {
+        let secret = |value: &str| {
+            let annotations = json!({"copy": value, "a.example/lines": format!("1\n{value}")});
+            json!({"kind": "Secret", "metadata": {"annotations": annotations}})
+        };
+        let changed = [
+            r#"metadata.annotations["a.example/lines"]: changed"#,
+            "metadata.annotations.copy: changed",
+        ];
+        assert_eq!(Diff::between(&secret("one"), &secret("two")).render(), changed);
+        let added = Diff::between(&Value::Null, &secret("one"));
+        assert!(!format!("{added:?}").contains("\"one"), "{added:?}");
     }
 }

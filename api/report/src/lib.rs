@@ -4,3 +4,4 @@ pub mod diagnostics;
 pub mod diff;
 pub mod history;
 pub mod plan;
+pub mod terminal;

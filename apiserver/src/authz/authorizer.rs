@@ -46,6 +46,12 @@ impl Authorizer {
         authorize(identity, request, &self.storage.graph(), &self.roles())
     }
 
+    /// Whether a user may do everything to every resource, like `cluster-admin`.
+    pub fn is_administrator(&self, identity: &Identity) -> bool {
+        let any = Attributes { is_resource: true, verb: "*", ..Attributes::default() };
+        self.decide(identity, &Attributes { group: "*", resource: "*", ..any }).is_ok()
+    }
+
     /// Returns the RBAC index, built from local state.
     pub fn roles(&self) -> Arc<Index> {
         self.roles.index(&self.storage.view())

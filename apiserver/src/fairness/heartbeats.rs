@@ -4,10 +4,12 @@
 //! times as much as in a batch. The delay is harmless, because a lease is valid for 40 seconds.
 
 use crate::http::request_info::RequestInfo;
+use crate::identity::Identity;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rkube_api::json_scan::Scanner;
 use rkube_store::{Key, Object, Scope, View};
+use std::borrow::Cow;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -68,6 +70,15 @@ pub fn is_heartbeat(info: &RequestInfo) -> bool {
     info.namespace == LEASE_NAMESPACE
         && matches!(info.verb, "update" | "patch")
         && (info.group.as_str(), info.resource.as_str()) == ("coordination.k8s.io", "leases")
+}
+
+/// The user as whom flow control counts a request. A node's renewals count as a separate user, so that they wait
+/// neither for a seat nor at the gate behind the node's other requests.
+pub fn flow<'a>(identity: &'a Identity, info: &RequestInfo) -> Cow<'a, str> {
+    match is_heartbeat(info) && identity.node_name() == Some(&info.name) {
+        true => format!("{}\0lease", identity.user).into(),
+        false => identity.user.as_str().into(),
+    }
 }
 
 /// Whether this node's renewal may be delayed: the cluster is large enough and the lease is not overdue.

@@ -7,6 +7,7 @@
 pub mod heartbeats;
 mod seats;
 mod throttle;
+pub mod turns;
 
 use crate::config::ApiServerConfig;
 use crate::http::body::Body;

@@ -1,10 +1,12 @@
 //! Who may read the past.
 //!
-//! A user needs the permission to read the object now, and the verb `history` on it. Even then, nothing is readable
-//! from before the creation of the present namespace, because an earlier one may have had another tenant.
+//! A user needs the permission to read the object now, and the verb `history` on it. Even then, only an
+//! administrator reads anything from before the creation of the present namespace, because an earlier one may have had
+//! another tenant.
 
 use crate::authz::{Attributes, Authorizer};
 use crate::core::Core;
+use crate::fairness::turns::Turns;
 use crate::http::request_info::RequestInfo;
 use crate::identity::{Identity, MASTERS};
 use crate::storage::{Storage, store_error};
@@ -12,6 +14,7 @@ use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
 use rkube_report::history::VERB;
 use rkube_store::{JournalError, JournalReader, Key, Micros, View};
+use std::sync::Arc;
 
 const REMEDY: &str = "the ClusterRole rkube:history grants it";
 
@@ -21,6 +24,8 @@ pub struct Access {
     authorizer: Authorizer,
     storage: Storage,
     identity: Identity,
+    is_administrator: bool,
+    turns: Arc<Turns>,
     /// The state before any decision.
     view: View,
 }
@@ -34,10 +39,12 @@ impl Access {
     pub async fn new(api: &Core, identity: &Identity) -> Result<Self, ApiError> {
         let view = api.storage.fresh_view().await?;
         let (authorizer, storage) = (api.authorizer.clone(), api.storage.clone());
-        Ok(Access { authorizer, storage, identity: identity.clone(), view })
+        let (identity, turns) = (identity.clone(), Arc::clone(&api.history_turns));
+        let is_administrator = authorizer.is_administrator(&identity);
+        Ok(Access { authorizer, storage, identity, is_administrator, turns, view })
     }
 
-    /// Runs a query of the journal on a blocking thread.
+    /// Runs a query of the journal on a blocking thread, once it is the user's turn.
     ///
     /// # Errors
     ///
@@ -46,8 +53,10 @@ impl Access {
         &self,
         query: impl FnOnce(&JournalReader, &Access) -> Result<T, JournalError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let access = self.clone();
+        let (access, place) = (self.clone(), self.turns.queue(&self.identity).await);
+        let turn = place.turn(self.is_administrator).await;
         let read = self.storage.store().read_journal(move |journal: &JournalReader| {
+            let _turn = turn;
             query(journal, &access).map_err(|error| access.explain(error, Some(journal)))
         });
         read.await.map_err(|error| self.explain(error, None))?
@@ -154,6 +163,9 @@ impl Access {
     /// The first readable revision in a namespace. Call it after the decision: it also considers the state at the time
     /// of the call, so a namespace that is created or deleted during the request cannot be missed.
     pub(super) fn first_revision(&self, namespace: &str) -> u64 {
+        if self.is_administrator {
+            return 0;
+        }
         let key = Key::new("namespaces", "", namespace);
         let created = |view: &View| view.get(&key).map_or(0, |found| found.created_revision);
         created(&self.view).max(created(&self.storage.view()))

@@ -14,7 +14,9 @@ use jiff::Timestamp;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Reason};
 use rkube_report::history::{DEFAULT_LIMIT, Gap, History, MAX_LIMIT, Query, Versions};
-use rkube_store::{JournalError, JournalReader, Key, Object, Operation, Scope, Selector};
+use rkube_store::{
+    GapReason, JournalError, JournalReader, Key, Object, Operation, Scope, Selector,
+};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -48,12 +50,24 @@ pub async fn changes(
         let end = last.saturating_add(1).min(query.before.unwrap_or(u64::MAX));
         let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
         let page = scan::page((journal, access), &subject, &query, start..end, limit)?;
-        let coverage = journal.coverage();
-        let gaps = coverage.gaps.iter().rev().map(|gap| Gap {
+        let mut coverage = journal.coverage();
+        let mut gaps = Vec::from_iter(coverage.gaps.iter().rev().map(|gap| Gap {
             from: time_of(gap.from),
             to: time_of(gap.until),
             reason: gap.reason.to_string(),
-        });
+        }));
+        for (namespace, start) in journal.later_starts() {
+            match &subject {
+                Subject::Cluster => gaps.push(Gap {
+                    from: time_of(coverage.start.time),
+                    to: time_of(start.time),
+                    reason: format!("in namespace {namespace:?} only, {}", GapReason::MaxShare),
+                }),
+                Subject::Namespace(name) if name == namespace => coverage.start = start,
+                Subject::Object(key) if &*key.namespace == namespace => coverage.start = start,
+                _ => {}
+            }
+        }
         let is_in_period = |gap: &Gap| {
             query.since.is_none_or(|since| since <= gap.to)
                 && query.until.is_none_or(|until| gap.from <= until)
@@ -62,7 +76,7 @@ pub async fn changes(
             member: access.member(),
             retained_since: Some(time_of(coverage.start.time)),
             start_reason: coverage.start.reason.map(|why| why.to_string()).unwrap_or_default(),
-            gaps: gaps.filter(is_in_period).collect(),
+            gaps: gaps.into_iter().filter(is_in_period).collect(),
             ..page
         })
     });

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// The maximum changes that are read for one page.
 const MAX_CHANGES: usize = 10_000;
+/// A page ends early once this much JSON has been read for it.
+const MAX_BYTES: usize = 16 << 20;
 /// The maximum changes of dependents among them.
 const MAX_DEPENDENT_CHANGES: usize = 2_000;
 /// The maximum indexes that are merged.
@@ -173,7 +175,9 @@ impl Scan<'_> {
             if self.query.since.is_some_and(|since| change.time < since.as_microsecond()) {
                 break;
             }
-            if change.revision < lowest && (entries >= wanted || read >= MAX_CHANGES) {
+            let is_spent =
+                read >= MAX_CHANGES || read > 0 && self.journal.bytes_read() >= MAX_BYTES;
+            if change.revision < lowest && (entries >= wanted || is_spent) {
                 self.history.next = Some(lowest);
                 break;
             }
@@ -265,7 +269,9 @@ impl Scan<'_> {
         for (index, effects) in entries {
             let mut change = Change { effects, ..writes[index].change.clone() };
             let last = history.changes.last().map(|last| last.revision);
-            if history.changes.len() >= limit && last != Some(change.revision) {
+            let is_spent =
+                last.is_some() && !stored[index].1 && journal.bytes_read() >= 2 * MAX_BYTES;
+            if (history.changes.len() >= limit || is_spent) && last != Some(change.revision) {
                 history.next = last;
                 break;
             }

@@ -86,12 +86,6 @@ pub fn add_fields(
         change.origin = Origin::Controller;
         change.diff = Diff::with_status(&before, &after);
     }
-    if &*stored.key.resource == "secrets" {
-        let fields = change.diff.fields.iter_mut();
-        for field in fields.filter(|field| field.path.starts_with("metadata.annotations")) {
-            field.old.iter_mut().chain(&mut field.new).for_each(|value| *value = HIDDEN.into());
-        }
-    }
     Ok([before, after])
 }
 

@@ -1,4 +1,4 @@
-//! Queues the requests that authorization denies to pods, for `server/denials.rs` to record as events.
+//! Queues the requests that authorization denies to pods, for `server/events.rs` to record as events.
 //!
 //! The denied client chooses the text and the rate, so both are limited here, before the queue.
 

@@ -4,3 +4,4 @@ pub mod denials;
 pub mod diagnostics;
 pub mod health;
 pub mod metrics;
+pub mod status_failures;

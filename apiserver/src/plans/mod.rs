@@ -24,6 +24,7 @@ pub use rkube_store::{Key, Object, Scope, View};
 
 use crate::audit::AuditContext;
 use crate::core::{Core, PlanRequest, PlanRoutes};
+use crate::fairness::turns::{Turn, Turns};
 use crate::http::body::Body;
 use crate::http::plan_path::PlanPath;
 use crate::http::response;
@@ -32,23 +33,26 @@ use crate::ids;
 use crate::server::ApiServer;
 use futures::future::BoxFuture;
 use http::{Method, Response, StatusCode};
-use limits::Slots;
 use parking_lot::Mutex;
 use plan::Plan;
 use rkube_api::{ApiError, Reason};
 use rkube_report::plan::Created;
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::task::TaskTracker;
 
 /// The annotation of audit events that holds the ID of the plan.
 const AUDIT_ANNOTATION: &str = "rkube.dev/plan";
+/// How often a waiting plan looks for one that must give way.
+const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ApiServer {
     /// Starts to serve plans. Until then, their requests get 403. Call it once.
     pub fn enable_plans(&self, simulator: Arc<dyn Simulator>, limits: PlanLimits) {
-        let (slots, tasks) = (Slots::new(limits), self.tasks.clone());
+        let (slots, tasks) = (Turns::new(limits.concurrent), self.tasks.clone());
         let plans = Plans { simulator, limits, slots, tasks, running: Arc::default() };
         if self.core.plans.set(Box::new(plans)).is_err() {
             tracing::warn!("plans are already enabled, ignoring the new simulator");
@@ -63,7 +67,7 @@ type Running = Arc<Mutex<HashMap<String, Arc<Plan>>>>;
 struct Plans {
     simulator: Arc<dyn Simulator>,
     limits: PlanLimits,
-    slots: Slots,
+    slots: Turns,
     /// The server's shutdown waits for these.
     tasks: TaskTracker,
     running: Running,
@@ -113,7 +117,7 @@ impl Plans {
         audit: &AuditContext,
     ) -> Result<Response<Body>, ApiError> {
         access::check_may_plan(user)?;
-        let held = (self.slots.acquire(user).await?, self.tasks.token());
+        let held = (self.wait_for_slot(api, user).await?, self.tasks.token());
         let simulator = Arc::clone(&self.simulator);
         let plan = Arc::new(Plan::start(api, user, simulator, self.limits, held).await?);
         let id = ids::uuid();
@@ -124,6 +128,44 @@ impl Plans {
         Ok(response::json(StatusCode::CREATED, &created))
     }
 
+    /// The waiting requests keep their seats in flow control, which bounds their number.
+    ///
+    /// # Errors
+    /// 429 after the queue timeout.
+    async fn wait_for_slot(&self, api: &Core, user: &Identity) -> Result<Turn, ApiError> {
+        let wait = async {
+            let place = self.slots.queue(user).await;
+            let mut turn = pin!(place.turn(api.authorizer.is_administrator(user)));
+            loop {
+                match tokio::time::timeout(PREEMPTION_INTERVAL, &mut turn).await {
+                    Ok(turn) => return turn,
+                    Err(_) => self.preempt(api),
+                }
+            }
+        };
+        tokio::time::timeout(self.limits.queue_timeout, wait).await.map_err(|_| {
+            let message = format!(
+                "too many plans: a server runs at most {} at once, and one for each user; try again later",
+                self.limits.concurrent
+            );
+            let error = ApiError::new(Reason::TooManyRequests, message);
+            ApiError { retry_after_seconds: Some(1), ..error }
+        })
+    }
+
+    /// Ends the oldest plan that has had its time, unless it is an administrator's. One tenant can be several users, so
+    /// the limit for each user does not keep a slot free.
+    fn preempt(&self, api: &Core) {
+        let mut plans = Vec::from_iter(self.running.lock().values().cloned());
+        plans.retain(|plan| {
+            plan.created.elapsed() >= self.limits.contended_lifetime
+                && !api.authorizer.is_administrator(plan.fork.user())
+        });
+        if let Some(oldest) = plans.iter().min_by_key(|plan| plan.created) {
+            oldest.runtime.end();
+        }
+    }
+
     /// Looks up a plan of the user.
     ///
     /// # Errors
@@ -132,10 +174,10 @@ impl Plans {
         let plan = self.running.lock().get(id).cloned();
         let plan = plan.filter(|plan| plan.fork.access.is_owner(user) && !plan.runtime.has_ended());
         plan.ok_or_else(|| {
-            let PlanLimits { idle_timeout, lifetime, .. } = self.limits;
+            let PlanLimits { idle_timeout, contended_lifetime, lifetime, .. } = self.limits;
             let message = format!(
                 "member {:?} has no plan {id:?} of user {:?}: a plan exists only on the member that created it, and \
-                 expires after {idle_timeout:?} without a request or {lifetime:?} in total",
+                 expires after {idle_timeout:?} without a request, {contended_lifetime:?} if others wait, or {lifetime:?} in total",
                 api.config.member_name, user.user
             );
             ApiError::new(Reason::Gone, message)

@@ -25,7 +25,7 @@ use rkube_api::{ApiError, Reason};
 use rkube_store::ForkLimits;
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The resources on whose controllers later requests depend: for the default ServiceAccount, for a served kind, and for
 /// aggregated rules.
@@ -37,6 +37,7 @@ const CONTROLLERS_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Plan {
     pub fork: Fork,
     pub runtime: Runtime,
+    pub created: Instant,
     simulation: Arc<dyn Simulation>,
 }
 
@@ -85,7 +86,7 @@ impl Plan {
             simulator.start(started).await
         };
         let simulation = runtime.run(start).await?;
-        Ok(Plan { fork, runtime, simulation })
+        Ok(Plan { fork, runtime, created: Instant::now(), simulation })
     }
 
     pub async fn settle(&self) -> Result<Value, ApiError> {

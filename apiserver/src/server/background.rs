@@ -4,7 +4,7 @@ use crate::core::Core;
 use crate::crd::served;
 use crate::leader;
 use crate::membership::rotation;
-use crate::server::denials;
+use crate::server::events;
 use rkube_store::Leadership;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,7 +37,7 @@ pub fn spawn(
     keep.task("settings", async |api| {
         api.settings.follow(&api.storage, api.config.election_timeout).await;
     });
-    keep.task("denials", async |api| denials::run(&api).await);
+    keep.task("denials", async |api| events::record_denials(&api).await);
     keep.task("keys", async |api| rotation::follow(&api).await);
     keep.task("admin-kubeconfig", async |api| update_admin_kubeconfig(&api).await);
     if api.authenticator.users.has_issuers() {
@@ -49,6 +49,7 @@ pub fn spawn(
             api.openapi.evict_unused();
             api.aggregation.evict_expired();
             api.denials.evict_expired(Instant::now());
+            api.status_failures.evict_expired(Instant::now());
             api.usages.evict_idle();
             api.webhooks.close_idle();
         }

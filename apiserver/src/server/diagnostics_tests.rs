@@ -118,6 +118,19 @@ async fn denied_requests_of_a_pod_become_events() {
 }
 
 #[tokio::test]
+async fn status_update_that_keeps_failing_becomes_an_event() {
+    let s = TestServer::start().await;
+    let key = || rkube_store::Key::new("pods", "default", "p");
+    let earlier = std::time::Instant::now() - Duration::from_secs(10);
+    s.api.core.status_failures.observe(key, Some(&rkube_api::ApiError::internal("")), earlier);
+    let patch = json!({"status": {"hostIP": "10.0.0.1", "hostIPs": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}]}});
+    s.admin(Method::PATCH, &format!("{POD}/status"), patch, 422).await;
+    let events = s.events(|event| event["reason"] == "StatusUpdateFailed").await;
+    assert_eq!(events[0]["involvedObject"]["uid"], s.uid);
+    assert!(events[0]["message"].as_str().unwrap().contains("status.hostIPs"), "{events:?}");
+}
+
+#[tokio::test]
 async fn verdict_is_written_with_the_status_and_removed_by_the_binding() {
     let s = TestServer::start().await;
     let patch = json!({"metadata": {"annotations": {Verdict::ANNOTATION: "{}"}}});

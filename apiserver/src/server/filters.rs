@@ -95,7 +95,7 @@ pub async fn handle(
         // Unauthenticated clients are limited by the listener instead. As one user they could starve probes and joining
         // nodes.
         match is_remote && identity.is_authenticated() && !info.is_long_running() {
-            true => api.fairness.serve(&identity.user, handler).await,
+            true => api.fairness.serve(&heartbeats::flow(&identity, &info), handler).await,
             false => Ok(handler.await),
         }
     };

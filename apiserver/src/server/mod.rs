@@ -8,9 +8,9 @@ mod background;
 #[cfg(test)]
 mod cluster_tests;
 mod connection;
-mod denials;
 #[cfg(test)]
 mod diagnostics_tests;
+mod events;
 pub(crate) mod filters;
 mod history;
 mod issuer_discovery;
@@ -28,6 +28,7 @@ use crate::core::Core;
 use crate::crd::served::Served;
 use crate::fairness::Fairness;
 use crate::fairness::heartbeats::Heartbeats;
+use crate::fairness::turns::Turns;
 use crate::identity::Identity;
 use crate::ids::HexId;
 use crate::join::{self, NewToken};
@@ -183,11 +184,13 @@ impl ApiServer {
             dialer,
             audit,
             fairness: Fairness::new(&config),
+            history_turns: Arc::new(Turns::new(rkube_store::MAX_JOURNAL_QUERIES - 1)),
             heartbeats: Heartbeats::default(),
             authenticator,
             metrics: Metrics::new(),
             diagnostics: Diagnostics::default(),
             denials: Denials::default(),
+            status_failures: Default::default(),
             stopping,
             served,
             openapi: OpenApi::new(),

@@ -16,7 +16,7 @@ use crate::join::{self, renewal};
 use crate::membership::{requests, rotation, snapshot};
 use crate::monitoring::health::{self, CATCH_UP_CHECK, Check, DISK_CHECK};
 use crate::monitoring::metrics::KindLabels;
-use crate::server::{issuer_discovery, sandboxed};
+use crate::server::{events, issuer_discovery, sandboxed};
 use crate::{aggregation, rest};
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::Timestamp;
@@ -103,6 +103,9 @@ pub async fn route(
     } else {
         tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(timed_out()))
     };
+    if cx.info.subresource == "status" && matches!(cx.info.verb, "update" | "patch") {
+        events::observe_status_update(api, &cx, result.as_ref().err()).await;
+    }
     let mut response = result.unwrap_or_else(|error| response::error(&error, accepted));
     response::add_warnings(&mut response, &cx.take_warnings());
     gzip::compress(&mut response, cx.header(header::ACCEPT_ENCODING));

@@ -307,6 +307,10 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
+    pub(crate) fn remaining(&self) -> &'a [u8] {
+        self.rest
+    }
+
     pub(crate) fn take(&mut self, n: usize) -> Read<&'a [u8]> {
         let (taken, rest) = self.rest.split_at_checked(n).ok_or(CodecError::Short)?;
         self.rest = rest;

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 pub struct ForkLimits {
     /// The maximum number of changes to objects.
     pub writes: usize,
-    /// The maximum total size of the JSON of those changes.
+    /// The maximum total [`weight`] of those changes.
     pub bytes: usize,
 }
 
@@ -64,7 +64,8 @@ impl Fork {
         let applied = writer.state.apply(Command { request_id: 0, term: None, ..command }, 0);
         if !applied.events.is_empty() {
             writer.writes += applied.events.len();
-            writer.bytes += applied.events.iter().map(|e| e.object.json_len()).sum::<usize>();
+            writer.bytes +=
+                applied.events.iter().map(|event| weight(&event.object.json())).sum::<usize>();
             (writer.observer)(&applied.events);
             *shared.view.write() = View(Arc::new(writer.state.root.clone()));
             shared.history.publish(vec![applied.events], Instant::now());
@@ -76,6 +77,13 @@ impl Fork {
     pub(crate) fn full(&self) -> Option<StoreError> {
         self.0.lock().full.clone()
     }
+}
+
+/// The size of JSON, with a surcharge if its values are unusually small: the decoded copies of a value take about 128
+/// bytes, however short it is.
+fn weight(json: &[u8]) -> usize {
+    let values = json.iter().filter(|byte| **byte == b',').count();
+    json.len() + values.saturating_sub(json.len() / 16) * 128
 }
 
 impl Writer {

@@ -59,8 +59,8 @@ pub use files::Bootstrap;
 pub use fork::{ForkLimits, Observer};
 pub use frame::FRAME_VERSION;
 pub use journal::{
-    Change, Coverage, Gap, GapReason, JournalError, JournalReader, Operation, Retention, Selector,
-    Start, Versions,
+    Change, Coverage, Gap, GapReason, JournalError, JournalReader, MAX_JOURNAL_QUERIES, Operation,
+    Retention, Selector, Start, Versions,
 };
 pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,

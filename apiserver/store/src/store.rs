@@ -208,7 +208,7 @@ impl Store {
     ) -> Result<T, JournalError> {
         let journal = self.handle.journal.as_ref().ok_or(JournalError::Disabled)?;
         self.read_barrier().await?;
-        journal.read(self.view(), query).await
+        journal.read(journal::Purpose::History, self.view(), query).await
     }
 
     /// Watches a scope. Every event after `from_revision` is delivered in order and exactly once.

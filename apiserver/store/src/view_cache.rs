@@ -7,7 +7,7 @@
 use crate::driver::shared::Shared;
 use crate::error::{Compacted, ViewError};
 use crate::event::Event;
-use crate::journal::{JournalError, JournalHandle};
+use crate::journal::{JournalError, JournalHandle, Purpose};
 use crate::root::Root;
 use crate::view::View;
 use parking_lot::Mutex;
@@ -105,8 +105,9 @@ async fn from_journal(
     resource: Arc<str>,
     revision: u64,
 ) -> Option<Root> {
-    let read = journal.read(current, move |reader| reader.exact_root(&resource, revision)).await;
-    let root = read.flatten();
+    let read = journal
+        .read(Purpose::ExactList, current, move |reader| reader.exact_root(&resource, revision));
+    let root = read.await.flatten();
     if let Err(error @ (JournalError::Damaged(_) | JournalError::Unavailable(_))) = &root {
         tracing::warn!(%error, "failed to read the history");
     }

@@ -218,17 +218,28 @@ async fn history_stops_at_the_creation_of_the_namespace() {
     assert_eq!(names(&admin.get(&format!("{at}{maps}")).await.expect(200)), ["old"]);
 
     admin.post(NAMESPACES, &tenant).await.expect(201);
-    assert_eq!(read(&admin, &of(&map)).await.changes, []);
-    admin.get(&history::versions_path(&map, revision)).await.rejected(404, "NotFound");
-    for path in [&map, &maps, &format!("{NAMESPACES}/tenant")] {
-        admin.get(&format!("{at}{path}")).await.rejected(410, "Expired");
+    assert_eq!(names(&admin.get(&format!("{at}{maps}")).await.expect(200)), ["old"]);
+    // Even a user who may read the past of all namespaces is no administrator.
+    for role in ["view", "rkube:history"] {
+        let binding = json!({"metadata": {"generateName": "b-"}, "subjects": [{"kind": "User", "name": "next"}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}});
+        admin
+            .post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding)
+            .await
+            .expect(201);
     }
-    let all = admin.get(&format!("{at}/api/v1/configmaps")).await;
+    let next = h.user("next", None);
+    assert_eq!(read(&next, &of(&map)).await.changes, []);
+    next.get(&history::versions_path(&map, revision)).await.rejected(404, "NotFound");
+    for path in [&map, &maps, &format!("{NAMESPACES}/tenant")] {
+        next.get(&format!("{at}{path}")).await.rejected(410, "Expired");
+    }
+    let all = next.get(&format!("{at}/api/v1/configmaps")).await;
     assert!(all.headers["warning"].to_str().unwrap().contains("namespace"));
     assert!(!names(&all.expect(200)).contains(&"old"));
     for namespace in [Some("tenant"), None] {
         let timeline = Query { unfold: true, ..Query::default() }.timeline_path(namespace);
-        let changes = read(&admin, &timeline).await.changes;
+        let changes = read(&next, &timeline).await.changes;
         assert!(changes.iter().all(|change| change.object.name != "old"), "{changes:?}");
     }
     h.stop().await;

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tower::ServiceExt;
 
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_user_with_too_many_requests_gets_429() {
     let harness = Harness::with(|config| {
@@ -50,6 +52,29 @@ async fn only_the_user_with_too_many_requests_gets_429() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_renews_its_lease_while_its_other_requests_are_rejected() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let harness = Harness::with(|config| config.limits.requests_per_user = 1).await;
+    let (admin, node) = (harness.admin(), harness.node("n0"));
+    admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);
+    let (hook, mut called) = HookServer::holding().await;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["events"]});
+    let settings = json!({"timeoutSeconds": 30, "rules": [rule]});
+    admin.post(VALIDATING, &validating("a", &hook, settings)).await.expect(201);
+    let event =
+        json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Node", "name": "n0"}});
+    let sender = node.clone();
+    let held = tokio::spawn(async move { sender.post(EVENTS, &event).await });
+    soon(called.recv()).await;
+
+    let path = format!("{LEASES}/n0");
+    node.get(&path).await.rejected(429, "TooManyRequests");
+    let renewal = json!({"spec": {"holderIdentity": "n0"}});
+    node.patch(&path, "application/merge-patch+json", &renewal).await.expect(200);
+    held.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_body_size_limit_is_configurable() {
     let limit = config_map("a").to_string().len();
     let harness = Harness::with(|config| config.limits.body_bytes = limit).await;
@@ -62,7 +87,6 @@ async fn the_body_size_limit_is_configurable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeats_are_batched_only_in_large_clusters_and_never_when_late() {
-    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let harness = Harness::start().await;
     let (admin, own) = (harness.admin(), harness.node("n0"));
     admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);

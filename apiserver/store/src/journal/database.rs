@@ -17,6 +17,7 @@ use crate::cipher::Cipher;
 use crate::stamp::Micros;
 use lz4_flex::block;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::{Arc, Once};
@@ -36,8 +37,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the journal holds. It is written atomically with the records that it describes.
 ///
-/// Invariant: every change with a revision in `start.revision + 1..=last` is in a record, in a gap, or of an omitted
-/// resource.
+/// Invariant: every change with a revision in `start.revision + 1..=last` is in a record, in a gap, of an omitted
+/// resource, or before the start of its namespace.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Summary {
     pub(super) cluster_id: u64,
@@ -52,6 +53,28 @@ pub(super) struct Summary {
     pub(super) unindexed_changes: usize,
     /// The size of all records and segments.
     pub(super) bytes: u64,
+    /// The namespaces whose changes have expired ahead of the others. `""` stands for cluster-scoped objects.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) namespaces: BTreeMap<String, Expired>,
+}
+
+/// What one namespace lacks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Expired {
+    pub(super) start: Start,
+    /// The resources that had changes before the start.
+    pub(super) resources: BTreeSet<String>,
+}
+
+impl Summary {
+    /// The oldest state of a resource that is complete in a namespace, or in all of them.
+    pub(super) fn start_of(&self, resource: &str, namespace: Option<&str>) -> Start {
+        let lacking = self.namespaces.iter().filter(|(name, expired)| {
+            namespace.is_none_or(|wanted| wanted == *name) && expired.resources.contains(resource)
+        });
+        let starts = lacking.map(|(_, expired)| expired.start);
+        starts.max_by_key(|start| start.revision).unwrap_or(self.start)
+    }
 }
 
 /// Triggers sled's one-time allocation of 22 MB of unused histograms. They use no resident memory if they come from
@@ -125,6 +148,15 @@ impl Database {
     /// The size that a chunk counts for.
     pub(super) fn stored_bytes(key: &[u8], chunk: &[u8]) -> u64 {
         (key.len() + chunk.len()) as u64
+    }
+
+    /// Adds the removal of a value to a batch, and returns its stored size.
+    pub(super) fn delete(&self, batch: &mut sled::Batch, key: &[u8]) -> Result<u64> {
+        self.sled.scan_prefix(key).try_fold(0, |bytes, found| {
+            let (place, chunk) = found?;
+            batch.remove(&place);
+            Ok(bytes + Self::stored_bytes(&place, &chunk))
+        })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {

@@ -107,6 +107,31 @@ pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
     Ok(())
 }
 
+/// Removes the entries of records that no longer exist from a segment.
+pub(super) fn prune(database: &Database, summary: &mut Summary, segment: u64) -> Result<()> {
+    let mut batch = sled::Batch::default();
+    for number in 0..BUCKETS {
+        let place = key(INDEX, [segment, number.into()]);
+        let Some(bucket) = database.get(&place)? else { continue };
+        let (mut reader, mut kept, mut last) = (Reader::new(&bucket), Vec::new(), (0, false));
+        while !reader.is_empty() {
+            let (term, record) = (reader.u32()?, reader.u64()?);
+            if record != last.0 {
+                last = (record, database.first_in(HEADS, record..=record)?.is_some());
+            }
+            if last.1 {
+                kept.extend_from_slice(&term.to_le_bytes());
+                put_u64(&mut kept, record);
+            }
+        }
+        summary.bytes = summary.bytes.saturating_sub(database.delete(&mut batch, &place)?);
+        if !kept.is_empty() {
+            summary.bytes += database.put(&mut batch, &place, &kept);
+        }
+    }
+    database.commit(batch, summary)
+}
+
 /// The records of a segment that may have a term, oldest first.
 pub(super) fn records(database: &Database, segment: u64, term: u32) -> Result<Vec<u64>> {
     let bucket = database.get(&key(INDEX, [segment, (term % BUCKETS).into()]))?.unwrap_or_default();

@@ -15,6 +15,7 @@ mod reader;
 mod record;
 mod resources;
 mod secrets;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -39,6 +40,7 @@ use crate::stamp;
 use crate::view::View;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, oneshot};
@@ -48,7 +50,7 @@ use worker::{Task, Worker};
 /// This many queued bytes are written without further delay.
 const WRITE_BATCH_BYTES: usize = 4 << 20;
 /// Further queries wait, which bounds the threads and the memory of queries.
-const MAX_QUERIES: usize = 4;
+pub const MAX_JOURNAL_QUERIES: usize = 4;
 
 /// The driver's side of the journal. Dropping it writes the queue and stops the thread.
 pub(crate) struct Journal {
@@ -61,7 +63,23 @@ pub(crate) struct Journal {
 /// The side of the journal that runs queries.
 pub(crate) struct JournalHandle {
     tasks: Sender<Task>,
-    queries: Arc<Semaphore>,
+    /// For each [`Purpose`].
+    queries: [Arc<Semaphore>; 2],
+}
+
+/// Each purpose has its own permits, so that slow queries of the history do not delay lists, and the reverse.
+pub(crate) enum Purpose {
+    History,
+    ExactList,
+}
+
+/// Stops a query when its caller stops waiting.
+struct AbandonOnDrop(Arc<AtomicBool>);
+
+impl Drop for AbandonOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Journal {
@@ -92,7 +110,7 @@ impl Journal {
         let thread = std::thread::Builder::new().name("store-journal".into());
         let thread = thread.spawn(move || worker.run(&received, on_idle));
         let thread = thread.map_err(|e| StoreError::io("start thread", "store-journal", e))?;
-        let queries = Arc::new(Semaphore::new(MAX_QUERIES));
+        let queries = [(); 2].map(|()| Arc::new(Semaphore::new(MAX_JOURNAL_QUERIES)));
         let handle = is_enabled.then(|| JournalHandle { tasks: tasks.clone(), queries });
         Ok((Self { tasks, queue, thread: Some(thread) }, handle))
     }
@@ -131,13 +149,18 @@ impl Drop for Journal {
 }
 
 impl JournalHandle {
-    /// Runs a query on a blocking thread, once the journal has all changes of the view.
+    /// Runs a query on a blocking thread, once the journal has all changes of the view. If the future is dropped, the
+    /// query's next read fails.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
+        purpose: Purpose,
         view: View,
         query: impl FnOnce(&JournalReader) -> T + Send + 'static,
     ) -> Result<T> {
-        let permit = self.queries.clone().acquire_owned().await.map_err(|_| StoreError::Closed)?;
+        let permit = self.queries[purpose as usize].clone().acquire_owned().await;
+        let permit = permit.map_err(|_| StoreError::Closed)?;
+        let is_abandoned = Arc::new(AtomicBool::new(false));
+        let _guard = AbandonOnDrop(is_abandoned.clone());
         let (reply, written) = oneshot::channel();
         let tasks = self.tasks.clone();
         // The thread keeps the permit even if the caller stops waiting.
@@ -145,7 +168,7 @@ impl JournalHandle {
             let _permit = permit;
             tasks.send(Task::Read(reply)).map_err(|_| StoreError::Closed)?;
             let (database, summary) = written.blocking_recv().map_err(|_| StoreError::Closed)??;
-            Ok(query(&JournalReader::new(database, summary, view)))
+            Ok(query(&JournalReader::new(database, summary, view, is_abandoned)))
         });
         run.await.map_err(|error| JournalError::Unavailable(error.to_string()))?
     }

@@ -9,28 +9,47 @@ use super::index;
 use super::record::{Head, read_versions};
 use super::resources::{SECRETS, is_omitted};
 use super::secrets::Secret;
-use super::types::{Change, Coverage, Gap, JournalError, Result, Selector, Versions};
+use super::types::{Change, Coverage, Gap, JournalError, Result, Selector, Start, Versions};
 use crate::object::{Key, Object, Scope};
 use crate::root::Root;
 use crate::stamp::{self, MAX_CLOCK_SKEW, Micros};
 use crate::view::View;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Reads the journal up to one revision. See [`crate::Store::read_journal`].
 pub struct JournalReader {
     database: Database,
     summary: Summary,
     view: View,
-    /// The bodies that were read last, and their record.
-    bodies: RefCell<(u64, Vec<u8>)>,
+    /// The record that was read last, its bodies, and the summary after that read.
+    bodies: RefCell<(u64, Vec<u8>, Summary)>,
+    bytes_read: Cell<usize>,
+    is_abandoned: Arc<AtomicBool>,
 }
 
 impl JournalReader {
     /// The summary must include the view's revision.
-    pub(super) fn new(database: Database, summary: Summary, view: View) -> Self {
-        Self { database, summary, view, bodies: RefCell::default() }
+    pub(super) fn new(
+        database: Database,
+        summary: Summary,
+        view: View,
+        is_abandoned: Arc<AtomicBool>,
+    ) -> Self {
+        let (bodies, bytes_read) = Default::default();
+        Self { database, summary, view, bodies, bytes_read, is_abandoned }
+    }
+
+    /// The size of the JSON of all [versions](Self::versions) that were read.
+    pub fn bytes_read(&self) -> usize {
+        self.bytes_read.get()
+    }
+
+    /// The namespaces whose changes start after the [coverage](Self::coverage).
+    pub fn later_starts(&self) -> impl Iterator<Item = (&str, Start)> {
+        self.summary.namespaces.iter().map(|(name, expired)| (name.as_str(), expired.start))
     }
 
     /// The state after the newest change that this reader sees. Its Secrets have their values.
@@ -90,25 +109,47 @@ impl JournalReader {
     /// # Errors
     /// [`JournalError::BeforeStart`] if the change has expired meanwhile.
     pub fn versions(&self, change: &Change) -> Result<Versions> {
+        self.check_wanted()?;
         let (mut bodies, record) = (self.bodies.borrow_mut(), change.location.0);
         if bodies.0 != record {
-            *bodies = (record, self.read(BODIES, record)?);
+            *bodies = (record, self.read(BODIES, record)?, self.latest_summary()?);
         }
-        Ok(read_versions(&bodies.1, change)?)
+        let start = bodies.2.start_of(&change.key.resource, Some(&change.key.namespace));
+        if change.revision <= start.revision {
+            return Err(JournalError::BeforeStart(start));
+        }
+        let versions = read_versions(&bodies.1, change)?;
+        let objects = versions.before.iter().chain(&versions.after);
+        self.bytes_read.update(|bytes| bytes + objects.map(|o| o.json_len()).sum::<usize>());
+        Ok(versions)
+    }
+
+    fn check_wanted(&self) -> Result<()> {
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            Err(JournalError::Abandoned)
+        } else {
+            Ok(())
+        }
     }
 
     fn read(&self, table: u8, record: u64) -> Result<Vec<u8>> {
-        let read = self.database.get(&key(table, [record]));
+        self.check_wanted()?;
+        let place = key(table, [record]);
+        // A value that is being replaced can have chunks of both versions.
+        let read = self.database.get(&place).or_else(|_| self.database.get(&place));
         if !matches!(read, Ok(Some(_))) {
-            self.check_retained(record - 1)?;
+            let Summary { start, namespaces, .. } = self.latest_summary()?;
+            let mut starts = [start].into_iter().chain(namespaces.values().map(|n| n.start));
+            if let Some(start) = starts.find(|start| record <= start.revision) {
+                return Err(JournalError::BeforeStart(start));
+            }
         }
         read?.ok_or_else(|| damaged("a record is missing"))
     }
 
-    /// Checks that no change after a revision has expired, not even since this reader was created.
-    fn check_retained(&self, revision: u64) -> Result<()> {
-        let start = self.database.summary()?.map_or(self.summary.start, |summary| summary.start);
-        if revision < start.revision { Err(JournalError::BeforeStart(start)) } else { Ok(()) }
+    /// The summary with the changes that have expired since this reader was created.
+    fn latest_summary(&self) -> Result<Summary> {
+        Ok(self.database.summary()?.unwrap_or_else(|| self.summary.clone()))
     }
 
     /// The revision that was current at a time.
@@ -125,20 +166,25 @@ impl JournalReader {
             return Err(JournalError::Gap(*gap));
         }
         let later = key(TIMES, [time.max(0) as u64 + 1])..key(TIMES + 1, []);
-        let Some(found) = self.database.sled.range(later).keys().next() else {
-            return Ok(self.view.revision());
-        };
-        let heads = self.read(HEADS, number(&found?, 1)?)?;
-        let next = Head::all(&heads)?.into_iter().find(|head| head.time > time);
-        let next = next.ok_or_else(|| damaged("a record does not match its time"))?;
-        // Changes with a wrong date may have happened before the time.
-        if next.time > latest_plausible {
-            return Err(JournalError::Clock);
+        let mut revision = self.view.revision();
+        if let Some(found) = self.database.sled.range(later).keys().next() {
+            let record = number(&found?, 1)?;
+            let heads = self.read(HEADS, record)?;
+            let next = Head::all(&heads)?.into_iter().find(|head| head.time > time);
+            // Changes with a wrong date may have happened before the time.
+            if next.as_ref().is_some_and(|next| next.time > latest_plausible) {
+                return Err(JournalError::Clock);
+            }
+            // Without a later change, the record's last ones have expired with their namespace.
+            revision = revision.min(next.map_or(record, |next| next.revision) - 1);
         }
-        match self.database.summary()?.map(|summary| summary.start) {
-            Some(start) if time < start.time => Err(JournalError::BeforeStart(start)),
-            _ => Ok((next.revision - 1).min(self.view.revision())),
+        let Summary { start, namespaces, .. } = self.latest_summary()?;
+        if time < start.time {
+            return Err(JournalError::BeforeStart(start));
         }
+        // The revision must not count as retained in a namespace that lacks changes after the time.
+        let lacking = namespaces.values().filter(|expired| time < expired.start.time);
+        Ok(lacking.map(|expired| expired.start.revision - 1).fold(revision, u64::min))
     }
 
     /// One object at a revision, or `None` if it did not exist. A Secret has no values.
@@ -146,11 +192,12 @@ impl JournalReader {
     /// # Errors
     /// If the revision is not retained, or the object may have changed in a gap.
     pub fn object_at(&self, key: &Key, revision: u64) -> Result<Option<Arc<Object>>> {
-        self.check_readable(&key.resource, revision)?;
+        let scope = Scope::object(key);
+        self.check_readable(&scope, revision)?;
         if let Some(unchanged) = self.view.get(key).filter(|object| object.revision <= revision) {
             return Ok(Some(redacted(unchanged)));
         }
-        let selector = Selector::Scope(Scope::object(key));
+        let selector = Selector::Scope(scope.clone());
         let earlier = self.changes(&selector, ..=revision).next().transpose()?;
         let last_gap = self.summary.gaps.iter().rfind(|gap| gap.after < revision);
         if let Some(change) = earlier.filter(|c| last_gap.is_none_or(|g| g.through < c.revision)) {
@@ -161,7 +208,7 @@ impl JournalReader {
                 return Ok(Some(object));
             }
         }
-        self.check_retained(revision)?;
+        check_retained(&self.latest_summary()?, &scope, revision)?;
         self.gap_after(revision).map_or(Ok(None), |gap| Err(JournalError::Gap(gap)))
     }
 
@@ -194,7 +241,7 @@ impl JournalReader {
 
     /// The objects that existed at a revision and were changed or deleted since.
     fn replaced_since(&self, scope: &Scope, revision: u64) -> Result<Root> {
-        self.check_readable(&scope.resource, revision)?;
+        self.check_readable(scope, revision)?;
         if let Some(gap) = self.gap_after(revision) {
             return Err(JournalError::Gap(gap));
         }
@@ -204,20 +251,18 @@ impl JournalReader {
                 root.put(object);
             }
         }
-        self.check_retained(revision)?;
+        check_retained(&self.latest_summary()?, scope, revision)?;
         Ok(root)
     }
 
-    fn check_readable(&self, resource: &Arc<str>, requested: u64) -> Result<()> {
-        let current = self.view.revision();
+    fn check_readable(&self, scope: &Scope, requested: u64) -> Result<()> {
+        let (current, resource) = (self.view.revision(), &scope.resource);
         if is_omitted(resource) {
             Err(JournalError::Omitted(resource.clone()))
         } else if requested > current {
             Err(JournalError::Future { requested, current })
-        } else if requested < self.summary.start.revision {
-            Err(JournalError::BeforeStart(self.summary.start))
         } else {
-            Ok(())
+            check_retained(&self.summary, scope, requested)
         }
     }
 
@@ -226,6 +271,12 @@ impl JournalReader {
         let is_between = |gap: &&Gap| revision < gap.through && gap.after < self.view.revision();
         self.summary.gaps.iter().rfind(is_between).copied()
     }
+}
+
+/// Checks that no change of a scope after a revision has expired.
+fn check_retained(summary: &Summary, scope: &Scope, revision: u64) -> Result<()> {
+    let start = summary.start_of(&scope.resource, scope.namespace.as_deref());
+    if revision < start.revision { Err(JournalError::BeforeStart(start)) } else { Ok(()) }
 }
 
 fn redacted(object: Arc<Object>) -> Arc<Object> {

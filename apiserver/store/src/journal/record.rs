@@ -16,6 +16,7 @@ use crate::object::{Key, Object};
 use crate::stamp::Micros;
 use bytes::Bytes;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A record ends with the revision that reaches one of these limits. Larger records compress better, but a query
@@ -144,7 +145,10 @@ pub(super) struct Head<'a> {
     pub(super) revision: u64,
     pub(super) previous_revision: u64,
     pub(super) time: Micros,
-    offset: usize,
+    /// The encoded head.
+    pub(super) encoded: &'a [u8],
+    /// Where its objects start in the bodies.
+    pub(super) offset: usize,
     is_deletion: bool,
     pub(super) resource: &'a str,
     pub(super) namespace: &'a str,
@@ -166,7 +170,9 @@ impl<'a> Head<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Read<Self> {
-        Ok(Self {
+        let rest = reader.remaining();
+        let head = Self {
+            encoded: &[],
             revision: reader.u64()?,
             previous_revision: reader.u64()?,
             time: reader.u64()? as Micros,
@@ -178,7 +184,26 @@ impl<'a> Head<'a> {
             uid: reader.text()?,
             owners: reader.list(Reader::text)?,
             author: if reader.u8()? != 0 { Some(reader.skip_author()?) } else { None },
-        })
+        };
+        Ok(Self { encoded: &rest[..rest.len() - reader.remaining().len()], ..head })
+    }
+
+    /// The parts of the bodies that hold the bases which this change shares with earlier ones.
+    pub(super) fn shared_bases(&self, bodies: &[u8]) -> Read<Vec<Range<usize>>> {
+        let (mut reader, mut ranges) = (reader_at(bodies, self.offset)?, Vec::new());
+        for _ in 0..usize::from(self.previous_revision != 0) + usize::from(!self.is_deletion) {
+            let _metadata = (reader.u64()?, reader.count()?, reader.count()?, reader.header()?);
+            match reader.count()? {
+                0 => _ = reader.bytes()?,
+                offset => {
+                    let mut base = reader_at(bodies, offset)?;
+                    base.bytes()?;
+                    ranges.push(offset..bodies.len() - base.remaining().len());
+                }
+            }
+            reader.bytes()?;
+        }
+        Ok(ranges)
     }
 
     pub(super) fn into_change(self, record: u64) -> Read<Change> {
@@ -200,16 +225,19 @@ impl<'a> Head<'a> {
     }
 }
 
+fn reader_at(bodies: &[u8], offset: usize) -> Read<Reader<'_>> {
+    bodies.get(offset..).map(Reader::new).ok_or(CodecError::Short)
+}
+
 /// Decodes the objects of a change from its record's bodies.
 pub(super) fn read_versions(bodies: &[u8], change: &Change) -> Read<Versions> {
-    let at = |offset: usize| bodies.get(offset..).map(Reader::new).ok_or(CodecError::Short);
-    let mut reader = at(change.location.1)?;
+    let mut reader = reader_at(bodies, change.location.1)?;
     let mut object = |revision| {
         let (created, splice_at, len) = (reader.u64()?, reader.count()? as u32, reader.count()?);
         let header = reader.header()?;
         let base = match reader.count()? {
             0 => reader.bytes()?,
-            offset => at(offset)?.bytes()?,
+            offset => reader_at(bodies, offset)?.bytes()?,
         };
         let json = match reader.bytes()? {
             [] => Bytes::copy_from_slice(base),

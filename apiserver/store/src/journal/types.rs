@@ -102,6 +102,8 @@ pub enum GapReason {
     MaxAge,
     #[error("the history reached --history-max-size")]
     MaxSize,
+    #[error("the history reached --history-max-size, and the namespace had the largest part of it")]
+    MaxShare,
     #[error("changes arrived faster than this member could record them")]
     Overload,
     #[error("this member stopped before it recorded the changes, or kept no history then")]
@@ -140,6 +142,8 @@ pub enum JournalError {
     Damaged(String),
     #[error("failed to access the history: {0}")]
     Unavailable(String),
+    #[error("the query was abandoned")]
+    Abandoned,
     /// The store could not confirm that its state is current.
     #[error(transparent)]
     Store(#[from] StoreError),

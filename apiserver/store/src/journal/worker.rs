@@ -24,7 +24,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The journal's directory in `history/`, named after its format version. All other entries there are removed.
-const DIR: &str = "4";
+const DIR: &str = "5";
+/// Version 4 differs only in that no namespace has a later start, so its directory is renamed.
+const COMPATIBLE_DIR: &str = "4";
 /// How long a change may wait for a batch. The database is also opened this long after the start, so that it does not
 /// slow down the start.
 const WRITE_DELAY: Duration = Duration::from_secs(3);
@@ -180,10 +182,11 @@ impl Worker {
     fn open_database(&self) -> Result<Database> {
         // sled would recreate the directory of a deleted store.
         std::fs::metadata(&self.store_dir).map_err(sled::Error::Io)?;
-        Ok(Database {
-            sled: open_sled(&self.history_dir().join(DIR))?,
-            cipher: self.cipher.clone(),
-        })
+        let [dir, earlier] = [DIR, COMPATIBLE_DIR].map(|name| self.history_dir().join(name));
+        if earlier.exists() && !dir.exists() {
+            std::fs::rename(earlier, &dir).map_err(sled::Error::Io)?;
+        }
+        Ok(Database { sled: open_sled(&dir)?, cipher: self.cipher.clone() })
     }
 
     fn empty(&self, database: Database) -> Writer {

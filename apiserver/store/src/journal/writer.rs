@@ -1,9 +1,10 @@
 //! Appends changes to the journal, records its gaps, and removes what exceeds the retention.
 
-use super::database::{BODIES, Database, HEADS, INDEX, Summary, TIMES, damaged, key, number};
+use super::database::{BODIES, Database, HEADS, INDEX, Summary, TIMES, key};
 use super::index;
 use super::queue::Run;
 use super::record::{Entry, Record};
+use super::shares::{self, Stored};
 use super::types::{Gap, GapReason, Result, Start};
 use crate::stamp::Micros;
 use std::path::Path;
@@ -15,6 +16,8 @@ const MAX_GAPS: usize = 64;
 /// large as the records, and the rest is for the copy that replaces them when they exceed their share.
 const RECORDS_PERCENT: u64 = 22;
 const FILES_PERCENT: u64 = 65;
+/// The part of a full journal that is removed at a time, because each removal first samples the records.
+const TRIMMED_PERCENT: u64 = 5;
 /// Bounds the size of a batch of removals.
 const MAX_REMOVED_RECORDS: usize = 256;
 
@@ -105,22 +108,37 @@ impl Writer {
         batch
     }
 
-    /// Removes the oldest records until the journal is within its limits.
+    /// Removes changes until the journal is within its limits.
     pub(super) fn trim(&mut self, retention: Retention, now: Micros) -> Result<()> {
-        let max_age = Micros::try_from(retention.max_age.as_micros()).unwrap_or(Micros::MAX);
         let max_bytes = retention.max_bytes / 100 * RECORDS_PERCENT;
+        let step = max_bytes / 100 * TRIMMED_PERCENT;
+        self.remove_oldest(retention.max_age, u64::MAX, now)?;
+        while self.summary.bytes > max_bytes {
+            let before = self.summary.bytes;
+            let target = before.saturating_sub(step.max(1));
+            if let Some(namespace) = shares::largest(&self.database, &self.summary)? {
+                shares::expire(&self.database, &mut self.summary, &namespace, target)?;
+            }
+            self.remove_oldest(retention.max_age, target, now)?;
+            if self.summary.bytes >= before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_oldest(&mut self, max_age: Duration, max_bytes: u64, now: Micros) -> Result<()> {
+        let max_age = Micros::try_from(max_age.as_micros()).unwrap_or(Micros::MAX);
         loop {
             let (mut batch, before) = (sled::Batch::default(), self.summary.start);
-            for found in self.database.sled.scan_prefix([TIMES]).take(MAX_REMOVED_RECORDS) {
-                let (place, bytes) = found?;
-                let (time, revision) = (number(&place, 0)? as Micros, number(&place, 1)?);
+            for record in shares::records(&self.database).take(MAX_REMOVED_RECORDS) {
+                let Stored { place, time, id: revision, bytes } = record?;
                 let is_old = now - time > max_age;
                 if !is_old && self.summary.bytes <= max_bytes {
                     break;
                 }
                 let reason = if is_old { GapReason::MaxAge } else { GapReason::MaxSize };
-                let bytes = (*bytes).try_into().map_err(|_| damaged("a size is malformed"))?;
-                self.summary.bytes = self.summary.bytes.saturating_sub(u64::from_be_bytes(bytes));
+                self.summary.bytes = self.summary.bytes.saturating_sub(bytes);
                 self.summary.start = Start { revision, time, reason: Some(reason) };
                 batch.remove(place);
             }
@@ -129,6 +147,7 @@ impl Writer {
                 return Ok(());
             }
             self.summary.gaps.retain(|gap| gap.through > start);
+            self.summary.namespaces.retain(|_, expired| expired.start.revision > start);
             for table in [HEADS, BODIES, INDEX] {
                 for found in self.database.sled.range(key(table, [])..key(table, [start + 1])) {
                     let (place, chunk) = found?;
@@ -149,6 +168,7 @@ impl Summary {
     fn add_gap(&mut self, through: u64, until: Micros, reason: GapReason) {
         if self.bytes == 0 {
             self.gaps.clear();
+            self.namespaces.clear();
             self.start = Start { revision: through, time: until, reason: Some(reason) };
             return;
         }

@@ -415,7 +415,7 @@ async fn no_file_has_a_secret_in_plaintext() {
     let mut found = Vec::new();
     files_below(dir.path(), &mut found);
     let below = |part: &str| found.iter().any(|path| path.starts_with(dir.path().join(part)));
-    assert!(below("wal") && below("snap") && below("history/4"), "{found:?}");
+    assert!(below("wal") && below("snap") && below("history/5"), "{found:?}");
     for path in found {
         let bytes = std::fs::read(&path).unwrap();
         for text in [TEXT, BASE64] {

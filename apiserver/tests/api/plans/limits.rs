@@ -18,6 +18,19 @@ async fn plans_are_limited_for_each_user_and_in_total() {
     let rejected = c.post(PLANS, &json!({})).await;
     assert_eq!(rejected.headers["retry-after"], "1");
     rejected.rejected(429, "TooManyRequests");
+    Plan::of(&h.admin()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn oldest_plan_gives_way_to_a_waiting_user() {
+    let h = Harness::start().await;
+    enable(&h, &[], PlanLimits { contended_lifetime: Duration::ZERO, ..generous() });
+    let [a, b, c] = ["a", "b", "c"].map(|name| h.user(name, None));
+    let (administrators, oldest) = (Plan::of(&h.admin()).await, Plan::of(&a).await);
+    Plan::of(&b).await;
+    soon(Plan::of(&c)).await;
+    oldest.get("/version").await.rejected(410, "Gone");
+    administrators.get("/version").await.expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

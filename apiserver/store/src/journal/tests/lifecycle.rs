@@ -116,7 +116,7 @@ async fn a_journal_that_was_deleted_reports_why() {
         crate::log_end(dir, None).unwrap();
     };
     assert_eq!(reason_after(rotate).await, Some(GapReason::KeyReplaced));
-    let damage = async |dir: &Path| fs::write(dir.join("history/4/conf"), [b'x'; 64]).unwrap();
+    let damage = async |dir: &Path| fs::write(dir.join("history/5/conf"), [b'x'; 64]).unwrap();
     assert_eq!(reason_after(damage).await, Some(GapReason::Damaged));
     let disable = async |dir: &Path| {
         let config = StoreConfig { journal: Retention::DISABLED, ..StoreConfig::new(dir) };
@@ -145,4 +145,23 @@ async fn the_archive_is_converted_at_the_first_start_and_deleted() {
     let (coverage, revisions) = reopen(dir.path()).await;
     assert_eq!((coverage.start.reason, gaps(&coverage), revisions), (None, vec![], vec![3, 2, 1]));
     assert!(!history.join("3").exists());
+}
+
+#[tokio::test]
+async fn abandoned_query_stops_at_its_next_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(StoreConfig::new(dir.path())).unwrap();
+    store.propose(Command::unconditional(0, vec![put(&pod("a"), 1)])).await.unwrap();
+    let (running, is_running) = tokio::sync::oneshot::channel();
+    let (stopped, has_stopped) = tokio::sync::oneshot::channel();
+    let query = store.read_journal(|reader| {
+        running.send(()).unwrap();
+        let mut scans = std::iter::repeat_with(|| reader.changes(&Selector::All, ..).next());
+        stopped.send(scans.find_map(|first| first?.err())).unwrap();
+    });
+    tokio::select! {
+        _ = query => panic!("the query ended while its caller waited"),
+        _ = is_running => {}
+    }
+    assert!(matches!(has_stopped.await.unwrap(), Some(JournalError::Abandoned)));
 }

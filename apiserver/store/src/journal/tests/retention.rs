@@ -54,8 +54,7 @@ fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
     let (mut fixture, mut seed, mut size) = (Fixture::new(), 1, 0);
     for _ in 0..70 {
         for n in 0..10 {
-            let noise = (0..512).map(|_| format!("{:016x}", splitmix::next(&mut seed)));
-            fixture.apply(vec![put(&pod(&format!("p{n}")), noise.collect::<String>())]);
+            fixture.apply(vec![put(&pod(&format!("p{n}")), noise(&mut seed))]);
         }
         (fixture, size) = enforce(fixture, MAX_BYTES);
         assert!(size <= MAX_BYTES, "{size}");
@@ -65,8 +64,62 @@ fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
     let (mut fixture, lowered) = enforce(fixture, MAX_BYTES / 8);
     assert!(lowered <= size / 2, "from {size} to {lowered}");
     let reader = fixture.read();
-    let start = reader.coverage().start;
-    assert_eq!(start.reason, Some(GapReason::MaxSize));
+    let (_, start) = reader.later_starts().next().unwrap();
+    assert_eq!(start.reason, Some(GapReason::MaxShare));
     assert!((600..700).contains(&start.revision), "{start:?}");
     assert_eq!(reader.view_at(&Scope::all("pods"), start.revision).unwrap().resources()[0].1, 10);
+}
+
+/// 8 KiB that hardly compress.
+fn noise(seed: &mut u64) -> String {
+    (0..512).map(|_| format!("{:016x}", splitmix::next(seed))).collect()
+}
+
+#[test]
+fn flooding_namespace_expires_only_its_own_changes() {
+    let (mut fixture, mut seed) = (Fixture::new(), 1);
+    let [quiet, flood] = ["quiet", "flood"].map(|namespace| Key::new("pods", namespace, "p-1"));
+    let mut written = Vec::new();
+    for round in 0..60 {
+        // The replica in the other namespace may share its base with the quiet pod.
+        fixture.apply(vec![put(&Key::new("pods", "flood", "p-2"), round)]);
+        fixture.apply(vec![put(&quiet, round)]);
+        written.push((fixture.now, fixture.view().get(&quiet).unwrap().json()));
+        for _ in 0..1 + round % 3 * 20 {
+            fixture.apply(vec![put(&flood, noise(&mut seed))]);
+        }
+        (fixture, _) = enforce(fixture, 8 << 20);
+    }
+    let reader = fixture.read();
+    assert_eq!(reader.coverage().start.revision, 0);
+    assert_eq!(changes(&reader, &Selector::Namespace("quiet".into())).len(), 60);
+    for (time, json) in &written {
+        let revision = reader.revision_at(*time).unwrap();
+        assert_eq!(reader.object_at(&quiet, revision).unwrap().unwrap().json(), *json);
+    }
+
+    let [("flood", start)] = Vec::from_iter(reader.later_starts())[..] else { panic!() };
+    for time in (written[0].0..start.time).step_by(SECOND as usize) {
+        let revision = reader.revision_at(time).unwrap();
+        assert!(matches!(reader.object_at(&flood, revision), Err(JournalError::BeforeStart(_))));
+    }
+    assert!(reader.view_at(&Scope::all("pods"), start.revision - 1).is_err());
+    assert!(reader.view_at(&Scope::all("nodes"), 1).is_ok());
+    assert!(reader.object_at(&flood, reader.revision_at(start.time).unwrap()).unwrap().is_some());
+    let retained = changes(&reader, &Selector::Namespace("flood".into()));
+    assert!(retained.iter().all(|change| reader.versions(change).is_ok()) && retained.len() > 50);
+
+    fixture.writer.trim(Retention::default(), fixture.now * 1000).unwrap();
+    assert_eq!((fixture.writer.summary.bytes, fixture.writer.database.sled.len()), (0, 1));
+}
+
+#[test]
+fn small_namespaces_expire_together() {
+    let (mut fixture, mut seed) = (Fixture::new(), 1);
+    for n in 0..400 {
+        fixture.apply(vec![put(&Key::new("pods", &format!("n{}", n % 10), "p"), noise(&mut seed))]);
+    }
+    let reader = enforce(fixture, 8 << 20).0.read();
+    assert_eq!(reader.coverage().start.reason, Some(GapReason::MaxSize));
+    assert_eq!(reader.later_starts().count(), 0);
 }
