@@ -49,6 +49,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     }
     /// Stops the pod's embedded DNS server, if it has one.
     fn stop_dns(&self, _pod_uid: &str) {}
+    /// Whether a sandbox's IP address no longer belongs to this node, because the node has another pod CIDR.
+    fn is_foreign(&self, _ip: IpAddr) -> bool {
+        false
+    }
     /// Why the network could not be set up since the agent started.
     fn setup_error(&self) -> Option<String> {
         None

@@ -3,6 +3,7 @@
 //! This binary creates new network, PID, mount and IPC namespaces for the tests, so that they do not affect the host,
 //! can run concurrently with other runs, and leave nothing behind.
 
+mod addresses;
 mod balancers;
 mod browser;
 mod builds;
@@ -120,6 +121,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("policies", policies::TESTS),
         ("runtime", runtime::TESTS),
         ("subnets", subnets::TESTS),
+        ("addresses", addresses::TESTS),
         ("families", families::TESTS),
         ("dns", dns::TESTS),
         ("docker_pods", docker_pods::TESTS),

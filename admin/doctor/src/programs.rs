@@ -12,7 +12,11 @@ const SUBJECT: &str = "programs";
 const OCI_RUNTIME: &str = "OCI runtime";
 /// The programs whose versions are checked, with the oldest supported release.
 const MIN_VERSIONS: [(&str, Version); 3] =
-    [("containerd", (1, 6)), ("runc", (1, 0)), ("nft", (0, 9))];
+    [("containerd", (1, 6)), ("runc", (1, 0)), ("nft", (1, 0))];
+/// A rule of the kind that Services and host ports need, which nft 0.9 rejects.
+const NFT_TRIAL: &str = "table ip rkube-trial { \
+    map m { type ipv4_addr . inet_service : ipv4_addr . inet_service; }; \
+    chain c { dnat ip to ip daddr . tcp dport map @m; }; }";
 
 /// The required programs, each with its Debian package.
 fn required(setup: &Setup) -> Vec<(&'static str, &'static str)> {
@@ -65,6 +69,9 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
         judge_version(program, min, run(setup, program, &["--version"]).await)
     });
     findings.extend(futures::future::join_all(versions).await);
+    if present.iter().any(|(program, _)| *program == "nft") {
+        findings.extend(judge_nft(run(setup, "nft", &["--check", NFT_TRIAL]).await));
+    }
     if present.iter().any(|(program, _)| *program == "containerd") {
         findings.push(oci_runtime(setup).await);
     }
@@ -84,6 +91,13 @@ fn judge_version(program: &str, min: Version, output: Result<String, String>) ->
         Some((word, _)) => Finding::error(SUBJECT, format!("{program} {word} is too old"), remedy),
         None => Finding::warning(SUBJECT, format!("{program} reports no version"), remedy),
     }
+}
+
+/// Reports an nft that does not understand the trial. Errors of the kernel are left to the kernel's checks.
+fn judge_nft(trial: Result<String, String>) -> Option<Finding> {
+    let error = trial.err().filter(|error| rkube_net::command::is_beyond_nft(error))?;
+    let detail = format!("nft rejects rkube's rules: {}", error.lines().next().unwrap_or_default());
+    Some(Finding::error(SUBJECT, detail, rkube_net::command::NFT_REMEDY))
 }
 
 /// Predicts the default OCI runtime. Only the agent can try a container, because that changes the host's cgroups.
@@ -130,5 +144,15 @@ mod tests {
             let finding = judge_version("containerd", (1, 6), Ok(output.into()));
             assert_eq!(finding.severity, severity, "{output}");
         }
+    }
+
+    #[tokio::test]
+    async fn nft_must_understand_the_trial() {
+        let path = std::env::var_os("PATH").unwrap();
+        let check =
+            async |rules: &str| judge_nft(programs::run(&path, "nft", &["--check", rules]).await);
+        assert!(check(NFT_TRIAL).await.is_none());
+        assert!(judge_nft(Err("Error: datatype mismatch: expected IPv4 address".into())).is_some());
+        assert!(judge_nft(Err("Error: Operation not permitted".into())).is_none());
     }
 }

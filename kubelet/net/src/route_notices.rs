@@ -8,6 +8,8 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 pub const PROTO: u8 = 142;
 /// The bits of the netlink groups for links, IPv4 routes, IPv6 addresses and IPv6 routes.
 const GROUPS: u32 = 1 | 1 << 6 | 1 << 8 | 1 << 10;
+/// The bits of the groups for IPv4 and IPv6 addresses.
+const ADDRESS_GROUPS: u32 = 1 << 4 | 1 << 8;
 const RTM_NEWLINK: u16 = 16;
 const RTM_DELADDR: u16 = 21;
 const RTM_DELROUTE: u16 = 25;
@@ -42,6 +44,20 @@ impl RouteNotices {
                 }
             }
         }
+    }
+}
+
+/// A subscription to the changes of this machine's IP addresses.
+pub struct AddressNotices(Listener);
+
+impl AddressNotices {
+    pub fn open() -> std::io::Result<Self> {
+        Listener::open(NETLINK_ROUTE, ADDRESS_GROUPS).map(AddressNotices)
+    }
+
+    /// Waits until an address is added or removed.
+    pub async fn next(&mut self) -> std::io::Result<()> {
+        self.0.next().await.map(drop)
     }
 }
 

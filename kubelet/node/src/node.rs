@@ -7,6 +7,7 @@ use crate::files::{Membership, NodeFiles};
 use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
+use crate::own_address::{self, OwnAddress};
 use crate::renewal::Renewal;
 use crate::{clock, cluster_dns, external_runtime, join, pod_network, policies, servers, services};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -19,7 +20,7 @@ use rkube_kubelet::oci_runtime::OciRuntime;
 use rkube_kubelet::{KubeletConfig, image_archives, var_log};
 use rkube_net::{cni, devices};
 use rkube_process::{Tasks, dir, host};
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -100,7 +101,7 @@ impl Node {
         };
         let ips = match args.kubelet.node_ip {
             Some(ips) => ips,
-            None => address_towards(first)?.into(),
+            None => own_address::towards(first)?.into(),
         };
         Ok(Node { args: args.clone(), servers, name, ips, dir, files })
     }
@@ -253,7 +254,10 @@ impl Node {
     ) -> Result<()> {
         let (client, membership) = (servers.client(), &joined.membership);
         let dns = cluster_dns::new(membership);
-        let pods = Arc::new(pod_network::Pods::new(dns.clone()));
+        let pods = Arc::new(pod_network::Pods::new(
+            dns.clone(),
+            self.args.container_runtime_endpoint.is_none(),
+        ));
         let external_conf_dir =
             self.args.container_runtime_endpoint.as_ref().map(|_| cni::DEFAULT_CONF_DIR.into());
         let network = NodeNetwork {
@@ -309,9 +313,17 @@ impl Node {
                 Renewal { servers: &servers, files: &self.files, addresses }.keep().await;
             tracing::error!("failed to keep this node's certificate renewed: {error:#}");
         };
+        let follow_address = || async {
+            let server = self.servers.first().filter(|_| self.args.kubelet.node_ip.is_none());
+            let (client, server) = (client.clone(), server.map(String::as_str));
+            let Err(error) =
+                OwnAddress { client, node: &self.name, ips: joined.ips, server }.follow().await;
+            tracing::error!(%error, "failed to watch this machine's addresses");
+        };
         let others = async {
             tokio::join!(
                 tasks.supervise("api-servers", follow_servers),
+                tasks.supervise("address", follow_address),
                 tasks.supervise("certificate", keep_certificate),
                 tasks.supervise("clock", || async {
                     match clock::watch(&servers, &self.name).await {}
@@ -361,21 +373,4 @@ impl Node {
             ..self.args.kubelet.clone()
         }
     }
-}
-
-/// This machine's source address on the route to a server.
-fn address_towards(server: &str) -> Result<IpAddr> {
-    let uri: http::Uri =
-        server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} has no host"))?;
-    let port = uri.port_u16().unwrap_or(443);
-    let addresses = (host.trim_matches(['[', ']']), port)
-        .to_socket_addrs()
-        .with_context(|| format!("failed to resolve {host}"))?;
-    let mut targets: Vec<SocketAddr> = addresses.collect();
-    targets.sort_by_key(SocketAddr::is_ipv6);
-    let own = targets.into_iter().find_map(|target| host::address_towards(target).ok());
-    let own = own.with_context(|| format!("this machine has no route to {host}"))?;
-    // A node on the same machine as its server uses the machine's externally reachable address.
-    Ok(if own.is_loopback() { host::address() } else { own })
 }

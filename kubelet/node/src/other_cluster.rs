@@ -3,9 +3,8 @@
 //! cluster if it has a token for it.
 
 use crate::files::Membership;
+use crate::restart::restart;
 use crate::token::{Authority, Token};
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 /// Compares the servers' CA with the node's own.
 pub struct OtherCluster<'a> {
@@ -41,7 +40,9 @@ impl<'a> OtherCluster<'a> {
             match self.classify(&claimed.hash) {
                 CaStatus::Known => {}
                 CaStatus::New => self.report(server, claimed.hash),
-                CaStatus::MatchesToken => restart(),
+                CaStatus::MatchesToken => restart(
+                    "the server's CA matches this node's token, so the node joins that cluster",
+                ),
             }
         }
     }
@@ -63,15 +64,6 @@ impl<'a> OtherCluster<'a> {
         );
         self.reported = claimed;
     }
-}
-
-/// Re-executes the agent, which then joins during startup. Containers are not affected.
-fn restart() {
-    tracing::warn!("the server's CA matches this node's token; restarting to join that cluster");
-    let program = std::env::current_exe();
-    let error =
-        program.map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
-    tracing::error!("failed to restart the agent: {error:?}");
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! packet.
 
 use async_trait::async_trait;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
@@ -34,6 +35,15 @@ pub struct Pods {
     enforced: watch::Sender<Enforced>,
     /// Why the network could not be set up since the agent started.
     pub setup_error: Mutex<Option<String>>,
+    ranges: Mutex<Ranges>,
+}
+
+/// The node's pod CIDRs.
+struct Ranges {
+    current: Option<Dual<IpNet>>,
+    /// Whether all pods should have addresses from them. An external runtime may use another CNI configuration, so that
+    /// is assumed for it only once they have changed.
+    are_binding: bool,
 }
 
 /// A pod's embedded DNS server, which stops when this is dropped.
@@ -59,7 +69,7 @@ struct Enforced {
 }
 
 impl Pods {
-    pub fn new(dns: ClusterDns) -> Self {
+    pub fn new(dns: ClusterDns, is_runtime_managed: bool) -> Self {
         Pods {
             dns,
             dns_servers: Mutex::default(),
@@ -68,7 +78,14 @@ impl Pods {
             changed: Notify::new(),
             enforced: watch::Sender::default(),
             setup_error: Mutex::default(),
+            ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
         }
+    }
+
+    /// Records the pod CIDRs for which the node is set up.
+    pub fn set_ranges(&self, new: Dual<IpNet>) {
+        let mut ranges = self.ranges.lock();
+        ranges.are_binding |= ranges.current.replace(new).is_some_and(|old| old != new);
     }
 
     /// Subscribes to the host ports of all pods.
@@ -160,6 +177,11 @@ impl PodNetwork for Pods {
 
     fn stop_dns(&self, pod_uid: &str) {
         self.dns_servers.lock().remove(pod_uid);
+    }
+
+    fn is_foreign(&self, ip: IpAddr) -> bool {
+        let Ranges { current, are_binding } = *self.ranges.lock();
+        are_binding && current.is_some_and(|own| own.iter().all(|range| !range.contains(&ip)))
     }
 
     fn setup_error(&self) -> Option<String> {

@@ -12,9 +12,13 @@ use rkube_client::Endpoints;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::{Duration, Instant};
 
 /// Selects the EndpointSlices of the `kubernetes` Service.
 const KUBERNETES_SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
+/// How long the servers are unreachable before the log has the remedy, and how often it is repeated.
+const ADVICE_DELAY: Duration = Duration::from_secs(20);
+const ADVICE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Creates a client that fails over between the control plane members. The servers in `given` are tried first.
 pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Result<Endpoints> {
@@ -39,8 +43,19 @@ pub async fn follow(
     let api = Api::<EndpointSlice>::namespaced(endpoints.client(), "default");
     let mut slices = ListWatch::new(api).labels(KUBERNETES_SELECTOR);
     let mut known = Known::default();
+    let mut advice_due = None;
     loop {
         let event = slices.next().await;
+        if !matches!(event, Event::Failed(_)) {
+            advice_due = None;
+        } else if *advice_due.get_or_insert(Instant::now() + ADVICE_DELAY) <= Instant::now() {
+            advice_due = Some(Instant::now() + ADVICE_INTERVAL);
+            tracing::error!(
+                "failed to reach any server ({}). If the server's address has changed, restart this agent \
+                 with --server https://NEW_ADDRESS:PORT; it needs no token. Until then this node's pods keep running",
+                endpoints.urls().join(", ")
+            );
+        }
         if let Event::Failed(error) = &event {
             let error = rkube_client::chain(error);
             tracing::warn!(error, "failed to watch the API server endpoints");
@@ -107,7 +122,6 @@ mod tests {
     use serde_json::json;
     use std::net::IpAddr;
     use std::sync::Arc;
-    use std::time::Duration;
     use tokio::net::TcpListener;
     use tokio_util::sync::CancellationToken;
 

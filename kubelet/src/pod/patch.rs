@@ -8,7 +8,7 @@ const REMOVABLE_FIELDS: [&str; 6] =
     ["reason", "message", "podIP", "podIPs", "initContainerStatuses", "ephemeralContainerStatuses"];
 
 /// The strategic merge patch from the stored status to `status`. Conditions merge by type, so other writers' conditions
-/// are kept. `podIPs` would merge too and is replaced instead.
+/// are kept. The lists of addresses would merge too and are replaced instead.
 pub fn status_patch(
     uid: &str,
     before: Option<&PodStatus>,
@@ -17,11 +17,13 @@ pub fn status_patch(
     let mut value = serde_json::to_value(status).unwrap_or_default();
     let old = before.and_then(|b| serde_json::to_value(b).ok()).unwrap_or_default();
     if let (Some(new), Some(old)) = (value.as_object_mut(), old.as_object()) {
-        let changed = old.get("podIPs").is_some() && old.get("podIPs") != new.get("podIPs");
-        if let Some(list) =
-            new.get_mut("podIPs").and_then(|ips| ips.as_array_mut()).filter(|_| changed)
-        {
-            list.push(json!({"$patch": "replace"}));
+        for field in ["podIPs", "hostIPs"] {
+            let changed = old.get(field).is_some() && old.get(field) != new.get(field);
+            if let Some(list) =
+                new.get_mut(field).and_then(|ips| ips.as_array_mut()).filter(|_| changed)
+            {
+                list.push(json!({"$patch": "replace"}));
+            }
         }
         let types = |status: &PodStatus| -> Vec<String> {
             status.conditions.iter().flatten().map(|c| c.type_.clone()).collect()
@@ -78,5 +80,12 @@ mod tests {
         assert_eq!(conditions[1], json!({"$patch": "delete", "type": "PodResizePending"}));
         let same = status_patch("u", Some(&after), &after);
         assert_eq!(same["status"]["podIPs"], json!([{"ip": "2.2.2.2"}]));
+    }
+
+    #[test]
+    fn host_ips_are_replaced() {
+        let on = |ip| serde_json::from_value(json!({"hostIPs": [{"ip": ip}]})).unwrap();
+        let patch = status_patch("u", Some(&on("1.1.1.1")), &on("2.2.2.2"));
+        assert_eq!(patch["status"]["hostIPs"], json!([{"ip": "2.2.2.2"}, {"$patch": "replace"}]));
     }
 }

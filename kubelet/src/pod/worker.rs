@@ -253,6 +253,7 @@ impl Worker {
     fn step(&mut self) -> Option<Duration> {
         let now = Timestamp::now();
         self.check_deadline(now);
+        self.check_addresses();
         self.allocate();
         if self.state.ending.is_some() {
             self.terminating.cancel();
@@ -300,6 +301,23 @@ impl Worker {
         match allocations.resize(&resize::with(&state.pod, &state.desired), capacity) {
             Ok(()) => state.allocate(),
             Err(pending) => state.resize_pending = Some(pending),
+        }
+    }
+
+    /// Treats a sandbox as dead if no traffic reaches its addresses, so that it is replaced.
+    fn check_addresses(&mut self) {
+        let has_own_network =
+            self.state.pod.spec.as_ref().is_some_and(|s| s.host_network != Some(true));
+        let Some(sandbox) = self.state.sandbox.as_mut().filter(|s| s.ready && has_own_network)
+        else {
+            return;
+        };
+        let mut ips = sandbox.ips.iter().filter_map(|ip| ip.parse().ok());
+        if let Some(ip) = ips.find(|ip| self.context.network.is_foreign(*ip)) {
+            sandbox.ready = false;
+            let message = format!("The pod's address {ip} is outside its node's new pod CIDR");
+            let recorder = &self.context.recorder;
+            recorder.pod(&self.state.pod, None, EventType::Warning, "SandboxChanged", message);
         }
     }
 

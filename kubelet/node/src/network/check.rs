@@ -36,7 +36,10 @@ pub async fn check(
 ) {
     let mut has_reported = None;
     loop {
-        let known = paths.wait_for(|paths| !paths.all.is_empty()).await.map(|known| known.clone());
+        // Once the unreachable nodes are gone or down, the condition is cleared.
+        let has_work =
+            |paths: &Paths| !paths.all.is_empty() || has_reported.unwrap_or(paths.are_blocked);
+        let known = paths.wait_for(has_work).await.map(|known| known.clone());
         let Ok(Paths { all, are_blocked, encryption_error: tunnel_error }) = known else { return };
         // Prefer what this node last reported, which the watch may not have delivered yet.
         let is_reported = has_reported.unwrap_or(are_blocked);

@@ -2,7 +2,7 @@
 //! the nftables rules; the other nodes' pod CIDRs determine the routes.
 
 mod check;
-mod node_status;
+pub mod node_status;
 
 pub use check::check;
 
@@ -19,7 +19,7 @@ use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::routes::{Routes, WireguardEnd, wireguard};
 use rkube_net::services::NodeInfo;
-use rkube_net::{Links, Local, Mode, Peer, Transport, cni, forwarding, links, nft};
+use rkube_net::{Links, Local, Mode, Peer, Transport, cni, command, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -217,6 +217,7 @@ impl NodeNetwork {
         if state.configured != wanted {
             self.set_up(local.pod_cidrs, mtu).await?;
             state.configured = wanted;
+            self.pods.set_ranges(local.pod_cidrs);
             self.own_range
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
         }
@@ -259,7 +260,7 @@ impl NodeNetwork {
         forwarding::enable(pod_cidrs.families())?;
         let rules: String =
             pod_cidrs.zip(self.cluster_cidr).map(|(own, all)| nft::base_rules(own, all)).collect();
-        rkube_net::command::nft(&rules).await?;
+        command::nft(&rules).await?;
         self.pods.restore_ports().await?;
         let list = cni::conflist(&self.name, pod_cidrs, mtu, &self.ipam_dir);
         self.conf_dirs
@@ -288,10 +289,13 @@ impl NodeNetwork {
 /// Formats an error without the failed script, which is too long for a node condition.
 fn summary(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
-        Some(rkube_net::NetError::Failed { tool, message, .. }) => format!(
-            "{tool} failed: {}; check that the modules of the running kernel are installed",
-            message.lines().next().unwrap_or_default()
-        ),
+        Some(rkube_net::NetError::Failed { tool, message, .. }) => {
+            let remedy = match *tool == "nft" && command::is_beyond_nft(message) {
+                true => command::NFT_REMEDY,
+                false => "check that the modules of the running kernel are installed",
+            };
+            format!("{tool} failed: {}; {remedy}", message.lines().next().unwrap_or_default())
+        }
         _ => rkube_client::chain(&**error),
     }
 }

@@ -6,7 +6,7 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
 /// CIDR; agents of earlier versions have none.
@@ -47,7 +47,7 @@ pub fn are_blocked(node: &Node) -> bool {
     has_condition(node, BLOCKED_CONDITION)
 }
 
-fn has_condition(node: &Node, kind: &str) -> bool {
+pub fn has_condition(node: &Node, kind: &str) -> bool {
     let status = node.status.as_ref();
     let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == kind && condition.status == "True")
@@ -91,19 +91,24 @@ async fn set_mode(client: &Client, node: &str, word: &str) -> kube::Result<()> {
 
 /// Sets the `PodNetworkBlocked` condition with the reason, or clears it if `why` is `None`.
 pub async fn set_blocked(client: &Client, node: &str, why: Option<&str>) -> kube::Result<()> {
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let (status, reason, message) = match why {
         Some(why) => ("True", "NoAnswer", why),
         None => ("False", "Answers", "pods of other nodes can be reached"),
     };
-    let condition = json!({"type": BLOCKED_CONDITION, "status": status, "reason": reason, "message": message,
-        "lastTransitionTime": now, "lastHeartbeatTime": now});
-    patch(client, node, json!({"status": {"conditions": [condition]}})).await
+    set_condition(client, node, [BLOCKED_CONDITION, status, reason, message]).await
 }
 
-async fn patch(client: &Client, node: &str, patch: Value) -> kube::Result<()> {
-    let nodes = Api::<Node>::all(client.clone());
-    nodes.patch_status(node, &PatchParams::default(), &Patch::Strategic(patch)).await.map(drop)
+/// Sets a condition from its type, status, reason and message.
+pub async fn set_condition(client: &Client, node: &str, condition: [&str; 4]) -> kube::Result<()> {
+    let [kind, status, reason, message] = condition;
+    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let condition = json!({"type": kind, "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": now, "lastHeartbeatTime": now});
+    let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
+    Api::<Node>::all(client.clone())
+        .patch_status(node, &PatchParams::default(), &patch)
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]
