@@ -49,6 +49,8 @@ pub const NO_SOURCES: [&str; 9] = [
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner, which uses directories on the nodes.
 pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
+/// On a claim, the nodes from which a directory was requested, latest first; on a volume, the node that has it.
+pub const LOCAL_NODE: &str = "local.rkube.io/node";
 /// On a node: the bytes that the built-in provisioner can still allocate to claims.
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 

@@ -3,7 +3,6 @@
 use crate::command::{Command, Prepared};
 use crate::console::Console;
 use crate::diff;
-use crate::secret::without_annotation_values;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
 use rkube_kubectl::cmd::plan::render::{self, Section};
@@ -11,8 +10,8 @@ use rkube_kubectl::cmd::{self, plan};
 use rkube_kubectl::context::Context;
 use rkube_kubectl::error::Result;
 use rkube_kubectl::simulation;
-use rkube_report::diff::escape;
 use rkube_report::plan::{Action, Change, Report};
+use rkube_report::terminal::escape;
 
 /// Further changes are only counted.
 const MAX_CHANGES_BYTES: usize = 100_000;
@@ -93,11 +92,7 @@ fn change(change: &Change, namespace: &str) -> Markup {
                 (ui::badge(tone, render::verb(change.action))) " "
                 code { (escape(&render::name(&change.object, namespace))) }
             }
-            @if change.object.group.is_empty() && change.object.kind == "Secret" {
-                (diff::fields(&without_annotation_values(&change.diff)))
-            } @else {
-                (diff::fields(&change.diff))
-            }
+            (diff::fields(&change.diff))
             @if change.diff_hidden { p.muted { "You may not read its fields." } }
         }
     }

@@ -1,7 +1,7 @@
 //! The fields of a Secret that no view sends to the browser until the user requests them.
 
 use rkube_api::meta;
-use rkube_report::diff::{Diff, HIDDEN};
+use rkube_report::diff::HIDDEN;
 use serde_json::Value;
 
 /// The maps of a Secret whose values are masked. Some tools copy the whole object into an annotation.
@@ -33,18 +33,4 @@ pub fn map_masked(object: &Value, replace: impl Fn(&[&str], &Value) -> Value) ->
 /// Copies an object, with a placeholder for each masked field.
 pub fn masked(object: &Value) -> Value {
     map_masked(object, |_, _| HIDDEN.into())
-}
-
-/// For a Secret, whose data a [`Diff`] already hides. Some tools copy the whole object into an annotation.
-pub fn without_annotation_values(diff: &Diff) -> Diff {
-    let mut diff = diff.clone();
-    for field in
-        diff.fields.iter_mut().filter(|field| field.path.starts_with("metadata.annotations"))
-    {
-        let has_lines = !std::mem::take(&mut field.lines).is_empty();
-        for value in [&mut field.old, &mut field.new] {
-            *value = (has_lines || value.is_some()).then(|| HIDDEN.into());
-        }
-    }
-    diff
 }

@@ -11,13 +11,21 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 /// The size limit for one entry's headers, including its long name. The tar crate buffers them in memory.
 const MAX_HEADER_BYTES: u64 = 128 << 10;
 
-/// Packs a file or directory under `name`, and follows symbolic links. Modes are kept, owners and
-/// times are not.
-pub fn pack(path: &Path, name: &str, out: impl Write) -> io::Result<()> {
+/// Packs a file or directory under `name`. Modes are kept, owners and times are not. Symbolic links below `path` are
+/// packed as links, and `warn` is called for each special file that is skipped.
+pub fn pack(
+    path: &Path,
+    name: &str,
+    out: impl Write,
+    mut warn: impl FnMut(String),
+) -> io::Result<()> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_dir() && !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file or a directory"));
+    }
     let mut archive = Builder::new(out);
-    let mut stack = vec![(path.to_owned(), name.to_owned())];
-    while let Some((path, name)) = stack.pop() {
-        let metadata = fs::metadata(&path)?;
+    let mut stack = vec![(path.to_owned(), name.to_owned(), metadata)];
+    while let Some((path, name, metadata)) = stack.pop() {
         let mut header = Header::new_gnu();
         header.set_mode(platform::mode(&metadata));
         header.set_uid(0);
@@ -28,8 +36,19 @@ pub fn pack(path: &Path, name: &str, out: impl Write) -> io::Result<()> {
             archive.append_data(&mut header, format!("{name}/"), io::empty())?;
             for entry in fs::read_dir(&path)? {
                 let entry = entry?;
-                stack.push((entry.path(), format!("{name}/{}", entry.file_name().display())));
+                let name = format!("{name}/{}", entry.file_name().display());
+                stack.push((entry.path(), name, entry.metadata()?));
             }
+            continue;
+        }
+        if metadata.is_symlink() {
+            header.set_entry_type(EntryType::Symlink);
+            header.set_size(0);
+            archive.append_link(&mut header, name, fs::read_link(&path)?)?;
+            continue;
+        }
+        if !metadata.is_file() {
+            warn(format!("skipping {path:?}: it is a FIFO, a socket or a device"));
             continue;
         }
         header.set_entry_type(EntryType::Regular);
@@ -160,7 +179,7 @@ mod tests {
         fs::write(from.path().join(&name), &content).unwrap();
         fs::set_permissions(from.path().join(&name), Permissions::from_mode(0o640)).unwrap();
         let mut archive = Vec::new();
-        pack(from.path(), "top", &mut archive).unwrap();
+        pack(from.path(), "top", &mut archive, drop).unwrap();
         let count = unpack(archive.as_slice(), "top", to.path(), |warning| panic!("{warning}"));
         assert_eq!(count.unwrap(), 3);
         let copy = to.path().join(&name);
@@ -204,5 +223,26 @@ mod tests {
         header.set_cksum();
         let endless = error_of(&mut header.as_bytes().chain(io::repeat(b'n').take(1 << 24)));
         assert!(endless.to_string().contains("exceeds"), "{endless}");
+    }
+
+    #[test]
+    fn links_are_packed_as_links_and_special_files_are_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (fifo, mut archive, mut warnings) = (dir.path().join("fifo"), Vec::new(), 0);
+        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        for (name, target) in [("outside", "/etc/passwd"), ("dangling", "missing"), ("cycle", ".")]
+        {
+            std::os::unix::fs::symlink(target, dir.path().join(name)).unwrap();
+        }
+        pack(dir.path(), "top", &mut archive, |_| warnings += 1).unwrap();
+        let mut archive = Archive::new(archive.as_slice());
+        let target = |entry: io::Result<Entry<_>>| {
+            Some(entry.ok()?.link_name().ok()??.display().to_string())
+        };
+        let mut targets = Vec::from_iter(archive.entries().unwrap().map(target));
+        targets.sort();
+        assert_eq!(targets[1..], [".", "/etc/passwd", "missing"].map(|name| Some(name.into())));
+        assert_eq!(warnings, 1);
+        assert!(pack(&fifo, "top", io::sink(), drop).is_err());
     }
 }

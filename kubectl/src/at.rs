@@ -26,15 +26,8 @@ impl FromStr for Time {
     }
 }
 
-/// Parses a Go duration, which may start with a number of days.
 fn parse_age(text: &str) -> Option<SignedDuration> {
-    let (days, rest) = match text.split_once('d') {
-        Some((days, "")) => (days.parse::<u16>().ok()?, "0"),
-        Some((days, rest)) => (days.parse().ok()?, rest),
-        None => (0, text),
-    };
-    let rest = SignedDuration::try_from(crate::duration::parse(rest)?).ok()?;
-    SignedDuration::from_hours(24 * i64::from(days)).checked_add(rest)
+    rkube_api::duration::parse_with_days(text)?.try_into().ok()
 }
 
 impl Time {
@@ -105,6 +98,7 @@ mod tests {
         let resolved = |text: &str| Some(text.parse::<Time>().ok()?.resolve(now).to_string());
         assert_eq!(resolved("10m").unwrap(), "2026-01-10T11:50:00Z");
         assert_eq!(resolved("2d").unwrap(), "2026-01-08T12:00:00Z");
+        assert_eq!(resolved("1.5d"), resolved("1d12h"));
         assert_eq!(resolved("1d12h").unwrap(), "2026-01-09T00:00:00Z");
         assert_eq!(resolved("2026-01-02T15:04:05+01:00").unwrap(), "2026-01-02T14:04:05Z");
         for invalid in ["", "10", "-5m", "d", "yesterday", "2026-01-02", "2026-01-02T15:04:05"] {

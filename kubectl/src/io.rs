@@ -1,6 +1,10 @@
 //! The standard streams of a command, which tests can replace with in-memory buffers.
+//!
+//! Any text may come from another user of the cluster, so control characters are escaped here. Only the methods whose
+//! names end in `_raw` print verbatim.
 
 use rkube_api::text;
+use rkube_report::terminal::{escape, escape_lines};
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, IsTerminal, Read, Write};
@@ -90,8 +94,13 @@ impl Io {
         Io { out: sink(io::sink()), ..self.clone() }
     }
 
-    /// Prints to stdout verbatim. A broken pipe ends the process silently.
-    pub fn print(&self, text: impl AsRef<[u8]>) {
+    /// Prints text to stdout.
+    pub fn print(&self, text: impl AsRef<str>) {
+        self.print_raw(escape_lines(text.as_ref()));
+    }
+
+    /// Prints a container's output, or data in a format that the user chose. A broken pipe ends the process silently.
+    pub fn print_raw(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();
         write_or_exit(&self.out, text.as_ref());
     }
@@ -113,8 +122,8 @@ impl Io {
         }
         let width =
             crate::platform::terminal_size().map_or(80, |(columns, _)| usize::from(columns));
-        let line: String =
-            text.lines().next().unwrap_or("").chars().take(width.saturating_sub(1)).collect();
+        let line = escape(text.lines().next().unwrap_or(""));
+        let line: String = line.chars().take(width.saturating_sub(1)).collect();
         self.replace_progress(1, &line);
     }
 
@@ -123,10 +132,12 @@ impl Io {
         self.err_is_terminal && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
     }
 
-    /// Like [`Self::waiting`], with as many lines as fit on the terminal. They must have no control characters.
+    /// Like [`Self::waiting`], with as many lines as fit on the terminal.
     pub fn waiting_lines<'a>(&self, lines: impl Iterator<Item = &'a str>) {
         let (columns, rows) = crate::platform::terminal_size().unwrap_or((80, 24));
-        let cut = |line: &str| line.chars().take(usize::from(columns).saturating_sub(1)).collect();
+        let cut = |line: &str| {
+            escape(line).chars().take(usize::from(columns).saturating_sub(1)).collect()
+        };
         let lines: Vec<String> = lines.take(usize::from(rows).saturating_sub(1)).map(cut).collect();
         if lines.is_empty() || !self.can_redraw() {
             return self.done_waiting();
@@ -164,8 +175,13 @@ impl Io {
         self.warnings.load(Ordering::Relaxed)
     }
 
-    /// Prints to stderr verbatim.
-    pub fn print_err(&self, text: impl AsRef<[u8]>) {
+    /// Prints text to stderr.
+    pub fn print_err(&self, text: impl AsRef<str>) {
+        self.print_err_raw(escape_lines(text.as_ref()));
+    }
+
+    /// Prints the stderr of a container or of another program.
+    pub fn print_err_raw(&self, text: impl AsRef<[u8]>) {
         self.done_waiting();
         // A failed write to stderr cannot be reported.
         let _ = lock(&self.err).write_all(text.as_ref());
@@ -236,5 +252,15 @@ mod tests {
             (out.text().as_str(), err.text().as_str()),
             ("done\n", "\r\u{1b}[2Kfor something\r\u{1b}[2K")
         );
+    }
+
+    #[test]
+    fn only_raw_output_has_control_characters() {
+        let (io, out, err) = Io::memory("");
+        io.line("a\tb\u{1b}[2J");
+        io.print_raw("\u{1b}[0m");
+        io.warn("\rc");
+        assert_eq!(out.text(), "a\tb\\u{1b}[2J\n\u{1b}[0m");
+        assert_eq!(err.text(), "Warning: \\rc\n");
     }
 }

@@ -85,8 +85,8 @@ pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Res
         });
     }
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
-    let out = copy_out(stdout, |bytes| ctx.io.print(bytes));
-    let err = copy_out(stderr, |bytes| ctx.io.print_err(bytes));
+    let out = copy_out(stdout, |bytes| ctx.io.print_raw(bytes));
+    let err = copy_out(stderr, |bytes| ctx.io.print_err_raw(bytes));
     let ((), (), status) = tokio::join!(out, err, process.status());
     drop(raw);
     outcome(ctx, &status, streams.quiet)

@@ -4,6 +4,7 @@
 //! [`components`] there. A [`simulation`] alternates between letting them come to rest and one step of the simulated
 //! [`nodes`]. The [`report`] is a function of the copy's log of changes.
 
+mod admission;
 mod components;
 mod disks;
 mod link;

@@ -1,18 +1,22 @@
 //! Simulated kubelets on the cluster's existing nodes.
 //!
 //! They act only when they are called, and only on nodes that are ready. A pod that is bound in the real cluster keeps
-//! its state, since the reason why it has not started is unknown, unless it lacks a ConfigMap or a Secret.
+//! its state, since the reason why it is not ready is unknown, unless it lacks a ConfigMap or a Secret or has only just
+//! been started.
 
 use crate::object::{self, PODS, is_node_ready, items, text, version_in};
-use crate::{pod, references};
+use crate::{admission, pod, references};
 use http::{Method, Request};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::client::Body;
 use rkube_apiserver::Identity;
 use rkube_apiserver::plans::{Fork, Key, Object, Scope, View};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use tower::ServiceExt;
+
+/// A younger pod that shows no failure is assumed to become ready, like a new one.
+const STARTUP_DURATION: SignedDuration = SignedDuration::from_mins(1);
 
 /// What the nodes do in one step.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,16 +31,22 @@ pub struct Nodes {
     fork: Fork,
     /// The number of the copy's changes that have been read.
     seen: usize,
-    /// The bound pods that are pending or terminating.
+    /// The bound pods that are pending, starting or terminating.
     waiting: BTreeSet<Key>,
+    /// The pods that are on their way to readiness in the real cluster.
+    starting: BTreeSet<Key>,
 }
 
 impl Nodes {
     pub fn new(fork: Fork) -> Self {
         let scope = Scope::all(PODS);
-        let pods = fork.base().range(&scope, None).filter(|pod| is_waiting(pod));
-        let waiting = pods.map(|pod| pod.key.clone()).collect();
-        Nodes { fork, seen: 0, waiting }
+        let (mut waiting, mut starting, now) = (BTreeSet::new(), BTreeSet::new(), Timestamp::now());
+        for pod in fork.base().range(&scope, None) {
+            let is_starting = is_starting(&pod, now);
+            starting.extend(is_starting.then(|| pod.key.clone()));
+            waiting.extend((is_starting || is_waiting(&pod)).then(|| pod.key.clone()));
+        }
+        Nodes { fork, seen: 0, waiting, starting }
     }
 
     /// Performs a step on all nodes, and returns whether it changed a pod.
@@ -46,7 +56,9 @@ impl Nodes {
         let keys = changes.iter().map(|change| &change.object().key);
         self.waiting.extend(keys.filter(|key| *key.resource == *PODS).cloned());
         let view = self.fork.view();
-        self.waiting.retain(|key| view.get(key).is_some_and(|pod| is_waiting(&pod)));
+        self.waiting.retain(|key| {
+            view.get(key).is_some_and(|pod| is_waiting(&pod) || self.starting.contains(key))
+        });
 
         let mut ready = HashMap::new();
         let mut changed = false;
@@ -64,6 +76,9 @@ impl Nodes {
             let is_written =
                 self.fork.view().get(&pod.key).is_none_or(|now| now.revision != pod.revision);
             changed |= done.is_ok() && is_written;
+        }
+        if step != Step::Terminate {
+            self.starting.clear();
         }
         changed
     }
@@ -88,8 +103,13 @@ impl Nodes {
     async fn start(&self, pod: &Object, view: &View, now: Timestamp) -> Result<(), String> {
         let (base, value) = (self.fork.base(), object::json(pod));
         let real = version_in(base, pod).filter(|real| pod::node(real).is_some());
-        let keeps_state = real.is_some() && references::missing(&value, base).is_none();
-        if keeps_state || references::missing(&value, view).is_some() {
+        let keeps_state = real.is_some()
+            && !self.starting.contains(&pod.key)
+            && references::missing(&value, base).is_none();
+        if keeps_state
+            || references::missing(&value, view).is_some()
+            || admission::rejection(pod, &value, &self.fork.view()).is_some()
+        {
             return Ok(());
         }
         send(&self.fork, Method::PATCH, &format!("{}/status", path(pod)), &started(&value, now))
@@ -99,6 +119,29 @@ impl Nodes {
 
 fn is_waiting(pod: &Object) -> bool {
     pod::node(pod).is_some() && (pod.header.terminating || pod::is_pending(pod))
+}
+
+/// Whether a young pod is not ready yet, and none of its containers has failed.
+fn is_starting(pod: &Object, now: Timestamp) -> bool {
+    // Most pods are ready, and need not be decoded.
+    let is_unready = || String::from_utf8_lossy(&pod.json()).contains(r#""ready":false"#);
+    if pod::node(pod).is_none() || !pod::is_active(pod) || !(pod::is_pending(pod) || is_unready()) {
+        return false;
+    }
+    let pod = object::json(pod);
+    let created = text(&pod["metadata"]["creationTimestamp"]).parse().unwrap_or(Timestamp::MIN);
+    let statuses =
+        ["initContainerStatuses", "containerStatuses"].map(|field| items(&pod["status"][field]));
+    let is_healthy = |status: &Value| {
+        let state = &status["state"];
+        status["restartCount"] == 0
+            && state["terminated"]["exitCode"].as_i64().unwrap_or(0) == 0
+            && matches!(
+                text(&state["waiting"]["reason"]),
+                "" | "ContainerCreating" | "PodInitializing"
+            )
+    };
+    now.duration_since(created) < STARTUP_DURATION && statuses.into_iter().flatten().all(is_healthy)
 }
 
 fn path(pod: &Object) -> String {

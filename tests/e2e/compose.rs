@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Copies `manifests/guestbook` into a temporary directory, where a test may edit it.
-pub fn copy_of_guestbook() -> tempfile::TempDir {
+fn copy_of_guestbook() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     run("cp", &["-r", &format!("{ROOT}/manifests/guestbook"), &dir.path().to_string_lossy()]).ok();
     dir

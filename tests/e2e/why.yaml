@@ -50,6 +50,13 @@
     curl -sk -H "Authorization: Bearer $token" "$server/api/v1/namespaces/why-rbac/configmaps"
   expect: {code: AccessDenied, cause: list configmaps, remedy: create role}
   fix: 0
+- name: service-link
+  service: {}
+  container: {command: [sh, -c, 'exec httpd -f -p "${APP_PORT:-8080}"']}
+  # A pod that started before its node knew the Service lacks the variable.
+  then: until k logs deploy/app 2>&1 | grep tcp://; do k delete pods --all; sleep 3; done
+  expect: {code: ServiceLinkConflict, cause: APP_PORT, remedy: enableServiceLinks}
+  fix: 0
 - name: key
   container: {env: [{name: GREETING, valueFrom: {configMapKeyRef: {name: settings, key: greting}}}]}
   objects: [{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {greeting: Hello}}]
@@ -333,8 +340,37 @@
 - name: claim-in-use
   ask: pvc/data
   claim: {}
-  then: k rollout status deploy/app && k delete pvc data --wait=false
-  expect: {code: ClaimInUse, cause: pod/app-, remedy: delete pod app-}
+  then: k rollout status deploy/app && k exec deploy/app -- touch /data/kept && k delete pvc data --wait=false
+  expect: {code: ClaimInUse, cause: pod/app-, remedy: Retain}
+  fix: 0
+  broken: test -z "$(k get pvc data -o 'jsonpath={.metadata.deletionTimestamp}')" && k exec deploy/app -- ls /data/kept
+- name: claim-deleted
+  claim: {}
+  then: |
+    k rollout status deploy/app && k exec deploy/app -- touch /data/kept
+    k patch pv "$(k get pvc data -o 'jsonpath={.spec.volumeName}')" -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
+    k delete pvc data --wait=false && k delete pods --all
+  expect: {code: ReferenceNotFound, cause: persistentvolumeclaim/data, evidence: its data is still in volume, remedy: undo}
+  fix: 0
+  broken: k exec deploy/app -- ls /data/kept
+- name: volume-full
+  ask: pvc/data
+  claim: {}
+  container: {command: [sh, -c, "dd if=/dev/zero of=/data/journal bs=1M count=20 && exec web"]}
+  expect: {code: VolumeFull, cause: full at 16Mi, remedy: 32Mi}
+- name: volume-lock
+  claim: {}
+  container:
+    command: [sh, -c, 'mkdir /data/lock || { echo database is locked; exit 1; }; trap "rmdir /data/lock; exit" TERM; web & wait']
+    readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
+  then: k rollout status deploy/app && k set env deploy/app GREETING=Welcome
+  expect: {code: VolumeSharedInRollout, cause: same volume, evidence: reports a lock, remedy: Recreate}
+  fix: 0
+- name: volume-exclusive
+  claim: {accessModes: [ReadWriteOncePod]}
+  then: k rollout status deploy/app && k set env deploy/app GREETING=Welcome
+  expect: {code: VolumeSharedInRollout, cause: same volume, evidence: ReadWriteOncePod, remedy: Recreate}
+  fix: 0
 
 # Autoscalers, resizes, budgets and bindings
 - name: no-requests

@@ -1,7 +1,7 @@
 //! The flags that limit the history of changes.
 
 use clap::Args;
-use rkube_api::duration::parse_flag;
+use rkube_api::duration::parse_with_days;
 use rkube_api::quantity::Quantity;
 use std::time::Duration;
 
@@ -35,11 +35,7 @@ impl HistoryLimits {
 }
 
 fn parse_age(text: &str) -> Result<Duration, String> {
-    let age = match text.strip_suffix('d').filter(|days| days.parse::<f64>().is_ok()) {
-        Some(days) => parse_flag(&format!("{days}h")).ok().and_then(|hours| hours.checked_mul(24)),
-        None => parse_flag(text).ok(),
-    };
-    age.ok_or_else(|| "expected a duration such as 90m, 12h or 7d, or 0".into())
+    parse_with_days(text).ok_or_else(|| "expected a duration such as 90m, 12h or 7d, or 0".into())
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
@@ -57,7 +53,7 @@ mod tests {
     #[test]
     fn limits_are_parsed_with_their_units() {
         let hours = |text| parse_age(text).ok().map(|age| age.as_secs() / 3600);
-        assert_eq!(["7d", "1.5d", "12h", "0"].map(hours), [168, 36, 12, 0].map(Some));
+        assert_eq!(["7d", "1.5d", "1d12h", "12h", "0"].map(hours), [168, 36, 36, 12, 0].map(Some));
         assert_eq!(["7", "d", "-1d", "1h1d", ""].map(hours), [None; 5]);
         assert_eq!(parse_size("1Gi"), Ok(1 << 30));
         for text in ["512", "0", "-1Gi", "512m", "large"] {

@@ -11,6 +11,15 @@ pub fn parse_flag(text: &str) -> Result<Duration, String> {
     nanos.map(Duration::from_nanos).ok_or_else(|| format!("time: invalid duration {text:?}"))
 }
 
+/// Like [`parse_flag`], but the text may start with a number of days, as in `1.5d` or `1d12h`.
+pub fn parse_with_days(text: &str) -> Option<Duration> {
+    let Some((days, rest)) = text.split_once('d') else { return parse_flag(text).ok() };
+    let is_number = days.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let hours = parse_flag(&format!("{days}h")).ok().filter(|_| is_number)?;
+    let rest = if rest.is_empty() { Duration::ZERO } else { parse_flag(rest).ok()? };
+    hours.checked_mul(24)?.checked_add(rest)
+}
+
 /// Parses a duration such as `1h2m3.5s` into nanoseconds. Returns `None` if it is invalid.
 pub fn parse(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.strip_prefix('-') {

@@ -3,10 +3,10 @@
 use crate::page::Page;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
-use rkube_report::diff::escape;
+use rkube_report::terminal::escape;
 use rkube_why::finding::{Affected, Change};
 use rkube_why::render::printable;
-use rkube_why::{Finding, ObjectRef, Remedy, Report, Severity};
+use rkube_why::{Finding, ObjectRef, Report, Severity};
 use std::collections::BTreeMap;
 
 const PAGE_SIZE: usize = 10;
@@ -65,11 +65,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
         Severity::Warning => "Warning",
         Severity::Info => "Note",
     };
-    let undo = change.iter().map(|change| Remedy {
-        action: "undo that change".into(),
-        commands: vec![change.undo.clone()],
-    });
-    let remedies = finding.remedies.iter().take(MAX_LINES).cloned().chain(undo);
+    let remedies = finding.all_remedies().take(MAX_LINES);
     let key = format!("{code} {} {object} {part}", object.namespace);
     html! {
         article.finding.(tone(*severity).class()) data-key=(key) data-code=(code) {
@@ -160,6 +156,7 @@ fn likely_cause(page: &Page, change: &Change) -> Markup {
 mod tests {
     use super::*;
     use crate::testing::{self, MARKUP};
+    use rkube_why::Remedy;
     use rkube_why::finding::Log;
     use rkube_why::report::Hidden;
 

@@ -23,8 +23,8 @@ use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// On a claim, the nodes from which a directory was requested, latest first; on a volume, the node that has it.
-pub(super) const NODE: &str = "local.rkube.io/node";
+pub(super) use rkube_api::claims::LOCAL_NODE as NODE;
+
 /// The finalizer that keeps a claim until its directory has a PersistentVolume.
 pub(super) const CLAIM_FINALIZER: &str = "local.rkube.io/folder";
 /// The finalizer that keeps a volume until its directory is removed; the name is upstream's.

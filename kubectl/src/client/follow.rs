@@ -82,7 +82,9 @@ impl ResumingWatch {
                 Some(events) => events.next().await,
                 None => None,
             };
-            let may_resume = self.http.servers.urls().len() > 1 && !self.revision.is_empty();
+            let has_started = !self.revision.is_empty() || self.known > 0;
+            let may_resume =
+                self.events.is_none() || self.http.servers.urls().len() > 1 && has_started;
             match event {
                 Some(Ok(event)) => {
                     if self.advance(&event) {
@@ -130,9 +132,13 @@ mod tests {
     use http::{Request, Response};
     use kube::client::Body;
     use serde_json::json;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// A server whose history begins after revision 4. It rejects older watches with an HTTP error or with an event.
+    /// A server whose history begins after revision 4. It rejects older watches with an HTTP error, or with an event
+    /// and then one failed request.
     fn server_with_short_history(uses_http_error: bool) -> kube::Client {
+        let is_down = Arc::new(AtomicBool::new(!uses_http_error));
         let send = move |request: Request<Body>| {
             let too_old = request.uri().query().is_some_and(|q| q.contains("resourceVersion=3"));
             let gone = json!({"kind": "Status", "status": "Failure", "reason": "Expired",
@@ -144,6 +150,7 @@ mod tests {
             let (code, body) = match (too_old, uses_http_error) {
                 (true, true) => (410, format!("{gone}\n")),
                 (true, false) => (200, format!("{}\n", event("ERROR", gone))),
+                (false, _) if is_down.swap(false, Ordering::Relaxed) => (503, String::new()),
                 (false, _) => (200, format!("{}\n{}\n", object("new", "5"), object("old", "2"))),
             };
             let response = Response::builder().status(code).body(Body::from(body.into_bytes()));

@@ -146,6 +146,11 @@ impl Http {
         Http { prefix: prefix.to_owned(), ..self.clone() }
     }
 
+    /// Whether requests go to the past or to the copy of a plan.
+    pub fn has_path_prefix(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
     /// Returns a client that prints the server's warnings to other streams.
     pub fn with_io(&self, io: Io) -> Self {
         Http { io, ..self.clone() }
@@ -281,6 +286,14 @@ impl Http {
     /// Sends an object in a POST request.
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         self.value(Method::POST, path, JSON, JSON, body.to_string().into_bytes()).await
+    }
+
+    /// Creates an object from a manifest. The output of `get` has a resource version, which the server would reject.
+    pub async fn create(&self, path: &str, mut object: Value) -> Result<Value> {
+        if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.remove("resourceVersion");
+        }
+        self.post(path, &object).await
     }
 
     /// Sends an object in a PUT request.

@@ -5,6 +5,7 @@ use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use crate::printers::{json, yaml};
+use rkube_report::terminal::escape;
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
@@ -136,7 +137,7 @@ pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
             }
         }
         "json" => ctx.io.print(json::pretty(&shown).replace("    ", "  ")),
-        "yaml" => ctx.io.print(yaml::to_string(&shown)),
+        "yaml" => ctx.io.print_raw(yaml::to_string(&shown)),
         _ => return Err(Error::msg("--output must be 'yaml' or 'json'")),
     }
     server.map(|_| ())
@@ -158,23 +159,24 @@ pub async fn cluster_info(ctx: &Context) -> Result<()> {
         true => ("\x1b[0;32m", "\x1b[0;33m", "\x1b[0m"),
         false => ("", "", ""),
     };
-    ctx.io.line(format!(
-        "{green}Kubernetes control plane{end} is running at {yellow}{}{end}",
-        http.server
-    ));
+    let print = |name: &str, url: &str| {
+        let (name, url) = (escape(name), escape(url));
+        ctx.io.print_raw(format!("{green}{name}{end} is running at {yellow}{url}{end}\n"));
+    };
+    print("Kubernetes control plane", &http.server);
     let path = "/api/v1/namespaces/kube-system/services?labelSelector=kubernetes.io%2Fcluster-service%3Dtrue";
     let services = http.get(path).await.unwrap_or(Value::Null);
     for service in crate::describe::list(&services["items"]) {
         let metadata = &service["metadata"];
         let name = metadata["labels"]["kubernetes.io/name"].as_str().or(metadata["name"].as_str());
         let port = service["spec"]["ports"][0]["name"].as_str().map(|p| format!(":{p}"));
-        ctx.io.line(format!(
-            "{green}{}{end} is running at {yellow}{}/api/v1/namespaces/kube-system/services/{}{}/proxy{end}",
-            name.unwrap_or(""),
+        let url = format!(
+            "{}/api/v1/namespaces/kube-system/services/{}{}/proxy",
             http.server,
             metadata["name"].as_str().unwrap_or(""),
             port.unwrap_or_default()
-        ));
+        );
+        print(name.unwrap_or(""), &url);
     }
     ctx.io.line(
         "\nTo further debug and diagnose cluster problems, use 'rkubectl cluster-info dump'.",

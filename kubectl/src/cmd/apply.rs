@@ -232,7 +232,7 @@ async fn create(ctx: &Context, args: &ApplyArgs, info: &Info, modified: &Value) 
         let mut pairs = args.change.query("kubectl-client-side-apply");
         pairs.push(args.flags.validate.pair()?);
         let path = format!("{}{}", info.collection(), query(&pairs));
-        let response = ctx.http().await?.post(&path, modified).await;
+        let response = ctx.http().await?.create(&path, object).await;
         object = response
             .map_err(|e| resource::no_such_type(e, &info.resource))
             .map_err(|e| e.in_source("creating", info.source()))?;

@@ -171,7 +171,7 @@ async fn whoami(ctx: &Context, output: &OutputFlags) -> Result<()> {
     if !matches!(format, Format::Human { .. }) {
         let mut response = response;
         response["metadata"]["creationTimestamp"] = Value::Null;
-        ctx.io.print(
+        ctx.io.print_raw(
             format
                 .render(&response, "selfsubjectreview.authentication.k8s.io/")?
                 .unwrap_or_default(),

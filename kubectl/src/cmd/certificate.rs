@@ -57,7 +57,7 @@ pub async fn run(ctx: &Context, args: &CertificateArgs) -> Result<()> {
         match decide(ctx, args, info, kind, opposite).await {
             Ok(object) => match &format {
                 Format::Human { .. } => ctx.io.line(format!("{} {done}", info.shown())),
-                other => ctx.io.print(
+                other => ctx.io.print_raw(
                     other.render(&args.output.shown(object), &info.shown())?.unwrap_or_default(),
                 ),
             },

@@ -57,7 +57,7 @@ impl ChangeFlags {
             ctx.io.line("---");
         }
         match format.render(&object, &info.shown())? {
-            Some(text) => ctx.io.print(text),
+            Some(text) => ctx.io.print_raw(text),
             None => ctx.io.line(format!("{} {done}{}", info.shown(), self.suffix())),
         }
         Ok(())

@@ -101,7 +101,7 @@ fn show(ctx: &Context, args: &DumpArgs, format: &Format, name: &str, object: &Va
 
 fn write(ctx: &Context, args: &DumpArgs, name: &str, bytes: &[u8]) -> Result<()> {
     if !to_files(args) {
-        ctx.io.print(bytes);
+        ctx.io.print_raw(bytes);
         return Ok(());
     }
     let path = Path::new(&args.output_directory).join(name);

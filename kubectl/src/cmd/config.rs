@@ -204,8 +204,8 @@ fn view(
     as_typed(&mut value);
     let format = output.format(true)?;
     match format.render(&value, "")? {
-        Some(text) => ctx.io.print(text),
-        None => ctx.io.print(yaml::to_string(&value)),
+        Some(text) => ctx.io.print_raw(text),
+        None => ctx.io.print_raw(yaml::to_string(&value)),
     }
     Ok(())
 }

@@ -120,13 +120,21 @@ async fn upload(ctx: &Context, args: &CpArgs, from: &Path, pod: &Info, to: &str)
         return Err(Error::msg("the container's stdin is not available"));
     };
     let (mut stdin, source) = (SyncIoBridge::new(stdin), from.to_owned());
-    let send =
-        spawn_blocking(move || archive::pack(&source, &name, &mut stdin).and(stdin.shutdown()));
+    let io = ctx.io.clone();
+    let warn = move |warning: String| io.warn(&warning);
+    let send = spawn_blocking(move || {
+        archive::pack(&source, &name, &mut stdin, warn).and(stdin.shutdown())
+    });
     let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
     let (sent, _, stderr) = tokio::join!(send, text_of(stdout), text_of(stderr));
-    wait_for_exit(process, &stderr).await?;
-    sent.map_err(std::io::Error::from)?
-        .map_err(|e| Error::msg(format!("failed to copy {}: {e}", from.display())))
+    let (exit, sent) = (wait_for_exit(process, &stderr).await, sent.map_err(std::io::Error::from)?);
+    // A local error truncates the archive, so tar's error would only be its consequence.
+    match sent {
+        Err(e) if exit.is_ok() || e.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(Error::msg(format!("failed to copy {}: {e}", from.display())))
+        }
+        _ => exit,
+    }
 }
 
 /// The remote directory to unpack in, and the name there.

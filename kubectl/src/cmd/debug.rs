@@ -453,7 +453,7 @@ async fn attach(ctx: &Context, args: &DebugArgs, pod: Info, container: String) -
         .await?
         .bytes(http::Method::GET, &path, "*/*", crate::client::JSON, Vec::new())
         .await?;
-    ctx.io.print(log);
+    ctx.io.print_raw(log);
     Ok(())
 }
 

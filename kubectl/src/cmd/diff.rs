@@ -236,7 +236,7 @@ async fn merged(
     }
     let modified = unannotated(&info.object);
     let Some(now) = live else {
-        return http.post(&format!("{}{}", info.collection(), query(&pairs)), &modified).await;
+        return http.create(&format!("{}{}", info.collection(), query(&pairs)), modified).await;
     };
     let (kind, mut patch) = patch_for(info, &modified, now);
     patch["metadata"]["resourceVersion"] = now["metadata"]["resourceVersion"].clone();
@@ -306,7 +306,7 @@ fn compare(ctx: &Context, root: &Path) -> Result<u8> {
         .current_dir(root)
         .output()
         .map_err(|e| Error::msg(format!("failed to run {:?}: {e}", words[0])))?;
-    ctx.io.print(&output.stdout);
-    ctx.io.print_err(&output.stderr);
+    ctx.io.print_raw(&output.stdout);
+    ctx.io.print_err_raw(&output.stderr);
     Ok(output.status.code().and_then(|c| u8::try_from(c).ok()).unwrap_or(1))
 }

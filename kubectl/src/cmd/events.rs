@@ -100,7 +100,7 @@ fn show(
 ) -> Result<()> {
     if !matches!(format, Format::Human { .. }) {
         let text = format.render(&args.output.shown(list_of(events)), "")?;
-        ctx.io.print(text.unwrap_or_default());
+        ctx.io.print_raw(text.unwrap_or_default());
         return Ok(());
     }
     if events.is_empty() && !args.watch {

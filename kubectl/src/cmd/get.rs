@@ -116,7 +116,7 @@ async fn raw(ctx: &Context, path: &str) -> Result<()> {
         )));
     }
     let bytes = ctx.http().await?.bytes(http::Method::GET, path, "*/*", JSON, Vec::new()).await?;
-    ctx.io.print(bytes);
+    ctx.io.print_raw(bytes);
     Ok(())
 }
 
@@ -373,7 +373,7 @@ fn print_objects(
                 list_of(found.into_iter().map(|i| i.object).collect())
             };
             let text = format.render(&args.output.shown(object), "")?;
-            ctx.io.print(text.unwrap_or_default());
+            ctx.io.print_raw(text.unwrap_or_default());
         }
     }
     Ok(())
@@ -494,7 +494,7 @@ impl WatchOutput {
         self.printed += 1;
         let name = target.resource.named(rkube_api::meta::metadata_str(&object, "name"));
         let text = format.render(&args.output.shown(object), &name)?;
-        ctx.io.print(text.unwrap_or_default());
+        ctx.io.print_raw(text.unwrap_or_default());
         Ok(())
     }
 }

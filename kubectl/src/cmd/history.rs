@@ -6,8 +6,8 @@ use crate::error::{Error, Result};
 use crate::printers::{json, tabwriter, yaml};
 use crate::resource::{self, Info, Selection};
 use jiff::Timestamp;
-use rkube_report::diff::escape;
 use rkube_report::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
+use rkube_report::terminal::escape;
 
 /// The server reads a bounded number of writes for a page, so a page can have few changes or none.
 const MAX_PAGES: usize = 100;
@@ -60,7 +60,7 @@ pub async fn run(ctx: &Context, args: &HistoryArgs) -> Result<()> {
     };
     match args.output {
         Some(Output::Json) => ctx.io.line(json::pretty(&serde_json::json!(history)).trim_end()),
-        Some(Output::Yaml) => ctx.io.print(yaml::to_string(&serde_json::json!(history))),
+        Some(Output::Yaml) => ctx.io.print_raw(yaml::to_string(&serde_json::json!(history))),
         None => {
             ctx.io.print(render(&history, args.all_namespaces, ctx.now()));
             notes(&history, since).iter().for_each(|note| ctx.io.note(escape(note)));
@@ -183,7 +183,7 @@ fn notes(history: &History, since: Option<Timestamp>) -> Vec<String> {
     }
     if history.hidden > 0 {
         notes.push(format!(
-            "Hidden writes: {}. Reading them takes the verbs get and {VERB} on their resources.",
+            "Hidden writes: {}. Reading them takes the verbs get and {VERB} on their resources, or a cluster administrator if they are from an earlier namespace of the same name.",
             history.hidden
         ));
     }

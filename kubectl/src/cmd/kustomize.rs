@@ -83,7 +83,7 @@ pub fn run(ctx: &Context, args: &KustomizeArgs) -> Result<()> {
     warnings.iter().for_each(|w| ctx.io.note(w));
     let text = documents(&built.map_err(Error::msg)?);
     match args.output.as_str() {
-        "" => ctx.io.print(text),
+        "" => ctx.io.print_raw(text),
         file if Path::new(file).is_dir() => {
             std::fs::write(Path::new(file).join("kustomization_output.yaml"), text)?
         }

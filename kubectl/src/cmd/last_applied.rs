@@ -52,7 +52,7 @@ pub async fn view(ctx: &Context, args: &ViewArgs) -> Result<()> {
     for info in &infos {
         let last = known(info)?;
         match args.output.as_str() {
-            "yaml" => ctx.io.print(yaml::to_string(&last)),
+            "yaml" => ctx.io.print_raw(yaml::to_string(&last)),
             "json" => ctx.io.print(json::pretty(&last).replace("    ", "  ")),
             other => {
                 return Err(Error::msg(format!(

@@ -221,19 +221,19 @@ async fn copy(
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
         if prefix.is_empty() {
-            ctx.io.print(&piece);
+            ctx.io.print_raw(&piece);
             continue;
         }
         for byte in piece {
             line.push(byte);
             if byte == b'\n' {
-                ctx.io.print([prefix.as_bytes(), &line].concat());
+                ctx.io.print_raw([prefix.as_bytes(), &line].concat());
                 line.clear();
             }
         }
     }
     if !line.is_empty() {
-        ctx.io.print([prefix.as_bytes(), &line, b"\n"].concat());
+        ctx.io.print_raw([prefix.as_bytes(), &line, b"\n"].concat());
     }
     Ok(())
 }

@@ -20,6 +20,6 @@ pub async fn send(ctx: &Context, method: Method, path: &str, files: &FileFlags) 
         _ => return Err(Error::msg("--raw can only use a single local file or stdin")),
     };
     let response = ctx.http().await?.bytes(method, path, JSON, JSON, body).await?;
-    ctx.io.print(response);
+    ctx.io.print_raw(response);
     Ok(())
 }

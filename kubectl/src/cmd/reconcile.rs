@@ -45,7 +45,10 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
         Err(e) if e.is_not_found() => {
             let made = match try_only {
                 true => info.object.clone(),
-                false => http.post(&format!("{}{query}", info.collection()), &info.object).await?,
+                false => {
+                    http.create(&format!("{}{query}", info.collection()), info.object.clone())
+                        .await?
+                }
             };
             return args.change.report(ctx, info, &made, "reconciled");
         }
@@ -60,7 +63,8 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
     if binding && live["roleRef"] != with_group(&info.object["roleRef"]) && !try_only {
         // The roleRef of a binding is immutable, so the binding is replaced.
         http.delete(&info.path(), &super::delete::options(None, "Background", false)).await?;
-        let made = http.post(&format!("{}{query}", info.collection()), &info.object).await?;
+        let made =
+            http.create(&format!("{}{query}", info.collection()), info.object.clone()).await?;
         return args.change.report(ctx, info, &made, "reconciled");
     }
     let remove = if binding { args.remove_extra_subjects } else { args.remove_extra_permissions };

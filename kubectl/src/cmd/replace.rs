@@ -88,13 +88,9 @@ async fn recreated(
     ctx: &Context,
     args: &ReplaceArgs,
     info: &Info,
-    mut object: Value,
+    object: Value,
     query: &str,
 ) -> Result<Value> {
-    // The output of `get` has a version, with which the creation would fail after the deletion.
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("resourceVersion");
-    }
     let http = ctx.http().await?;
     let grace = (args.grace_period >= 0).then_some(args.grace_period);
     let how = super::delete::propagation(&args.cascade)?;
@@ -105,5 +101,5 @@ async fn recreated(
     }
     let limit = if args.timeout.is_zero() { Duration::from_secs(300) } else { args.timeout };
     super::delete::wait_gone(ctx, info, "", limit).await?;
-    http.post(&format!("{}{query}", info.collection()), &object).await
+    http.create(&format!("{}{query}", info.collection()), object).await
 }

@@ -321,7 +321,7 @@ async fn follow_log(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     let log = format!("{}/log?container={container}&follow=true", info.path());
     let mut pieces = std::pin::pin!(ctx.http().await?.stream(&log).await?);
     while let Some(piece) = pieces.next().await {
-        ctx.io.print(piece?);
+        ctx.io.print_raw(piece?);
     }
     Ok(())
 }

@@ -156,7 +156,7 @@ fn timeout(text: &str) -> Result<Duration> {
 fn report(ctx: &Context, args: &WaitArgs, info: &Info, object: &Value) -> Result<()> {
     let object = args.output.shown(object.clone());
     match args.output.format(true)?.render(&object, &info.shown())? {
-        Some(text) => ctx.io.print(text),
+        Some(text) => ctx.io.print_raw(text),
         None => ctx.io.line(format!("{} condition met", info.shown())),
     }
     Ok(())

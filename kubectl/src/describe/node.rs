@@ -124,14 +124,10 @@ fn system_info(page: &mut Page, info: &Value) {
     }
 }
 
-/// A pod's request or limit for one resource: the containers' sum, or one init container's if that is more.
+/// A pod's request or limit for one resource, as the scheduler and quotas count it.
 fn effective_amount(pod: &Value, field: &str, resource: &str) -> Quantity {
-    let of = |c: &Value| {
-        Quantity::from_value(&c["resources"][field][resource]).unwrap_or(Quantity::from_i64(0))
-    };
-    let sum =
-        list(&pod["spec"]["containers"]).iter().map(of).fold(Quantity::from_i64(0), |a, b| a + b);
-    list(&pod["spec"]["initContainers"]).iter().map(of).fold(sum, Ord::max)
+    let total = rkube_api::quota::total(&pod["spec"], field);
+    total.get(resource).copied().unwrap_or(Quantity::from_i64(0))
 }
 
 fn percent(amount: Quantity, total: &Value) -> i64 {
@@ -182,5 +178,18 @@ fn pods(page: &mut Page, allocatable: &Value, pods: &[Value]) {
         let (requests, limits) =
             (shown(total("requests"), resource), shown(total("limits"), resource));
         page.line(1, format!("{resource}\t{requests}\t{limits}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sidecars_and_overhead_count_towards_a_request() {
+        let resources = serde_json::json!({"requests": {"cpu": "100m"}});
+        let pod = serde_json::json!({"spec": {"containers": [{"resources": resources}], "overhead": {"cpu": "5m"},
+            "initContainers": [{"resources": resources, "restartPolicy": "Always"}]}});
+        assert_eq!(effective_amount(&pod, "requests", "cpu").to_string(), "205m");
     }
 }

@@ -1,5 +1,6 @@
 //! Formats JSON as Go does: sorted keys, four-space indentation, and `<`, `>` and `&` escaped.
 
+use rkube_report::terminal::escape_json;
 use serde_json::Value;
 
 /// Formats as indented JSON with a trailing newline.
@@ -34,11 +35,7 @@ fn sorted(value: &Value) -> Value {
 
 fn escape_html(json: &str) -> String {
     // These characters can occur only inside strings.
-    json.replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
-        .replace('\u{2028}', "\\u2028")
-        .replace('\u{2029}', "\\u2029")
+    escape_json(json).replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::gotemplate::GoTemplate;
 use super::{json, yaml};
 use crate::error::{Error, Result};
 use rkube_api::jsonpath::Template;
+use rkube_report::terminal::{escape, escape_lines};
 use serde_json::Value;
 
 /// The output flags shared by all commands that print objects.
@@ -139,14 +140,16 @@ impl Format {
             Format::Human { .. } => return Ok(None),
             Format::Json => json::pretty(object),
             Format::Yaml => yaml::to_string(object),
-            Format::Name => format!("{named}\n"),
+            Format::Name => escape(named) + "\n",
             Format::JsonPath(template) => {
                 template.render(object).map_err(|e| jsonpath_error(template, object, &e))?
             }
             Format::GoTemplate(template) => {
                 template.render(object).map_err(|e| template_error(template, object, &e))?
             }
-            Format::CustomColumns(columns) => columns.render(std::slice::from_ref(object))?,
+            Format::CustomColumns(columns) => {
+                escape_lines(&columns.render(std::slice::from_ref(object))?)
+            }
         }))
     }
 }

@@ -2,9 +2,10 @@
 
 use crate::cluster::Cluster;
 use crate::finding::{Change, Finding, Severity};
-use crate::kinds::Kind;
+use crate::kinds::{self, Kind};
 use crate::object::{ObjectRef, controller, number, text};
 use crate::remedy::command;
+use crate::rules::helm;
 use jiff::{SignedDuration, Timestamp};
 use rkube_report::diff::FieldChange;
 use rkube_report::history::{self, History, Operation, Origin, Query};
@@ -19,10 +20,9 @@ const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
 const MAX_FIELDS: usize = 5;
 const MAX_SUSPECTS: usize = 3;
 const COMPOSE_PROJECT: &str = "compose.rkube.dev/project";
-const HELM_RELEASE: &str = "meta.helm.sh/release-name";
 
 /// The faults that only some fields can cause, with a part of those fields' paths.
-const CAUSING_FIELDS: [(&str, &[&str]); 8] = [
+const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("ImageNotFound", &["image", "ontainers["]),
     ("ImagePullDenied", &["image", "serviceAccount"]),
     ("RegistryUnreachable", &["image"]),
@@ -31,6 +31,15 @@ const CAUSING_FIELDS: [(&str, &[&str]); 8] = [
     ("RolloutPaused", &["spec.paused"]),
     ("Suspended", &["spec.suspend"]),
     ("StatefulSetStuck", &[]),
+    ("ClaimInUse", &[]),
+    ("FinalizerBlocksDeletion", &[]),
+    ("HelmReleasePending", &[]),
+    ("ServiceLinkConflict", &["enableServiceLinks"]),
+    ("StatusUpdateFailed", &[]),
+    ("VolumeFull", &[]),
+    ("VolumeLost", &[]),
+    ("VolumeNodeDeleted", &[]),
+    ("VolumeSharedInRollout", &["spec.strategy"]),
 ];
 
 pub fn annotate(cluster: &Cluster, mut finding: Finding, with_history: bool) -> Finding {
@@ -58,7 +67,7 @@ fn manager(object: &Value) -> Option<String> {
     if let Some(project) = metadata["labels"][COMPOSE_PROJECT].as_str() {
         return Some(format!("the Compose file of project {project}"));
     }
-    if let Some(release) = metadata["annotations"][HELM_RELEASE].as_str() {
+    if let Some(release) = metadata["annotations"][helm::RELEASE].as_str() {
         return Some(format!("the chart of Helm release {release}"));
     }
     let owner = controller(object)?;
@@ -104,19 +113,24 @@ fn likely_change(cluster: &Cluster, finding: &Finding, path: &str) -> Option<Cha
     })
 }
 
-/// The command that reverts a change, and any later ones of its object.
+/// The command that reverts a change, and any later ones of its object. Empty if `undo` would fail: the history has no
+/// values of Secrets, and a claim cannot shrink.
 fn undo(history: &History, change: &history::Change, object: &ObjectRef) -> String {
+    if [kinds::SECRET.name, kinds::CLAIM.name].contains(&object.kind.as_str()) {
+        return String::new();
+    }
     let (namespace, target) = (&object.namespace, object.to_string());
     let mut own = history.changes.iter().filter(|other| other.object == change.object);
     let has_later = own.clone().any(|o| o.revision > change.revision && o.origin == Origin::User);
     match own.find(|other| other.revision < change.revision) {
-        _ if !has_later => command(namespace, &["undo", &target]),
+        _ if !has_later => command(namespace, "undo {}", &[&target]),
         Some(earlier) => {
-            command(namespace, &["undo", &target, "--to", &earlier.revision.to_string()])
+            command(namespace, "undo {} --to {}", &[&target, &earlier.revision.to_string()])
         }
         None => command(
             namespace,
-            &["undo", &target, "--to", &format!("REVISION_BEFORE_{}", change.revision)],
+            "undo {} --to {}",
+            &[&target, &format!("REVISION_BEFORE_{}", change.revision)],
         ),
     }
 }

@@ -76,7 +76,7 @@ pub struct Change {
     pub action: String,
     /// The changed fields, each with its old and new value where the history has them.
     pub fields: Vec<String>,
-    /// The command that reverts the change.
+    /// The command that reverts the change; empty if there is none.
     pub undo: String,
 }
 
@@ -152,6 +152,16 @@ impl Finding {
     pub fn warning_if(self, is_mild: bool) -> Self {
         let limit = if is_mild { Severity::Warning } else { Severity::Error };
         Finding { severity: self.severity.max(limit), ..self }
+    }
+
+    /// The remedies, followed by the undo of the likely cause.
+    pub fn all_remedies(&self) -> impl Iterator<Item = Remedy> {
+        let undo = self.change.iter().filter(|change| !change.undo.is_empty());
+        let undo = undo.map(|change| Remedy {
+            action: "undo that change".into(),
+            commands: vec![change.undo.clone()],
+        });
+        self.remedies.iter().cloned().chain(undo)
     }
 
     /// Folds the symptom of an object under this finding.

@@ -18,6 +18,7 @@ pub mod object;
 pub mod remedy;
 pub mod render;
 pub mod report;
+pub mod rescue;
 pub mod rules;
 pub mod source;
 

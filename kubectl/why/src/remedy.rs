@@ -22,53 +22,73 @@ impl Remedy {
         Remedy { action: action.into(), commands: Vec::new() }
     }
 
-    /// Adds the command `rkubectl -n NAMESPACE ARGUMENTS`. The namespace may be empty.
-    pub fn run(mut self, namespace: &str, arguments: &[&str]) -> Self {
-        self.commands.push(command(namespace, arguments));
+    /// Adds a [`command`].
+    pub fn run(mut self, namespace: &str, template: &'static str, values: &[&str]) -> Self {
+        self.commands.push(command(namespace, template, values));
         self
     }
 
     /// Adds a command that patches an object: with a JSON patch if `patch` is an array, and otherwise with a strategic
     /// merge patch, or a merge patch for a custom resource.
-    pub fn patch(self, object: impl Into<ObjectRef>, patch: &Value) -> Self {
-        let object = object.into();
-        let arguments = patch_arguments(&object, patch);
-        self.run(&object.namespace, &Vec::from_iter(arguments.iter().map(String::as_str)))
+    pub fn patch(mut self, object: impl Into<ObjectRef>, patch: &Value) -> Self {
+        self.commands.push(patch_command(&object.into(), patch));
+        self
     }
 
     /// Adds a command that deletes an object and creates it with a patch applied, for fields that are immutable.
     pub fn recreate(mut self, object: impl Into<ObjectRef>, patch: &Value) -> Self {
         let object = object.into();
-        let arguments = patch_arguments(&object, patch);
-        let mut arguments = Vec::from_iter(arguments.iter().map(String::as_str));
-        arguments.extend(["--dry-run=client", "-o", "json"]);
-        let replace = command(&object.namespace, &["replace", "--force", "-f", "-"]);
-        self.commands.push(format!("{} | {replace}", command(&object.namespace, &arguments)));
+        let replace = command(&object.namespace, "replace --force -f -", &[]);
+        let patched = patch_command(&object, patch);
+        self.commands.push(format!("{patched} --dry-run=client -o json | {replace}"));
         self
     }
 }
 
-fn patch_arguments(object: &ObjectRef, patch: &Value) -> Vec<String> {
+fn patch_command(object: &ObjectRef, patch: &Value) -> String {
     let is_custom = Kind::find(&object.api_version, &object.kind).is_none()
         || object.api_version.starts_with(rkube_api::gateway::GROUP);
-    let mut arguments = vec!["patch".to_owned(), object.to_string()];
-    if patch.is_array() {
-        arguments.push("--type=json".into());
-    } else if is_custom {
-        arguments.push("--type=merge".into());
+    let template = match patch {
+        Value::Array(_) => "patch {} --type=json -p {}",
+        _ if is_custom => "patch {} --type=merge -p {}",
+        _ => "patch {} -p {}",
+    };
+    command(&object.namespace, template, &[&object.to_string(), &patch.to_string()])
+}
+
+/// Formats `rkubectl -n NAMESPACE ARGUMENTS`. The namespace may be empty.
+///
+/// Each `{}` in the template takes the next value, and a word that ends in `...` is repeated for the remaining values.
+/// Values come from the cluster, so only the template can add a flag: a value that would be one becomes `NAME`.
+pub fn command(namespace: &str, template: &'static str, values: &[&str]) -> String {
+    let scope = ["-n", "{}"].into_iter().filter(|_| !namespace.is_empty());
+    let home = [namespace].into_iter().filter(|_| !namespace.is_empty());
+    let mut values = home.chain(values.iter().copied()).peekable();
+    let mut words = vec!["rkubectl".to_owned()];
+    for word in scope.chain(template.split(' ')) {
+        let Some(repeated) = word.strip_suffix("...") else {
+            words.push(fill(word, &mut values));
+            continue;
+        };
+        while values.peek().is_some() {
+            words.push(fill(repeated, &mut values));
+        }
     }
-    arguments.extend(["-p".into(), patch.to_string()]);
-    arguments
+    debug_assert!(values.peek().is_none(), "too many values for {template:?}");
+    words.join(" ")
 }
 
-/// Formats `rkubectl -n NAMESPACE ARGUMENTS`.
-pub fn command(namespace: &str, arguments: &[&str]) -> String {
-    let scope = ["-n", namespace].into_iter().filter(|_| !namespace.is_empty());
-    let words = ["rkubectl"].into_iter().chain(scope).chain(arguments.iter().copied());
-    Vec::from_iter(words.map(quote)).join(" ")
+fn fill<'v>(word: &str, values: &mut impl Iterator<Item = &'v str>) -> String {
+    let mut parts = word.split("{}");
+    let mut filled = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        filled.extend([values.next().unwrap_or_default(), part]);
+    }
+    if filled.starts_with('-') && !word.starts_with('-') { "NAME".into() } else { quote(&filled) }
 }
 
-fn quote(word: &str) -> String {
+/// Quotes a word for a POSIX shell.
+pub fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+%".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.into(),
@@ -176,20 +196,24 @@ impl<'a> Workload<'a> {
             return self.patch_container(action, container, json!({"image": image}));
         }
         let (target, assignment) = (self.reference.to_string(), format!("{container}={image}"));
-        self.replacing_pod(
-            Remedy::new(action).run(self.namespace(), &["set", "image", &target, &assignment]),
-        )
+        self.replacing_pod(Remedy::new(action).run(
+            self.namespace(),
+            "set image {} {}",
+            &[&target, &assignment],
+        ))
     }
 
     /// A remedy for a change that only the user can specify.
     pub fn edit(&self, action: impl Into<String>) -> Remedy {
         let (action, target) = (action.into(), self.reference.to_string());
         match self.reference.kind.as_str() {
-            "Pod" | "Job" => {
-                Remedy::new(format!("{action} in the manifest, and recreate {target}"))
-                    .run(self.namespace(), &["replace", "--force", "-f", "FILE"])
+            "Pod" | "Job" => Remedy::new(format!(
+                "{action} in the manifest, and recreate {target}"
+            ))
+            .run(self.namespace(), "replace --force -f FILE", &[]),
+            _ => {
+                self.replacing_pod(Remedy::new(action).run(self.namespace(), "edit {}", &[&target]))
             }
-            _ => self.replacing_pod(Remedy::new(action).run(self.namespace(), &["edit", &target])),
         }
     }
 
@@ -197,7 +221,7 @@ impl<'a> Workload<'a> {
     pub fn restart(&self, remedy: Remedy) -> Remedy {
         match self.reference.kind.as_str() {
             "Deployment" | "DaemonSet" => {
-                remedy.run(self.namespace(), &["rollout", "restart", &self.reference.to_string()])
+                remedy.run(self.namespace(), "rollout restart {}", &[&self.reference.to_string()])
             }
             "Job" => {
                 let again = self.patch_job("", json!({}));
@@ -216,7 +240,7 @@ impl<'a> Workload<'a> {
             _ => self.object["spec"]["updateStrategy"]["type"] == "OnDelete",
         };
         match keeps_pod && self.origin["kind"] == "Pod" {
-            true => remedy.run(self.namespace(), &["delete", "pod", name(self.origin)]),
+            true => remedy.run(self.namespace(), "delete pod {}", &[name(self.origin)]),
             false => remedy,
         }
     }
@@ -250,7 +274,18 @@ fn difference(field: &str, old: &Value, new: &Value) -> Value {
     }
 }
 
-/// Whether a name from a spec is safe as a positional argument, where it must not be taken for a flag.
-pub fn is_name(name: &str) -> bool {
-    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_never_become_flags_or_shell_syntax() {
+        let label = |node, label| command("", "label node {} {} --overwrite", &[node, label]);
+        assert_eq!(label("n1", "a=b"), "rkubectl label node n1 a=b --overwrite");
+        assert_eq!(label("--all", "-A"), "rkubectl label node NAME NAME --overwrite");
+        assert_eq!(label("{}", "a'; b"), r"rkubectl label node '{}' 'a'\''; b' --overwrite");
+        assert_eq!(command("-A", "taint {}{}-", &["", ""]), "rkubectl -n NAME taint NAME");
+        let keys = command("a", "create cm {} --from-literal={}=V...", &["c", "-k", "l"]);
+        assert_eq!(keys, "rkubectl -n a create cm c --from-literal=-k=V --from-literal=l=V");
+    }
 }

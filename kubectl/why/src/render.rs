@@ -2,8 +2,9 @@
 
 use crate::finding::{Change, Finding, Severity};
 use crate::object::{ObjectRef, counted, duration_text, joined};
+use crate::remedy::Remedy;
 use crate::report::{Hidden, Report, State};
-use rkube_report::diff::escape;
+use rkube_report::terminal::{escape, escape_json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Longer lines are cut, except for commands.
@@ -55,15 +56,7 @@ impl Report {
 
     /// The report as indented JSON.
     pub fn json(&self) -> String {
-        let mut json = String::new();
-        // serde_json escapes only the controls below U+0020.
-        for c in format!("{:#}\n", serde_json::json!(self)).chars() {
-            match c > '~' && escape(c.encode_utf8(&mut [0; 4])).starts_with('\\') {
-                true => json.push_str(&format!("\\u{:04x}", u32::from(c))),
-                false => json.push(c),
-            }
-        }
-        json
+        escape_json(&format!("{:#}\n", serde_json::json!(self)))
     }
 }
 
@@ -91,13 +84,10 @@ impl Page<'_> {
         if let Some(change) = &finding.change {
             self.change(change);
         }
-        let undo =
-            finding.change.iter().map(|c| ("undo that change", std::slice::from_ref(&c.undo)));
-        let remedies = finding.remedies.iter().map(|r| (r.action.as_str(), r.commands.as_slice()));
-        for (i, (action, commands)) in remedies.chain(undo).enumerate() {
+        for (i, Remedy { action, commands }) in finding.all_remedies().enumerate() {
             self.line(1, &format!("{}: {action}", if i == 0 { "Fix" } else { "Or" }));
             for command in commands {
-                self.text.push_str(&format!("    {}\n", escape(command)));
+                self.text.push_str(&format!("    {}\n", escape(&command)));
             }
         }
         if let Some(manager) = &finding.managed_by {

@@ -5,7 +5,7 @@ use super::{Outcome, Writer};
 use crate::object::{
     self, CLAIMS, REPLICA_SETS, condition, is_node_ready, items, text, version_in,
 };
-use crate::{pod, references};
+use crate::{admission, pod, references};
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER};
 use rkube_apiserver::plans::Object;
 use rkube_report::plan::{Blocked, Cause, NotSimulated, Topic};
@@ -86,6 +86,10 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
             let verb = if pod.header.terminating { "terminate" } else { "start" };
             let message = format!("cannot {verb} on node {node}, which is not ready");
             return Some(Obstacle::Blocked(Cause::NodeNotReady, message));
+        }
+        let is_new = version_in(outcome.fork.base(), pod).is_none();
+        if let Some(message) = admission::rejection(pod, &value, &outcome.end).filter(|_| is_new) {
+            return Some(Obstacle::Blocked(Cause::Unschedulable, message));
         }
         let missing = references::missing(&value, &outcome.end).filter(|_| !pod.header.terminating);
         return missing.map(|message| Obstacle::Blocked(Cause::MissingReference, message));

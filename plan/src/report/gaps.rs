@@ -63,7 +63,29 @@ pub fn write(outcome: &Outcome, edits: &[Edit], workloads: &[Workload], writer: 
         );
         add(writer, Topic::Other, None, message);
     }
+    write_finalizers(outcome, writer);
     write_skipped(outcome, writer);
+}
+
+/// Lists the deleted objects that a finalizer of an external controller keeps.
+fn write_finalizers(outcome: &Outcome, writer: &mut Writer) {
+    let is_external = |name: &&str| {
+        let domain = name.split_once('/').map(|(domain, _)| domain);
+        domain.is_some_and(|domain| {
+            !["kubernetes.io", "rkube.io", "k8s.io"].iter().any(|own| domain.ends_with(own))
+        })
+    };
+    let terminating = outcome.changes.iter().filter_map(|change| change.after.as_ref());
+    let keys = BTreeSet::from_iter(terminating.filter(|o| o.header.terminating).map(|o| &o.key));
+    for kept in keys.into_iter().filter_map(|key| outcome.end.get(key)) {
+        let json = object::json(&kept);
+        if let Some(name) =
+            items(&json["metadata"]["finalizers"]).iter().map(text).find(is_external)
+        {
+            let message = format!("It remains until its controller removes the finalizer {name}.");
+            add(writer, Topic::Operator, Some(&kept), message);
+        }
+    }
 }
 
 /// Lists what the copy's API server has left out.

@@ -3,16 +3,17 @@
 use super::changes::deleted;
 use super::{Outcome, Writer};
 use crate::object::{self, CLAIMS, VOLUMES, reference, text, version_in};
-use rkube_apiserver::plans::Key;
+use rkube_apiserver::plans::{Key, View};
 use rkube_report::plan::DeletedVolume;
 use serde_json::Value;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
 pub fn write(outcome: &Outcome, writer: &mut Writer) {
     // The last version decides, because the plan may also change a reclaim policy.
     let volumes = outcome.changes.iter().map(|change| change.object());
     let volumes = volumes.filter(|object| *object.key.resource == *VOLUMES);
-    let last: HashMap<&str, _> = volumes.map(|volume| (&*volume.key.name, volume)).collect();
+    let last: BTreeMap<&str, _> = volumes.map(|volume| (&*volume.key.name, volume)).collect();
     let deletes_data = |name: &str| {
         let volume = match last.get(name) {
             Some(volume) => object::json(volume),
@@ -41,9 +42,14 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         listed.extend(entry.volume.clone());
         writer.add(|report| &mut report.volumes, &[&claim], entry);
     }
-    for volume in
-        deleted(outcome, |key: &Key| *key.resource == *VOLUMES && !listed.contains(&*key.name))
-    {
+    let mut volumes = deleted(outcome, |key: &Key| *key.resource == *VOLUMES);
+    // The copy has no external provisioners, and no pod ends there by itself.
+    let doomed = last.values().filter(|volume| {
+        let name = &volume.key.name;
+        is_doomed(&outcome.end, name) && !is_doomed(outcome.fork.base(), name)
+    });
+    volumes.extend(doomed.map(|volume| Arc::clone(volume)));
+    for volume in volumes.into_iter().filter(|volume| listed.insert(volume.key.name.to_string())) {
         let entry = DeletedVolume {
             claim: None,
             volume: Some(volume.key.name.to_string()),
@@ -53,4 +59,16 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         };
         writer.add(|report| &mut report.volumes, &[&volume], entry);
     }
+}
+
+/// Whether a volume is to be deleted, because its claim is gone or terminating.
+fn is_doomed(view: &View, name: &str) -> bool {
+    let volume = object::get(view, VOLUMES, "", name);
+    let holder = &volume["spec"]["claimRef"];
+    let claim = object::get(view, CLAIMS, text(&holder["namespace"]), text(&holder["name"]));
+    let is_held = claim["metadata"]["uid"] == holder["uid"]
+        && claim["metadata"]["deletionTimestamp"].is_null();
+    volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+        && holder["uid"].is_string()
+        && !is_held
 }

@@ -284,3 +284,52 @@ fn deleted_plan_frees_its_copy() {
         assert!(wait_until(Duration::from_secs(30), || written.strong_count() == 0).await);
     });
 }
+
+#[test]
+fn pod_that_names_its_node_must_fit_there() {
+    cluster::run(async |cluster| {
+        let pinned = |name: &str| {
+            let mut pinned = workload("StatefulSet", name, 1);
+            pod_spec(&mut pinned)["nodeName"] = "a".into();
+            pinned
+        };
+        let (first, second) = (pinned("shop/first"), pinned("shop/second"));
+        fill(cluster, 1, &[]).await;
+        let report = plan_of(cluster, "POST", &collection(&first), &first).await;
+        assert_eq!((report.blocked.len(), only_workload(&report).after.available), (0, 1));
+
+        cluster.api.create(&first).await;
+        cluster.settle().await;
+        let report = plan_of(cluster, "POST", &collection(&second), &second).await;
+        assert_eq!(only_workload(&report).after.available, 0);
+        assert!(format!("{:?}", report.blocked).contains("OutOfcpu"), "{report:#?}");
+    });
+}
+
+#[test]
+fn pod_that_is_still_starting_is_expected_to_become_ready() {
+    cluster::run(async |cluster| {
+        let web = workload("Deployment", "shop/web", 2);
+        fill(cluster, 50, &[]).await;
+        // The kubelets do not run, so the pods stay pending.
+        cluster.api.create(&web).await;
+        cluster.rest().await;
+        let report =
+            plan_of(cluster, "PATCH", &path(&web), &json!({"spec": {"replicas": 3}})).await;
+        assert_eq!(only_workload(&report).after.available, 3);
+    });
+}
+
+#[test]
+fn finalizer_of_an_operator_is_a_caveat() {
+    cluster::run(async |cluster| {
+        let mut held = config_map("shop/held");
+        held["metadata"]["finalizers"] = json!(["example.com/backup"]);
+        fill(cluster, 50, &[&held]).await;
+        let report = plan_of(cluster, "DELETE", "/api/v1/namespaces/shop", &Value::Null).await;
+        assert!(
+            format!("{:?}", report.not_simulated).contains("example.com/backup"),
+            "{report:#?}"
+        );
+    });
+}

@@ -3,7 +3,7 @@
 
 use super::problems::{self, Problem};
 use super::review::{self, Review};
-use super::version::{diff, editable, edited};
+use super::version::{editable, edited};
 use crate::command::Command;
 use rkube_kubectl::client::{Http, PatchType};
 use rkube_kubectl::cmd::edit::{FIELD_MANAGER, patch_between};
@@ -14,7 +14,7 @@ use rkube_kubectl::io::Io;
 use rkube_kubectl::manifest::Manifest;
 use rkube_kubectl::resource::Info;
 use rkube_kubectl::simulation;
-use rkube_report::diff::FieldChange;
+use rkube_report::diff::{Diff, FieldChange};
 use serde_json::Value;
 
 /// How often a write is attempted while the object's status changes.
@@ -115,8 +115,8 @@ fn overwritten(base: &Value, live: &Value, result: &Value) -> impl Iterator<Item
             .strip_prefix(outer)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let own = diff(live, result);
-    diff(base, live).fields.into_iter().filter(move |other| {
+    let own = Diff::between(live, result);
+    Diff::between(base, live).fields.into_iter().filter(move |other| {
         let mut paths = own.fields.iter().map(|field| &field.path);
         own.omitted > 0
             || paths.any(|path| contains(path, &other.path) || contains(&other.path, path))

@@ -16,7 +16,7 @@ use maud::{Markup, Render, html};
 use problems::{MAX_TEXT_BYTES, Problem};
 use review::Review;
 use rkube_kubectl::resource::Info;
-use rkube_report::diff::HIDDEN;
+use rkube_report::diff::{Diff, HIDDEN};
 use rkube_why::ObjectRef;
 use rkube_why::object::counted;
 use serde_json::{Value, json};
@@ -122,7 +122,7 @@ impl<'a> Editor<'a> {
                     (ui::notice(Tone::Progress, html! {
                         strong { "The object has changed since you began. " }
                         "These changes are kept, unless the plan warns that yours overwrite them."
-                        (diff::fields(&version::diff(base, current)))
+                        (diff::fields(&Diff::between(base, current)))
                     }))
                 }
             }

@@ -4,7 +4,7 @@
 //! digests replace the values of a Secret, and in the text, [`HIDDEN`] does.
 
 use super::problems::{self, Problem, SOURCE};
-use crate::secret::{is_secret, map_masked, masked, masked_fields, without_annotation_values};
+use crate::secret::{is_secret, map_masked, masked, masked_fields};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
@@ -12,7 +12,7 @@ use ring::rand::SystemRandom;
 use rkube_api::{meta, yaml_text};
 use rkube_kubectl::cmd::undo::without_server_fields;
 use rkube_kubectl::manifest::{self, Manifest};
-use rkube_report::diff::{Diff, HIDDEN, LAST_APPLIED};
+use rkube_report::diff::{HIDDEN, LAST_APPLIED};
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
@@ -20,12 +20,6 @@ use std::sync::LazyLock;
 const MAPS: [&str; 2] = ["annotations", "labels"];
 const IDENTITY: [&[&str]; 4] =
     [&["apiVersion"], &["kind"], &["metadata", "name"], &["metadata", "namespace"]];
-
-/// The differences between two versions, without masked values.
-pub fn diff(old: &Value, new: &Value) -> Diff {
-    let diff = Diff::between(old, new);
-    if is_secret(old) { without_annotation_values(&diff) } else { diff }
-}
 
 /// The key never leaves this process, so a weak password cannot be guessed from its digest.
 pub fn digest(value: &Value) -> String {
@@ -129,6 +123,7 @@ pub fn with_values(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_report::diff::Diff;
 
     fn secret() -> Value {
         json!({
@@ -168,7 +163,7 @@ mod tests {
         assert_eq!(edited(&base, &shown).unwrap().1, base);
         let changed = edited(&base, &shown.replace("s3cret", "other")).unwrap().1;
         assert_eq!(
-            diff(&base, &changed).render(),
+            Diff::between(&base, &changed).render(),
             [r#"metadata.annotations["example.com/copy"]: changed"#]
         );
     }

@@ -64,8 +64,8 @@ fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
 /// What the absence of findings means.
 fn verdict(page: &Page, report: &Report, is_settled: bool) -> Markup {
     let command = match page.route.namespace() {
-        Some(namespace) => command(namespace, &["why"]),
-        None => command("", &["why", "-A"]),
+        Some(namespace) => command(namespace, "why", &[]),
+        None => command("", "why -A", &[]),
     };
     let is_denied = report.hidden.iter().any(|hidden| hidden.essential && hidden.error.is_none());
     let unread = match page.route.namespace() {

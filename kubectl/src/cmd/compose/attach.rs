@@ -113,7 +113,7 @@ async fn print_log(
     let mut pieces =
         std::pin::pin!(session.http.stream(&format!("{}/log{query}", pod.path())).await?);
     while let Some(piece) = pieces.next().await {
-        session.ctx.io.print(piece?);
+        session.ctx.io.print_raw(piece?);
     }
     Ok(())
 }

@@ -122,7 +122,7 @@ pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Resul
 
 fn write(ctx: &Context, flags: &DocumentFlags, text: String) -> Result<()> {
     let Some(path) = &flags.output else {
-        ctx.io.print(text);
+        ctx.io.print_raw(text);
         return Ok(());
     };
     std::fs::write(path, text)

@@ -254,7 +254,7 @@ impl<'a> Printer<'a> {
                 exit.filter(|exit| exit.is_object() && reported.as_ref() != Some(exit))
             {
                 let text = format!("{} exited with code {}", source.label, exit["exitCode"]);
-                self.session.ctx.io.line(self.colored(&source, text));
+                self.session.ctx.io.print_raw(self.colored(&source, printable(&text)) + "\n");
                 reported = Some(exit);
             }
             let restarted = tracker.until(|snapshot| {
@@ -307,7 +307,7 @@ impl<'a> Printer<'a> {
                     output.extend([self.prefix(source, time).as_bytes(), text, b"\n"].concat());
                 }
             });
-            self.session.ctx.io.print(output);
+            self.session.ctx.io.print_raw(output);
             if piece.is_none() {
                 return Ok(());
             }

@@ -66,7 +66,7 @@ pub async fn send(
     let mut created = object;
     if change.dry_run != DryRun::Client {
         let path = format!("{}{}", info.collection(), query(pairs));
-        let response = ctx.http().await?.post(&path, &created).await;
+        let response = ctx.http().await?.create(&path, created).await;
         created = response.map_err(|e| resource::no_such_type(e, &info.resource))?;
     }
     // With `generateName`, the name is known only from the response.

@@ -306,7 +306,7 @@ pub async fn token(ctx: &Context, args: &TokenArgs) -> Result<()> {
     }
     match format {
         Format::Human { .. } => ctx.io.line(token),
-        other => ctx.io.print(
+        other => ctx.io.print_raw(
             other
                 .render(&response, &format!("tokenrequest.authentication.k8s.io/{}", args.name))?
                 .unwrap_or_default(),

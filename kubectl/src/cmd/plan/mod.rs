@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::simulation::Simulation;
 use rkube_report::plan::Report;
+use rkube_report::terminal::escape_json;
 use serde::Serialize;
 
 /// Show what applying a configuration would do, without changing the cluster.
@@ -72,7 +73,8 @@ async fn plan(ctx: &Context, args: &PlanArgs) -> Result<u8> {
                 Err(error) => vec![error.unprefixed()],
             };
             let text = serde_json::to_string_pretty(&Outcome { report: &report, errors });
-            ctx.io.line(text.map_err(|e| Error::msg(format!("failed to encode the plan: {e}")))?);
+            let text = text.map_err(|e| Error::msg(format!("failed to encode the plan: {e}")))?;
+            ctx.io.line(escape_json(&text));
         }
     }
     result?;

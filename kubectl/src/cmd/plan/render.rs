@@ -1,10 +1,10 @@
 //! Formats the report of a plan as text.
 
-use rkube_report::diff::escape;
 use rkube_report::plan::{
     Action, Blocked, Cause, Change, DeletedVolume, NotRestarted, NotSimulated, ObjectRef,
     Preemption, Report, Unblocked, Workload,
 };
+use rkube_report::terminal::escape;
 use rkube_why::object::counted;
 
 /// A list of sentences about one kind of consequence. They may contain control characters.
@@ -19,14 +19,21 @@ pub struct Section {
 pub fn lines(report: &Report, namespace: &str) -> Vec<String> {
     let text = Text { namespace };
     let mut lines = Vec::from_iter(report.changes.iter().flat_map(|change| text.change(change)));
-    for Section { title, entries, .. } in sections(report, namespace) {
-        lines.extend([String::new(), format!("{title}:")]);
-        lines.extend(entries.iter().map(|entry| format!("  {}", escape(entry))));
-    }
+    lines.extend(section_lines(report, namespace));
     if !lines.is_empty() {
         lines.push(String::new());
     }
     lines.push(summary(report));
+    lines
+}
+
+/// The lines of the [`sections`], each after an empty line.
+pub fn section_lines(report: &Report, namespace: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Section { title, entries, .. } in sections(report, namespace) {
+        lines.extend([String::new(), format!("{title}:")]);
+        lines.extend(entries.iter().map(|entry| format!("  {}", escape(entry))));
+    }
     lines
 }
 

@@ -118,7 +118,7 @@ fn objects(
             _ => info.shown(),
         };
         let text = format.render(&output.shown(entry.object.clone()), &named)?;
-        ctx.io.print(text.unwrap_or_default());
+        ctx.io.print_raw(text.unwrap_or_default());
     }
     Ok(())
 }

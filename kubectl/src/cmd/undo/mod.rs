@@ -1,5 +1,8 @@
 //! `undo`: restores an earlier version of an object, or a deleted object, with a new conditional write.
 
+mod claim;
+mod consequences;
+mod namespace;
 mod restore;
 
 pub use restore::without_server_fields;
@@ -14,8 +17,9 @@ use crate::error::{Error, Result};
 use crate::resource::Info;
 use restore::Restored;
 use rkube_api::meta::{metadata_str, str_at};
-use rkube_report::diff::{Diff, escape};
+use rkube_report::diff::Diff;
 use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
+use rkube_report::terminal::escape;
 use serde_json::{Value, json};
 
 const FIELD_MANAGER: &str = "kubectl-undo";
@@ -36,6 +40,12 @@ pub struct UndoArgs {
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     yes: bool,
+    /// Proceed although the data of a volume would be deleted
+    #[arg(long)]
+    delete_data: bool,
+    /// Restore the objects of a deleted namespace into a new namespace of the same name
+    #[arg(long, conflicts_with_all = ["to", "revert"])]
+    contents: bool,
     /// Only show the difference; server also runs all checks without persisting
     #[arg(long, value_name = "WHERE", num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "server")]
     dry_run: DryRun,
@@ -57,6 +67,17 @@ struct Target {
     restored: Restored,
 }
 
+/// One write of an undo.
+struct Step {
+    info: Info,
+    live: Option<Value>,
+    restored: Restored,
+    /// The version from the history, if its field managers are to be restored.
+    earlier: Option<Value>,
+    /// The retained volume that is to be bound to this claim again.
+    volume: Option<String>,
+}
+
 pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
     let info = one_object(ctx, &args.resource).await?;
     let live = match ctx.http().await?.get(&info.path()).await {
@@ -64,38 +85,69 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
         live => Some(live?),
     };
     let undo = Undo { ctx, info, live };
-    if undo.live.as_ref().is_some_and(|live| live["metadata"]["deletionTimestamp"].is_string()) {
-        return Err(undo.error("it is being deleted. Wait until it is gone, then undo"));
+    if let Some(live) =
+        undo.live.as_ref().filter(|live| live["metadata"]["deletionTimestamp"].is_string())
+    {
+        return Err(claim::with_rescue(
+            undo.error("it is being deleted. Wait until it is gone, then undo"),
+            live,
+        ));
     }
-    let Target { title, earlier, mut restored } = match args.revert {
-        Some(revision) => undo.reverted(revision).await?,
-        None => undo.target(args.to).await?,
-    };
-    undo.keep_autoscaled_replicas(&mut restored).await?;
-    let result = match args.dry_run {
-        DryRun::Client => restored.object.clone(),
-        _ => undo.check(&mut restored).await?,
-    };
-    let diff = Diff::between(undo.live.as_ref().unwrap_or(&Value::Null), &result);
-    if diff.is_empty() {
-        let why = format!("nothing that can be restored differs. {}", restored.notes.join(" "));
-        return Err(undo.error(why.trim_end_matches([' ', '.'])));
+    if args.contents && !undo.is_namespace() {
+        return Err(undo.error("--contents applies only to a namespace"));
     }
-    ctx.io.line(escape(&title));
-    diff.render().iter().for_each(|line| ctx.io.line(format!("    {line}")));
-    restored.notes.iter().for_each(|note| ctx.io.line(format!("Note: {}", escape(note))));
+    let mut steps = Vec::new();
+    if !(args.contents && undo.live.is_some()) {
+        steps.push(undo.show_own_step(args).await?);
+    }
+    if undo.is_namespace() && (args.contents || undo.live.is_none()) {
+        steps.extend(namespace::show_contents(&undo).await?);
+    }
+    let risk = consequences::show(ctx, &steps).await?;
     if args.dry_run == DryRun::None {
+        if let Some(risk) = risk.filter(|_| !args.delete_data) {
+            return Err(Error::msg(format!(
+                "nothing was changed: {risk}. To proceed, add --delete-data"
+            )));
+        }
         if !args.yes {
             confirm(ctx)?;
         }
-        let written = undo.write(restored.object, DryRun::None).await?;
-        if let Some(earlier) = earlier {
-            undo.restore_managers(&earlier, written).await;
-        }
+        execute(ctx, &steps).await?;
     }
     let flags = ChangeFlags { dry_run: args.dry_run, ..ChangeFlags::default() };
     ctx.io.line(format!("{} restored{}", undo.info.shown(), flags.suffix()));
     Ok(())
+}
+
+/// Makes the writes, in the cluster or in a copy. The contents of a namespace are restored as far as possible.
+async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
+    let mut errors = Vec::new();
+    for (index, Step { info, live, restored, earlier, volume }) in steps.iter().enumerate() {
+        let undo = Undo { ctx, info: info.clone(), live: live.clone() };
+        let is_content = index > 0 || steps.len() > 1 && !undo.is_namespace();
+        let write = async {
+            let mut restored = Restored { object: restored.object.clone(), notes: Vec::new() };
+            // Before its namespace existed, a Service could not be checked for addresses that are taken.
+            if is_content && info.resource.kind == "Service" {
+                undo.check(&mut restored).await?;
+                restored
+                    .notes
+                    .iter()
+                    .for_each(|note| ctx.io.line(format!("Note: {}: {note}", info.shown())));
+            }
+            let written = undo.write(restored.object, DryRun::None).await?;
+            if let Some(earlier) = earlier {
+                undo.restore_managers(earlier, written).await;
+            }
+            claim::rebind(ctx, volume.as_deref()).await
+        };
+        match write.await {
+            Err(error) if is_content => errors.push(error),
+            result => result?,
+        }
+    }
+    Error::collect(errors)
 }
 
 fn confirm(ctx: &Context) -> Result<()> {
@@ -117,6 +169,37 @@ fn describe(change: &Change) -> String {
 impl Undo<'_> {
     fn error(&self, why: &str) -> Error {
         Error::msg(escape(&format!("cannot undo {}: {why}", self.info.shown())))
+    }
+
+    fn is_namespace(&self) -> bool {
+        self.info.resource.qualified() == "namespaces"
+    }
+
+    /// Prepares and checks the write of the named object, and prints the difference.
+    async fn show_own_step(&self, args: &UndoArgs) -> Result<Step> {
+        let Target { title, earlier, mut restored } = match args.revert {
+            Some(revision) => self.reverted(revision).await?,
+            None => self.target(args.to).await?,
+        };
+        self.keep_autoscaled_replicas(&mut restored).await?;
+        let volume = match earlier.as_ref().filter(|_| self.live.is_none()) {
+            Some(deleted) => claim::use_retained_volume(self.ctx, deleted, &mut restored).await?,
+            None => None,
+        };
+        let result = match args.dry_run {
+            DryRun::Client => restored.object.clone(),
+            _ => self.check(&mut restored).await?,
+        };
+        let diff = Diff::between(self.live.as_ref().unwrap_or(&Value::Null), &result);
+        if diff.is_empty() {
+            let why = format!("nothing that can be restored differs. {}", restored.notes.join(" "));
+            return Err(self.error(why.trim_end_matches([' ', '.'])));
+        }
+        let io = &self.ctx.io;
+        io.line(escape(&title));
+        diff.render().iter().for_each(|line| io.line(format!("    {line}")));
+        restored.notes.iter().for_each(|note| io.line(format!("Note: {}", escape(note))));
+        Ok(Step { info: self.info.clone(), live: self.live.clone(), restored, earlier, volume })
     }
 
     async fn target(&self, to: Option<u64>) -> Result<Target> {
@@ -215,6 +298,9 @@ impl Undo<'_> {
             {
                 format!("its last change may be in a gap of the history. {choose}")
             }
+            (Some(_), Operation::Create) if self.is_namespace() => {
+                "the last change created it. To restore the objects of a deleted namespace of that name, add --contents".to_owned()
+            }
             (Some(_), Operation::Create) => {
                 "the last change created it. To remove it, use `rkubectl delete`".to_owned()
             }
@@ -276,6 +362,13 @@ impl Undo<'_> {
             } else if causes.iter().any(|(_, message)| message.contains("immutable")) {
                 let hint = "To restore an immutable field, delete the object, then undo with --to.";
                 return Err(Error::Many(vec![error, Error::Plain(hint.into())]));
+            } else if let Some(namespace) = self.info.namespace.as_ref().filter(|namespace| {
+                error.is_not_found()
+                    && error.status().is_some_and(|status| status.name == **namespace)
+            }) {
+                return Err(self.error(&format!(
+                    "its namespace is deleted. To restore that with its objects, run `rkubectl undo namespace/{namespace}`"
+                )));
             } else {
                 return Err(error);
             }

@@ -109,6 +109,15 @@ pub fn revert(live: &Value, before: &Value, after: &Value) -> Restored {
     let patch = threeway::json_merge_two_way(&specified(after), &specified(before));
     json_patch::merge(&mut object, &patch);
     let mut notes = Vec::new();
+    let holder = &live["spec"]["claimRef"];
+    if builtin_kind(live) == "PersistentVolume"
+        && holder["uid"].is_string()
+        && object["spec"]["claimRef"] != *holder
+    {
+        // With the reference to an earlier claim, the present one would lose its volume.
+        object["spec"]["claimRef"] = holder.clone();
+        notes.push("spec.claimRef stays, because the volume has been bound since.".to_owned());
+    }
     if builtin_kind(live) == "Secret" {
         notes.push(
             "The history has no values of Secrets, so its data and annotations stay.".to_owned(),
@@ -182,7 +191,11 @@ pub fn reset(live: &Value, earlier: &Value) -> Restored {
 ///
 /// Why the object must not be created again.
 pub fn recreate(deleted: &Value) -> Result<Restored, String> {
-    if let Some(owner) = controller_of(deleted) {
+    // A StatefulSet would create its claim again without the data.
+    let is_of_set = |owner: &String| {
+        deleted["kind"] == "PersistentVolumeClaim" && owner.starts_with("statefulset/")
+    };
+    if let Some(owner) = controller_of(deleted).filter(|owner| !is_of_set(owner)) {
         return Err(format!(
             "it was controlled by {owner}, which creates its own objects. Undo the change of {owner} instead"
         ));
@@ -204,9 +217,6 @@ pub fn recreate(deleted: &Value) -> Result<Restored, String> {
                 secret_keys(deleted)
             ));
         }
-        "Namespace" => note(
-            "The objects in the namespace are not restored, and creating it hides their history. Save them first with `rkubectl get TYPE -n NAME --at TIME -o yaml`.",
-        ),
         "CustomResourceDefinition" => {
             note("Its custom objects are not restored. Undo each of them.")
         }
@@ -217,15 +227,10 @@ pub fn recreate(deleted: &Value) -> Result<Restored, String> {
                 }
             }
         }
-        "PersistentVolumeClaim" => {
-            note("The volume's data is not restored.");
-            if deleted["metadata"]["annotations"].get(BOUND_BY_CONTROLLER).is_some()
-                && let Some(Value::String(volume)) = remove(&mut object, &["spec"], "volumeName")
-            {
-                note(&format!(
-                    "The claim gets another volume. If persistentvolume/{volume} was retained, remove spec.claimRef.uid from it first, and the claim binds to it again."
-                ));
-            }
+        "PersistentVolumeClaim"
+            if deleted["metadata"]["annotations"].get(BOUND_BY_CONTROLLER).is_some() =>
+        {
+            remove(&mut object, &["spec"], "volumeName");
         }
         "PersistentVolume" => {
             note("Data that was deleted with the volume is not restored.");

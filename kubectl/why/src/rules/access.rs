@@ -5,20 +5,23 @@ use super::logs::pattern;
 use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds;
-use crate::object::{is_ready, last_seen, list, text};
+use crate::object::{is_ready, last_seen, list, shown, text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
-use rkube_report::diagnostics::Denial;
-use serde_json::Value;
+use rkube_report::diagnostics::{Denial, STATUS_FAILURE_REASON};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// How long a denial is reported if the user may not read the bindings that could have ended it.
 const MAX_UNVERIFIED_AGE: SignedDuration = SignedDuration::from_mins(5);
 
-/// The names of the pods in a namespace that have been denied a request.
+/// The names of the pods in a namespace whose status does not show their fault: they have been denied a request, or
+/// their status cannot be updated.
 pub fn denied_pods<'a>(cluster: &Cluster<'a>, namespace: &str) -> HashSet<&'a str> {
-    let events = cluster.events_with_reason(namespace, Denial::EVENT_REASON);
-    events.into_iter().map(|event| text(&event["involvedObject"]["name"])).collect()
+    let reasons = [Denial::EVENT_REASON, STATUS_FAILURE_REASON];
+    let events =
+        reasons.into_iter().flat_map(|reason| cluster.events_with_reason(namespace, reason));
+    events.map(|event| text(&event["involvedObject"]["name"])).collect()
 }
 
 /// One finding for each resource to which the pod still lacks access.
@@ -93,10 +96,7 @@ fn is_allowed(case: &Case, account: &str, denial: &Denial) -> Option<bool> {
         "system:serviceaccounts".into(),
         format!("system:serviceaccounts:{home}"),
     ];
-    let mut lists = vec![cluster.list(kinds::CLUSTER_ROLE_BINDING, "")];
-    if !denial.namespace.is_empty() {
-        lists.push(cluster.list(kinds::ROLE_BINDING, &denial.namespace));
-    }
+    let lists = bindings(cluster, denial);
     let mut is_complete = lists.iter().all(Option::is_some);
     for binding in lists.into_iter().flatten().flatten() {
         let is_account = |subject: &Value| match (text(&subject["kind"]), text(&subject["name"])) {
@@ -111,17 +111,45 @@ fn is_allowed(case: &Case, account: &str, denial: &Denial) -> Option<bool> {
         if !list(&binding["subjects"]).iter().any(is_account) {
             continue;
         }
-        let kind =
-            if binding["roleRef"]["kind"] == "Role" { kinds::ROLE } else { kinds::CLUSTER_ROLE };
-        match cluster.get(kind, &denial.namespace, text(&binding["roleRef"]["name"])) {
-            Read::Found(role) if list(&role["rules"]).iter().any(|rule| allows(rule, denial)) => {
-                return Some(true);
-            }
-            Read::Unknown => is_complete = false,
-            _ => {}
+        match grants(cluster, binding, denial) {
+            Some(true) => return Some(true),
+            known => is_complete &= known.is_some(),
         }
     }
     is_complete.then_some(false)
+}
+
+/// The lists of the bindings that can allow a request.
+fn bindings<'a>(cluster: &Cluster<'a>, denial: &Denial) -> Vec<Option<&'a [Value]>> {
+    let local = (!denial.namespace.is_empty())
+        .then(|| cluster.list(kinds::ROLE_BINDING, &denial.namespace));
+    Vec::from_iter([cluster.list(kinds::CLUSTER_ROLE_BINDING, "")].into_iter().chain(local))
+}
+
+/// Whether a binding's role allows a request. `None` if the role is hidden.
+fn grants(cluster: &Cluster<'_>, binding: &Value, denial: &Denial) -> Option<bool> {
+    let kind = if binding["roleRef"]["kind"] == "Role" { kinds::ROLE } else { kinds::CLUSTER_ROLE };
+    match cluster.get(kind, &denial.namespace, text(&binding["roleRef"]["name"])) {
+        Read::Found(role) => Some(list(&role["rules"]).iter().any(|rule| allows(rule, denial))),
+        read => read.is_absent().then_some(false),
+    }
+}
+
+/// The evidence and the remedy for a binding that would allow a request, but names the account in a namespace that does
+/// not have it.
+fn misplaced_subject(case: &Case, account: &str, denial: &Denial) -> Option<(String, Remedy)> {
+    let (cluster, home) = (case.cluster, case.namespace());
+    bindings(cluster, denial).into_iter().flatten().flatten().find_map(|binding| {
+        let mut subjects = list(&binding["subjects"]).iter().enumerate();
+        let (index, subject) = subjects.find(|(_, s)| s["kind"] == "ServiceAccount" && s["name"] == account)?;
+        let named = subject["namespace"].as_str().filter(|named| *named != home)?;
+        let is_absent = cluster.quietly(|| cluster.get(kinds::SERVICE_ACCOUNT, named, account)).is_absent();
+        (is_absent && grants(cluster, binding, denial)?).then(|| {
+            let patch = json!([{"op": "replace", "path": format!("/subjects/{index}/namespace"), "value": home}]);
+            let evidence = format!("{} would allow the request, but its subject is in namespace {named}, which has no such account", shown(binding));
+            (evidence, Remedy::new("if that binding is meant for this application, correct its subject").patch(binding, &patch))
+        })
+    })
 }
 
 fn allows(rule: &Value, denial: &Denial) -> bool {
@@ -169,16 +197,14 @@ fn finding(case: &Case, account: &str, denials: &[Denial]) -> Finding {
         .chain(target.split(['/', '.']).filter(|word| !word.is_empty()))
         .chain(names.iter().copied());
     let role = Vec::from_iter(words).join("-");
-    let flag = if first.resource.is_empty() { "non-resource-url" } else { "resource" };
-    let mut flags = vec![format!("--verb={}", verbs.join(",")), format!("--{flag}={target}")];
-    flags.extend(names.iter().map(|name| format!("--resource-name={name}")));
-    let create = ["create", role_kind, &role].into_iter().chain(flags.iter().map(String::as_str));
-    let (binding_kind, role_flag) =
-        (format!("{role_kind}binding"), format!("--{role_kind}={role}"));
-    let subject = format!("--serviceaccount={home}:{account}");
+    let create = match first.resource.as_str() {
+        "" => "create {} {} --verb={} --non-resource-url={}",
+        _ => "create {} {} --verb={} --resource={} --resource-name={}...",
+    };
+    let bind = "create {}binding {} --{}={} --serviceaccount={}:{}";
     let remedy = Remedy::new("if the application should have this access, grant it")
-        .run(scope, &Vec::from_iter(create))
-        .run(scope, &["create", &binding_kind, &role, &role_flag, &subject]);
+        .run(scope, create, &[&[role_kind, &role, &verbs.join(","), &target], &names[..]].concat())
+        .run(scope, bind, &[role_kind, &role, role_kind, &role, home, account]);
     let cause = format!(
         "service account {account} is not permitted to {} {target} {place}",
         verbs.join(", ")
@@ -186,9 +212,12 @@ fn finding(case: &Case, account: &str, denials: &[Denial]) -> Finding {
     let shared = (account == "default").then(|| {
         "every pod of the namespace without its own service account shares `default`".into()
     });
+    let (evidence, remedy) = misplaced_subject(case, account, first).unwrap_or_else(|| {
+        ("the API server responded 403 Forbidden to the pod, and none of its roles allows the request".into(), remedy)
+    });
     Finding::error("AccessDenied", &case.workload, cause)
         .part(format!("{target} {scope}"))
-        .evidence("the API server responded 403 Forbidden to the pod, and no known role allows the request")
+        .evidence(evidence)
         .all_evidence(shared)
         .remedy(remedy)
         .warning_if(is_ready(case.pod) && Container::all(case.pod).all(|c| c.restarts() == 0))

@@ -134,8 +134,11 @@ fn missing_target<'a>(cluster: &Cluster<'a>, autoscaler: &'a Value, able: &Value
             let action = format!("scale the nearest existing workload, {}", shown(meant));
             Remedy::new(action).patch(autoscaler, &json!({"spec": {"scaleTargetRef": reference}}))
         }
-        None => Remedy::new("correct scaleTargetRef, or delete the autoscaler")
-            .run(namespace(autoscaler), &["edit", &shown(autoscaler)]),
+        None => Remedy::new("correct scaleTargetRef, or delete the autoscaler").run(
+            namespace(autoscaler),
+            "edit {}",
+            &[&shown(autoscaler)],
+        ),
     };
     let is_absent = target(cluster, autoscaler).is_absent();
     let cause = match is_absent {

@@ -63,8 +63,11 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, binding: &'a Value) -> Diagnosis {
             Remedy::new(format!("bind the nearest existing service account, {home}/{name}"))
                 .patch(binding, &patch)
         });
-        let remove = Remedy::new("create the service account, or remove the subject")
-            .run(within, &["edit", &shown(binding)]);
+        let remove = Remedy::new("create the service account, or remove the subject").run(
+            within,
+            "edit {}",
+            &[&shown(binding)],
+        );
         let cause = format!("its subject, the service account {home}/{wanted}, does not exist");
         let finding =
             Finding::warning("SubjectNotFound", binding, cause).part(format!("{home}/{wanted}"));

@@ -1,6 +1,7 @@
 //! Remedies that make a workload fit into a limited capacity: that of the nodes, or that of a quota.
 
 use super::replicas;
+use crate::Finding;
 use crate::Remedy;
 use crate::cluster::Cluster;
 use crate::object::{amount, controller, counted, is_finished, is_terminating, list, number, text};
@@ -68,13 +69,16 @@ impl Replicas {
 
     /// A remedy that keeps only the replicas that fit.
     pub fn scale_down(&self, workload: &Workload<'_>) -> Option<Remedy> {
-        let (target, replicas) =
-            (workload.reference.to_string(), format!("--replicas={}", self.placed));
+        let (target, replicas) = (workload.reference.to_string(), self.placed.to_string());
         let action =
             format!("run only the {} for which there is capacity", counted(self.placed, "replica"));
-        (1..self.wanted)
-            .contains(&self.placed)
-            .then(|| Remedy::new(action).run(workload.namespace(), &["scale", &target, &replicas]))
+        (1..self.wanted).contains(&self.placed).then(|| {
+            Remedy::new(action).run(
+                workload.namespace(),
+                "scale {} --replicas={}",
+                &[&target, &replicas],
+            )
+        })
     }
 }
 
@@ -88,6 +92,18 @@ pub fn without_surge(workload: &Workload<'_>) -> Option<Remedy> {
         json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}}});
     let action = "let the rollout stop each old pod before it starts a new one";
     is_surging.then(|| Remedy::new(action).patch(workload, &patch))
+}
+
+/// Reports a Deployment whose rollout starts a new pod while an old one still has the volume that both need.
+pub fn shared_with_old_pod(workload: &Workload<'_>, symptom: &str) -> Option<Finding> {
+    let mut volumes = list(&workload.pod_spec()["volumes"]).iter();
+    volumes.find(|volume| volume["persistentVolumeClaim"].is_object())?;
+    without_surge(workload).filter(|_| workload.object["spec"]["replicas"] == 1)?;
+    let cause = "the rollout starts the new pod while the old one still uses the same volume";
+    let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
+    let remedy =
+        Remedy::new("stop the old pod first, with the strategy Recreate").patch(workload, &patch);
+    Some(Finding::error("VolumeSharedInRollout", workload, cause).evidence(symptom).remedy(remedy))
 }
 
 /// Changes the `resources` of containers. `change` receives a container and returns the fields to set. Returns a

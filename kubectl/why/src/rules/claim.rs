@@ -2,17 +2,18 @@
 
 use super::capacity::milli;
 use super::{scheduling, status};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{
     condition, controller, event_text, is_finished, is_terminating, joined, list, name, namespace,
     shown, text, time,
 };
 use crate::remedy::Workload;
-use crate::{Diagnosis, Finding, Remedy, kinds};
+use crate::{Diagnosis, Finding, Remedy, kinds, rescue};
 use jiff::SignedDuration;
 use rkube_api::claims::{
-    DEFAULT_CLASS, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, SELECTED_NODE, find_class,
+    DEFAULT_CLASS, LOCAL_NODE, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, PROVISIONER,
+    SELECTED_NODE, find_class,
 };
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -35,6 +36,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
         diagnosis.in_progress = diagnosis.findings.is_empty();
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);
+        diagnosis.findings.extend(node_gone(cluster, claim));
     } else if let Some(finding) = unbound(cluster, claim) {
         diagnosis.findings.push(finding);
     } else {
@@ -103,14 +105,21 @@ pub fn of_pod<'a>(cluster: &Cluster<'a>, claim: &'a Value, pod: &Value) -> Optio
 fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let volume = text(&claim["spec"]["volumeName"]);
     match text(&claim["status"]["phase"]) {
-        "Bound" => return None,
+        "Bound" => return node_gone(cluster, claim),
         "Lost" => {
+            if let Some(found) = cluster.quietly(|| cluster.get(kinds::VOLUME, "", volume)).found()
+            {
+                return Some(misbound(claim, found));
+            }
             let cause = format!("its volume {volume} does not exist any more");
             let restore = Remedy::new(format!(
                 "create the PersistentVolume {volume} again, for the same storage"
             ));
-            let delete = Remedy::new("give up the data and delete the claim")
-                .run(namespace(claim), &["delete", &shown(claim)]);
+            let delete = Remedy::new("give up the data and delete the claim").run(
+                namespace(claim),
+                "delete {}",
+                &[&shown(claim)],
+            );
             return Some(Finding::error("VolumeLost", claim, cause).remedy(restore).remedy(delete));
         }
         _ if !volume.is_empty() => return named_volume(cluster, claim, volume),
@@ -175,6 +184,54 @@ fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
             .remedy(Remedy::new(create))
             .remedy(dynamic),
     )
+}
+
+/// Reports a lost claim whose volume exists.
+fn misbound(claim: &Value, volume: &Value) -> Finding {
+    let holder = &volume["spec"]["claimRef"];
+    let (other, remedy) =
+        match holder["name"] == name(claim) && holder["namespace"] == namespace(claim) {
+            true => (
+                "an earlier claim of the same name".into(),
+                Remedy::new("bind the volume to this claim again, with its data")
+                    .patch(volume, &rescue::rebind_patch()),
+            ),
+            false => (
+                format!("the claim {}/{}", text(&holder["namespace"]), text(&holder["name"])),
+                status::inspect(volume),
+            ),
+        };
+    let cause = format!("its volume {} refers to {other}", name(volume));
+    Finding::error("VolumeLost", claim, cause).remedy(remedy)
+}
+
+/// Reports a local volume whose node has been deleted.
+fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
+    let annotations = &claim["metadata"]["annotations"];
+    let volume = text(&claim["spec"]["volumeName"]);
+    let node = match cluster.quietly(|| cluster.get(kinds::VOLUME, "", volume)).found() {
+        Some(volume) => volume["metadata"]["annotations"][LOCAL_NODE].as_str()?,
+        None if annotations[PROVISIONER] == LOCAL_PROVISIONER => {
+            annotations[SELECTED_NODE].as_str()?
+        }
+        None => return None,
+    };
+    let is_gone = match cluster.quietly(|| cluster.get(kinds::NODE, "", node)) {
+        Read::Unknown => cluster.warnings(claim).iter().any(|event| event["reason"] == "NodeGone"),
+        read => read.is_absent(),
+    };
+    is_gone.then(|| {
+        let within = namespace(claim);
+        let pods = Vec::from_iter(cluster.users_of_claim(claim).into_iter().map(name));
+        let mut give_up = Remedy::new("if the machine is permanently gone, so is the data: start with an empty volume, and restore a backup")
+            .run(within, "delete {} --wait=false", &[&shown(claim)]);
+        if !pods.is_empty() {
+            give_up = give_up.run(within, "delete pod {}...", &pods);
+        }
+        Finding::error("VolumeNodeDeleted", claim, format!("its data is on node {node}, which has been deleted"))
+            .remedy(Remedy::new(format!("if the machine still has its disk, start its agent; it registers as {node} again, with the data")))
+            .remedy(give_up)
+    })
 }
 
 /// The spec of a claim is immutable, but one that was never bound has no data.
@@ -304,10 +361,11 @@ fn unanswered<'a>(cluster: &Cluster<'a>, claim: &'a Value, class: &Value) -> Opt
         Finding::error("ProvisionerNotResponding", claim, cause)
             .all_evidence(events.first().map(|event| event_text(event)))
             .since(time(since))
-            .remedy(
-                Remedy::new(format!("install or repair the driver {provisioner}"))
-                    .run("", &["why", "-A"]),
-            )
+            .remedy(Remedy::new(format!("install or repair the driver {provisioner}")).run(
+                "",
+                "why -A",
+                &[],
+            ))
     })
 }
 
@@ -342,14 +400,31 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
         diagnosis.in_progress = true;
         return diagnosis.details.push(format!("{state} yet"));
     };
-    let users = joined(
-        cluster.users_of_claim(claim).into_iter().filter(|pod| !is_finished(pod)).map(shown),
-    );
+    let mut pods = cluster.users_of_claim(claim);
+    pods.retain(|pod| !is_finished(pod));
+    let users = joined(pods.iter().map(|pod| shown(pod)));
+    let offline = pods.first().filter(|_| action.starts_with("the volume can be expanded only"));
+    let remedy = offline.and_then(|pod| while_stopped(&Workload::of(cluster, pod), claim));
     let finding = Finding::warning("VolumeResizeStuck", claim, format!("{state}: {why}"))
         .evidence(format!("condition {}", text(&reported["type"])))
         .all_evidence((!users.is_empty()).then(|| format!("it is used by {users}")))
         .since(time(&reported["lastTransitionTime"]));
-    diagnosis.findings.push(finding.remedy(Remedy::new(action)));
+    diagnosis.findings.push(finding.remedy(remedy.unwrap_or_else(|| Remedy::new(action))));
+}
+
+/// Stops a workload until its claim has grown. The replacement of a deleted pod would mount the volume too early.
+fn while_stopped(workload: &Workload<'_>, claim: &Value) -> Option<Remedy> {
+    let spec = &workload.object["spec"];
+    let replicas = spec["replicas"].as_u64()?.to_string();
+    let (within, target) = (namespace(claim), workload.reference.to_string());
+    let grown = format!("jsonpath={{.status.capacity.storage}}={}", text(size(claim)));
+    // With that policy, scaling down deletes the claim.
+    (spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete").then(|| {
+        Remedy::new("the volume can be expanded only when no pod uses it; stop the pods meanwhile")
+            .run(within, "scale {} --replicas=0", &[&target])
+            .run(within, "wait {} --for={} --timeout=5m", &[&shown(claim), &grown])
+            .run(within, "scale {} --replicas={}", &[&target, &replicas])
+    })
 }
 
 /// Reports a deleted claim that pods still use.
@@ -357,20 +432,24 @@ fn still_used<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let mut users = cluster.users_of_claim(claim);
     users.retain(|pod| pod["spec"]["nodeName"].is_string() && !is_terminating(pod));
     let workload = Workload::of(cluster, users.first()?);
-    let names = users.iter().map(|pod| name(pod));
-    let arguments = Vec::from_iter(["delete", "pod"].into_iter().chain(names));
+    let pods = Vec::from_iter(users.iter().map(|pod| name(pod)));
     let cause = format!(
         "it is not deleted while it is used by {}",
         joined(users.iter().map(|pod| shown(pod)))
     );
-    let remedy = Remedy::new("delete the pods; the claim and its data are then deleted");
+    let keep = (claim["status"]["phase"] == "Bound")
+        .then(|| rescue::of_terminating(claim, &workload, &pods));
+    let remedy = Remedy::new(
+        "if the data is no longer needed, delete the pods; the claim is then deleted, with its data unless the volume is retained",
+    );
     let owner = (workload.reference.kind != "Pod")
         .then(|| format!("the pods belong to {}", workload.reference));
     let finding = Finding::warning("ClaimInUse", claim, cause).all_evidence(owner);
     Some(
         finding
             .since(time(&claim["metadata"]["deletionTimestamp"]))
-            .remedy(remedy.run(namespace(claim), &arguments)),
+            .remedy(keep)
+            .remedy(remedy.run(namespace(claim), "delete pod {}...", &pods)),
     )
 }
 
@@ -384,8 +463,11 @@ pub fn still_bound(volume: &Value) -> Option<Finding> {
     }
     let [within, claim] = ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]));
     let cause = format!("it is not deleted while it is bound to claim {within}/{claim}");
-    let remedy = Remedy::new("delete the claim, if its data is no longer needed")
-        .run(within, &["delete", "persistentvolumeclaim", claim]);
+    let remedy = Remedy::new("delete the claim, if its data is no longer needed").run(
+        within,
+        "delete persistentvolumeclaim {}",
+        &[claim],
+    );
     let since = time(&volume["metadata"]["deletionTimestamp"]);
     Some(Finding::warning("VolumeInUse", volume, cause).since(since).remedy(remedy))
 }

@@ -27,7 +27,7 @@ pub fn stopped<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis
         return None;
     }
     let start =
-        Remedy::new("start it, in the project's directory").run(within, &["compose", "start"]);
+        Remedy::new("start it, in the project's directory").run(within, "compose start", &[]);
     let finding =
         Finding::info("ComposeServiceStopped", workload, "the Compose service is stopped");
     Some(Diagnosis { findings: vec![finding.remedy(start)], ..Diagnosis::new("stopped") })

@@ -89,8 +89,11 @@ fn diagnose<'a>(
         diagnosis.details.push(state);
         return None;
     }
-    let follow = Remedy::new("provide what the init container waits for; follow its log")
-        .run(case.namespace(), &["logs", "-f", name(case.pod), "-c", container.name()]);
+    let follow = Remedy::new("provide what the init container waits for; follow its log").run(
+        case.namespace(),
+        "logs -f {} -c {}",
+        &[name(case.pod), container.name()],
+    );
     let cause = format!("{state}, and the other containers wait for it");
     let finding = Finding::warning("InitContainerWaits", &case.workload, cause);
     Some(finding.log(container.excerpt(case, container.log(case))).remedy(follow))
@@ -123,8 +126,8 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         return None;
     }
     let node = text(&case.pod["spec"]["nodeName"]);
-    let check_node = Remedy::new("check the node, and its agent's log")
-        .run("", &["why", &format!("node/{node}")]);
+    let check_node =
+        Remedy::new("check the node, and its agent's log").run("", "why node/{}", &[node]);
     if !matches!(text(&event["reason"]), "FailedMount" | "FailedAttachVolume" | "FailedMapVolume") {
         let cause = format!("node {node} cannot set up the pod ({})", text(&event["reason"]));
         return Some(
@@ -165,7 +168,7 @@ fn rejected_field(case: &Case, message: &str) -> Option<Finding> {
     let columns = "custom-columns=NAME:.metadata.name,HANDLERS:.status.runtimeHandlers[*].name,\
         USER-NAMESPACES:.status.runtimeHandlers[*].features.userNamespaces";
     let action = "correct what the message names, or select a node with user namespaces";
-    Some(finding.remedy(Remedy::new(action).run("", &["get", "nodes", "-o", columns])))
+    Some(finding.remedy(Remedy::new(action).run("", "get nodes -o {}", &[columns])))
 }
 
 /// Explains an error with which the kubelet or the runtime failed to start a container.

@@ -1,5 +1,6 @@
 //! Explains why a container terminated: its memory, a probe, a hook, or its exit code and log.
 
+use super::capacity::shared_with_old_pod;
 use super::case::{Case, Container};
 use super::container::{self, mounted_volume};
 use super::logs::pattern;
@@ -163,11 +164,12 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let known =
         (code != 0).then(known).flatten().or_else(|| container::unknown_sub_path(case, container));
     let finding = known.unwrap_or_else(|| {
-        let mut arguments = vec!["logs", name(case.pod), "-c", container.name()];
-        arguments.extend(container.is_running().then_some("--previous"));
-        let read =
-            Remedy::new("correct the error that the application reports; read its whole log")
-                .run(case.namespace(), &arguments);
+        let logs =
+            if container.is_running() { "logs {} -c {} --previous" } else { "logs {} -c {}" };
+        let read = Remedy::new(
+            "correct the error that the application reports; read its whole log",
+        )
+        .run(case.namespace(), logs, &[name(case.pod), container.name()]);
         let code_text = format!("exit code {code}{}", meaning(code));
         if code == 0 {
             let cause =
@@ -245,6 +247,15 @@ fn known_error<'a>(
             Finding::error("CommandNotFound", workload, cause)
                 .remedy(workload.edit("correct the command, or use an image that has it")),
         )
+    } else if lower.contains("no space left on device") || lower.contains("disk quota exceeded") {
+        volume_full(case, container, path)
+    } else if pattern!(r"\block(ed|file)?\b|postmaster\.pid").is_match(&lower) {
+        shared_with_old_pod(
+            workload,
+            &format!("{container} fails with exit code {code}, and reports a lock"),
+        )
+    } else if let Some(address) = pattern!(r"tcp://\[?([0-9a-f.:]+?)\]?:[0-9]+\b").captures(line) {
+        service_link(case, container, &address[1])
     } else if lower.contains("address already in use") || lower.contains("address in use") {
         let cause = format!("{container} cannot listen, because its port is already in use");
         let action = "use another port: the containers of a pod share their ports, and with hostNetwork those of the node";
@@ -252,6 +263,55 @@ fn known_error<'a>(
     } else {
         None
     }
+}
+
+/// Reports the claim that has the path, or the container's only claim if the log names no path.
+fn volume_full(case: &Case, container: Container, path: &str) -> Option<Finding> {
+    let claim_at = |path| {
+        mounted_volume(case.pod, container, path)?["persistentVolumeClaim"]["claimName"].as_str()
+    };
+    let mounts =
+        list(&container.spec["volumeMounts"]).iter().map(|mount| text(&mount["mountPath"]));
+    let wanted = match Vec::from_iter(mounts.filter_map(claim_at))[..] {
+        [only] if path.is_empty() => only,
+        _ => claim_at(path)?,
+    };
+    let claim = case.cluster.get(kinds::CLAIM, case.namespace(), wanted).found()?;
+    let size = &claim["status"]["capacity"]["storage"];
+    let (state, remedy) = match claim["spec"]["storageClassName"]
+        == rkube_api::docker::DIRECTORY_CLASS
+    {
+        true => ("the disk of its node is full".into(), Remedy::new("free space on that node")),
+        false => {
+            let patch = json!({"spec": {"resources": {"requests": {"storage": scaled(size, 2)}}}});
+            let action = format!(
+                "expand it to {} or more; if it does not grow, run `why` for the claim again",
+                scaled(size, 2)
+            );
+            (
+                format!("the volume is full at {}", plain(size)),
+                Remedy::new(action).patch(claim, &patch),
+            )
+        }
+    };
+    let cause = format!("{container} of {} fails, because {state}", case.workload.reference);
+    Some(Finding::error("VolumeFull", claim, cause).remedy(remedy))
+}
+
+/// Reports an application that takes a variable such as `NOTES_PORT=tcp://IP:PORT` of a Service for its own setting.
+fn service_link(case: &Case, container: Container, ip: &str) -> Option<Finding> {
+    let services = case.cluster.list(kinds::SERVICE, case.namespace())?;
+    let service = services.iter().find(|service| service["spec"]["clusterIP"] == ip)?;
+    let variable = name(service).to_uppercase().replace('-', "_") + "_PORT";
+    let cause = format!(
+        "{container} fails on the variable {variable}, which is set to a URL because of service/{}",
+        name(service)
+    );
+    let remedy = case
+        .workload
+        .patch_spec("omit the variables of Services", json!({"enableServiceLinks": false}));
+    let finding = Finding::error("ServiceLinkConflict", &case.workload, cause).remedy(remedy);
+    (case.pod["spec"]["enableServiceLinks"] != false).then_some(finding)
 }
 
 pub fn wrong_format(case: &Case, container: Container) -> Finding {

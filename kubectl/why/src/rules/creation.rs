@@ -66,7 +66,7 @@ fn rejected<'a>(cluster: &Cluster<'a>, workload: &Workload<'a>, message: &str) -
         let find = Remedy::new(
             "repair the webhook's Service; if its software was removed, delete its configuration",
         )
-        .run("", &["get", "validatingwebhookconfigurations,mutatingwebhookconfigurations"]);
+        .run("", "get validatingwebhookconfigurations,mutatingwebhookconfigurations", &[]);
         Finding::error("WebhookFailed", workload, cause).remedy(find)
     } else if let Some(found) =
         pattern!(r#"(admission webhook|AdmissionPolicy) ["']([^"']+)["']"#).captures(message)
@@ -128,8 +128,11 @@ fn pod_security(workload: &Workload, level: &str, violations: &str) -> Finding {
             "privileged"
         };
     let label = format!("pod-security.kubernetes.io/enforce={relaxed}");
-    let relax = Remedy::new("relax the policy for every pod of the namespace")
-        .run("", &["label", "namespace", workload.namespace(), &label, "--overwrite"]);
+    let relax = Remedy::new("relax the policy for every pod of the namespace").run(
+        "",
+        "label namespace {} {} --overwrite",
+        &[workload.namespace(), &label],
+    );
     let cause = format!("its pods violate the namespace's Pod Security level {level}");
     Finding::error("PodSecurityViolation", workload, cause)
         .all_evidence(

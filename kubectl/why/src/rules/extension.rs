@@ -1,11 +1,9 @@
 //! APIServices and admission webhooks whose server is unreachable.
 
-use super::network::selection;
 use super::network::service;
+use super::webhooks::is_down;
 use crate::cluster::{Cluster, Read};
-use crate::object::{
-    condition, condition_text, counted, is_ready, joined, list, shown, text, time,
-};
+use crate::object::{condition, condition_text, counted, joined, list, shown, text, time};
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
 use serde_json::{Value, json};
 
@@ -22,10 +20,9 @@ fn unreachable(cluster: &Cluster<'_>, reference: &Value) -> Option<Unreachable> 
         Read::Found(found) => found,
         read => return read.is_absent().then_some(Unreachable::Missing),
     };
-    let has_ready_pod = selection::pods(cluster, found)?.into_iter().any(is_ready);
     let mut findings = service::diagnose(cluster, found).findings;
     findings.retain(|finding| finding.severity == Severity::Error);
-    (!has_ready_pod).then_some(Unreachable::NoEndpoints(findings))
+    is_down(cluster, reference).then_some(Unreachable::NoEndpoints(findings))
 }
 
 fn service_name(reference: &Value) -> String {
@@ -64,7 +61,7 @@ fn explain(
 }
 
 fn delete(object: &Value) -> Remedy {
-    Remedy::new("if its server was uninstalled, delete it").run("", &["delete", &shown(object)])
+    Remedy::new("if its server was uninstalled, delete it").run("", "delete {}", &[&shown(object)])
 }
 
 pub fn api_service<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {

@@ -148,7 +148,9 @@ fn unresolved(log: &str) -> BTreeMap<&str, &str> {
             r#"|host not found in upstream|can't resolve|server can't find|Failed to resolve|server host|getaddrinfo for)"#,
             r#" \\?['"]?([a-z][a-z0-9.-]*[a-z0-9])"#
         ));
-        Some((found.captures(line)?.get(1)?.as_str(), line))
+        let host = found.captures(line)?.get(1)?;
+        // The application has taken a whole URL for a host.
+        (!line[host.end()..].starts_with("://")).then_some((host.as_str(), line))
     };
     // A resolver reports each search domain that it tries, even if a later one succeeds.
     log.lines()
@@ -228,7 +230,8 @@ fn finding(
         Some(better) => Remedy::new(format!("use {better} in the application's configuration")),
         None => Remedy::new("create the Service, or correct the name").run(
             within,
-            &["expose", "deployment/NAME", &format!("--name={service}"), "--port=PORT"],
+            "expose deployment/NAME --name={} --port=PORT",
+            &[service],
         ),
     };
     let cause = format!(

@@ -7,7 +7,7 @@ use crate::finding::Finding;
 use crate::kinds;
 use crate::nearest::nearest;
 use crate::object::{joined, list, name, text};
-use crate::remedy::{Remedy, is_name};
+use crate::remedy::Remedy;
 use rkube_api::images::{
     CONFIG_MAP, COPY_REPOSITORY, Catalog, qualified, registry, registry_and_path, repository,
 };
@@ -101,13 +101,9 @@ fn denied(case: &Case, image: &str, hint: &str, switch: Option<Remedy>) -> Findi
     let (cluster, workload, within, host) =
         (case.cluster, &case.workload, case.namespace(), registry(image));
     let create = |action: String, secret: &str| {
-        let server = format!("--docker-server={host}");
-        let credentials = ["--docker-username=USER", "--docker-password=PASSWORD"];
-        let secret = if is_name(secret) { secret } else { "NAME" };
-        Remedy::new(action).run(
-            within,
-            &[&["create", "secret", "docker-registry", secret, &server], &credentials[..]].concat(),
-        )
+        let template = "create secret docker-registry {} --docker-server={} \
+            --docker-username=USER --docker-password=PASSWORD";
+        Remedy::new(action).run(within, template, &[secret, host])
     };
     let secrets = Vec::from_iter(
         list(&case.pod["spec"]["imagePullSecrets"]).iter().map(|s| text(&s["name"])),

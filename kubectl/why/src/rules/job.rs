@@ -220,7 +220,7 @@ fn missed_run<'a>(
     if let Some(job) = active.filter(|_| spec["concurrencyPolicy"] == "Forbid") {
         let age = duration_text(cluster.age(&job["metadata"]["creationTimestamp"]));
         let stop =
-            Remedy::new("if that Job hangs, delete it").run(within, &["delete", "job", name(job)]);
+            Remedy::new("if that Job hangs, delete it").run(within, "delete job {}", &[name(job)]);
         return finding(&format!(
             ", because {} has been running for {age} and concurrencyPolicy is Forbid",
             shown(job)
@@ -237,10 +237,11 @@ fn missed_run<'a>(
                 Remedy::new("remove the deadline")
                     .patch(cron, &json!({"spec": {"startingDeadlineSeconds": null}})),
             ),
-        None => finding("").remedy(
-            Remedy::new("check that the controllers run")
-                .run("", &["get", "--raw", "/readyz?verbose"]),
-        ),
+        None => finding("").remedy(Remedy::new("check that the controllers run").run(
+            "",
+            "get --raw /readyz?verbose",
+            &[],
+        )),
     }
     .all_evidence(warnings)
 }

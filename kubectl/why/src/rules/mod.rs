@@ -13,6 +13,7 @@ pub mod creation;
 mod disruption;
 mod extension;
 pub mod generic;
+pub mod helm;
 pub mod hosts;
 pub mod image;
 pub mod job;
@@ -32,6 +33,7 @@ pub mod sockets;
 mod status;
 #[cfg(test)]
 mod tests;
+mod webhooks;
 pub mod workload;
 
 use crate::cluster::Cluster;
@@ -86,7 +88,20 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             }
             return diagnosis;
         }
-        Some(kinds::CLAIM) => return claim::diagnose(cluster, object),
+        Some(kinds::CLAIM) => {
+            let mut diagnosis = claim::diagnose(cluster, object);
+            // Only the logs of its pods show that a volume is full. A survey examines those pods anyway.
+            if !cluster.is_survey()
+                && diagnosis.findings.is_empty()
+                && object["status"]["phase"] == "Bound"
+            {
+                let mut users = cluster.users_of_claim(object);
+                users.retain(|pod| !is_ready(pod));
+                let found = pod::diagnose_all(cluster, &users).findings.into_iter();
+                diagnosis.findings.extend(found.filter(|finding| finding.object == object.into()));
+            }
+            return diagnosis;
+        }
         Some(kinds::SERVICE) => service::diagnose(cluster, object),
         Some(kinds::INGRESS) => ingress::diagnose(cluster, object),
         Some(kinds::GATEWAY) => gateway::diagnose(cluster, object),
@@ -107,12 +122,17 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             let mut diagnosis = workload::of_any_kind(cluster, object);
             diagnosis.absorb(front::of_workload(cluster, object));
             diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
+            diagnosis.findings.extend(helm::pending(cluster, object));
             diagnosis
         }
         _ => generic::diagnose(cluster, object),
     };
     let deletion = claim::still_bound(object).or_else(|| status::stuck_deletion(cluster, object));
     diagnosis.findings.extend(deletion);
+    if is_workload(object) || object["kind"] == kinds::NODE.name {
+        let events = cluster.quietly(|| cluster.events(object));
+        diagnosis.findings.extend(status::failing_updates(cluster, object, &events));
+    }
     diagnosis
 }
 

@@ -57,10 +57,11 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, namespace: &'a Value) -> Diagnosis {
                     conditions.is_empty().then(|| format!("spec.finalizers: {finalizers}")),
                 )
                 .since(time(since))
-                .remedy(
-                    Remedy::new("find out what keeps the remaining objects")
-                        .run(name(namespace), &["why"]),
-                );
+                .remedy(Remedy::new("find out what keeps the remaining objects").run(
+                    name(namespace),
+                    "why",
+                    &[],
+                ));
         diagnosis.findings.push(finding);
     }
     diagnosis.in_progress = diagnosis.findings.is_empty();

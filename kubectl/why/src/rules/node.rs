@@ -21,7 +21,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
         );
     }
     if node["spec"]["unschedulable"] == true {
-        let remedy = Remedy::new("allow new pods").run("", &["uncordon", name(node)]);
+        let remedy = Remedy::new("allow new pods").run("", "uncordon {}", &[name(node)]);
         findings.push(
             Finding::info("NodeCordoned", node, "it is cordoned, so it accepts no new pods")
                 .remedy(remedy),
@@ -40,7 +40,7 @@ pub fn condition_faults(node: &Value) -> Vec<Finding> {
     // The other conditions of a node that does not report are unknown too.
     if ready["status"] != "True" && ready["status"] != "False" {
         let remove = Remedy::new(
-            "if the machine is permanently gone, delete the node so that its pods are replaced",
+            "if the machine is permanently gone, delete the node so that its pods are replaced. The data of its local volumes is not replaced",
         );
         let finding = Finding::error("NodeUnreachable", node, "its agent has stopped reporting")
             .all_evidence(
@@ -50,9 +50,9 @@ pub fn condition_faults(node: &Value) -> Vec<Finding> {
             )
             .since(time(&ready["lastTransitionTime"]))
             .remedy(Remedy::new(
-                "check that the machine and its agent run, and that they can reach the servers",
+                "check that the machine and its agent run, and that they can reach the servers. If a server has a new address, restart the agent with it in --server",
             ))
-            .remedy(remove.run("", &["delete", "node", name(node)]));
+            .remedy(remove.run("", "delete node {}", &[name(node)]));
         return vec![finding];
     }
     list(&node["status"]["conditions"])
@@ -124,7 +124,7 @@ fn missing<'a>(cluster: &Cluster<'a>, pod: &'a Value, wanted: &str) -> Finding {
     let workload = Workload::of(cluster, pod);
     if workload.pod_spec()["nodeName"] != wanted {
         let remedy = Remedy::new("wait a minute until the pod is replaced, or delete it now");
-        let remedy = remedy.run(workload.namespace(), &["delete", "pod", name(pod), "--force"]);
+        let remedy = remedy.run(workload.namespace(), "delete pod {} --force", &[name(pod)]);
         return Finding::error(
             "NodeNotFound",
             &workload,

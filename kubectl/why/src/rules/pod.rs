@@ -87,6 +87,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         isolated(&case, &mut diagnosis);
         diagnosis.findings.extend(resize::of_pod(pod));
     }
+    diagnosis.findings.extend(super::status::failing_updates(cluster, pod, &case.events));
     if !cluster.is_loading() {
         logs::redact(cluster, namespace(pod), &pod["spec"], &mut diagnosis.findings);
     }
@@ -253,7 +254,7 @@ fn terminating(case: &Case) -> Option<Finding> {
     let force = Remedy::new(
         "repair the node; if the pod's processes have certainly stopped, force the deletion",
     )
-    .run(case.namespace(), &["delete", "pod", name(pod), "--force", "--grace-period=0"]);
+    .run(case.namespace(), "delete pod {} --force --grace-period=0", &[name(pod)]);
     Some(
         Finding::error("PodStuckTerminating", pod, cause)
             .all_evidence(event.map(event_text))

@@ -6,7 +6,7 @@ use crate::finding::Finding;
 use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, claims_of, containers, joined, list, name, text};
-use crate::remedy::{Remedy, Workload, is_name};
+use crate::remedy::{Remedy, Workload};
 use serde_json::{Value, json};
 
 /// One use of another object in a pod spec.
@@ -109,7 +109,7 @@ pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
             Read::Unknown => {
                 let absent = keys.filter(|key| {
                     reported(format!("find key {key} in {} {within}/{name}", kind.name))
-                        || reported(format!("non-existent secret key: {key}"))
+                        || reported(format!("non-existent {lower} key: {key}"))
                 });
                 findings.extend(absent.map(|key| missing_key(case, reference, key, None)));
             }
@@ -133,26 +133,28 @@ fn missing_object(case: &Case, reference: &Reference) -> Finding {
         let uses = template.filter(|other| other.kind == kind && other.name == wanted);
         replace(&case.workload, format!("refer to {similar}"), uses.map(|u| u.pointer), similar)
     });
-    let literals = reference.keys.iter().map(|(key, _)| format!("--from-literal={key}=VALUE"));
-    let mut literals = Vec::from_iter(literals);
-    if literals.is_empty() {
-        literals.push("--from-literal=KEY=VALUE".into());
-    }
+    let mut values = vec![wanted];
+    values.extend(reference.keys.iter().map(|(key, _)| *key));
+    values.extend(reference.keys.is_empty().then_some("KEY"));
     let create = Remedy::new(format!("create {target}"));
-    let literals = Vec::from_iter(literals.iter().map(String::as_str));
     let create = match kind {
-        _ if !is_name(wanted) => create,
         kinds::CONFIG_MAP => {
-            create.run(within, &[&["create", "configmap", wanted], &literals[..]].concat())
+            create.run(within, "create configmap {} --from-literal={}=VALUE...", &values)
         }
         kinds::SECRET => {
-            create.run(within, &[&["create", "secret", "generic", wanted], &literals[..]].concat())
+            create.run(within, "create secret generic {} --from-literal={}=VALUE...", &values)
         }
-        _ => create.run(within, &["apply", "-f", "FILE"]),
+        _ => create.run(within, "apply -f FILE", &[]),
     };
     let cause = format!("{user} refers to {target}, which does not exist{}", suggestion(similar));
-    Finding::error("ReferenceNotFound", &case.workload, cause)
-        .part(target.to_string())
+    let finding =
+        Finding::error("ReferenceNotFound", &case.workload, cause).part(target.to_string());
+    if kind == kinds::CLAIM
+        && let Some((evidence, [undo, apply])) = crate::rescue::of_missing(case.cluster, &target)
+    {
+        return finding.evidence(evidence).remedy(undo).remedy(apply);
+    }
+    finding
         .all_evidence(similar.is_none().then(|| elsewhere(case.cluster, kind, wanted)).flatten())
         .remedy(rename)
         .remedy(create)
@@ -160,7 +162,7 @@ fn missing_object(case: &Case, reference: &Reference) -> Finding {
 
 /// Names the other namespaces that have an object of this name.
 fn elsewhere(cluster: &Cluster, kind: Kind, wanted: &str) -> Option<String> {
-    if cluster.is_loading() || !is_name(wanted) {
+    if cluster.is_loading() {
         return None;
     }
     let others =
@@ -220,10 +222,11 @@ pub fn missing_by_field(
         (Some(similar), _) => {
             workload.patch_spec(format!("refer to {similar}"), json!({field: similar}))
         }
-        (None, kinds::SERVICE_ACCOUNT) if is_name(wanted) => {
-            Remedy::new(format!("create {target}"))
-                .run(within, &["create", "serviceaccount", wanted])
-        }
+        (None, kinds::SERVICE_ACCOUNT) => Remedy::new(format!("create {target}")).run(
+            within,
+            "create serviceaccount {}",
+            &[wanted],
+        ),
         (None, _) => {
             workload.patch_spec(format!("remove {field}, or create {target}"), json!({field: null}))
         }

@@ -48,8 +48,11 @@ pub fn of_pod(pod: &Value) -> Vec<Finding> {
     });
     let revert = patch.map(|spec| {
         let patch = serde_json::json!({"spec": spec}).to_string();
-        let arguments = ["patch", "pod", name(pod), "--subresource=resize", "-p", &patch];
-        Remedy::new("go back to the resources that it has").run(namespace(pod), &arguments)
+        Remedy::new("go back to the resources that it has").run(
+            namespace(pod),
+            "patch pod {} --subresource=resize -p {}",
+            &[name(pod), &patch],
+        )
     });
     let finding = Finding::warning("ResizeStuck", pod, format!("it is not resized, because {why}"))
         .all_evidence(changes)

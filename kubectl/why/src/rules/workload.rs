@@ -189,7 +189,7 @@ fn stuck_stateful_set(set: &Value, pods: &Pods, findings: &mut [Finding]) {
             joined(&stuck)
         );
         let delete = Remedy::new("delete the pod, so that it is created from the current template")
-            .run(namespace(set), &[&["delete", "pod"], &stuck[..]].concat());
+            .run(namespace(set), "delete pod {}...", &stuck);
         let mut replacement = Finding::error("StatefulSetStuck", set, cause)
             .part(stuck.join(" "))
             .evidence(finding.cause.clone());
@@ -209,8 +209,11 @@ fn describe_impact(workload: &Value, pods: &Pods, diagnosis: &mut Diagnosis) {
         if !is_stuck || finding.severity != Severity::Error || finding.code == "StatefulSetStuck" {
             return finding;
         }
-        let back = Remedy::new("return to the previous revision")
-            .run(namespace(workload), &["rollout", "undo", &shown(workload)]);
+        let back = Remedy::new("return to the previous revision").run(
+            namespace(workload),
+            "rollout undo {}",
+            &[&shown(workload)],
+        );
         let state = format!(
             "the rollout is stuck; {} of an earlier revision still ready",
             counted(serving, "pod")
@@ -235,7 +238,7 @@ fn without_pod_fault<'a>(
             true => "the rollout is paused, so the current template has not reached all pods",
             false => "rollouts are paused, so a change of the template will have no effect",
         };
-        let resume = Remedy::new("resume the rollout").run(within, &["rollout", "resume", &target]);
+        let resume = Remedy::new("resume the rollout").run(within, "rollout resume {}", &[&target]);
         let finding = Finding::info("RolloutPaused", workload, cause).remedy(resume);
         return Some(Finding {
             severity: if is_pending { Severity::Warning } else { Severity::Info },
@@ -247,8 +250,8 @@ fn without_pod_fault<'a>(
         && pods.current.is_empty()
         && desired(workload) > 0
     {
-        let check = Remedy::new("check that the controllers run")
-            .run("", &["get", "--raw", "/readyz?verbose"]);
+        let check =
+            Remedy::new("check that the controllers run").run("", "get --raw /readyz?verbose", &[]);
         let cause =
             "nothing has been created for it yet, because its controller has not processed it";
         return Some(Finding::error("ControllerInactive", workload, cause).remedy(check));
@@ -259,7 +262,7 @@ fn without_pod_fault<'a>(
     if desired(workload) == 0
         && controller(workload).is_none_or(|owner| owner["kind"] != "Deployment")
     {
-        let scale = Remedy::new("scale it up").run(within, &["scale", &target, "--replicas=1"]);
+        let scale = Remedy::new("scale it up").run(within, "scale {} --replicas=1", &[&target]);
         return Some(
             Finding::info("ScaledToZero", workload, "it is scaled to zero replicas").remedy(scale),
         );
@@ -269,7 +272,7 @@ fn without_pod_fault<'a>(
         >= desired(workload);
     (status::is_failing(progress) && !is_complete).then(|| {
         let restart =
-            Remedy::new("start the rollout again").run(within, &["rollout", "restart", &target]);
+            Remedy::new("start the rollout again").run(within, "rollout restart {}", &[&target]);
         Finding::error(
             "RolloutStalled",
             workload,

@@ -89,13 +89,14 @@ fn remedy(service: &Value, reason: &str, advice: &str) -> Remedy {
     let action = |fallback: &str| Remedy::new(if advice.is_empty() { fallback } else { advice });
     let (namespace, settings) = SETTINGS;
     let target = crate::object::shown(service);
-    let edit = |remedy: Remedy| remedy.run(crate::object::namespace(service), &["edit", &target]);
+    let edit =
+        |remedy: Remedy| remedy.run(crate::object::namespace(service), "edit {}", &[&target]);
     match reason {
         "NoNodes" => {
-            action("make a node ready, or remove that label from one").run("", &["why", "nodes"])
+            action("make a node ready, or remove that label from one").run("", "why nodes", &[])
         }
         "NoAddress" | "BadPool" => {
-            action("correct the address pool").run(namespace, &["edit", "configmap", settings])
+            action("correct the address pool").run(namespace, "edit configmap {}", &[settings])
         }
         "AddressInUse" | "NotInPool" => edit(action("request a free address of the pool, or none")),
         _ => edit(action("use another port")),

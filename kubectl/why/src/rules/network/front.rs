@@ -88,7 +88,7 @@ fn governing_service(cluster: &Cluster<'_>, set: &Value) -> Option<Finding> {
     let patch = json!([{"op": "replace", "path": "/spec/selector", "value": selector}]);
     let create =
         Remedy::new(format!("create a headless Service that selects {}", labels_text(selector)))
-            .run(within, &["create", "service", "clusterip", wanted, "--clusterip=None"])
+            .run(within, "create service clusterip {} --clusterip=None", &[wanted])
             .patch(&service, &patch);
     let cause = format!(
         "names such as {}-0.{wanted} do not resolve, because {service} does not exist",

@@ -136,5 +136,5 @@ fn rejected(object: &Value, subject: &str, condition: &Value) -> Finding {
     Finding::error("GatewayConditionFailed", object, cause)
         .part(format!("{subject}: {}", text(&condition["message"])))
         .since(time(&condition["lastTransitionTime"]))
-        .remedy(Remedy::new(action).run(namespace(object), &["edit", &shown(object)]))
+        .remedy(Remedy::new(action).run(namespace(object), "edit {}", &[&shown(object)]))
 }

@@ -103,7 +103,8 @@ fn neighbors(cluster: &Cluster<'_>, object: &Value) -> Vec<Ingress> {
 }
 
 fn annotations(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<Finding> {
-    let edit = |action: &str| Remedy::new(action).run(namespace(object), &["edit", &shown(object)]);
+    let edit =
+        |action: &str| Remedy::new(action).run(namespace(object), "edit {}", &[&shown(object)]);
     let own = Annotations::of(ingress).warnings().into_iter().map(|(reason, message)| {
         let finding = match reason {
             BLOCKED_REASON => Finding::error("IngressBlocked", object, &message)
@@ -121,7 +122,7 @@ fn annotations(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<
         let cause = format!(
             "requests get 503, because an annotation of ingress {namespace}/{name} blocks the same host"
         );
-        let remedy = Remedy::new("correct that Ingress").run(&namespace, &["why", "ingress", &name]);
+        let remedy = Remedy::new("correct that Ingress").run(&namespace, "why ingress {}", &[&name]);
         Finding::error("IngressBlocked", object, cause).part(format!("{namespace}/{name}")).remedy(remedy)
     });
     own.chain(others).collect()
@@ -129,7 +130,8 @@ fn annotations(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<
 
 /// Reports resource backends, canaries without a primary Ingress, and paths that an older Ingress serves.
 fn unserved_paths(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> Vec<Finding> {
-    let edit = |action: &str| Remedy::new(action).run(namespace(object), &["edit", &shown(object)]);
+    let edit =
+        |action: &str| Remedy::new(action).run(namespace(object), "edit {}", &[&shown(object)]);
     let primary =
         Vec::from_iter(neighbors.iter().filter(|other| !is_canary(other)).flat_map(rules));
     let mut findings = Vec::new();

@@ -21,7 +21,7 @@ pub fn certificates(cluster: &Cluster<'_>, ingress: &Value) -> Vec<Finding> {
         let Some(name) = tls["secretName"].as_str().filter(|name| !name.is_empty()) else {
             continue;
         };
-        let create = ["create", "secret", "tls", name, "--cert=CERT_FILE", "--key=KEY_FILE"];
+        let create = "create secret tls {} --cert=CERT_FILE --key=KEY_FILE";
         let cause =
             |why: &str| format!("browsers reject its certificate, because secret/{name} {why}");
         let finding = match cluster.get(kinds::SECRET, within, name) {
@@ -34,13 +34,13 @@ pub fn certificates(cluster: &Cluster<'_>, ingress: &Value) -> Vec<Finding> {
                 });
                 Finding::error("TlsSecretNotFound", ingress, cause("does not exist"))
                     .remedy(change)
-                    .remedy(Remedy::new("create the Secret").run(within, &create))
+                    .remedy(Remedy::new("create the Secret").run(within, create, &[name]))
             }
             Read::Found(secret) => {
                 let Err(why) = check(secret, list(&tls["hosts"]), cluster.now()) else { continue };
-                let create =
-                    command(within, &[&create[..], &["--dry-run=client", "-o", "json"]].concat());
-                let replace = format!("{create} | {}", command(within, &["apply", "-f", "-"]));
+                let (create, apply) =
+                    (command(within, create, &[name]), command(within, "apply -f -", &[]));
+                let replace = format!("{create} --dry-run=client -o json | {apply}");
                 let action = "store a valid certificate for the hosts".into();
                 Finding::error("CertificateInvalid", ingress, cause(&why))
                     .remedy(Remedy { action, commands: vec![replace] })

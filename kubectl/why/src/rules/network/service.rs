@@ -132,7 +132,9 @@ fn without_selector<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Diagnosis 
     let mut diagnosis =
         Diagnosis::new(format!("has no selector, and {}", counted(endpoints, "endpoint")));
     // A controller that owns the Service also manages its endpoints.
-    if slices.is_empty() && list(&service["metadata"]["ownerReferences"]).is_empty() {
+    // The API server publishes no endpoint if it listens only on a loopback address.
+    let is_api = (namespace(service), name(service)) == ("default", "kubernetes");
+    if !is_api && slices.is_empty() && list(&service["metadata"]["ownerReferences"]).is_empty() {
         let workloads = workloads(cluster, namespace(service)).unwrap_or_default();
         let namesake =
             workloads.into_iter().find(|w| name(w) == name(service) && of_pods(w).is_object());

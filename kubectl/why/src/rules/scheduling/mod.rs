@@ -97,6 +97,20 @@ fn rejected<'a>(
     let Some(best) = verdict.groups.iter().min_by_key(|group| effort(group)) else {
         return fallback();
     };
+    // The scheduler does not examine a pod again when a node is deleted.
+    if cluster.quietly(|| cluster.get(kinds::NODE, "", &best.closest)).is_absent() {
+        let cause = format!(
+            "its pods fit no node, and node {}, which came closest, has been deleted",
+            best.closest
+        );
+        let finding = Finding::error("NodeNotFound", workload, cause)
+            .all_evidence(verdict.groups.iter().filter(|group| *group != best).map(group_text))
+            .remedy(Remedy::new(
+                "add a node like the deleted one, or change another node so that it fits",
+            ))
+            .remedy(workload.edit("change the requirement that the other nodes do not meet"));
+        return vec![finding];
+    }
     let pending = obstacle::Pending { cluster, pod, workload, group: best, nodes: verdict.nodes };
     let mut findings = Vec::from_iter(best.obstacles.iter().flat_map(|one| pending.explain(one)));
     if let Some(first) = findings.first_mut().filter(|first| first.object == workload.reference) {

@@ -52,8 +52,11 @@ impl Unmet<'_> {
         let is_settable = key != NODE_NAME && !key.starts_with("kubernetes.io/");
         let label = wanted.filter(|_| is_settable).map(|value| {
             let label = format!("{key}={value}");
-            Remedy::new("label a node that is meant for these pods")
-                .run("", &["label", "node", &group.closest, &label, "--overwrite"])
+            Remedy::new("label a node that is meant for these pods").run(
+                "",
+                "label node {} {} --overwrite",
+                &[&group.closest, &label],
+            )
         });
         let remove = match self.is_affinity {
             true => workload.edit("change the node affinity"),

@@ -7,7 +7,7 @@ use crate::object::{
 };
 use crate::remedy::Workload;
 use crate::rules::capacity::{
-    Reduction, Replicas, patch_resources, reduce, rounded_down, without_surge,
+    Reduction, Replicas, patch_resources, reduce, rounded_down, shared_with_old_pod, without_surge,
 };
 use crate::rules::node;
 use crate::{Finding, Remedy, Severity, kinds};
@@ -82,8 +82,11 @@ impl<'a> Pending<'a, '_> {
         let finding = match obstacle {
             Obstacle::Cordoned => {
                 let cause = self.cause(&format!("{} cordoned", self.subject("is", "are")));
-                let remedy =
-                    Remedy::new(format!("allow new pods on {node}")).run("", &["uncordon", node]);
+                let remedy = Remedy::new(format!("allow new pods on {node}")).run(
+                    "",
+                    "uncordon {}",
+                    &[node],
+                );
                 Finding::error("NodeCordoned", workload, cause).remedy(remedy)
             }
             Obstacle::Taint { key, value, effect } => return self.taint(key, value, effect),
@@ -145,8 +148,11 @@ impl<'a> Pending<'a, '_> {
                         "ScheduleAnyway",
                     ),
                 };
-                let label = Remedy::new("label the nodes")
-                    .run("", &["label", "node", node, &format!("{topology_key}=VALUE")]);
+                let label = Remedy::new("label the nodes").run(
+                    "",
+                    "label node {} {}=VALUE",
+                    &[node, topology_key],
+                );
                 Finding::error("TopologySpreadUnmet", workload, cause)
                     .part(topology_key)
                     .remedy(remedy)
@@ -169,6 +175,14 @@ impl<'a> Pending<'a, '_> {
             Obstacle::Volume { claim, message } => {
                 if self.is_awaiting_retry(message) {
                     return Vec::new();
+                }
+                if message.contains(" uses claim ")
+                    && let Some(finding) = shared_with_old_pod(
+                        workload,
+                        &self.cause("another pod uses its ReadWriteOncePod claim"),
+                    )
+                {
+                    return vec![finding];
                 }
                 let action = match claim {
                     Some(claim) => format!(
@@ -232,8 +246,11 @@ impl<'a> Pending<'a, '_> {
             let mut findings = found.map(node::condition_faults).unwrap_or_default();
             findings.retain(|finding| finding.severity == Severity::Error);
             if findings.is_empty() {
-                let remedy = Remedy::new("find out why the node is unhealthy")
-                    .run("", &["why", "node", node]);
+                let remedy = Remedy::new("find out why the node is unhealthy").run(
+                    "",
+                    "why node {}",
+                    &[node],
+                );
                 findings.push(finding.remedy(remedy));
             }
             return findings;
@@ -253,8 +270,8 @@ impl<'a> Pending<'a, '_> {
             "" => json!({"key": key, "operator": "Exists", "effect": effect}),
             value => json!({"key": key, "value": value, "effect": effect}),
         });
-        let remove = Remedy::new("remove the taint")
-            .run("", &["taint", "node", node, &format!("{key}:{effect}-")]);
+        let remove =
+            Remedy::new("remove the taint").run("", "taint node {} {}:{}-", &[node, key, effect]);
         let tolerate =
             workload.patch_spec("tolerate the taint", json!({"tolerations": tolerations}));
         vec![finding.all_evidence(near).remedy(tolerate).remedy(remove)]
@@ -346,8 +363,11 @@ impl<'a> Pending<'a, '_> {
             .all_evidence((replicas.wanted > 1).then_some(placed));
         // An application does not run on a small fraction of its request.
         self.with_fewer_pods(finding).remedy(lower.filter(|_| to >= from / 10)).remedy(
-            Remedy::new("add a node, or lower the requests of other pods")
-                .run("", &["describe", "node", &self.group.closest]),
+            Remedy::new("add a node, or lower the requests of other pods").run(
+                "",
+                "describe node {}",
+                &[&self.group.closest],
+            ),
         )
     }
 

@@ -203,3 +203,15 @@ fn binding_reports_a_missing_subject_unless_service_accounts_are_hidden() {
     );
     assert!(Fake::new(objects).forbid("serviceaccounts").survey().findings.is_empty());
 }
+
+#[test]
+fn verdict_about_a_deleted_or_invented_node_gives_no_command_for_nodes() {
+    for closest in ["gone", "--all"] {
+        let pod = pending(json!([group(1, closest, taint("dedicated"))]));
+        let report = Fake::new([pod.clone()]).explain("Pod", "p");
+        assert_finds(&report, "NodeNotFound", &["has been deleted"]);
+        assert!(!report.text().contains("taint node"), "{}", report.text());
+        let text = Fake::new([pod]).forbid("nodes").explain("Pod", "p").text();
+        assert!(!text.contains("taint node --all"), "{text}");
+    }
+}

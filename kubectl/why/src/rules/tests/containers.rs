@@ -322,7 +322,8 @@ fn mount_faults_are_explained() {
     );
     let flag = mounting(json!({}), json!({"configMap": {"name": "--server=evil"}}));
     let report = why(&app(&flag, waiting("ContainerCreating", ""), []));
-    assert!(report.findings[0].remedies.iter().all(|remedy| remedy.commands.is_empty()));
+    let mut commands = report.findings[0].remedies.iter().flat_map(|remedy| &remedy.commands);
+    assert!(commands.all(|command| !command.contains("--server")), "{}", report.text());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod containers;
+mod later;
 mod network;
 mod reports;
 mod workloads;

@@ -124,7 +124,7 @@ fn output_has_no_control_characters_and_no_secret_values() {
         );
     }
     assert_eq!(
-        crate::remedy::command("a b", &["it's", "$(x)"]),
+        crate::remedy::command("a b", "it's $(x)", &[]),
         r"rkubectl -n 'a b' 'it'\''s' '$(x)'"
     );
 }

@@ -1,0 +1,138 @@
+//! Tests of the faults that follow a change: a deleted node or claim, an interrupted upgrade, an uninstalled operator.
+
+use super::*;
+use crate::fake::ago;
+
+fn claim(patch: Value) -> Value {
+    let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"volumeName": "v", "resources": {"requests": {"storage": "1Gi"}}},
+        "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
+    with(claim, patch)
+}
+
+fn volume() -> Value {
+    json!({"kind": "PersistentVolume", "metadata": {"name": "v", "annotations": {"local.rkube.io/node": "n1"}},
+        "spec": {"claimRef": {"namespace": "ns", "name": "data", "uid": "earlier"}}})
+}
+
+fn mounting() -> Value {
+    let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+    with(spec(json!({})), json!({"volumes": volumes}))
+}
+
+fn why_claim(fake: &Fake) -> Report {
+    fake.explain("PersistentVolumeClaim", "data")
+}
+
+#[test]
+fn claim_names_the_deleted_node_of_its_volume() {
+    let parts = ["on node n1, which has been deleted", "Fix: if the machine still has its disk"];
+    assert_finds(&why_claim(&Fake::new([claim(json!({})), volume()])), "VolumeNodeDeleted", &parts);
+    assert_state(&why_claim(&Fake::new([claim(json!({})), volume(), node()])), State::Healthy);
+    let hidden = Fake::new([claim(json!({})), volume()]).forbid("nodes");
+    assert!(why_claim(&hidden).findings.is_empty());
+}
+
+#[test]
+fn lost_claim_is_bound_again_if_its_volume_exists() {
+    let report = why_claim(&Fake::new([claim(json!({"status": {"phase": "Lost"}})), volume()]));
+    assert_finds(&report, "VolumeLost", &["an earlier claim of the same name", r#""uid":null"#]);
+    assert!(!report.text().contains("delete"), "{}", report.text());
+}
+
+#[test]
+fn pods_are_stopped_for_a_resize_unless_that_deletes_the_claim() {
+    let message = "resize2fs failed; the volume can be expanded only when no pod uses it";
+    let stuck = claim(json!({"status": {"capacity": {"storage": "16Mi"},
+        "conditions": [{"type": "ControllerResizeError", "status": "True", "message": message}]}}));
+    let steps = ["deployment/web --replicas=0", "storage}=1Gi", "deployment/web --replicas=1"];
+    assert_finds(
+        &why_claim(&app(&mounting(), ready(), [stuck.clone()])),
+        "VolumeResizeStuck",
+        &steps,
+    );
+
+    let set = json!({"kind": "StatefulSet", "metadata": {"name": "db"},
+        "spec": {"replicas": 1, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}});
+    let owner = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "db")}});
+    let report = why_claim(&Fake::new([stuck, set, with(pod("p", &mounting(), ready()), owner)]));
+    assert_finds(&report, "VolumeResizeStuck", &["only when no pod uses it"]);
+    assert!(!report.text().contains("--replicas"), "{}", report.text());
+}
+
+#[test]
+fn only_the_latest_revision_of_a_helm_release_is_pending() {
+    let revision = |version: u32, status: &str| {
+        json!({"kind": "Secret", "metadata": {"name": format!("blog.v{version}"),
+            "labels": {"owner": "helm", "name": "blog", "version": version.to_string(), "status": status}}})
+    };
+    let survey = |revisions: Vec<Value>| {
+        let annotated = json!({"metadata": {"annotations": {"meta.helm.sh/release-name": "blog"}},
+            "spec": {"replicas": 0}});
+        let workload = with(deployment(&spec(json!({}))), annotated);
+        Fake::new(revisions.into_iter().chain([workload])).survey()
+    };
+    let interrupted = survey(vec![revision(9, "deployed"), revision(10, "pending-upgrade")]);
+    assert_finds(&interrupted, "HelmReleasePending", &["helm -n ns rollback blog"]);
+    let first = survey(vec![revision(1, "pending-install")]);
+    assert_finds(&first, "HelmReleasePending", &["delete secret blog.v1"]);
+    assert!(
+        survey(vec![revision(9, "pending-upgrade"), revision(10, "deployed")]).findings.is_empty()
+    );
+}
+
+#[test]
+fn rejected_status_updates_are_reported_while_they_last() {
+    let rejected = event("Pod", "p", "StatusUpdateFailed", "webhook guard denied the request");
+    let survey = |event: Value| app(&spec(json!({})), ready(), [event]).survey();
+    assert_finds(&survey(rejected.clone()), "StatusUpdateFailed", &["webhook guard denied"]);
+    assert!(survey(with(rejected, json!({"lastTimestamp": ago(200)}))).findings.is_empty());
+}
+
+#[test]
+fn dead_webhook_is_deleted_before_a_finalizer_is_removed() {
+    let held = json!({"kind": "ConfigMap",
+        "metadata": {"name": "c", "finalizers": ["example.com/a"], "deletionTimestamp": ago(60)}});
+    let report = |resource: &str| {
+        let rules = json!([{"operations": ["*"], "apiGroups": [""], "resources": [resource]}]);
+        let guard = json!({"kind": "ValidatingWebhookConfiguration", "metadata": {"name": "guard"}, "webhooks": [
+            {"rules": rules, "clientConfig": {"service": {"namespace": "ns", "name": "gone"}}}]});
+        Fake::new([held.clone(), guard]).explain("ConfigMap", "c")
+    };
+    let order = "delete validatingwebhookconfiguration/guard\n    rkubectl -n ns patch configmap/c";
+    assert_finds(&report("configmaps"), "FinalizerBlocksDeletion", &[order]);
+    assert!(!report("secrets").text().contains("guard"));
+}
+
+#[test]
+fn binding_with_a_misplaced_subject_is_corrected() {
+    let log = r#"User \"system:serviceaccount:ns:bot\" cannot list resource \"pods\" in API group \"\" in the namespace \"ns\""#;
+    let role = json!({"kind": "ClusterRole", "metadata": {"name": "r"},
+        "rules": [{"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]}]});
+    let binding = json!({"kind": "ClusterRoleBinding", "metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
+        "subjects": [{"kind": "ServiceAccount", "name": "bot", "namespace": "other"}]});
+    let spec = with(spec(json!({})), json!({"serviceAccountName": "bot"}));
+    let report = |more: Option<Value>| {
+        let objects = [role.clone(), binding.clone()].into_iter().chain(more);
+        why(&app(&spec, crashed(1, "Error"), objects).log("p", "app", log))
+    };
+    assert_finds(
+        &report(None),
+        "AccessDenied",
+        &["patch clusterrolebinding/b", "/subjects/0/namespace"],
+    );
+    // The binding serves another application, from which the patch would take it.
+    let account =
+        json!({"kind": "ServiceAccount", "metadata": {"name": "bot", "namespace": "other"}});
+    assert_finds(&report(Some(account)), "AccessDenied", &["create role"]);
+}
+
+#[test]
+fn service_of_the_api_server_needs_no_endpoints() {
+    let service = |name: &str| {
+        json!({"kind": "Service", "metadata": {"name": name, "namespace": "default"},
+            "spec": {"clusterIP": "10.43.0.1", "ports": [{"port": 443}]}})
+    };
+    assert!(Fake::new([service("kubernetes")]).survey().findings.is_empty());
+    assert_eq!(Fake::new([service("other")]).survey().findings.len(), 1);
+}
