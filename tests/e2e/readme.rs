@@ -43,6 +43,8 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/wbe:1"),
     ("rkubectl undo", Outcome::Succeeds, "restored"),
     ("rkube node kill", Outcome::Succeeds, ""),
+    ("rkubectl get nodes -w", Outcome::Interrupted, "NotReady"),
+    ("rkubectl why -A", Outcome::Succeeds, "node/node-2: its agent has stopped reporting"),
     ("rkube node start", Outcome::Succeeds, ""),
     ("rkubectl delete -f", Outcome::Succeeds, "\"web\" deleted"),
     ("rkubectl apply -f manifests/shop.yaml", Outcome::Succeeds, "statefulset.apps/db created"),
@@ -51,7 +53,7 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl get pvc,pods", Outcome::Succeeds, "Bound"),
     ("rkubectl exec deploy/shop", Outcome::Eventually, "1000 orders"),
     ("rkubectl delete pod", Outcome::Succeeds, "\"db-0\" deleted"),
-    ("cd manifests/guestbook", Outcome::Succeeds, ""),
+    ("cp -r manifests/guestbook target && cd target/guestbook", Outcome::Succeeds, ""),
     ("rkubectl compose up --wait", Outcome::Succeeds, "localhost:8080"),
     ("curl http://localhost:8080/", Outcome::Eventually, "Hello, visitor 1"),
     ("sed -i", Outcome::Succeeds, ""),
@@ -64,18 +66,20 @@ fn examples(cluster: &Cluster) {
     let readme = include_str!("../../README.md");
     let section = readme.split("\n## ").find(|section| section.starts_with("Try it")).unwrap();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    // The first line sets PATH, which `Shell::start` does for the test's binaries.
+    // The first line sets PATH and KUBECONFIG, which `Shell::start` does for the test's cluster.
     let lines: Vec<&str> = blocks.flat_map(str::lines).skip(1).collect();
     assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let copy = crate::compose::copy_of_guestbook();
+    let checkout = tempfile::tempdir().expect("a directory");
+    let root = checkout.path();
+    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests");
+    std::os::unix::fs::symlink(manifests, root.join("manifests")).expect("a link");
+    std::fs::create_dir(root.join("target")).expect("a directory");
     let mut dir = root.to_owned();
     for (line, (start, end, output)) in lines.iter().zip(EXPECTED) {
         assert!(line.starts_with(start), "the README has {line:?} instead of {start:?}");
         check(cluster, &dir, line, *end, output);
-        if line.starts_with("cd ") {
-            // The examples that follow edit a file, so they run in a copy.
-            dir = copy.path().join("guestbook");
+        if let Some((_, subdirectory)) = line.split_once(" && cd ") {
+            dir.push(subdirectory);
         }
     }
     // The README promises that the database comes back with its data.
