@@ -365,7 +365,6 @@
     readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
   then: k rollout status deploy/app && k set env deploy/app GREETING=Welcome
   expect: {code: VolumeSharedInRollout, cause: same volume, evidence: reports a lock, remedy: Recreate}
-  fix: 0
 - name: volume-exclusive
   claim: {accessModes: [ReadWriteOncePod]}
   then: k rollout status deploy/app && k set env deploy/app GREETING=Welcome
