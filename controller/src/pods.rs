@@ -8,6 +8,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::DeleteParams;
 use rkube_runtime::{Client, ClientError, EventType, ObjectKey, Pod, Recorder, Store};
+use serde::Serialize;
 use std::sync::Arc;
 
 /// Slow start: each successful batch of creates is followed by one twice its size, so that an owner whose pods are
@@ -15,6 +16,14 @@ use std::sync::Arc;
 const SLOW_START_INITIAL_BATCH: usize = 32;
 /// How often a live read is attempted for a pod whose creation had an unknown outcome.
 const MAX_LOOKUP_ATTEMPTS: usize = 3;
+/// The JSON of the pods that one reconcile may build. Decoded, they take up to ten times as much memory.
+const MAX_BURST_BYTES: usize = 4 << 20;
+
+/// How many of `count` pods to build from a template now. Their creation triggers the next reconcile.
+pub(crate) fn burst(count: usize, template: &impl Serialize) -> usize {
+    let bytes = || serde_json::to_vec(template).map_or(1, |json| json.len());
+    if count <= 1 { count } else { count.min((MAX_BURST_BYTES / bytes()).max(1)) }
+}
 
 /// Creates the pods batch by batch, and stops after the first batch with a failure.
 pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
@@ -146,5 +155,11 @@ mod tests {
             assert_eq!(done.is_ok(), code == 409, "{reason}");
             assert_eq!(control.pods.named("default", "p").is_some(), is_cached, "{reason}");
         }
+    }
+
+    #[test]
+    fn large_template_gives_a_small_burst() {
+        let of_size = |bytes| burst(500, &"x".repeat(bytes));
+        assert_eq!([2000, 200_000, 5 << 20].map(of_size), [500, 20, 1]);
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     claim::claim,
     common::{available_at, name},
     history::{Change, UpdateRevision},
+    pods::burst,
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -190,7 +191,8 @@ impl<'a> Work<'a> {
     fn finish(mut self) -> Plan<Action> {
         self.withdraw.truncate(BURST_REPLICAS);
         self.delete.truncate(BURST_REPLICAS);
-        self.create.truncate(BURST_REPLICAS);
+        self.create
+            .truncate(burst(self.create.len().min(BURST_REPLICAS), &self.view.set.spec.template));
         let new: Vec<_> = self.create.iter().map(|node| manage::new_pod(&self, node)).collect();
         let mut plan = self.plan;
         if !self.withdraw.is_empty() {

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     claim::claim,
     common::{is_active, is_terminating, seconds, typed_diff},
+    pods::burst,
     replicaset::victims,
 };
 use jiff::Timestamp;
@@ -234,6 +235,7 @@ fn scale(
     }
     let terminating = if progress.waits_for_ends() { progress.terminating() } else { 0 };
     let count = wanted.saturating_sub(progress.active.len() + terminating).min(BURST_REPLICAS);
+    let count = burst(count, &progress.spec.template);
     if count == 0 {
         return None;
     }

@@ -7,6 +7,7 @@ use crate::{
         available_at, controlled_by, controller_of, fnv32, generated_name, is_active, is_ready,
         is_terminating, name, seconds, suffix_of, typed_diff, uid,
     },
+    pods::burst,
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -96,7 +97,7 @@ impl Reconcile for Reconciler {
 
 fn scale(view: &View, owned: &[Arc<Pod>], active: &[Arc<Pod>], wanted: usize) -> Option<Action> {
     if active.len() < wanted {
-        let count = (wanted - active.len()).min(BURST_REPLICAS);
+        let count = burst((wanted - active.len()).min(BURST_REPLICAS), &view.set.spec.template);
         return Some(Action::Create(new_pods(view, owned, count)));
     }
     let surplus = (active.len() - wanted).min(BURST_REPLICAS);

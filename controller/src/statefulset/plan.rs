@@ -5,6 +5,7 @@ use crate::{
     claim::{Claim, claim},
     common::{available_at, is_terminal, name, phase},
     history::{self, History, STATEFUL_SET},
+    pods::burst,
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -186,6 +187,7 @@ impl<'a> Work<'a> {
 
     /// Creates or replaces the pod of each ordinal, lowest first. Returns whether the next phase may begin.
     fn fill(&mut self) -> bool {
+        let most = burst(BURST_REPLICAS, &self.set.spec.template);
         for ordinal in identity::wanted(self.set) {
             let settled = match self.pods.get(&ordinal).cloned() {
                 Some(pod) if is_terminal(&pod) => {
@@ -204,7 +206,7 @@ impl<'a> Work<'a> {
                     false
                 }
             };
-            if self.is_ordered() && !settled || self.to_create.len() == BURST_REPLICAS {
+            if self.is_ordered() && !settled || self.to_create.len() == most {
                 return false;
             }
         }
