@@ -157,7 +157,14 @@ fn deleted_logs(cluster: &Cluster) {
 
     cluster.rkubectl(&["delete", "namespace", &ns]).ok();
     cluster.rkubectl(&["create", "namespace", &ns]).ok();
-    assert!(logs(&["--deleted"]).fails().contains("NotFound"));
+    for role in ["admin", "rkube:history"] {
+        let flag = format!("--clusterrole={role}");
+        cluster.rkubectl(&["-n", &ns, "create", "rolebinding", role, &flag, "--user=next"]).ok();
+    }
+    assert!(logs(&["--deleted", "--as=next"]).fails().contains("NotFound"));
+    // An administrator finds the pod, whose container may not have started.
+    let found = logs(&["--deleted"]);
+    assert!(found.code == 0 || found.stderr.contains("has no log"), "{found:?}");
 }
 
 fn verdict(cluster: &Cluster) {
