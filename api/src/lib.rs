@@ -31,6 +31,7 @@ pub mod registry;
 pub mod schema;
 pub mod selector;
 pub mod sysctl;
+pub mod terminal;
 pub mod text;
 pub mod tls_secret;
 pub mod toleration;

@@ -1,8 +1,8 @@
 //! The markup of the fields in which two versions of an object differ. diff.css styles it.
 
 use maud::{Markup, html};
+use rkube_api::terminal::escape;
 use rkube_report::diff::{Diff, FieldChange, HIDDEN};
-use rkube_report::terminal::escape;
 use rkube_why::object::counted;
 
 /// Further fields are folded.

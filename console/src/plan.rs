@@ -5,13 +5,13 @@ use crate::console::Console;
 use crate::diff;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
+use rkube_api::terminal::escape;
 use rkube_kubectl::cmd::plan::render::{self, Section};
 use rkube_kubectl::cmd::{self, plan};
 use rkube_kubectl::context::Context;
 use rkube_kubectl::error::Result;
 use rkube_kubectl::simulation;
 use rkube_report::plan::{Action, Change, Report};
-use rkube_report::terminal::escape;
 
 /// Further changes are only counted.
 const MAX_CHANGES_BYTES: usize = 100_000;

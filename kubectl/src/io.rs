@@ -3,8 +3,8 @@
 //! Any text may come from another user of the cluster, so control characters are escaped here. Only the methods whose
 //! names end in `_raw` print verbatim.
 
+use rkube_api::terminal::{escape, escape_lines};
 use rkube_api::text;
-use rkube_report::terminal::{escape, escape_lines};
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, IsTerminal, Read, Write};

@@ -13,7 +13,10 @@ fn follow(_: &Cluster) {
         machine.shell(&format!("setsid -f rkube server --node-name=m {flags} >>log 2>&1")).ok();
     };
     let stop = || {
-        machine.shell("pkill -x rkube; while pgrep -r DRS -x rkube; do sleep 0.1; done").ok();
+        machine.run(&["pkill", "-x", "rkube"]).ok();
+        eventually("the server has stopped", 60, || {
+            machine.run(&["pgrep", "-r", "DRS", "-x", "rkube"]).stdout.is_empty().then_some(())
+        });
     };
     let move_to = |ip: &str| {
         let add = format!("ip -4 addr flush dev eth9; ip addr add {ip}/24 dev eth9");
@@ -29,7 +32,7 @@ fn follow(_: &Cluster) {
         });
     };
 
-    // The Node gets another CIDR than it would get by itself.
+    // The Node is created with a pod CIDR that differs from the first one that the controller allocates.
     move_to("10.9.0.1");
     start("--no-agent");
     machine.apply_pod();

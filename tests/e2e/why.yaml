@@ -54,7 +54,10 @@
   service: {}
   container: {command: [sh, -c, 'exec httpd -f -p "${APP_PORT:-8080}"']}
   # A pod that started before its node knew the Service lacks the variable.
-  then: until k logs deploy/app 2>&1 | grep tcp://; do k delete pods --all; sleep 3; done
+  then: |
+    until k logs deploy/app 2>&1 | grep tcp://; do
+      if k exec deploy/app -- sh -c 'test -z "$APP_PORT"'; then k delete pods --all; fi
+    done
   expect: {code: ServiceLinkConflict, cause: APP_PORT, remedy: enableServiceLinks}
   fix: 0
 - name: key

@@ -95,7 +95,7 @@ fn judge_version(program: &str, min: Version, output: Result<String, String>) ->
 
 /// Reports an nft that does not understand the trial. Errors of the kernel are left to the kernel's checks.
 fn judge_nft(trial: Result<String, String>) -> Option<Finding> {
-    let error = trial.err().filter(|error| rkube_net::command::is_beyond_nft(error))?;
+    let error = trial.err().filter(|error| rkube_net::command::is_nft_too_old(error))?;
     let detail = format!("nft rejects rkube's rules: {}", error.lines().next().unwrap_or_default());
     Some(Finding::error(SUBJECT, detail, rkube_net::command::NFT_REMEDY))
 }

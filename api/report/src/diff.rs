@@ -3,7 +3,7 @@
 //! A [`Diff`] is meant for people: values are text, the server's bookkeeping is left out, the size is bounded, and the
 //! values of a Secret never enter it.
 
-use crate::terminal::escape;
+use rkube_api::terminal::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,4 +4,3 @@ pub mod diagnostics;
 pub mod diff;
 pub mod history;
 pub mod plan;
-pub mod terminal;

@@ -48,7 +48,12 @@ impl Authorizer {
 
     /// Whether a user may do everything to every resource, like `cluster-admin`.
     pub fn is_administrator(&self, identity: &Identity) -> bool {
-        let any = Attributes { is_resource: true, verb: "*", ..Attributes::default() };
+        self.allows_everywhere(identity, "*")
+    }
+
+    /// Whether a user has a verb on every resource in every namespace.
+    pub fn allows_everywhere(&self, identity: &Identity, verb: &str) -> bool {
+        let any = Attributes { is_resource: true, verb, ..Attributes::default() };
         self.decide(identity, &Attributes { group: "*", resource: "*", ..any }).is_ok()
     }
 

@@ -42,7 +42,7 @@ impl StatusFailures {
         }
     }
 
-    /// Stops tracking the objects whose writer has given up.
+    /// Stops tracking the objects whose writer has stopped retrying.
     pub fn evict_expired(&self, now: Instant) {
         self.0.lock().retain(|_, due| now.saturating_duration_since(*due) < TRACKING_DURATION);
     }

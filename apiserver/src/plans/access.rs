@@ -36,12 +36,6 @@ pub fn check_may_plan(user: &Identity) -> Result<(), ApiError> {
     Err(authz::forbidden(user, &request, "nodes and join tokens cannot create plans"))
 }
 
-/// Whether the user may read every object.
-pub fn reads_all(real: &Authorizer, user: &Identity) -> bool {
-    let get = Attributes { is_resource: true, verb: "get", ..Attributes::default() };
-    real.decide(user, &Attributes { group: "*", resource: "*", ..get }).is_ok()
-}
-
 /// The permissions of a plan's user.
 pub struct Access {
     user: Identity,

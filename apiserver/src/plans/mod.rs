@@ -46,7 +46,7 @@ use tokio_util::task::TaskTracker;
 
 /// The annotation of audit events that holds the ID of the plan.
 const AUDIT_ANNOTATION: &str = "rkube.dev/plan";
-/// How often a waiting plan looks for one that must give way.
+/// How often a waiting plan looks for a running plan to preempt.
 const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ApiServer {
@@ -153,8 +153,8 @@ impl Plans {
         })
     }
 
-    /// Ends the oldest plan that has had its time, unless it is an administrator's. One tenant can be several users, so
-    /// the limit for each user does not keep a slot free.
+    /// Stops the oldest plan that exceeds `contended_lifetime`, unless it is an administrator's. One tenant can be
+    /// several users, so the limit for each user does not keep a slot free.
     fn preempt(&self, api: &Core) {
         let mut plans = Vec::from_iter(self.running.lock().values().cloned());
         plans.retain(|plan| {

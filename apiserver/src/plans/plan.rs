@@ -1,6 +1,6 @@
 //! One plan: its copy of the API server, its components, and the requests that its user sends to them.
 
-use super::access::{self, Access};
+use super::access::Access;
 use super::fork::{Fork, Simulation, Simulator};
 use super::limits::PlanLimits;
 use super::runtime::Runtime;
@@ -54,7 +54,7 @@ impl Plan {
         // Before the store, so that it has no revision that the copy will reuse.
         let served = Arc::new(real.served.fork());
         let fork_limits = ForkLimits { writes: limits.writes, bytes: limits.bytes };
-        let reads_all = access::reads_all(&real.authorizer, user);
+        let reads_all = real.authorizer.allows_everywhere(user, "get");
         let sandbox = Arc::new(Sandbox::new(&real.storage, fork_limits, reads_all));
         let ended = real.stopping.child_token();
         let core = Arc::new(ApiServer::assemble(Parts {

@@ -1,7 +1,8 @@
 //! The state that all stages of one load share: files, warnings and the limit on size.
 
-use crate::error::{Error, Location, escape_controls};
+use crate::error::{Error, Location};
 use crate::files::Files;
+use rkube_api::terminal::escape;
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
@@ -42,7 +43,7 @@ impl<'a> Context<'a> {
 
     /// Records a warning. A repeated message is reported only for its first location.
     pub fn warn(&mut self, at: &Location, message: impl Into<String>) {
-        let message = escape_controls(&message.into());
+        let message = escape(&message.into());
         if !self.warned.contains(&message) {
             self.warnings.push(format!("{at}: {message}"));
             self.warned.insert(message);

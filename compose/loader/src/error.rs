@@ -1,5 +1,6 @@
 //! Errors, and the places in files that they refer to.
 
+use rkube_api::terminal::escape;
 use rkube_api::text::abbreviate;
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ impl Location {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", escape_controls(&self.file), self.line)
+        write!(f, "{}:{}", escape(&self.file), self.line)
     }
 }
 
@@ -40,7 +41,7 @@ pub struct Error {
 
 impl Error {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Error { location: None, message: escape_controls(&abbreviate(message.into())) }
+        Error { location: None, message: escape(&abbreviate(message.into())) }
     }
 
     /// Sets the location, unless the error already has a more precise one.
@@ -53,20 +54,11 @@ impl Error {
         match path {
             "" => self,
             _ => Error {
-                message: format!("{}: {}", escape_controls(&abbreviate(path.into())), self.message),
+                message: format!("{}: {}", escape(&abbreviate(path.into())), self.message),
                 ..self
             },
         }
     }
-}
-
-/// Escapes control characters, so that text from a file cannot send commands to the terminal.
-pub(crate) fn escape_controls(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
-    }
-    escaped
 }
 
 /// A hint that names the candidate closest to a mistyped word, or an empty string if none is close.

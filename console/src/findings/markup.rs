@@ -3,7 +3,7 @@
 use crate::page::Page;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
-use rkube_report::terminal::escape;
+use rkube_api::terminal::escape;
 use rkube_why::finding::{Affected, Change};
 use rkube_why::render::printable;
 use rkube_why::{Finding, ObjectRef, Report, Severity};

@@ -187,7 +187,8 @@ impl<'a> Work<'a> {
 
     /// Creates or replaces the pod of each ordinal, lowest first. Returns whether the next phase may begin.
     fn fill(&mut self) -> bool {
-        let most = burst(BURST_REPLICAS, &self.set.spec.template);
+        let template = &self.set.spec.template;
+        let most = std::cell::LazyCell::new(|| burst(BURST_REPLICAS, template));
         for ordinal in identity::wanted(self.set) {
             let settled = match self.pods.get(&ordinal).cloned() {
                 Some(pod) if is_terminal(&pod) => {
@@ -206,7 +207,8 @@ impl<'a> Work<'a> {
                     false
                 }
             };
-            if self.is_ordered() && !settled || self.to_create.len() == most {
+            let built = self.to_create.len();
+            if self.is_ordered() && !settled || built > 0 && built == *most {
                 return false;
             }
         }

@@ -5,7 +5,7 @@ use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use crate::printers::{json, yaml};
-use rkube_report::terminal::escape;
+use rkube_api::terminal::escape;
 use serde_json::{Value, json};
 use std::collections::HashSet;
 

@@ -6,8 +6,8 @@ use crate::error::{Error, Result};
 use crate::printers::{json, tabwriter, yaml};
 use crate::resource::{self, Info, Selection};
 use jiff::Timestamp;
+use rkube_api::terminal::escape;
 use rkube_report::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
-use rkube_report::terminal::escape;
 
 /// The server reads a bounded number of writes for a page, so a page can have few changes or none.
 const MAX_PAGES: usize = 100;

@@ -1,6 +1,6 @@
 //! Formats JSON as Go does: sorted keys, four-space indentation, and `<`, `>` and `&` escaped.
 
-use rkube_report::terminal::escape_json;
+use rkube_api::terminal::escape_json;
 use serde_json::Value;
 
 /// Formats as indented JSON with a trailing newline.

@@ -5,7 +5,7 @@ use super::gotemplate::GoTemplate;
 use super::{json, yaml};
 use crate::error::{Error, Result};
 use rkube_api::jsonpath::Template;
-use rkube_report::terminal::{escape, escape_lines};
+use rkube_api::terminal::{escape, escape_lines};
 use serde_json::Value;
 
 /// The output flags shared by all commands that print objects.

@@ -45,7 +45,7 @@ impl Remedy {
     }
 }
 
-fn patch_command(object: &ObjectRef, patch: &Value) -> String {
+pub(crate) fn patch_command(object: &ObjectRef, patch: &Value) -> String {
     let is_custom = Kind::find(&object.api_version, &object.kind).is_none()
         || object.api_version.starts_with(rkube_api::gateway::GROUP);
     let template = match patch {

@@ -4,7 +4,7 @@ use crate::finding::{Change, Finding, Severity};
 use crate::object::{ObjectRef, counted, duration_text, joined};
 use crate::remedy::Remedy;
 use crate::report::{Hidden, Report, State};
-use rkube_report::terminal::{escape, escape_json};
+use rkube_api::terminal::{escape, escape_json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Longer lines are cut, except for commands.

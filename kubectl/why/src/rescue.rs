@@ -3,13 +3,19 @@
 use crate::cluster::Cluster;
 use crate::kinds;
 use crate::object::{ObjectRef, is_terminating, name, namespace, shown, text};
-use crate::remedy::{Remedy, Workload};
+use crate::remedy::{Remedy, Workload, patch_command};
 use serde_json::{Value, json};
 
 /// The command that keeps a volume's data when its claim is deleted.
 pub fn retain(volume: &str) -> String {
     let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    Remedy::new("").patch(ObjectRef::new(kinds::VOLUME, "", volume), &patch).commands.concat()
+    patch_command(&ObjectRef::new(kinds::VOLUME, "", volume), &patch)
+}
+
+/// Whether a volume's `claimRef` names a claim, whatever its UID.
+pub fn is_reserved_for(volume: &Value, claim: &ObjectRef) -> bool {
+    let holder = &volume["spec"]["claimRef"];
+    holder["name"] == *claim.name && holder["namespace"] == *claim.namespace
 }
 
 /// The merge patch that lets a released volume bind to a new claim of the same name, and to no other.
@@ -50,9 +56,7 @@ pub(crate) fn of_missing(
     claim: &ObjectRef,
 ) -> Option<(String, [Remedy; 2])> {
     let volumes = cluster.quietly(|| cluster.list(kinds::VOLUME, ""))?.iter().filter(|volume| {
-        let holder = &volume["spec"]["claimRef"];
-        holder["name"] == *claim.name
-            && holder["namespace"] == *claim.namespace
+        is_reserved_for(volume, claim)
             && volume["status"]["phase"] == "Released"
             && volume["spec"]["persistentVolumeReclaimPolicy"] != "Delete"
             && !is_terminating(volume)

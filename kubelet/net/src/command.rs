@@ -126,11 +126,11 @@ pub fn sysctl(name: &str, value: &str) -> Result<(), NetError> {
     std::fs::write(&path, value).map_err(|source| NetError::File { path, source })
 }
 
-/// The remedy if [`is_beyond_nft`].
+/// The remedy if [`is_nft_too_old`].
 pub const NFT_REMEDY: &str = "install nft 1.0.6 or later";
 
 /// Whether nft's output shows that the program itself, and not the kernel, rejects a rule.
-pub fn is_beyond_nft(output: &str) -> bool {
+pub fn is_nft_too_old(output: &str) -> bool {
     ["datatype mismatch", "syntax error"].iter().any(|error| output.contains(error))
 }
 

@@ -209,7 +209,7 @@ impl Registry {
         };
         let request = request.map_err(|error| Error(format!("invalid request: {error}")))?;
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        connection::send(&self.tls, request).await.map_err(|error| unanswered(&server, &error))
+        connection::send(&self.tls, request).await.map_err(|error| send_failure(&server, &error))
     }
 
     fn basic(&self) -> Option<String> {
@@ -290,7 +290,7 @@ fn bearer_parameters(header: &str) -> Option<BTreeMap<String, String>> {
     Some(parameters).filter(|parameters| !parameters.is_empty())
 }
 
-fn unanswered(server: &str, error: &SendError) -> Failure {
+fn send_failure(server: &str, error: &SendError) -> Failure {
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     let mut text =
         causes.fold(format!("{server}: {error}"), |text, cause| format!("{text}: {cause}"));
@@ -303,11 +303,11 @@ fn unanswered(server: &str, error: &SendError) -> Failure {
     Failure { error: Error(text), retry_after }
 }
 
-/// The delay that a response requests, if its status reports a failure that may pass.
+/// The delay that a response requests, if its status reports a transient failure.
 fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let seconds = response.headers().get(RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok());
-    let may_pass = matches!(response.status().as_u16(), 408 | 429 | 500 | 502..=504);
-    may_pass.then(|| Duration::from_secs(seconds.unwrap_or(0)))
+    let is_transient = matches!(response.status().as_u16(), 408 | 429 | 500 | 502..=504);
+    is_transient.then(|| Duration::from_secs(seconds.unwrap_or(0)))
 }
 
 /// Reads a response, and turns an error status into an error.
@@ -315,7 +315,7 @@ async fn success(response: Response<Content>) -> Attempt<Response<Bytes>> {
     if !response.status().is_success() {
         return Err(rejection(response).await);
     }
-    connection::read(response).await.map_err(|error| unanswered("the registry", &error))
+    connection::read(response).await.map_err(|error| send_failure("the registry", &error))
 }
 
 /// The error for a response with an error status, with the registry's message.
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_failures_that_may_pass_are_retried() {
+    async fn only_transient_failures_are_retried() {
         let cases: [(&[&str], &str); 4] = [
             (&["429 a\r\nretry-after: 0", "202 a", "503 a", "202 a", "", "202 a", "201 a"], ""),
             (&["500 a"; 5], "500 Internal Server Error (5 attempts)"),

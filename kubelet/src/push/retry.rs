@@ -1,4 +1,4 @@
-//! Repeats the requests to a registry that fail for a reason that may pass.
+//! Repeats the requests to a registry after transient failures.
 
 use crate::sharing::{Error, Result};
 use std::time::Duration;

@@ -87,8 +87,9 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
             let message = format!("cannot {verb} on node {node}, which is not ready");
             return Some(Obstacle::Blocked(Cause::NodeNotReady, message));
         }
-        let is_new = version_in(outcome.fork.base(), pod).is_none();
-        if let Some(message) = admission::rejection(pod, &value, &outcome.end).filter(|_| is_new) {
+        if version_in(outcome.fork.base(), pod).is_none()
+            && let Some(message) = admission::rejection(pod, &value, &outcome.end)
+        {
             return Some(Obstacle::Blocked(Cause::Unschedulable, message));
         }
         let missing = references::missing(&value, &outcome.end).filter(|_| !pod.header.terminating);

@@ -43,7 +43,8 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
         writer.add(|report| &mut report.volumes, &[&claim], entry);
     }
     let mut volumes = deleted(outcome, |key: &Key| *key.resource == *VOLUMES);
-    // The copy has no external provisioners, and no pod ends there by itself.
+    // The simulation does not delete these volumes: it runs no external provisioner, and a pod that uses a terminating
+    // claim keeps running.
     let doomed = last.values().filter(|volume| {
         let name = &volume.key.name;
         is_doomed(&outcome.end, name) && !is_doomed(outcome.fork.base(), name)

@@ -159,6 +159,11 @@ impl Database {
         })
     }
 
+    /// The heads or the bodies of a record that must exist.
+    pub(super) fn record_part(&self, table: u8, record: u64) -> Result<Vec<u8>> {
+        self.get(&key(table, [record]))?.ok_or_else(|| damaged("a record is incomplete"))
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let mut sealed = Vec::new();
         for number in 0_u32.. {

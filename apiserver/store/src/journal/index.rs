@@ -5,7 +5,7 @@
 //! records that have it, in buckets by hash. A query reads one bucket per segment, and the heads of the few records
 //! that are newer than the last segment. A collision of hashes only costs a read, because the heads are checked.
 
-use super::database::{Database, HEADS, INDEX, Summary, damaged, key};
+use super::database::{Database, HEADS, INDEX, Summary, key};
 use super::record::Head;
 use super::types::{Result, Selector};
 use crate::codec::{Reader, put_u64};
@@ -86,13 +86,10 @@ pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
                 (summary.unindexed_changes, summary.unindexed_records) = (0, 0);
                 break;
             };
-            let heads = database.get(&key(HEADS, [id]))?;
-            let heads = heads.ok_or_else(|| damaged("a record is incomplete"))?;
+            let heads = database.record_part(HEADS, id)?;
             let heads = Head::all(&heads)?;
             for term in terms(&heads) {
-                let bucket = &mut buckets[(term % BUCKETS) as usize];
-                bucket.extend_from_slice(&term.to_le_bytes());
-                put_u64(bucket, id);
+                put_entry(&mut buckets[(term % BUCKETS) as usize], term, id);
             }
             changes += heads.len();
             summary.indexed = id;
@@ -107,21 +104,31 @@ pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
     Ok(())
 }
 
+fn put_entry(bucket: &mut Vec<u8>, term: u32, record: u64) {
+    bucket.extend_from_slice(&term.to_le_bytes());
+    put_u64(bucket, record);
+}
+
+/// The terms of a bucket, each with its record. Callers stop at the first error.
+fn entries(bucket: &[u8]) -> impl Iterator<Item = Result<(u32, u64)>> {
+    let mut reader = Reader::new(bucket);
+    std::iter::from_fn(move || (!reader.is_empty()).then(|| Ok((reader.u32()?, reader.u64()?))))
+}
+
 /// Removes the entries of records that no longer exist from a segment.
 pub(super) fn prune(database: &Database, summary: &mut Summary, segment: u64) -> Result<()> {
     let mut batch = sled::Batch::default();
     for number in 0..BUCKETS {
         let place = key(INDEX, [segment, number.into()]);
         let Some(bucket) = database.get(&place)? else { continue };
-        let (mut reader, mut kept, mut last) = (Reader::new(&bucket), Vec::new(), (0, false));
-        while !reader.is_empty() {
-            let (term, record) = (reader.u32()?, reader.u64()?);
+        let (mut kept, mut last) = (Vec::new(), (0, false));
+        for entry in entries(&bucket) {
+            let (term, record) = entry?;
             if record != last.0 {
                 last = (record, database.first_in(HEADS, record..=record)?.is_some());
             }
             if last.1 {
-                kept.extend_from_slice(&term.to_le_bytes());
-                put_u64(&mut kept, record);
+                put_entry(&mut kept, term, record);
             }
         }
         summary.bytes = summary.bytes.saturating_sub(database.delete(&mut batch, &place)?);
@@ -135,9 +142,9 @@ pub(super) fn prune(database: &Database, summary: &mut Summary, segment: u64) ->
 /// The records of a segment that may have a term, oldest first.
 pub(super) fn records(database: &Database, segment: u64, term: u32) -> Result<Vec<u64>> {
     let bucket = database.get(&key(INDEX, [segment, (term % BUCKETS).into()]))?.unwrap_or_default();
-    let (mut reader, mut records) = (Reader::new(&bucket), Vec::new());
-    while !reader.is_empty() {
-        let (found, record) = (reader.u32()?, reader.u64()?);
+    let mut records = Vec::new();
+    for entry in entries(&bucket) {
+        let (found, record) = entry?;
         if found == term {
             records.push(record);
         }

@@ -40,10 +40,10 @@ use crate::stamp;
 use crate::view::View;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 use types::Result;
 use worker::{Task, Worker};
 
@@ -71,15 +71,6 @@ pub(crate) struct JournalHandle {
 pub(crate) enum Purpose {
     History,
     ExactList,
-}
-
-/// Stops a query when its caller stops waiting.
-struct AbandonOnDrop(Arc<AtomicBool>);
-
-impl Drop for AbandonOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 impl Journal {
@@ -159,8 +150,8 @@ impl JournalHandle {
     ) -> Result<T> {
         let permit = self.queries[purpose as usize].clone().acquire_owned().await;
         let permit = permit.map_err(|_| StoreError::Closed)?;
-        let is_abandoned = Arc::new(AtomicBool::new(false));
-        let _guard = AbandonOnDrop(is_abandoned.clone());
+        let abandoned = CancellationToken::new();
+        let _guard = abandoned.clone().drop_guard();
         let (reply, written) = oneshot::channel();
         let tasks = self.tasks.clone();
         // The thread keeps the permit even if the caller stops waiting.
@@ -168,7 +159,7 @@ impl JournalHandle {
             let _permit = permit;
             tasks.send(Task::Read(reply)).map_err(|_| StoreError::Closed)?;
             let (database, summary) = written.blocking_recv().map_err(|_| StoreError::Closed)??;
-            Ok(query(&JournalReader::new(database, summary, view, is_abandoned)))
+            Ok(query(&JournalReader::new(database, summary, view, abandoned)))
         });
         run.await.map_err(|error| JournalError::Unavailable(error.to_string()))?
     }

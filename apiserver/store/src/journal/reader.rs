@@ -17,7 +17,7 @@ use crate::view::View;
 use std::cell::{Cell, RefCell};
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use tokio_util::sync::CancellationToken;
 
 /// Reads the journal up to one revision. See [`crate::Store::read_journal`].
 pub struct JournalReader {
@@ -27,7 +27,7 @@ pub struct JournalReader {
     /// The record that was read last, its bodies, and the summary after that read.
     bodies: RefCell<(u64, Vec<u8>, Summary)>,
     bytes_read: Cell<usize>,
-    is_abandoned: Arc<AtomicBool>,
+    abandoned: CancellationToken,
 }
 
 impl JournalReader {
@@ -36,10 +36,10 @@ impl JournalReader {
         database: Database,
         summary: Summary,
         view: View,
-        is_abandoned: Arc<AtomicBool>,
+        abandoned: CancellationToken,
     ) -> Self {
         let (bodies, bytes_read) = Default::default();
-        Self { database, summary, view, bodies, bytes_read, is_abandoned }
+        Self { database, summary, view, bodies, bytes_read, abandoned }
     }
 
     /// The size of the JSON of all [versions](Self::versions) that were read.
@@ -125,11 +125,7 @@ impl JournalReader {
     }
 
     fn check_wanted(&self) -> Result<()> {
-        if self.is_abandoned.load(Ordering::Relaxed) {
-            Err(JournalError::Abandoned)
-        } else {
-            Ok(())
-        }
+        if self.abandoned.is_cancelled() { Err(JournalError::Abandoned) } else { Ok(()) }
     }
 
     fn read(&self, table: u8, record: u64) -> Result<Vec<u8>> {

@@ -33,10 +33,6 @@ pub(super) fn records(database: &Database) -> impl Iterator<Item = Result<Stored
     })
 }
 
-fn read(database: &Database, table: u8, record: u64) -> Result<Vec<u8>> {
-    database.get(&key(table, [record]))?.ok_or_else(|| damaged("a record is incomplete"))
-}
-
 /// The part of the bodies from each change to the next.
 fn extents<'h>(
     heads: &'h [Head<'h>],
@@ -55,7 +51,8 @@ pub(super) fn largest(database: &Database, summary: &Summary) -> Result<Option<S
         let samples = (passed + bytes) / step - passed / step;
         passed += bytes;
         if samples > 0 {
-            let (heads, len) = (read(database, HEADS, id)?, read(database, BODIES, id)?.len());
+            let (heads, len) =
+                (database.record_part(HEADS, id)?, database.record_part(BODIES, id)?.len());
             for (head, extent) in extents(&Head::all(&heads)?, len) {
                 let share = samples as f64 * extent.len() as f64 / len as f64;
                 *shares.entry(head.namespace.into()).or_default() += share;
@@ -103,7 +100,7 @@ fn remove_changes(
     namespace: &str,
     record: &Stored,
 ) -> Result<()> {
-    let heads = read(database, HEADS, record.id)?;
+    let heads = database.record_part(HEADS, record.id)?;
     let heads = Head::all(&heads)?;
     let removed = Vec::from_iter(heads.iter().filter(|head| head.namespace == namespace));
     if removed.is_empty() {
@@ -121,7 +118,7 @@ fn remove_changes(
     batch.remove(&record.place);
     summary.bytes = summary.bytes.saturating_sub(record.bytes);
     if removed.len() < heads.len() {
-        let bodies = read(database, BODIES, record.id)?;
+        let bodies = database.record_part(BODIES, record.id)?;
         let (mut kept_heads, mut kept_bodies) = (Vec::new(), Vec::new());
         for (head, extent) in extents(&heads, bodies.len()) {
             if head.namespace != namespace {

@@ -9,8 +9,8 @@ use crate::ui::{self, Tone};
 use crate::{diff, icons};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use rkube_api::terminal::escape;
 use rkube_report::history::{Change, Operation, Origin};
-use rkube_report::terminal::escape;
 use rkube_why::object::counted;
 
 /// The text of one change's differences. `rkubectl history` shows the rest.

@@ -7,8 +7,8 @@ use super::{compose, delete, drain};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::simulation::Simulation;
+use rkube_api::terminal::escape_json;
 use rkube_report::plan::Report;
-use rkube_report::terminal::escape_json;
 use serde::Serialize;
 
 /// Show what applying a configuration would do, without changing the cluster.

@@ -1,10 +1,10 @@
 //! Formats the report of a plan as text.
 
+use rkube_api::terminal::escape;
 use rkube_report::plan::{
     Action, Blocked, Cause, Change, DeletedVolume, NotRestarted, NotSimulated, ObjectRef,
     Preemption, Report, Unblocked, Workload,
 };
-use rkube_report::terminal::escape;
 use rkube_why::object::counted;
 
 /// A list of sentences about one kind of consequence. They may contain control characters.

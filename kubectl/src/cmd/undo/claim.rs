@@ -47,9 +47,9 @@ pub async fn use_retained_volume(
         }
         volume => volume?,
     };
-    let (holder, claim) = (&volume["spec"]["claimRef"], &deleted["metadata"]);
+    let holder = &volume["spec"]["claimRef"];
     let is_released = holder["uid"].is_string();
-    let is_ours = holder["name"] == claim["name"] && holder["namespace"] == claim["namespace"];
+    let is_ours = rescue::is_reserved_for(&volume, &deleted.into());
     let is_kept = volume["metadata"]["deletionTimestamp"].is_null()
         && !(is_released && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete");
     if !(volume.is_object() && is_kept && (is_ours || holder.is_null())) {

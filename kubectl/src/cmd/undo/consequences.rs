@@ -1,4 +1,4 @@
-//! Shows what an undo would do besides its own writes, by making them in a plan.
+//! Shows what an undo would do besides its own writes, by executing those writes in a plan.
 
 use super::{Step, execute};
 use crate::cmd::plan::{on_copy, render};

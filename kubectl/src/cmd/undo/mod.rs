@@ -17,9 +17,9 @@ use crate::error::{Error, Result};
 use crate::resource::Info;
 use restore::Restored;
 use rkube_api::meta::{metadata_str, str_at};
+use rkube_api::terminal::escape;
 use rkube_report::diff::Diff;
 use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
-use rkube_report::terminal::escape;
 use serde_json::{Value, json};
 
 const FIELD_MANAGER: &str = "kubectl-undo";
@@ -120,7 +120,7 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
     Ok(())
 }
 
-/// Makes the writes, in the cluster or in a copy. The contents of a namespace are restored as far as possible.
+/// Executes the steps, in the cluster or in a copy. The contents of a namespace are restored as far as possible.
 async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
     let mut errors = Vec::new();
     for (index, Step { info, live, restored, earlier, volume }) in steps.iter().enumerate() {
@@ -265,23 +265,36 @@ impl Undo<'_> {
     /// Finds the deletion of a deleted object, or else the last change by a user.
     async fn last_change(&self) -> Result<Change> {
         let is_deleted = self.live.is_none();
-        let mut query = Query { alone: true, unfold: is_deleted, ..Query::default() };
+        let found =
+            self.find_change(is_deleted, |c| is_deleted || c.origin == Origin::User).await?;
+        if let Some((change, is_before_gap)) = found {
+            return self.check_last(change, is_before_gap);
+        }
+        Err(self.error(match is_deleted {
+            true => "it does not exist, and the history has no object of that name",
+            false => "the history has no change of it by a user",
+        }))
+    }
+
+    /// The object's latest change that matches, and whether the history has a gap after that change.
+    async fn find_change(
+        &self,
+        unfold: bool,
+        matches: impl Fn(&Change) -> bool,
+    ) -> Result<Option<(Change, bool)>> {
+        let mut query = Query { alone: true, unfold, ..Query::default() };
         for _ in 0..MAX_PAGES {
             let page: History = at::get(self.ctx, &query.object_path(&self.info.path())).await?;
-            let mut changes = page.changes.into_iter();
-            if let Some(change) = changes.find(|c| is_deleted || c.origin == Origin::User) {
+            if let Some(change) = page.changes.into_iter().find(&matches) {
                 let is_before_gap = page.gaps.iter().any(|gap| gap.to > change.time);
-                return self.check_last(change, is_before_gap);
+                return Ok(Some((change, is_before_gap)));
             }
             query.before = page.next;
             if page.next.is_none() {
                 break;
             }
         }
-        Err(self.error(match is_deleted {
-            true => "it does not exist, and the history has no object of that name",
-            false => "the history has no change of it by a user",
-        }))
+        Ok(None)
     }
 
     fn check_last(&self, change: Change, is_before_gap: bool) -> Result<Change> {

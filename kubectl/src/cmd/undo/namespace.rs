@@ -1,13 +1,12 @@
 //! Finds the objects that a deleted namespace had.
 
-use super::{MAX_PAGES, Step, Undo, claim, restore};
-use crate::at;
+use super::{Step, Undo, claim, restore};
 use crate::error::Result;
 use crate::resource::Info;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::meta::metadata_str;
-use rkube_report::history::{History, Operation, Query, at_prefix};
-use rkube_report::terminal::escape;
+use rkube_api::terminal::escape;
+use rkube_report::history::{Operation, at_prefix};
 use rkube_why::object::{condition, controller, is_finished, is_terminating, list};
 use serde_json::Value;
 
@@ -81,18 +80,10 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
 
 /// The moment before the last request to delete the namespace.
 async fn deletion_time(undo: &Undo<'_>) -> Result<Timestamp> {
-    let mut query = Query { alone: true, unfold: true, ..Query::default() };
-    for _ in 0..MAX_PAGES {
-        let page: History = at::get(undo.ctx, &query.object_path(&undo.info.path())).await?;
-        if let Some(change) = page.changes.iter().find(|c| c.operation == Operation::Terminate) {
-            return Ok(change.time - SignedDuration::from_micros(1));
-        }
-        query.before = page.next;
-        if page.next.is_none() {
-            break;
-        }
+    match undo.find_change(true, |change| change.operation == Operation::Terminate).await? {
+        Some((change, _)) => Ok(change.time - SignedDuration::from_micros(1)),
+        None => Err(undo.error("the history that you may read has no deletion of it")),
     }
-    Err(undo.error("the history that you may read has no deletion of it"))
 }
 
 /// Whether a controller creates the object again, or it was already being deleted.

@@ -17,7 +17,7 @@ const MAX_UNVERIFIED_AGE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The names of the pods in a namespace whose status does not show their fault: they have been denied a request, or
 /// their status cannot be updated.
-pub fn denied_pods<'a>(cluster: &Cluster<'a>, namespace: &str) -> HashSet<&'a str> {
+pub fn pods_with_hidden_faults<'a>(cluster: &Cluster<'a>, namespace: &str) -> HashSet<&'a str> {
     let reasons = [Denial::EVENT_REASON, STATUS_FAILURE_REASON];
     let events =
         reasons.into_iter().flat_map(|reason| cluster.events_with_reason(namespace, reason));

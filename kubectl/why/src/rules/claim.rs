@@ -189,18 +189,17 @@ fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
 /// Reports a lost claim whose volume exists.
 fn misbound(claim: &Value, volume: &Value) -> Finding {
     let holder = &volume["spec"]["claimRef"];
-    let (other, remedy) =
-        match holder["name"] == name(claim) && holder["namespace"] == namespace(claim) {
-            true => (
-                "an earlier claim of the same name".into(),
-                Remedy::new("bind the volume to this claim again, with its data")
-                    .patch(volume, &rescue::rebind_patch()),
-            ),
-            false => (
-                format!("the claim {}/{}", text(&holder["namespace"]), text(&holder["name"])),
-                status::inspect(volume),
-            ),
-        };
+    let (other, remedy) = match rescue::is_reserved_for(volume, &claim.into()) {
+        true => (
+            "an earlier claim of the same name".into(),
+            Remedy::new("bind the volume to this claim again, with its data")
+                .patch(volume, &rescue::rebind_patch()),
+        ),
+        false => (
+            format!("the claim {}/{}", text(&holder["namespace"]), text(&holder["name"])),
+            status::inspect(volume),
+        ),
+    };
     let cause = format!("its volume {} refers to {other}", name(volume));
     Finding::error("VolumeLost", claim, cause).remedy(remedy)
 }

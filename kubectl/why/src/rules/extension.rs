@@ -2,7 +2,7 @@
 
 use super::network::service;
 use super::webhooks::is_down;
-use crate::cluster::{Cluster, Read};
+use crate::cluster::Cluster;
 use crate::object::{condition, condition_text, counted, joined, list, shown, text, time};
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
 use serde_json::{Value, json};
@@ -15,14 +15,16 @@ enum Unreachable {
 }
 
 fn unreachable(cluster: &Cluster<'_>, reference: &Value) -> Option<Unreachable> {
-    let wanted = reference["name"].as_str()?;
-    let found = match cluster.get(kinds::SERVICE, text(&reference["namespace"]), wanted) {
-        Read::Found(found) => found,
-        read => return read.is_absent().then_some(Unreachable::Missing),
+    if !is_down(cluster, reference) {
+        return None;
+    }
+    let (within, wanted) = (text(&reference["namespace"]), text(&reference["name"]));
+    let Some(found) = cluster.get(kinds::SERVICE, within, wanted).found() else {
+        return Some(Unreachable::Missing);
     };
     let mut findings = service::diagnose(cluster, found).findings;
     findings.retain(|finding| finding.severity == Severity::Error);
-    is_down(cluster, reference).then_some(Unreachable::NoEndpoints(findings))
+    Some(Unreachable::NoEndpoints(findings))
 }
 
 fn service_name(reference: &Value) -> String {

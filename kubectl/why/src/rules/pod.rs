@@ -37,7 +37,7 @@ const SYMPTOMS: [&str; 5] = [
 pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     let Some(first) = pods.first() else { return diagnosis };
-    let denied = access::denied_pods(cluster, namespace(first));
+    let denied = access::pods_with_hidden_faults(cluster, namespace(first));
     let mut groups = BTreeMap::<String, Vec<&Value>>::new();
     for pod in pods {
         groups.entry(signature(pod, &denied)).or_default().push(pod);

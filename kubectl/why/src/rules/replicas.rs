@@ -1,6 +1,6 @@
 //! Selects pods without decoding thousands of replicas that are in the same state.
 
-use super::access::denied_pods;
+use super::access::pods_with_hidden_faults;
 use super::case::Container;
 use crate::cluster::Cluster;
 use crate::collection::{Item, Likeness};
@@ -32,7 +32,7 @@ pub fn owned<'a>(cluster: &Cluster<'a>, owner: &Value) -> Option<Vec<&'a Value>>
 fn decode<'a>(cluster: &Cluster<'a>, pods: &[&'a Item]) -> Vec<&'a Value> {
     let mut chosen = pods.to_vec();
     if pods.len() > MAX_DISTINCT_PODS {
-        let denied = denied_pods(cluster, &pods[0].namespace);
+        let denied = pods_with_hidden_faults(cluster, &pods[0].namespace);
         let reference =
             |at: &usize| ObjectRef::new(kinds::POD, &pods[*at].namespace, &pods[*at].name);
         for (oldest, others) in substitutions(pods, &denied) {

@@ -174,7 +174,7 @@ impl Store {
         }
         let commit = WriteContentRequest {
             total: blob.size as i64,
-            // If it is told a digest that it has already, containerd stops without adding that blob to the lease.
+            // If the expected blob exists, containerd aborts the write without adding that blob to the lease.
             expected: subject.clone(),
             labels: blob.labels.clone(),
             ..at(WriteAction::Commit, offset)

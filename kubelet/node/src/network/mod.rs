@@ -290,7 +290,7 @@ impl NodeNetwork {
 fn summary(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(rkube_net::NetError::Failed { tool, message, .. }) => {
-            let remedy = match *tool == "nft" && command::is_beyond_nft(message) {
+            let remedy = match *tool == "nft" && command::is_nft_too_old(message) {
                 true => command::NFT_REMEDY,
                 false => "check that the modules of the running kernel are installed",
             };

@@ -109,6 +109,6 @@ impl Fixture {
         }
         let database = self.writer.database.clone();
         let summary = database.summary().unwrap().unwrap();
-        JournalReader::new(database, summary, self.view(), Arc::default())
+        JournalReader::new(database, summary, self.view(), Default::default())
     }
 }

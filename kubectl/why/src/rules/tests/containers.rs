@@ -322,8 +322,11 @@ fn mount_faults_are_explained() {
     );
     let flag = mounting(json!({}), json!({"configMap": {"name": "--server=evil"}}));
     let report = why(&app(&flag, waiting("ContainerCreating", ""), []));
-    let mut commands = report.findings[0].remedies.iter().flat_map(|remedy| &remedy.commands);
-    assert!(commands.all(|command| !command.contains("--server")), "{}", report.text());
+    let commands = report.findings[0].remedies.iter().flat_map(|remedy| &remedy.commands);
+    assert_eq!(
+        Vec::from_iter(commands),
+        ["rkubectl -n ns create configmap NAME --from-literal=KEY=VALUE"]
+    );
 }
 
 #[test]
