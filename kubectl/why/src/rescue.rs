@@ -37,17 +37,13 @@ pub(crate) fn of_terminating(claim: &Value, workload: &Workload<'_>, pods: &[&st
         remedy = remedy.run(within, "delete {} --cascade=orphan", &[&owner]);
     }
     remedy = remedy.run(within, "delete pod {}...", pods);
-    // A user who may not change volumes must not go on to delete the pods.
-    remedy.commands = vec![remedy.commands.join(" && ")];
-    remedy = remedy.run(within, "wait --for=delete {}", &[&claim_name]).run(
-        within,
-        "undo {} --yes",
-        &[&claim_name],
-    );
-    match is_set || workload.reference.kind == "Pod" {
-        true => remedy.run(within, "undo {} --yes", &[&owner]),
-        false => remedy,
+    remedy = remedy.run(within, "wait --for=delete {}", &[&claim_name]);
+    remedy = remedy.run(within, "undo {} --yes", &[&claim_name]);
+    if is_set || workload.reference.kind == "Pod" {
+        remedy = remedy.run(within, "undo {} --yes", &[&owner]);
     }
+    // After a failed step, the next ones would delete the data or revert a change of the running workload.
+    Remedy { commands: vec![remedy.commands.join(" && ")], ..remedy }
 }
 
 /// The evidence and the remedies for a missing claim whose volume still has its data.

@@ -76,6 +76,8 @@ struct Step {
     earlier: Option<Value>,
     /// The retained volume that is to be bound to this claim again.
     volume: Option<String>,
+    /// Whether the object is restored with its namespace.
+    is_content: bool,
 }
 
 pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
@@ -123,13 +125,12 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
 /// Executes the steps, in the cluster or in a copy. The contents of a namespace are restored as far as possible.
 async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
     let mut errors = Vec::new();
-    for (index, Step { info, live, restored, earlier, volume }) in steps.iter().enumerate() {
+    for Step { info, live, restored, earlier, volume, is_content } in steps {
         let undo = Undo { ctx, info: info.clone(), live: live.clone() };
-        let is_content = index > 0 || steps.len() > 1 && !undo.is_namespace();
         let write = async {
             let mut restored = Restored { object: restored.object.clone(), notes: Vec::new() };
             // Before its namespace existed, a Service could not be checked for addresses that are taken.
-            if is_content && info.resource.kind == "Service" {
+            if *is_content && info.resource.kind == "Service" {
                 undo.check(&mut restored).await?;
                 restored
                     .notes
@@ -143,7 +144,7 @@ async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
             claim::rebind(ctx, volume.as_deref()).await
         };
         match write.await {
-            Err(error) if is_content => errors.push(error),
+            Err(error) if *is_content => errors.push(error),
             result => result?,
         }
     }
@@ -199,7 +200,14 @@ impl Undo<'_> {
         io.line(escape(&title));
         diff.render().iter().for_each(|line| io.line(format!("    {line}")));
         restored.notes.iter().for_each(|note| io.line(format!("Note: {}", escape(note))));
-        Ok(Step { info: self.info.clone(), live: self.live.clone(), restored, earlier, volume })
+        Ok(Step {
+            info: self.info.clone(),
+            live: self.live.clone(),
+            restored,
+            earlier,
+            volume,
+            is_content: false,
+        })
     }
 
     async fn target(&self, to: Option<u64>) -> Result<Target> {

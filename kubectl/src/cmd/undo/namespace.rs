@@ -59,7 +59,14 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
                     notes.extend(
                         restored.notes.iter().map(|note| format!("{}: {note}", info.shown())),
                     );
-                    steps.push(Step { info, live: None, restored, earlier: Some(object), volume });
+                    steps.push(Step {
+                        info,
+                        live: None,
+                        restored,
+                        earlier: Some(object),
+                        volume,
+                        is_content: true,
+                    });
                 }
             }
         }

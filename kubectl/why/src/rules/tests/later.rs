@@ -136,3 +136,15 @@ fn service_of_the_api_server_needs_no_endpoints() {
     assert!(Fake::new([service("kubernetes")]).survey().findings.is_empty());
     assert_eq!(Fake::new([service("other")]).survey().findings.len(), 1);
 }
+
+#[test]
+fn rescue_of_a_claim_stops_at_the_first_failed_step() {
+    let deleted = claim(json!({"metadata": {"deletionTimestamp": ago(5)}}));
+    let set = json!({"kind": "StatefulSet", "metadata": {"name": "db"}});
+    let owner = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "db")}});
+    let report = why_claim(&Fake::new([deleted, set, with(pod("p", &mounting(), ready()), owner)]));
+    let [chain] = &report.findings[0].remedies[0].commands[..] else { panic!("{}", report.text()) };
+    let steps = Vec::from_iter(chain.split(" && "));
+    assert!(steps.len() == 6 && steps[0].contains("Retain"), "{chain}");
+    assert_eq!(steps[5], "rkubectl -n ns undo statefulset/db --yes");
+}
