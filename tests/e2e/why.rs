@@ -300,6 +300,18 @@ fn faults(cluster: &Cluster) {
         });
     }
     let namespaces = Vec::from_iter(all.iter().map(Fault::namespace));
+    let volumes = || {
+        let listed = "{range .items[*]}{.spec.claimRef.namespace} {.metadata.name}{'\\n'}{end}";
+        let listed = cluster.get(&["pv"], listed);
+        let claimed = listed.lines().filter_map(|line| line.split_once(' '));
+        let ours = claimed.filter(|(namespace, _)| namespaces.iter().any(|ours| ours == namespace));
+        Vec::from_iter(ours.map(|(_, volume)| volume.to_owned()))
+    };
+    // The remedies that save data leave their volumes retained.
+    for volume in volumes() {
+        let patch = r#"{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}"#;
+        cluster.rkubectl(&["patch", "pv", &volume, "-p", patch]);
+    }
     let mut delete = vec!["delete", "namespace", "--wait=false", "--ignore-not-found"];
     delete.extend(namespaces.iter().map(String::as_str));
     cluster.rkubectl(&delete).ok();
@@ -310,6 +322,7 @@ fn faults(cluster: &Cluster) {
         (!cluster.get(&["pods", "-A"], "{.items[*].metadata.namespace}").contains("why-"))
             .then_some(())
     });
+    eventually("the volumes are deleted", 120, || volumes().is_empty().then_some(()));
 }
 
 /// Checks that `why -A` reports each of the findings once, worst first.
