@@ -79,7 +79,10 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
 }
 
 fn judge_version(program: &str, min: Version, output: Result<String, String>) -> Finding {
-    let remedy = format!("install {program} {}.{} or later", min.0, min.1);
+    let remedy = match program {
+        "nft" => rkube_net::command::NFT_REMEDY.into(),
+        _ => format!("install {program} {}.{} or later", min.0, min.1),
+    };
     let output = match output {
         Ok(output) => output,
         Err(error) => return Finding::error(SUBJECT, format!("{program} fails: {error}"), remedy),
