@@ -207,6 +207,16 @@ impl Context {
         }
     }
 
+    /// Reads the sockets of a pod before a probe restarts the container with this ID.
+    pub async fn sample_sockets(&self, pod: &Pod, id: &str) {
+        let cgroup = self.config.cgroup_of(pod.metadata.uid.as_deref().unwrap_or_default());
+        let sockets =
+            crate::diagnostics::sockets(pod, self.runtime.as_ref(), &self.cgroups, &cgroup);
+        if let Some(sockets) = sockets.await {
+            self.diagnostics.socket_samples.record(id, sockets);
+        }
+    }
+
     /// Removes the owner entries of a pod's containers and sandboxes.
     pub fn disown(&self, uid: &str) {
         self.owners.lock().disown(uid);

@@ -101,6 +101,28 @@
     livenessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 2}
   expect: {code: ProbeKillsSlowStart, cause: liveness, remedy: startupProbe}
   fix: 0
+- name: liveness-port
+  container: {livenessProbe: {httpGet: {port: 80}, periodSeconds: 1}}
+  # The sockets can be read only while the container runs.
+  then: k wait pods -l app=app --for 'jsonpath={.status.containerStatuses[0].state.waiting.reason}=CrashLoopBackOff' --timeout=90s
+  expect: {code: ProbeWrongPort, cause: "listens on [::]:8080", remedy: port 8080}
+  fix: 0
+- name: probe-scheme
+  container: {readinessProbe: {httpGet: {port: 8080, scheme: HTTPS}, periodSeconds: 1}}
+  expect: {code: ProbeFailing, cause: the port serves HTTP, remedy: probe with HTTP}
+  fix: 0
+- name: probe-line
+  container: {livenessProbe: {exec: {command: [test -d /www]}, periodSeconds: 1}}
+  expect: {code: ProbeFailing, cause: not split at spaces, evidence: never restarts, remedy: in a shell}
+  fix: 0
+- name: config-directory
+  objects: [{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {app.conf: x}}]
+  container:
+    command: [sh, -c, cat /etc/app.conf && exec web]
+    volumeMounts: [{name: settings, mountPath: /etc/app.conf}]
+  pod: {volumes: [{name: settings, configMap: {name: settings}}]}
+  expect: {code: MountFailed, cause: therefore a directory, remedy: subPath}
+  fix: 0
 - name: selector
   container: {}
   service: {selector: {app: apo}}

@@ -38,6 +38,10 @@ pub struct PodDiagnostics {
     /// The sockets on which the pod's own processes listen, sorted. `None` if the node cannot determine them: no
     /// container runs, a sandboxed runtime hides them, or there are more than [`Self::MAX_SOCKETS`].
     pub sockets: Option<Vec<Socket>>,
+    /// By container name, for each container whose last run a probe ended with refused connections: the pod's sockets
+    /// at that time.
+    #[serde(default)]
+    pub sockets_at_kill: BTreeMap<String, Vec<Socket>>,
     /// By container name, for each container whose current or last state is `OOMKilled`.
     #[serde(default)]
     pub oom_kills: BTreeMap<String, OomKill>,

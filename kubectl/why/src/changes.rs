@@ -39,6 +39,7 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("VolumeFull", &[]),
     ("VolumeLost", &[]),
     ("VolumeNodeDeleted", &[]),
+    ("VolumeSharedByReplicas", &["spec.replicas", "volumes"]),
     ("VolumeSharedInRollout", &["spec.strategy"]),
 ];
 

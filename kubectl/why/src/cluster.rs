@@ -125,6 +125,11 @@ impl<'a> Cluster<'a> {
         Some(self.all(kind, namespace, Format::List)?.values(namespace))
     }
 
+    /// The namespace to list in order to read `namespace`: none in a survey of the cluster, which then needs one request.
+    pub(crate) fn widest<'n>(&self, namespace: &'n str) -> &'n str {
+        if self.cache.collection(kinds::NAMESPACE, "").is_some() { "" } else { namespace }
+    }
+
     /// Lists objects without decoding them.
     pub(crate) fn items(&self, kind: Kind, namespace: &str, format: Format) -> Option<&'a [Item]> {
         Some(self.all(kind, namespace, format)?.within(namespace))

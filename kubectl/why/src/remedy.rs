@@ -183,11 +183,21 @@ impl<'a> Workload<'a> {
         container: &str,
         mut fields: Value,
     ) -> Remedy {
+        fields["name"] = container.into();
+        self.patch_spec(action, json!({self.field_of(container): [fields]}))
+    }
+
+    /// The list of the pod spec that has a container.
+    pub fn field_of(&self, container: &str) -> &'static str {
         let is_init =
             list(&self.pod_spec()["initContainers"]).iter().any(|c| c["name"] == container);
-        fields["name"] = container.into();
-        let field = if is_init { "initContainers" } else { "containers" };
-        self.patch_spec(action, json!({field: [fields]}))
+        if is_init { "initContainers" } else { "containers" }
+    }
+
+    /// Whether all pods of the workload use the same claim.
+    pub fn shares_claim(&self) -> bool {
+        let mut volumes = list(&self.pod_spec()["volumes"]).iter();
+        volumes.any(|volume| volume["persistentVolumeClaim"].is_object())
     }
 
     /// A remedy that changes the image of a container.

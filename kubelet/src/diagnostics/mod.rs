@@ -1,21 +1,23 @@
 //! Collects the facts about a pod that only its node knows, for `rkubectl why`.
 //!
-//! The work is done for each request. The one exception is a container's peak memory, which is read when the runtime
-//! reports an OOM kill.
+//! The work is done for each request. The exceptions are a container's peak memory, which is read when the runtime
+//! reports an OOM kill, and its sockets, which are read before a probe restarts it.
 
 pub mod images;
 pub mod oom;
+mod samples;
 mod sockets;
 
-use crate::cgroup::{Cgroups, names};
+use crate::cgroup::{Cgroups, MemoryPeak, names};
 use crate::images::Images;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use kube::ResourceExt;
 use rkube_cri::{ContainerState, Runtime};
 use rkube_report::diagnostics::{OomKill, Socket};
+use samples::Samples;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +30,8 @@ const MAX_IMAGE_LOOKUPS: usize = 4;
 /// The state that outlives a request.
 #[derive(Default)]
 pub struct Diagnostics {
-    pub oom_samples: oom::Samples,
+    pub oom_samples: Samples<MemoryPeak>,
+    pub socket_samples: Samples<Vec<Socket>>,
     suggestions: images::Suggestions,
 }
 
@@ -42,20 +45,23 @@ impl Diagnostics {
     ) -> BTreeMap<String, OomKill> {
         let pod_limit = oom::limit(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()));
         let kills = specs(pod).filter_map(|(spec, _)| {
-            let status = status_of(pod, &spec.name)?;
-            let states = status.state.iter().chain(&status.last_state);
-            let mut ends = states.filter_map(|state| state.terminated.as_ref());
-            let end = ends.find(|end| end.reason.as_deref() == Some("OOMKilled"))?;
-            let id = end.container_id.as_deref().and_then(|id| id.rsplit('/').next());
+            let end =
+                ends(pod, &spec.name).find(|end| end.reason.as_deref() == Some("OOMKilled"))?;
             let facts = oom::Facts {
                 limit: oom::limit(spec.resources.as_ref()),
                 pod_limit,
-                own: id.and_then(|id| self.oom_samples.get(id)),
+                own: container_id(end).and_then(|id| self.oom_samples.get(id)),
                 pod: cgroups.memory_peak(cgroup),
             };
             Some((spec.name.clone(), facts.explain()))
         });
         kills.collect()
+    }
+
+    /// The pod's sockets at the time when a probe ended the last run of each container.
+    pub fn sockets_at_kill(&self, pod: &Pod) -> BTreeMap<String, Vec<Socket>> {
+        let sample = |name: &str| self.socket_samples.get(container_id(ends(pod, name).next()?)?);
+        specs(pod).filter_map(|(spec, _)| Some((spec.name.clone(), sample(&spec.name)?))).collect()
     }
 
     /// Similar images for the containers whose registry does not have their image.
@@ -99,6 +105,20 @@ pub async fn sockets(
     // The sockets of a runtime with its own kernel, such as gVisor or Kata, are not in the node's tables.
     let may_be_hidden = pod.spec.as_ref().is_some_and(|spec| spec.runtime_class_name.is_some());
     (!(found.is_empty() && may_be_hidden)).then_some(found)
+}
+
+/// A container's current and previous termination.
+fn ends<'a>(
+    pod: &'a Pod,
+    container: &str,
+) -> impl Iterator<Item = &'a ContainerStateTerminated> + use<'a> {
+    let status = status_of(pod, container).into_iter();
+    let states = status.flat_map(|status| status.state.iter().chain(&status.last_state));
+    states.filter_map(|state| state.terminated.as_ref())
+}
+
+fn container_id(end: &ContainerStateTerminated) -> Option<&str> {
+    end.container_id.as_deref()?.rsplit('/').next()
 }
 
 fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {

@@ -5,31 +5,8 @@
 
 use crate::cgroup::MemoryPeak;
 use k8s_openapi::api::core::v1::ResourceRequirements;
-use parking_lot::Mutex;
 use rkube_api::quantity::Quantity;
 use rkube_report::diagnostics::{OomCause, OomKill};
-use std::collections::VecDeque;
-
-const MAX_SAMPLES: usize = 256;
-
-/// The cgroups of recently killed containers by container ID, oldest first.
-#[derive(Default)]
-pub struct Samples(Mutex<VecDeque<(String, MemoryPeak)>>);
-
-impl Samples {
-    pub fn record(&self, id: &str, sample: MemoryPeak) {
-        let mut samples = self.0.lock();
-        samples.retain(|(known, _)| known != id);
-        if samples.len() == MAX_SAMPLES {
-            samples.pop_front();
-        }
-        samples.push_back((id.to_owned(), sample));
-    }
-
-    pub fn get(&self, id: &str) -> Option<MemoryPeak> {
-        self.0.lock().iter().find(|(known, _)| known == id).map(|(_, sample)| *sample)
-    }
-}
 
 /// The memory limit in bytes of a container or a pod.
 pub fn limit(resources: Option<&ResourceRequirements>) -> Option<u64> {
@@ -131,12 +108,5 @@ mod tests {
             let OomKill { cause, limit_bytes, peak_bytes, peak_is_of_pod } = facts.explain();
             assert_eq!((cause, limit_bytes, peak_bytes, peak_is_of_pod), expected, "{facts:?}");
         }
-    }
-
-    #[test]
-    fn oldest_samples_are_dropped() {
-        let samples = Samples::default();
-        (0..=MAX_SAMPLES).for_each(|id| samples.record(&id.to_string(), MemoryPeak::default()));
-        assert!(samples.get("0").is_none() && samples.get("1").is_some());
     }
 }

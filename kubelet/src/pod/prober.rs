@@ -118,7 +118,14 @@ impl Prober {
         }
         let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
         let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
-        exchange(connector.connect(name, stream).await.map_err(|e| e.to_string())?, request).await
+        let stream =
+            connector.connect(name, stream).await.map_err(|error| {
+                match tls::is_plain_peer(&error) {
+                    true => "http: server gave HTTP response to HTTPS client".to_owned(),
+                    false => error.to_string(),
+                }
+            })?;
+        exchange(stream, request).await
     }
 
     /// Opens a connection and closes it.
@@ -171,12 +178,14 @@ fn shown(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_BODY_BYTES)]).into_owned()
 }
 
+/// The end of the message for a port on which nothing listens.
+pub const REFUSED: &str = "connect: connection refused";
+
 async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     let address = authority(host, port);
     TcpStream::connect((host, port)).await.map_err(|error| {
         let refused = error.kind() == std::io::ErrorKind::ConnectionRefused;
-        let text =
-            if refused { "connect: connection refused".to_owned() } else { error.to_string() };
+        let text = if refused { REFUSED.to_owned() } else { error.to_string() };
         format!("dial tcp {address}: {text}")
     })
 }
@@ -303,6 +312,9 @@ mod tests {
         assert!(prober.connect("127.0.0.1", good).await.is_ok());
         let refused = prober.connect("127.0.0.1", 1).await.unwrap_err();
         assert_eq!(refused, "dial tcp 127.0.0.1:1: connect: connection refused");
+        assert!(Failure::Failed(refused).is_refused());
+        let plain = prober.http_get("127.0.0.1", good, true, "/", &[]).await.unwrap_err();
+        assert!(plain.ends_with("server gave HTTP response to HTTPS client"), "{plain}");
     }
 
     #[tokio::test]

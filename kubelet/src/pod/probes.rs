@@ -204,6 +204,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether nothing listened on the check's port.
+    pub fn is_refused(&self) -> bool {
+        matches!(self, Self::Failed(text) if text.ends_with(super::prober::REFUSED))
+    }
+
     /// The check's output, or why there is none.
     pub fn text(&self) -> &str {
         match self {

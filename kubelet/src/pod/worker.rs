@@ -758,6 +758,7 @@ impl Worker {
         let ip = if host { self.node.ips.first() } else { sandbox_ip }.cloned().unwrap_or_default();
         let (context, events) = (self.context.clone(), self.own_events.clone());
         let (uid, container, id) = (self.state.uid(), name.to_owned(), id.to_owned());
+        let (pod, mut refusals) = (self.state.pod.clone(), probes::Count::default());
         tokio::spawn(async move {
             let Some(probe) = kind.of(&spec) else { return };
             let timing = Timing::from(probe);
@@ -773,6 +774,10 @@ impl Worker {
                     Err(error) => Err(Failure::Unable(error)),
                 };
                 context.probe_results.count(&uid, &container, kind, &result);
+                let is_refused = result.as_ref().is_err_and(Failure::is_refused);
+                if kind != Kind::Readiness && refusals.add(!is_refused, probe) == Some(false) {
+                    context.sample_sockets(&pod, &id).await;
+                }
                 let (container, id) = (container.clone(), id.clone());
                 if events.send(PodEvent::Probe { container, id, kind, result }).await.is_err() {
                     return;

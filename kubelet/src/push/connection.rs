@@ -11,7 +11,6 @@ use hyper_util::rt::TokioIo;
 use rkube_transport::proxy::{self, Proxy};
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::ClientConfig;
-use rustls::InvalidMessage::InvalidContentType;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,11 +69,9 @@ pub async fn send(
     mut request: Request<Content>,
 ) -> Result<Response<Content>, SendError> {
     let stream = connect(tls, &mut request).await.map_err(|error| {
-        let cause =
-            error.downcast_ref().and_then(io::Error::get_ref).and_then(|e| e.downcast_ref());
-        match cause {
-            Some(rustls::Error::InvalidMessage(InvalidContentType)) => SendError::PlainHttp,
-            _ => SendError::Connect(error),
+        match error.downcast_ref().is_some_and(rkube_transport::tls::is_plain_peer) {
+            true => SendError::PlainHttp,
+            false => SendError::Connect(error),
         }
     })?;
     let progress = Arc::new(Notify::new());

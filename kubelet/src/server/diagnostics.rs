@@ -17,5 +17,12 @@ pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
         context.diagnostics.similar_images(&pod, &context.images),
     );
     let oom_kills = context.diagnostics.oom_kills(&pod, &context.cgroups, &cgroup);
-    json(&PodDiagnostics { uid: uid.to_owned(), sockets, oom_kills, similar_images })
+    let sockets_at_kill = context.diagnostics.sockets_at_kill(&pod);
+    json(&PodDiagnostics {
+        uid: uid.to_owned(),
+        sockets,
+        sockets_at_kill,
+        oom_kills,
+        similar_images,
+    })
 }

@@ -94,11 +94,30 @@ pub fn without_surge(workload: &Workload<'_>) -> Option<Remedy> {
     is_surging.then(|| Remedy::new(action).patch(workload, &patch))
 }
 
-/// Reports a Deployment whose rollout starts a new pod while an old one still has the volume that both need.
-pub fn shared_with_old_pod(workload: &Workload<'_>, symptom: &str) -> Option<Finding> {
-    let mut volumes = list(&workload.pod_spec()["volumes"]).iter();
-    volumes.find(|volume| volume["persistentVolumeClaim"].is_object())?;
-    without_surge(workload).filter(|_| workload.object["spec"]["replicas"] == 1)?;
+/// Reports a workload whose pods need the same volume, each for itself: its replicas, or the old and the new pod of a
+/// rollout.
+pub fn shared_volume(workload: &Workload<'_>, symptom: &str) -> Option<Finding> {
+    let replicas =
+        workload.object["spec"]["replicas"].as_i64().filter(|_| workload.shares_claim())?;
+    if replicas > 1 {
+        let target = workload.reference.to_string();
+        let scale = Remedy::new("run one replica").run(
+            workload.namespace(),
+            "scale {} --replicas=1",
+            &[&target],
+        );
+        let cause = format!("its {replicas} replicas use the same volume");
+        let split = Remedy::new(
+            "give each replica its own volume, with a StatefulSet's volumeClaimTemplates",
+        );
+        return Some(
+            Finding::error("VolumeSharedByReplicas", workload, cause)
+                .evidence(symptom)
+                .remedy(scale)
+                .remedy(split),
+        );
+    }
+    without_surge(workload)?;
     let cause = "the rollout starts the new pod while the old one still uses the same volume";
     let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
     let remedy =

@@ -76,8 +76,11 @@ fn diagnose<'a>(
             "{container} restarted {restarts}, last {age} ago after exit code {code}"
         ));
     }
-    if !container.is_running() || container.is_ready() && !container.is_init {
+    if !container.is_running() {
         return None;
+    }
+    if container.is_ready() && !container.is_init {
+        return probe::inoperative(case, container);
     }
     if !container.is_init {
         return probe::unready(case, container, diagnosis);
@@ -149,6 +152,9 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         _ if message.contains("Multi-Attach") => Remedy::new(
             "stop the pod that uses the volume on the other node; give a Deployment the strategy Recreate",
         ),
+        _ if message.contains("is not installed") => {
+            Remedy::new("install the package that the message names on each node")
+        }
         _ => workload.edit("correct the volume, or repair the storage behind it"),
     };
     let what = if name.is_empty() { "a volume".into() } else { format!("volume {name}") };
@@ -226,6 +232,16 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
 
 fn not_found(case: &Case, container: Container, program: &str) -> Finding {
     let (workload, image) = (&case.workload, text(&container.spec["image"]));
+    if let Some(volume) =
+        mounted_volume(case.pod, container, program).filter(|_| !program.contains(' '))
+    {
+        let cause = format!(
+            "the command {program:?} of {container} does not exist in volume {}, which hides the image's files there",
+            text(&volume["name"])
+        );
+        let action = "mount the volume elsewhere, or mount single files with subPath, or correct the command";
+        return Finding::error("CommandNotFound", workload, cause).remedy(workload.edit(action));
+    }
     let remedy = match list(&container.spec["command"]) {
         [only] if program.contains(' ') => {
             let action =
@@ -278,10 +294,12 @@ pub fn mounted_volume<'a>(pod: &'a Value, container: Container, path: &str) -> O
 
 fn bad_mount(case: &Case, container: Container, message: &str) -> Finding {
     let workload = &case.workload;
-    if let Some(finding) = unknown_sub_path(case, container) {
+    let is_on_file = message.to_lowercase().contains("not a directory");
+    let as_directory = || is_on_file.then(|| missing_sub_path(case, container))?;
+    if let Some(finding) = unknown_sub_path(case, container).or_else(as_directory) {
         return finding;
     }
-    let action = match message.to_lowercase().contains("not a directory") {
+    let action = match is_on_file {
         true => "mount a single file with subPath, and a directory without it",
         false => "correct the container's volumeMounts",
     };
@@ -289,21 +307,50 @@ fn bad_mount(case: &Case, container: Container, message: &str) -> Finding {
     Finding::error("MountFailed", workload, cause).remedy(workload.edit(action))
 }
 
+/// The ConfigMap or Secret that is mounted at a path, and the files of its volume.
+fn files_at<'a>(
+    case: &Case<'_, 'a>,
+    container: Container,
+    path: &str,
+) -> Option<(&'a Value, Vec<&'a str>)> {
+    let volume = mounted_volume(case.pod, container, path)?;
+    let (kind, source, field) = match &volume["configMap"] {
+        Value::Null => (crate::kinds::SECRET, &volume["secret"], "secretName"),
+        source => (crate::kinds::CONFIG_MAP, source, "name"),
+    };
+    let object = case.cluster.get(kind, case.namespace(), source[field].as_str()?).found()?;
+    let data = ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
+    let files = match list(&source["items"]) {
+        [] => data.flat_map(|data| data.keys()).map(String::as_str).collect(),
+        items => items.iter().map(|item| text(&item["path"])).collect(),
+    };
+    Some((object, files))
+}
+
+/// Finds a ConfigMap or Secret that is mounted as a directory at the path that one of its files should have.
+pub fn missing_sub_path(case: &Case, container: Container) -> Option<Finding> {
+    let mut whole =
+        list(&container.spec["volumeMounts"]).iter().filter(|mount| mount["subPath"].is_null());
+    whole.find_map(|mount| {
+        let path = text(&mount["mountPath"]);
+        let ((object, files), file) = (files_at(case, container, path)?, path.rsplit('/').next()?);
+        let source = crate::object::shown(object);
+        let cause =
+            format!("{container} mounts all of {source} at {path}, which is therefore a directory");
+        let patch = json!({"volumeMounts": [{"mountPath": path, "subPath": file}]});
+        let remedy =
+            case.workload.patch_container(format!("mount only {file}"), container.name(), patch);
+        files
+            .contains(&file)
+            .then(|| Finding::error("MountFailed", &case.workload, cause).remedy(remedy))
+    })
+}
+
 /// Finds a `subPath` that names no key of its ConfigMap or Secret. The kubelet mounts an empty directory for it.
 pub fn unknown_sub_path(case: &Case, container: Container) -> Option<Finding> {
     list(&container.spec["volumeMounts"]).iter().find_map(|mount| {
         let (wanted, path) = (mount["subPath"].as_str()?, text(&mount["mountPath"]));
-        let volume = mounted_volume(case.pod, container, path)?;
-        let (kind, source, field) = match &volume["configMap"] {
-            Value::Null => (crate::kinds::SECRET, &volume["secret"], "secretName"),
-            source => (crate::kinds::CONFIG_MAP, source, "name"),
-        };
-        let object = case.cluster.get(kind, case.namespace(), source[field].as_str()?).found()?;
-        let data = ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
-        let files: Vec<&str> = match list(&source["items"]) {
-            [] => data.flat_map(|data| data.keys()).map(String::as_str).collect(),
-            items => items.iter().map(|item| text(&item["path"])).collect(),
-        };
+        let (object, files) = files_at(case, container, path)?;
         if wanted.is_empty()
             || files.iter().any(|file| std::path::Path::new(file).starts_with(wanted))
         {

@@ -1,6 +1,6 @@
 //! Explains why a container terminated: its memory, a probe, a hook, or its exit code and log.
 
-use super::capacity::shared_with_old_pod;
+use super::capacity::shared_volume;
 use super::case::{Case, Container};
 use super::container::{self, mounted_volume};
 use super::logs::pattern;
@@ -230,6 +230,16 @@ fn known_error<'a>(
         Some(container::not_executable(case, container, path))
     } else if lower.contains("permission denied") && (!path.is_empty() || lower.contains("bind")) {
         Some(denied(case, container, path, lower.contains("bind")))
+    } else if pattern!("(chown|chmod|changing (ownership|permissions)).*operation not permitted")
+        .is_match(&lower)
+    {
+        Some(not_owner(case, container, path))
+    } else if lower.contains("is a directory") || lower.contains("eisdir") {
+        container::missing_sub_path(case, container)
+    } else if pattern!(r"refused").is_match(&lower)
+        && pattern!(r"\b127\.0\.0\.1\b|\blocalhost\b|\[::1]").is_match(&lower)
+    {
+        connects_to_itself(case, container)
     } else if lower.starts_with("exec /") && lower.ends_with("no such file or directory")
         || lower.contains("exec container process (missing dynamic library?)")
     {
@@ -248,9 +258,9 @@ fn known_error<'a>(
                 .remedy(workload.edit("correct the command, or use an image that has it")),
         )
     } else if lower.contains("no space left on device") || lower.contains("disk quota exceeded") {
-        volume_full(case, container, path)
+        volume_full(case, container, path).or_else(|| scratch_full(case, container, path))
     } else if pattern!(r"\block(ed|file)?\b|postmaster\.pid").is_match(&lower) {
-        shared_with_old_pod(
+        shared_volume(
             workload,
             &format!("{container} fails with exit code {code}, and reports a lock"),
         )
@@ -296,6 +306,68 @@ fn volume_full(case: &Case, container: Container, path: &str) -> Option<Finding>
     };
     let cause = format!("{container} of {} fails, because {state}", case.workload.reference);
     Some(Finding::error("VolumeFull", claim, cause).remedy(remedy))
+}
+
+/// Reports a full `emptyDir` volume or `/dev/shm`.
+fn scratch_full(case: &Case, container: Container, path: &str) -> Option<Finding> {
+    let workload = &case.workload;
+    let (state, remedy) = match mounted_volume(case.pod, container, path) {
+        Some(volume) => {
+            let limit = volume["emptyDir"].get("sizeLimit")?;
+            let patch = json!({"volumes": [{"name": volume["name"], "emptyDir": {"sizeLimit": scaled(limit, 4)}}]});
+            let action = format!("write less, or raise the limit to {}", scaled(limit, 4));
+            (
+                format!("volume {} is full at {}", text(&volume["name"]), plain(limit)),
+                workload.patch_spec(action, patch),
+            )
+        }
+        None if path.starts_with("/dev/shm/") => {
+            let mounts = json!([{"name": container.name(), "volumeMounts": [{"name": "shm", "mountPath": "/dev/shm"}]}]);
+            let volumes =
+                json!([{"name": "shm", "emptyDir": {"medium": "Memory", "sizeLimit": "256Mi"}}]);
+            let patch = json!({"volumes": volumes, workload.field_of(container.name()): mounts});
+            (
+                "/dev/shm is full at 64Mi".into(),
+                workload.patch_spec("mount 256Mi of memory there", patch),
+            )
+        }
+        None => return None,
+    };
+    Some(
+        Finding::error("VolumeFull", workload, format!("{container} fails, because {state}"))
+            .remedy(remedy),
+    )
+}
+
+/// Reports an application that expects another one at `localhost`, unless a further container could be that one.
+fn connects_to_itself(case: &Case, container: Container) -> Option<Finding> {
+    let is_alone = Container::all(case.pod).filter(|other| !other.is_init).count() == 1;
+    let cause = format!(
+        "{container} connects to localhost, which is its own pod, and nothing listens there"
+    );
+    let remedy = case.workload.edit("set the name of the server's Service as the host");
+    (is_alone && case.pod["spec"]["hostNetwork"] != true)
+        .then(|| Finding::error("ConnectsToLocalhost", &case.workload, cause).remedy(remedy))
+}
+
+/// Reports a failed `chown` or `chmod`. `fsGroup` does not help, because it leaves the owner as it is.
+fn not_owner<'a>(case: &Case<'_, 'a>, container: Container<'a>, path: &str) -> Finding {
+    let target = if path.is_empty() { "a file" } else { path };
+    let cause = format!(
+        "{container} runs as {}, who may not change the owner or mode of {target}",
+        user_text(user(case, container))
+    );
+    let action = "let the application create a subdirectory for its data, or run it as root with the capabilities CHOWN and FOWNER";
+    Finding::error("PermissionDenied", &case.workload, cause).remedy(case.workload.edit(action))
+}
+
+fn user<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<i64> {
+    let set = container.security(case.pod, "runAsUser").as_i64();
+    set.or(container.status["user"]["linux"]["uid"].as_i64())
+}
+
+fn user_text(user: Option<i64>) -> String {
+    user.map_or_else(|| "the image's user".into(), |user| format!("user {user}"))
 }
 
 /// Reports an application that takes a variable such as `NOTES_PORT=tcp://IP:PORT` of a Service for its own setting.
@@ -345,7 +417,6 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
     }
     let scratch =
         SCRATCH_DIRECTORIES.into_iter().find(|d| std::path::Path::new(path).starts_with(d));
-    let is_init = list(&case.pod["spec"]["initContainers"]).contains(container.spec);
     let mount = scratch.map(|root| {
         // Only the directory that is written is replaced, because the application may expect it to exist.
         let directory = path
@@ -356,8 +427,8 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
         let volume = format!("scratch{}", root.replace('/', "-"));
         let mounts =
             json!([{"name": name, "volumeMounts": [{"name": volume, "mountPath": directory}]}]);
-        let field = if is_init { "initContainers" } else { "containers" };
-        let patch = json!({"volumes": [{"name": volume, "emptyDir": {}}], field: mounts});
+        let patch =
+            json!({"volumes": [{"name": volume, "emptyDir": {}}], workload.field_of(name): mounts});
         workload.patch_spec(format!("mount an emptyDir volume at {directory}"), patch)
     });
     let writable = json!({"securityContext": {"readOnlyRootFilesystem": false}});
@@ -372,9 +443,8 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
 }
 
 fn denied<'a>(case: &Case<'_, 'a>, container: Container<'a>, path: &str, is_bind: bool) -> Finding {
-    let (workload, user) = (&case.workload, container.security(case.pod, "runAsUser"));
-    let user = user.as_i64().or(container.status["user"]["linux"]["uid"].as_i64());
-    let who = user.map_or_else(|| "the image's user".into(), |user| format!("user {user}"));
+    let (workload, user) = (&case.workload, user(case, container));
+    let who = user_text(user);
     let has_group = !case.pod["spec"]["securityContext"]["fsGroup"].is_null();
     let volume =
         mounted_volume(case.pod, container, path).filter(|v| !has_group && v["hostPath"].is_null());

@@ -1,10 +1,10 @@
-//! Finds the names of Services that a pod uses and that do not exist.
+//! Finds the host names that a pod uses and that do not resolve.
 
 use super::case::{Case, Container};
 use super::logs::pattern;
 use super::references::suggestion;
 use crate::finding::{Finding, Log};
-use crate::kinds;
+use crate::kinds::{self, Kind};
 use crate::object::{is_ready, list, name, namespace, shown, text};
 use crate::remedy::Remedy;
 use regex::Regex;
@@ -49,22 +49,64 @@ pub fn unknown(case: &Case) -> Vec<Finding> {
         let is_suspect = !hosts.is_empty() || !container.is_ready() || !case.cluster.is_survey();
         let log = is_suspect.then(|| log(case, container)).flatten().unwrap_or_default();
         let failed = unresolved(log);
+        let excerpt = |line: &str| Log {
+            pod: name(case.pod).into(),
+            container: container.name().into(),
+            lines: vec![line.into()],
+        };
+        for (host, line) in &failed {
+            let finding = docker_host(case, container, host).or_else(|| {
+                (!uses_cluster_dns).then(|| without_cluster_dns(case, container, host))?
+            });
+            findings.extend(finding.map(|finding| {
+                finding
+                    .part(*host)
+                    .log(excerpt(line))
+                    .warning_if(container.is_ready() && container.restarts() == 0)
+            }));
+        }
         for host in failed.keys().filter(|host| is_absent(case, host)) {
             let setting = settings.iter().find(|s| word(host).is_some_and(|w| w.is_match(s.value)));
             hosts.entry(host).or_insert(setting);
         }
         for (host, setting) in hosts {
-            let line = failed.get(host).map(|line| Log {
-                pod: name(case.pod).into(),
-                container: container.name().into(),
-                lines: vec![(*line).into()],
-            });
+            let line = failed.get(host).map(|line| excerpt(line));
             if line.is_some() || !has_other_names {
                 findings.extend(finding(case, container, host, setting, line));
             }
         }
     }
     findings
+}
+
+/// Reports a failed lookup of an existing Service by a pod that does not ask the cluster's DNS.
+fn without_cluster_dns(case: &Case, container: Container, host: &str) -> Option<Finding> {
+    let ((service, within), spec) = (service_of(host, case.namespace())?, &case.pod["spec"]);
+    case.cluster.quietly(|| case.cluster.get(kinds::SERVICE, within, service)).found()?;
+    let (reason, policy) = match (text(&spec["dnsPolicy"]), spec["hostNetwork"] == true) {
+        ("None", _) if !list(&spec["dnsConfig"]["searches"]).is_empty() => return None,
+        (_, true) => ("hostNetwork".into(), "ClusterFirstWithHostNet"),
+        (policy, false) => (format!("dnsPolicy {policy}"), "ClusterFirst"),
+    };
+    let cause = format!(
+        "{container} cannot resolve the Service {host}, because with {reason} it does not use cluster DNS"
+    );
+    let remedy = case
+        .workload
+        .patch_spec(format!("set dnsPolicy to {policy}"), json!({"dnsPolicy": policy}));
+    Some(Finding::error("ClusterDnsNotUsed", &case.workload, cause).remedy(remedy))
+}
+
+/// Reports a failed lookup of Docker's name for the machine.
+fn docker_host(case: &Case, container: Container, host: &str) -> Option<Finding> {
+    (host == "host.docker.internal").then(|| {
+        let cause = format!("{container} uses the host {host}, which only Docker defines");
+        let action = format!(
+            "give the pod the annotation {}: '[\"{host}\"]'",
+            rkube_api::docker::HOST_GATEWAY
+        );
+        Finding::error("UnknownHost", &case.workload, cause).remedy(case.workload.edit(action))
+    })
 }
 
 /// Whether the log of one of the pod's containers shows a failed lookup.
@@ -79,7 +121,8 @@ fn has_run(container: Container) -> bool {
 }
 
 fn log<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<&'a str> {
-    let is_stable = container.is_running() && (container.restarts() == 0 || container.is_ready());
+    let is_stable = container.is_running()
+        && (container.restarts() == 0 || super::crash::is_serving(case, container));
     // The log of a ready container is a bonus, so the report does not mention a missing permission.
     if is_stable { case.cluster.quietly(|| container.log(case)) } else { container.exit_log(case) }
 }
@@ -171,6 +214,8 @@ fn service_of<'h>(host: &'h str, home: &'h str) -> Option<(&'h str, &'h str)> {
         ["localhost"] => None,
         [service] => Some((service, home)),
         [service, within] if within == home => Some((service, home)),
+        // The namespace is missing, so the name never resolves.
+        [service, "svc", "cluster", "local"] => Some((service, "")),
         [service, within, "svc", ..] | [_, service, within, "svc", ..] => Some((service, within)),
         _ => None,
     }
@@ -179,7 +224,8 @@ fn service_of<'h>(host: &'h str, home: &'h str) -> Option<(&'h str, &'h str)> {
 fn is_absent(case: &Case, host: &str) -> bool {
     let cluster = case.cluster;
     service_of(host, case.namespace()).is_some_and(|(service, within)| {
-        cluster.quietly(|| cluster.get(kinds::SERVICE, within, service)).is_absent()
+        within.is_empty()
+            || cluster.quietly(|| cluster.get(kinds::SERVICE, within, service)).is_absent()
     })
 }
 
@@ -197,15 +243,24 @@ fn finding(
 ) -> Option<Finding> {
     let (cluster, workload) = (case.cluster, &case.workload);
     let (service, within) = service_of(host, case.namespace())?;
-    let similar = cluster.quietly(|| cluster.nearest(kinds::SERVICE, within, service));
     let is_confirmed = line.is_some();
-    let mut better = similar.map(|similar| host.replacen(service, similar, 1));
-    if better.is_none() && (is_confirmed || host.contains(".svc")) && !cluster.is_loading() {
+    let mut better = (!within.is_empty()).then(|| similar(case, host, service, within)).flatten();
+    // A Service of another namespace is not meant if this one has a workload of that name.
+    let exists =
+        |kind: &Kind| cluster.quietly(|| cluster.get(*kind, within, service)).found().is_some();
+    let is_wanted = better.is_none() && (is_confirmed || host.contains(".svc"));
+    let unexposed = [kinds::DEPLOYMENT, kinds::STATEFUL_SET]
+        .into_iter()
+        .filter(|_| is_wanted && !within.is_empty())
+        .find(exists);
+    if is_wanted && unexposed.is_none() && !cluster.is_loading() {
         let others = cluster.quietly(|| {
             cluster.list_where(kinds::SERVICE, "", &format!("metadata.name={service}"))
         });
         better = others
-            .and_then(<[_]>::first)
+            .and_then(|others| {
+                others.iter().min_by_key(|other| namespace(other) != case.namespace())
+            })
             .map(|other| format!("{service}.{}.svc", namespace(other)));
     }
     // Many settings are never used, so an unconfirmed name counts only if it is clearly meant to be a Service.
@@ -228,20 +283,41 @@ fn finding(
     });
     let otherwise = || match &better {
         Some(better) => Remedy::new(format!("use {better} in the application's configuration")),
+        None if unexposed == Some(kinds::DEPLOYMENT) => Remedy::new("create the Service").run(
+            within,
+            "expose deployment/{} --port=PORT",
+            &[service],
+        ),
         None => Remedy::new("create the Service, or correct the name").run(
             within,
             "expose deployment/NAME --name={} --port=PORT",
             &[service],
         ),
     };
-    let cause = format!(
-        "{container} uses the host {host}, but namespace {within} has no Service {service}{}",
-        suggestion(better.as_deref())
-    );
+    let fault = match within {
+        "" => "that name lacks the namespace".into(),
+        _ => format!("namespace {within} has no Service {service}"),
+    };
+    let cause =
+        format!("{container} uses the host {host}, but {fault}{}", suggestion(better.as_deref()));
     let finding =
         Finding::error("UnknownHost", workload, cause).part(host).all_evidence(place).log(line);
     let is_mild = !is_confirmed || is_ready(case.pod) && better.is_none();
     Some(finding.remedy(replace.unwrap_or_else(otherwise)).warning_if(is_mild))
+}
+
+/// The host name that was probably meant: that of a StatefulSet's pod, or of a Service with a similar name.
+fn similar(case: &Case, host: &str, service: &str, within: &str) -> Option<String> {
+    let cluster = case.cluster;
+    let has_ordinal = pattern!("-[0-9]+$").is_match(service);
+    let pod =
+        has_ordinal.then(|| cluster.quietly(|| cluster.get(kinds::POD, within, service)).found());
+    let meant = match pod.flatten().and_then(|pod| pod["spec"]["subdomain"].as_str()) {
+        // The Service's name alone would reach any replica.
+        Some(subdomain) => format!("{service}.{subdomain}"),
+        None => cluster.quietly(|| cluster.nearest(kinds::SERVICE, within, service))?.into(),
+    };
+    Some(host.replacen(service, &meant, 1))
 }
 
 /// Replaces a host name in the arguments and variables of a container.

@@ -112,7 +112,11 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             binding::diagnose(cluster, object)
         }
         Some(kinds::NODE) => node::diagnose(cluster, object),
-        Some(kinds::NAMESPACE) => namespace::diagnose(cluster, object),
+        Some(kinds::NAMESPACE) => {
+            let mut diagnosis = namespace::diagnose(cluster, object);
+            diagnosis.findings.extend(helm::of_namespace(cluster, crate::object::name(object)));
+            diagnosis
+        }
         Some(kinds::API_SERVICE) => extension::api_service(cluster, object),
         Some(kinds::MUTATING_WEBHOOKS | kinds::VALIDATING_WEBHOOKS) => {
             extension::webhooks(cluster, object)
@@ -122,7 +126,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             let mut diagnosis = workload::of_any_kind(cluster, object);
             diagnosis.absorb(front::of_workload(cluster, object));
             diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
-            diagnosis.findings.extend(helm::pending(cluster, object));
+            diagnosis.findings.extend(helm::of_workload(cluster, object));
             diagnosis
         }
         _ => generic::diagnose(cluster, object),

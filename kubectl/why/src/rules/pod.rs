@@ -1,7 +1,7 @@
 //! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
 
 use super::case::{Case, Container};
-use super::network::policy;
+use super::network::{clients, policy};
 use super::replicas::signature;
 use super::{access, container, hosts, logs, node, references, resize, scheduling, status};
 use crate::cluster::Cluster;
@@ -166,6 +166,10 @@ fn scheduled(case: &Case, diagnosis: &mut Diagnosis) {
     container::diagnose_all(case, diagnosis);
     let mut causes = access::denials(case);
     causes.extend(hosts::unknown(case));
+    // Many variables are never used, so a port counts only if the pod fails.
+    if diagnosis.findings.iter().any(|finding| SYMPTOMS.contains(&finding.code.as_str())) {
+        causes.extend(clients::wrong_ports(case.cluster, pod));
+    }
     fold(&mut diagnosis.findings, causes);
     if is_ready(pod) || !diagnosis.findings.is_empty() {
         return;

@@ -4,7 +4,8 @@ use super::case::{Case, Container};
 use super::logs::pattern;
 use super::{crash, sockets};
 use crate::finding::{Diagnosis, Finding};
-use crate::object::{duration_text, joined, list, number, plain, text};
+use crate::object::{duration_text, joined, last_seen, list, number, plain, text, time};
+use crate::remedy::Remedy;
 use serde_json::{Value, json};
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,6 +16,8 @@ const MISTAKE_DELAY_SECONDS: i64 = 5;
 const MIN_START_SECONDS: i64 = 30;
 const FIELDS: [&str; 3] = ["startupProbe", "readinessProbe", "livenessProbe"];
 const NETWORK_HANDLERS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
+const CORRECT: &str =
+    "correct what keeps the application from passing the probe, or the probe itself";
 
 /// A probe of a container, and its last failure.
 struct Probe<'c, 'a> {
@@ -63,10 +66,14 @@ pub fn unready<'a>(
 pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: bool) -> Finding {
     let probe =
         Probe::new(case, container, if is_startup { "startupProbe" } else { "livenessProbe" });
-    if let Some(finding) = probe.mistake() {
-        return finding.evidence("the node restarts the container each time the probe gives up");
-    }
     let allowed = number(&probe.spec["initialDelaySeconds"]) + probe.window();
+    if let Some(finding) = probe.mistake() {
+        // An application may open another port long before the one that it declares.
+        let may_be_slow = finding.code == "ProbeWrongPort" && probe.is_port_declared();
+        return finding
+            .evidence("the node restarts the container each time the probe gives up")
+            .remedy(may_be_slow.then(|| probe.longer_start(allowed)));
+    }
     let grace = case.pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(30);
     let ran = match container.last_exit() {
         Value::Null => case.cluster.age(&container.state("running")["startedAt"]),
@@ -80,28 +87,29 @@ pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: boo
             .failing()
             .evidence("the node restarts the container each time the probe gives up");
     }
-    let seconds = allowed.saturating_mul(4).max(300);
-    let mut startup =
-        json!({"periodSeconds": probe.period(), "failureThreshold": seconds / probe.period()});
-    for field in NETWORK_HANDLERS.into_iter().chain(["exec", "timeoutSeconds"]) {
-        if !is_startup && !probe.spec[field].is_null() {
-            startup[field] = probe.spec[field].clone();
-        }
-    }
-    let action = format!(
-        "if the application needs longer to start, allow it {seconds}s with a startup probe"
-    );
     let cause = format!(
         "the {probe} restarts {container}, which has not passed it within {allowed}s of its start"
     );
     Finding::error("ProbeKillsSlowStart", &case.workload, cause)
         .evidence(probe.failure)
+        .all_evidence(probe.listeners_text())
         .log(container.excerpt(case, container.exit_log(case)))
-        .remedy(case.workload.patch_container(
-            action,
-            container.name(),
-            json!({"startupProbe": startup}),
-        ))
+        .remedy(probe.longer_start(allowed))
+        .remedy(case.workload.edit(CORRECT))
+}
+
+/// Reports a liveness probe that the node cannot run. Such a probe counts as neither a success nor a failure.
+pub fn inoperative<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Finding> {
+    let started = time(&container.state("running")["startedAt"]);
+    container
+        .event(case, "Unhealthy", "Liveness probe errored")
+        .filter(|e| last_seen(e) >= started)?;
+    let finding = Probe::new(case, container, "livenessProbe").mistake()?;
+    Some(
+        finding
+            .evidence("the node cannot run the probe, so it never restarts the container")
+            .warning_if(true),
+    )
 }
 
 /// Infers a kill by a probe whose event is gone, from the signal and the time at which it came. Returns whether it was
@@ -169,10 +177,57 @@ impl<'c, 'a> Probe<'c, 'a> {
         self.port_number().is_some_and(|port| self.declared_ports().contains(&port))
     }
 
+    /// The handler that connects to another host than the pod, and that host.
+    fn host(&self) -> Option<(&'static str, &'a str)> {
+        NETWORK_HANDLERS
+            .into_iter()
+            .find_map(|handler| Some((handler, self.spec[handler]["host"].as_str()?)))
+    }
+
     fn listeners(&self) -> Option<Vec<SocketAddr>> {
-        let is_own = NETWORK_HANDLERS.iter().all(|handler| self.spec[handler]["host"].is_null());
-        let is_useful = is_own && !self.port().is_null() && self.container.is_running();
-        is_useful.then(|| sockets::listeners(self.case.cluster, self.case.pod)).flatten()
+        if self.host().is_some() || self.port().is_null() {
+            return None;
+        }
+        let (cluster, pod, container) = (self.case.cluster, self.case.pod, self.container);
+        // A container that has just been restarted may not listen yet.
+        let at_kill = || sockets::listeners_at_kill(cluster, pod, container.name());
+        let at_kill = (self.field != "readinessProbe").then(at_kill).flatten();
+        at_kill.or_else(|| container.is_running().then(|| sockets::listeners(cluster, pod))?)
+    }
+
+    fn listeners_text(&self) -> Option<String> {
+        self.listeners().map(|listeners| match listeners.as_slice() {
+            [] => "the pod listens on no TCP port".into(),
+            addresses => format!("the pod listens on {}", joined(addresses)),
+        })
+    }
+
+    /// The remedy for an application that needs more than `allowed` seconds to start.
+    fn longer_start(&self, allowed: i64) -> Remedy {
+        let seconds = allowed.saturating_mul(4).max(300);
+        let mut startup =
+            json!({"periodSeconds": self.period(), "failureThreshold": seconds / self.period()});
+        for field in NETWORK_HANDLERS.into_iter().chain(["exec", "timeoutSeconds"]) {
+            if self.field != "startupProbe" && !self.spec[field].is_null() {
+                startup[field] = self.spec[field].clone();
+            }
+        }
+        let action = format!(
+            "if the application needs longer to start, allow it {seconds}s with a startup probe"
+        );
+        self.case.workload.patch_container(
+            action,
+            self.container.name(),
+            json!({"startupProbe": startup}),
+        )
+    }
+
+    /// A remedy that patches a handler of this probe, and of each other probe with the same handler.
+    fn patch_alike(&self, action: impl Into<String>, handler: &str, patch: Value) -> Remedy {
+        let same =
+            FIELDS.iter().filter(|field| self.container.spec[field][handler] == self.spec[handler]);
+        let patch = same.map(|field| (*field, patch.clone())).collect();
+        self.case.workload.patch_container(action, self.container.name(), patch)
     }
 
     /// Recognizes a probe that can never succeed.
@@ -197,23 +252,58 @@ impl<'c, 'a> Probe<'c, 'a> {
                     json!({"httpGet": null, "tcpSocket": {"port": self.port()}}),
                 ),
             };
-            let same = FIELDS
-                .iter()
-                .filter(|field| container.spec[field]["httpGet"] == self.spec["httpGet"]);
-            let patch = same.map(|field| (*field, patch.clone())).collect();
             let cause = format!("the {self} of {container} gets status {}", &status[1]);
             let finding = Finding::error("ProbeWrongPath", workload, cause);
-            return Some(finding.remedy(workload.patch_container(action, container.name(), patch)));
-        } else if pattern!("executable file (`.*` )?not found").is_match(self.failure) {
+            return Some(finding.remedy(self.patch_alike(action, "httpGet", patch)));
+        } else if let [line] = list(&self.spec["exec"]["command"])
+            && text(line).contains(' ')
+            && pattern!("not found|no such file").is_match(self.failure)
+        {
+            let patch = json!({"exec": {"command": ["sh", "-c", line]}});
+            (
+                format!(
+                    "the {self} of {container} cannot run, because `command` is not split at spaces"
+                ),
+                self.patch_alike("run the command line in a shell", "exec", patch),
+            )
+        } else if pattern!(
+            r"executable file (`.*` )?not found|sh: (line )?(\d+: )?\S+: (command )?not found"
+        )
+        .is_match(self.failure)
+        {
             (
                 format!("the {self} of {container} needs a program that the image lacks"),
                 workload.edit("probe with httpGet or tcpSocket, or add the program to the image"),
             )
         } else if self.failure.contains("HTTP response to HTTPS client") {
-            let patch = json!({self.field: {"httpGet": {"scheme": "HTTP"}}});
             (
                 format!("the {self} of {container} uses HTTPS, but the port serves HTTP"),
-                workload.patch_container("probe with HTTP", container.name(), patch),
+                self.patch_alike(
+                    "probe with HTTP",
+                    "httpGet",
+                    json!({"httpGet": {"scheme": "HTTP"}}),
+                ),
+            )
+        } else if let Some((handler, host @ ("localhost" | "127.0.0.1" | "::1"))) = self.host()
+            && self.case.pod["spec"]["hostNetwork"] != true
+        {
+            (
+                format!("the {self} of {container} connects to {host} of the node, not of the pod"),
+                self.patch_alike(
+                    "probe the pod's address",
+                    handler,
+                    json!({handler: {"host": null}}),
+                ),
+            )
+        } else if self.failure.contains("refused")
+            && !self.is_port_declared()
+            && list(&container.spec["ports"])
+                .iter()
+                .any(|p| p["containerPort"].as_u64() == self.port_number().map(u64::from))
+        {
+            (
+                format!("the {self} of {container} uses TCP, but the port is declared for UDP"),
+                workload.edit("probe with a command, or on a TCP port"),
             )
         } else {
             return None;
@@ -300,18 +390,11 @@ impl<'c, 'a> Probe<'c, 'a> {
                 .log(log)
                 .remedy(remedy);
         }
-        let listeners = self.listeners().map(|listeners| match listeners.as_slice() {
-            [] => "the pod listens on no TCP port".into(),
-            addresses => format!("the pod listens on {}", joined(addresses)),
-        });
-        let remedy = case
-            .workload
-            .edit("correct what keeps the application from passing the probe, or the probe itself");
         Finding::error("ProbeFailing", &case.workload, format!("the {self} of {container} fails"))
             .evidence(self.failure)
-            .all_evidence(listeners)
+            .all_evidence(self.listeners_text())
             .log(log)
-            .remedy(remedy)
+            .remedy(case.workload.edit(CORRECT))
     }
 }
 

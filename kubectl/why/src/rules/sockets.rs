@@ -5,7 +5,7 @@ use crate::finding::Finding;
 use crate::object::{list, text};
 use crate::remedy::Workload;
 use regex::Regex;
-use rkube_report::diagnostics::{PodDiagnostics, Protocol};
+use rkube_report::diagnostics::{PodDiagnostics, Protocol, Socket};
 use serde_json::Value;
 use std::net::SocketAddr;
 
@@ -16,9 +16,21 @@ pub fn pod_report(cluster: &Cluster, pod: &Value) -> Option<PodDiagnostics> {
 
 /// The TCP addresses on which a pod listens. `None` if the node does not report them.
 pub fn listeners(cluster: &Cluster, pod: &Value) -> Option<Vec<SocketAddr>> {
-    let sockets = cluster.pod_diagnostics(pod)?.sockets?.into_iter();
-    let tcp = sockets.filter(|socket| socket.protocol == Protocol::Tcp);
-    Some(tcp.map(|socket| SocketAddr::new(socket.address, socket.port)).collect())
+    cluster.pod_diagnostics(pod)?.sockets.map(tcp_addresses)
+}
+
+/// The TCP addresses on which a pod listened when a probe ended the last run of a container.
+pub fn listeners_at_kill(
+    cluster: &Cluster,
+    pod: &Value,
+    container: &str,
+) -> Option<Vec<SocketAddr>> {
+    cluster.pod_diagnostics(pod)?.sockets_at_kill.remove(container).map(tcp_addresses)
+}
+
+fn tcp_addresses(sockets: Vec<Socket>) -> Vec<SocketAddr> {
+    let tcp = sockets.into_iter().filter(|socket| socket.protocol == Protocol::Tcp);
+    tcp.map(|socket| SocketAddr::new(socket.address, socket.port)).collect()
 }
 
 /// The finding for a container that listens on a loopback address only.

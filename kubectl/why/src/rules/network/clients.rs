@@ -52,16 +52,49 @@ impl<'a> Reference<'a> {
     }
 }
 
-pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for container in containers(&pod["spec"]) {
+fn references(pod: &Value) -> impl Iterator<Item = Reference<'_>> {
+    containers(&pod["spec"]).flat_map(move |container| {
         let variables = list(&container["env"]).iter();
-        for reference in variables.filter_map(|variable| Reference::parse(pod, container, variable))
-        {
-            findings.extend(blocked(cluster, pod, &reference));
+        variables.filter_map(move |variable| Reference::parse(pod, container, variable))
+    })
+}
+
+pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
+    references(pod).flat_map(|reference| blocked(cluster, pod, &reference)).collect()
+}
+
+/// Reports the variables that name the pods' port where the Service has another one, as is right under Docker, or the
+/// Service's port although it is headless.
+pub fn wrong_ports<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
+    let wrong_port = |reference: Reference<'a>| {
+        let used = reference.port?;
+        let service = cluster
+            .quietly(|| cluster.get(kinds::SERVICE, reference.namespace, reference.service))
+            .found()?;
+        let server = *selection::pods(cluster, service)
+            .filter(|_| !selection::selects(service, pod))?
+            .first()?;
+        let is_headless = selection::is_headless(service);
+        let mut ports = Vec::new();
+        for own in list(&service["spec"]["ports"]) {
+            let (outer, inner) = (own["port"].as_i64()?, Port::behind(own, server)?.number);
+            ports.push(if is_headless { (inner, outer) } else { (outer, inner) });
         }
-    }
-    findings
+        let is_right = ports.iter().any(|(right, _)| *right == used);
+        let (right, _) = ports.into_iter().find(|(_, other)| *other == used && !is_right)?;
+        let fact =
+            if is_headless { "is headless, so clients need the pods' port" } else { "has port" };
+        let cause = format!(
+            "{} names port {used}, but {} {fact} {right}",
+            reference.text(),
+            shown(service)
+        );
+        let (workload, variable) = (Workload::of(cluster, pod), text(&reference.variable["name"]));
+        // A patch would print the value, which can contain a password.
+        let remedy = workload.edit(format!("use port {right} in {variable}"));
+        Some(Finding::error("ServicePortMismatch", &workload, cause).part(variable).remedy(remedy))
+    };
+    references(pod).filter_map(wrong_port).collect()
 }
 
 fn blocked<'a>(

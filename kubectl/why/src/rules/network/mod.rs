@@ -2,7 +2,7 @@
 
 mod backend;
 mod balancer;
-mod clients;
+pub mod clients;
 pub mod front;
 pub mod gateway;
 pub mod ingress;

@@ -7,7 +7,7 @@ use crate::object::{
 };
 use crate::remedy::Workload;
 use crate::rules::capacity::{
-    Reduction, Replicas, patch_resources, reduce, rounded_down, shared_with_old_pod, without_surge,
+    Reduction, Replicas, patch_resources, reduce, rounded_down, shared_volume, without_surge,
 };
 use crate::rules::node;
 use crate::{Finding, Remedy, Severity, kinds};
@@ -166,7 +166,11 @@ impl<'a> Pending<'a, '_> {
                 );
                 let finding = Finding::error("PodAntiAffinityUnmet", workload, self.cause(&why))
                     .evidence(format!("{} {}", self.subject("has", "have"), summary(obstacle)));
-                let relax = "move the term to preferredDuringSchedulingIgnoredDuringExecution, or add a node";
+                // A further node could not access a local volume.
+                let more = if workload.shares_claim() { "" } else { ", or add a node" };
+                let relax = format!(
+                    "move the term to preferredDuringSchedulingIgnoredDuringExecution{more}"
+                );
                 self.with_fewer_pods(finding).remedy(workload.edit(relax))
             }
             Obstacle::VolumeCapacity { claim, requested_bytes, free_bytes } => {
@@ -177,7 +181,7 @@ impl<'a> Pending<'a, '_> {
                     return Vec::new();
                 }
                 if message.contains(" uses claim ")
-                    && let Some(finding) = shared_with_old_pod(
+                    && let Some(finding) = shared_volume(
                         workload,
                         &self.cause("another pod uses its ReadWriteOncePod claim"),
                     )

@@ -3,6 +3,7 @@
 mod cluster;
 mod containers;
 mod later;
+mod mistakes;
 mod network;
 mod reports;
 mod workloads;
