@@ -2,7 +2,7 @@
 # Installs a release: rkube and rkubectl on Linux, rkubectl on macOS. It starts nothing, and it installs nothing unless
 # the archive matches the release's SHA256SUMS.
 #
-#   RKUBE_VERSION      the version, such as 0.1.0; by default the latest release
+#   RKUBE_VERSION      the version, such as 0.2.0; by default the latest release
 #   RKUBE_PREFIX       the directory for bin/ and share/; by default /usr/local for root, otherwise ~/.local
 #   RKUBE_REPOSITORY   the URL of the repository, or of a mirror with the same paths below /releases
 set -eu

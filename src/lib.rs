@@ -29,16 +29,17 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt};
 
-/// Runs the command line and prints any error to standard error. `--version` names `commit`.
-pub fn main(commit: Option<&str>) -> ExitCode {
-    try_main(commit).unwrap_or_else(|error| {
+/// Runs the command line and prints any error to standard error.
+pub fn main() -> ExitCode {
+    try_main().unwrap_or_else(|error| {
         eprintln!("rkube: {}", rkube_client::chain(&*error));
         ExitCode::FAILURE
     })
 }
 
-fn try_main(commit: Option<&str>) -> Result<ExitCode> {
-    let command = user_defaults::apply(Cli::command().version(rkube_kubectl::version(commit)));
+fn try_main() -> Result<ExitCode> {
+    let command =
+        user_defaults::apply(Cli::command().version(rkube_process::version::for_people()));
     let args = config_file::expand(std::env::args_os().collect(), &command)?;
     let cli = match command.try_get_matches_from(args) {
         Ok(matches) => Cli::from_arg_matches(&matches)?,

@@ -12,5 +12,6 @@ compile_error!("rkube needs Linux. To build only the client, add `--bin rkubectl
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    rkube::main(rkube_commit::commit!())
+    rkube_process::version::set_commit(rkube_commit::commit!());
+    rkube::main()
 }

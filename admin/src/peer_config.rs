@@ -25,6 +25,6 @@ pub fn load(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> 
     }
     let address = MemberRequest::of(config).peer_address;
     let former_clusters = former.iter().map(|former| former.cluster_id.0).collect();
-    let usual = PeerConfig::new(tls, env!("CARGO_PKG_VERSION"));
+    let usual = PeerConfig::new(tls, rkube_process::version::of_member());
     Ok(PeerConfig { address, former_clusters, ..usual })
 }

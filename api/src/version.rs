@@ -6,8 +6,6 @@ pub const MAJOR: &str = "1";
 pub const MINOR: &str = "37";
 /// The Kubernetes version whose API is implemented.
 pub const API: &str = "v1.37.0";
-/// The API version with rkube's version, as servers and nodes report it.
-pub const FULL: &str = concat!("v1.37.0+rkube.", env!("CARGO_PKG_VERSION"));
 
 #[cfg(test)]
 mod tests {
@@ -16,6 +14,5 @@ mod tests {
     #[test]
     fn version_constants_are_consistent() {
         assert_eq!(API, format!("v{MAJOR}.{MINOR}.0"));
-        assert!(FULL.starts_with(&format!("{API}+")));
     }
 }

@@ -16,8 +16,6 @@ pub struct Context {
     pub flags: GlobalFlags,
     /// The standard streams.
     pub io: Io,
-    /// The commit from which the binary was built.
-    pub commit: Option<&'static str>,
     http: OnceCell<Http>,
     kubeconfig: OnceCell<Kubeconfig>,
     discovered: OnceCell<Vec<ApiResource>>,
@@ -33,7 +31,6 @@ impl Context {
         Context {
             flags,
             io,
-            commit: None,
             http: OnceCell::new(),
             kubeconfig: OnceCell::new(),
             discovered: OnceCell::new(),

@@ -38,17 +38,10 @@ use io::Io;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// The version of rkube and rkubectl, followed by the abbreviated commit if the build recorded one.
-pub fn version(commit: Option<&str>) -> String {
-    let version = env!("CARGO_PKG_VERSION");
-    commit.map_or(version.to_owned(), |commit| format!("{version} ({commit:.12})"))
-}
-
 /// The entry point: runs a command line with the process's streams. `console` implements the command of that name,
 /// whose crate depends on this one.
 pub fn main(
     args: Vec<OsString>,
-    commit: Option<&'static str>,
     console: impl AsyncFnOnce(&Context, &ConsoleArgs) -> error::Result<()>,
 ) -> ExitCode {
     rkube_transport::crypto::install();
@@ -59,7 +52,7 @@ pub fn main(
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(run_line(args, commit, console));
+    let code = runtime.block_on(run_line(args, console));
     // A blocked read of stdin must not delay the exit.
     runtime.shutdown_background();
     ExitCode::from(code)
@@ -67,7 +60,6 @@ pub fn main(
 
 async fn run_line(
     args: Vec<OsString>,
-    commit: Option<&'static str>,
     console: impl AsyncFnOnce(&Context, &ConsoleArgs) -> error::Result<()>,
 ) -> u8 {
     let io = Io::process();
@@ -81,8 +73,7 @@ async fn run_line(
     }
     match parse(&args, &io) {
         Ok(cli) => {
-            let mut context = Context::new(cli.global.clone(), io);
-            context.commit = commit;
+            let context = Context::new(cli.global.clone(), io);
             match cli.verb {
                 cli::Verb::Console(args) => finish(&context, console(&context, &args).await),
                 verb => run(&context, verb).await,

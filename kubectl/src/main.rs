@@ -3,5 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    rkube_kubectl::main(std::env::args_os().collect(), rkube_commit::commit!(), rkube_console::run)
+    rkube_process::version::set_commit(rkube_commit::commit!());
+    rkube_kubectl::main(std::env::args_os().collect(), rkube_console::run)
 }

@@ -57,7 +57,6 @@ pub use cgroup::Cgroups;
 pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
 pub use context::{NoPodNetwork, PodNetwork};
-pub use node::status::VERSION;
 
 use context::Context;
 use futures::future::BoxFuture;

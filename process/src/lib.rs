@@ -24,6 +24,7 @@ pub mod revocable;
 pub mod tasks;
 #[cfg(target_os = "linux")]
 pub mod tcp;
+pub mod version;
 
 #[cfg(target_os = "linux")]
 pub use listener::{ConnectionPermit, LimitedListener};

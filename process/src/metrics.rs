@@ -7,11 +7,12 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-/// Registers `process_*`, and `kubernetes_build_info` for a version such as `v1.37.0`.
-pub fn register(registry: &mut Registry, version: &'static str) {
-    let mut numbers = version.trim_start_matches('v').split('.');
-    let mut next = || numbers.next().unwrap_or_default();
-    let info = Family::<[(&str, &str); 3], Gauge>::default();
+/// Registers `process_*`, and `kubernetes_build_info` for a version of Kubernetes such as `v1.37.0`.
+pub fn register(registry: &mut Registry, api: &str) {
+    let mut numbers = api.trim_start_matches('v').split('.');
+    let mut next = || numbers.next().unwrap_or_default().to_owned();
+    let version = crate::version::of_kubernetes(api);
+    let info = Family::<[(&str, String); 3], Gauge>::default();
     info.get_or_create(&[("git_version", version), ("major", next()), ("minor", next())]).set(1);
     registry.register("kubernetes_build_info", "The version of this component", info);
     registry.register_collector(Box::new(Process));

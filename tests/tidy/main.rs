@@ -69,7 +69,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rkube-workspace-hack", &[]),
     ("rkube-streaming", &[]),
     ("rkube-net", &["rkube-api", "rkube-process"]),
-    ("rkube-hollow", &["rkube-api", "rkube-runtime"]),
+    ("rkube-hollow", &["rkube-api", "rkube-process", "rkube-runtime"]),
     ("rkube-ingress", &["rkube-api", "rkube-net", "rkube-process", "rkube-transport"]),
     ("rkube-store", &["rkube-api", "rkube-proto"]),
     ("rkube-peer", &["rkube-store", "rkube-process", "rkube-proto"]),

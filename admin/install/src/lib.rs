@@ -246,7 +246,7 @@ impl Service {
         }
         println!(
             "rkube {role} {} is running. Settings: {CONFIG_FILE}. Log: journalctl -u rkube",
-            env!("CARGO_PKG_VERSION")
+            rkube_process::version::for_people()
         );
         Ok(())
     }

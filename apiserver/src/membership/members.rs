@@ -122,7 +122,7 @@ impl ClusterState {
             revision: self.status.revision,
             state_hash: self.status.state_hash,
             leader: self.leadership.leader,
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: rkube_process::version::of_member(),
             disk_full: self.status.disk_full,
             clock_ahead: 0,
         })

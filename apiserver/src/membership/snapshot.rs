@@ -62,7 +62,7 @@ async fn save(api: &Core) -> Result<Response<Body>, ApiError> {
         objects: info.objects,
         bytes,
         sha256,
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: rkube_process::version::of_member(),
         created: Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
     };
     let head = summary.head().map_err(ApiError::internal)?;

@@ -19,7 +19,7 @@ pub fn member_info(config: &ApiServerConfig) -> MemberInfo {
         name: config.member_name.clone(),
         peer_address: authority(config.advertise_address, config.peer_port),
         api_url: format!("https://{}", authority(config.advertise_address, config.secure_port)),
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: rkube_process::version::of_member(),
         ..MemberInfo::default()
     }
 }

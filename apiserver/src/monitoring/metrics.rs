@@ -126,7 +126,7 @@ impl Metrics {
             "Duration of resource requests, by scope",
             sli_durations.clone(),
         );
-        rkube_process::metrics::register(&mut registry, rkube_api::version::FULL);
+        rkube_process::metrics::register(&mut registry, rkube_api::version::API);
         Metrics {
             registry,
             requests,

@@ -290,8 +290,10 @@ fn version() -> Response<Body> {
     response::json(
         StatusCode::OK,
         &serde_json::json!({
-            "major": version::MAJOR, "minor": version::MINOR, "gitVersion": version::FULL,
-            "gitCommit": "", "gitTreeState": "clean", "buildDate": "2026-01-01T00:00:00Z",
+            "major": version::MAJOR, "minor": version::MINOR,
+            "gitVersion": rkube_process::version::of_kubernetes(version::API),
+            "gitCommit": rkube_process::version::commit().unwrap_or_default(),
+            "gitTreeState": "clean", "buildDate": "2026-01-01T00:00:00Z",
             "goVersion": "none", "compiler": "rustc",
             "platform": format!("linux/{}", match std::env::consts::ARCH { "x86_64" => "amd64", "aarch64" => "arm64", other => other }),
         }),

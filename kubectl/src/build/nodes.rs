@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn oldest_healthy_rkube_node_is_chosen() {
-        let ours = rkube_api::version::FULL;
+        let ours = &rkube_process::version::of_kubernetes(rkube_api::version::API);
         let foreign = node("foreign", 2020, "v1.37.0", "True", false);
         let down = node("down", 2021, ours, "Unknown", false);
         let all = vec![

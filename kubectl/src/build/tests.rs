@@ -48,7 +48,7 @@ fn server(status: u16, body: String) -> (Context, Arc<Mutex<Vec<u8>>>) {
         async move {
             let node = json!({"metadata": {"name": "n1"}, "status": {
                 "conditions": [{"type": "Ready", "status": "True"}],
-                "nodeInfo": {"kubeletVersion": rkube_api::version::FULL, "architecture": "amd64"}}});
+                "nodeInfo": {"kubeletVersion": "v1.37.0+rkube.0.1.0", "architecture": "amd64"}}});
             let (status, body) = match request.uri().path() {
                 "/api/v1/nodes" => (200, json!({"items": [node]}).to_string()),
                 _ => (status, body),

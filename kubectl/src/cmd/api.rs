@@ -123,7 +123,7 @@ pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
         },
     };
     let mut shown = json!({"clientVersion": {"gitVersion": own, "platform": platform()}});
-    if let Some(commit) = ctx.commit {
+    if let Some(commit) = rkube_process::version::commit() {
         shown["clientVersion"]["gitCommit"] = commit.into();
     }
     if let Ok(Some(version)) = &server {
@@ -131,7 +131,7 @@ pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
     }
     match args.output.as_str() {
         "" => {
-            ctx.io.line(format!("Client Version: v{}", crate::version(ctx.commit)));
+            ctx.io.line(format!("Client Version: v{}", rkube_process::version::for_people()));
             if let Some(version) = shown["serverVersion"]["gitVersion"].as_str() {
                 ctx.io.line(format!("Server Version: {version}"));
             }

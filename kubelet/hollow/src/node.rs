@@ -45,7 +45,7 @@ pub fn status(name: &str, index: usize, port: u16, now: Timestamp) -> Value {
             "kernelVersion": "0.0.0",
             "osImage": "none",
             "containerRuntimeVersion": "hollow://0.1.0",
-            "kubeletVersion": rkube_api::version::FULL,
+            "kubeletVersion": rkube_process::version::of_kubernetes(rkube_api::version::API),
             "kubeProxyVersion": "",
             "operatingSystem": "linux",
             "architecture": "amd64",

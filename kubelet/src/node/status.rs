@@ -15,8 +15,6 @@ use rkube_cri::{HandlerFeatures, Readiness, RuntimeStatus, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// The kubelet version: the supported Kubernetes version, and rkube's own.
-pub const VERSION: &str = rkube_api::version::FULL;
 /// The runtime's last status stays valid for this long after its last response: containers keep running without it, and
 /// a crashed runtime is restarted quickly.
 const RUNTIME_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -174,7 +172,7 @@ fn info(view: &View) -> NodeSystemInfo {
         boot_id: machine.boot_id.clone(),
         container_runtime_version: runtime,
         kernel_version: machine.kernel.clone(),
-        kubelet_version: VERSION.to_owned(),
+        kubelet_version: rkube_process::version::of_kubernetes(rkube_api::version::API),
         machine_id: machine.machine_id.clone(),
         operating_system: "linux".to_owned(),
         os_image: machine.os_image.clone(),

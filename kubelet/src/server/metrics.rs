@@ -83,7 +83,7 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
         }
     }
     crate::metrics::register(&mut registry);
-    rkube_process::metrics::register(&mut registry, crate::VERSION);
+    rkube_process::metrics::register(&mut registry, rkube_api::version::API);
     shared.context.tasks.register(&mut registry);
     rkube_runtime::metrics::register_undecodable(&mut registry);
     usage::register(&usage::volumes(&shared.context, &shared.known).await, &mut registry);
