@@ -1,6 +1,7 @@
 //! The command line: global flags, and each command's flags from its module.
 
 mod examples;
+mod groups;
 
 use crate::cmd;
 use crate::flags::GlobalFlags;
@@ -42,7 +43,7 @@ pub enum Verb {
     /// Diff the live version against a would-be applied version
     #[command(after_help = examples::DIFF)]
     Diff(cmd::diff::DiffArgs),
-    /// Show what an apply would do to objects, pods and volumes (kubectl has no such command)
+    /// Show what an apply would do to objects, pods and volumes
     #[command(after_help = examples::PLAN)]
     Plan(Box<cmd::plan::PlanArgs>),
     /// Delete resources by file names, stdin, names, or by label selector
@@ -91,7 +92,7 @@ pub enum Verb {
     /// Run a particular image on the cluster
     #[command(after_help = examples::RUN)]
     Run(cmd::run::RunArgs),
-    /// Run an application from a Compose file (kubectl has no such command)
+    /// Run an application from a Compose file
     #[command(after_help = examples::COMPOSE)]
     Compose(Box<cmd::compose::ComposeArgs>),
     /// Expose a resource as a new service
@@ -129,19 +130,19 @@ pub enum Verb {
     /// Display resource (CPU/memory) usage
     #[command(after_help = examples::TOP)]
     Top(cmd::top::TopArgs),
-    /// Find the cause of a fault and its remedy (kubectl has no such command)
+    /// Find the cause of a fault and its remedy
     #[command(after_help = examples::WHY)]
     Why(cmd::why::WhyArgs),
-    /// Show who changed which fields and when (kubectl has no such command)
+    /// Show who changed which fields and when
     #[command(after_help = examples::HISTORY)]
     History(cmd::history::HistoryArgs),
-    /// Restore an earlier version of an object, or a deleted object (kubectl has no such command)
+    /// Restore an earlier version of an object, or a deleted object
     #[command(after_help = examples::UNDO)]
     Undo(cmd::undo::UndoArgs),
-    /// Build an image from a Dockerfile on a node (kubectl has no such command)
+    /// Build an image from a Dockerfile on a node
     #[command(after_help = examples::BUILD)]
     Build(cmd::build::BuildArgs),
-    /// Show or remove the build cache of nodes (kubectl has no such command)
+    /// Show or remove the build cache of nodes
     #[command(after_help = examples::BUILDER)]
     Builder(cmd::build::BuilderArgs),
     /// Print the client and server version information
@@ -200,7 +201,7 @@ pub fn command() -> Command {
             })
             .mut_subcommands(switches_take_values)
     }
-    cmd::compose::shadow_global_flags(switches_take_values(Cli::command()))
+    groups::apply(cmd::compose::shadow_global_flags(switches_take_values(Cli::command())))
 }
 
 /// Parses a command line.
