@@ -343,7 +343,7 @@ $(USERNS_DIR)/bin/containerd:
 	tests/vms/extras.sh $(USERNS_DIR)/debs
 	dpkg-deb --fsys-tarfile $(USERNS_DIR)/debs/containerd.deb | tar -x -C $(USERNS_DIR) --strip-components=2 ./usr/bin
 
-## Run upstream's e2e suite against `rkube up`. E2E is the path of its binary. See docs/conformance.md
+## Run upstream's e2e suite against `rkube up`. E2E is the path of its binary. See CONTRIBUTING.md
 conformance: NEEDED += jq:jq
 conformance: packages $(if $(RKUBE),,build)
 	tests/upstream/e2e.sh $(or $(RKUBE),target/release/rkube) target/conformance

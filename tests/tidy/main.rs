@@ -6,6 +6,7 @@ mod imports;
 mod install_script;
 mod language;
 mod layers;
+mod links;
 
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Runs upstream's e2e suite against `rkube up` and prints the results by area. `make conformance` calls it;
-# docs/conformance.md describes the variables.
+# CONTRIBUTING.md describes the variables.
 #
 # Usage: e2e.sh RKUBE RESULTS_DIR
 set -euo pipefail

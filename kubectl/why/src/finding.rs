@@ -22,7 +22,7 @@ pub enum Severity {
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
     pub severity: Severity,
-    /// A stable identifier of the type of fault. docs/why.md lists the codes.
+    /// A stable identifier of the type of fault. docs/reference/findings.md lists the codes.
     pub code: String,
     /// The object that has the fault: the Deployment, not its pod.
     pub object: ObjectRef,

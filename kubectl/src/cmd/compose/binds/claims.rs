@@ -30,7 +30,7 @@ pub async fn ensure_directory_class(ctx: &Context) -> Result<()> {
     match http.post(CLASSES, &directory_class()).await {
         Err(error) if error.is_forbidden() => Err(Error::msg(format!(
             "volumes need the StorageClass {DIRECTORY_CLASS}, which only an administrator can create; see \
-             docs/storage.md"
+             docs/reference/docker.md"
         ))),
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
