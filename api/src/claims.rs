@@ -88,8 +88,7 @@ pub fn claim_name(pod: &ObjectMeta, volume: &Volume) -> Option<String> {
 /// # Errors
 /// Upstream's message.
 pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Result<(), String> {
-    let mut owners = claim.metadata.owner_references.iter().flatten();
-    if owners.any(|owner| owner.controller == Some(true) && owner.uid == uid) {
+    if crate::object::typed::is_controlled_by(&claim.metadata, uid) {
         return Ok(());
     }
     let text = |text: &Option<String>| text.clone().unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Host ports and their conflicts: two pods on a node cannot use the same one.
 
+use crate::object::typed::is_sidecar;
 use k8s_openapi::api::core::v1::PodSpec;
 
 /// A `hostPort` with its address and protocol.
@@ -16,7 +17,7 @@ impl HostPort {
     /// The host ports of a pod's containers and sidecars.
     pub fn of(spec: &PodSpec) -> Vec<HostPort> {
         let sidecars = spec.init_containers.iter().flatten();
-        let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
+        let sidecars = sidecars.filter(|c| is_sidecar(c));
         let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
         ports
             .filter(|p| p.host_port.is_some_and(|port| port > 0))

@@ -1,6 +1,7 @@
 //! Serializes server-generated objects with their keys in the order of the Go structs. Clients that compare text expect
 //! that order in a `Status`. Stored objects have their keys in alphabetical order.
 
+use crate::object::text;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -80,7 +81,7 @@ pub fn to_string(value: &Value) -> String {
             |keys: &'static str| Order::read(&mut every.clone().chain(keys.split_whitespace()));
         KINDS.iter().map(|(kind, keys)| (*kind, order(keys))).collect()
     });
-    match ORDERS.get(value["kind"].as_str().unwrap_or_default()) {
+    match ORDERS.get(text(&value["kind"])) {
         // Serialization cannot fail: keys are strings and numbers are finite.
         Some(order) => serde_json::to_string(&Ordered { value, order }).unwrap_or_default(),
         None => value.to_string(),

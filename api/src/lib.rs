@@ -24,6 +24,7 @@ pub mod ingress;
 pub mod json_text;
 pub mod jsonpath;
 pub mod meta;
+pub mod object;
 pub mod patch;
 pub mod percent;
 pub mod quota;

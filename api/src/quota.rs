@@ -1,6 +1,7 @@
 //! Computes an object's quota usage and which ResourceQuotas apply to it. Pure.
 
 use crate::amounts::{Amounts, add, amounts};
+use crate::object::{self, is_finished, is_sidecar, peak, text};
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +75,7 @@ pub fn is_measured(resource: &str) -> bool {
 pub fn of(resource: &str, object: &Value) -> Usage {
     let mut usage = Usage::from([(format!("count/{resource}"), one())]);
     match resource {
-        "pods" if is_terminal(object) => return usage,
+        "pods" if is_finished(object) => return usage,
         "pods" => pod(&mut usage, &object["spec"]),
         "services" => service(&mut usage, &object["spec"]),
         "persistentvolumeclaims" => claim(&mut usage, object),
@@ -85,11 +86,6 @@ pub fn of(resource: &str, object: &Value) -> Usage {
         usage.insert(resource.into(), one());
     }
     usage
-}
-
-/// A pod in a terminal phase consumes no resources.
-fn is_terminal(pod: &Value) -> bool {
-    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
 fn pod(usage: &mut Usage, spec: &Value) {
@@ -109,26 +105,11 @@ fn pod(usage: &mut Usage, spec: &Value) {
 /// The `requests` or `limits` of a pod's containers: the sum of all that run at once, or the peak
 /// during initialization if that is higher.
 pub fn container_total(spec: &Value, list: &str) -> Usage {
-    let containers = |field: &str| spec[field].as_array().cloned().unwrap_or_default();
-    let mut sum = Usage::new();
-    for container in containers("containers") {
-        add(&mut sum, &amounts(&container["resources"][list]));
-    }
-    let (mut beside, mut most) = (Usage::new(), Usage::new());
-    for container in containers("initContainers") {
-        let own = amounts(&container["resources"][list]);
-        let mut at_once = beside.clone();
-        if container["restartPolicy"] == "Always" {
-            add(&mut sum, &own);
-            add(&mut beside, &own);
-            at_once.clone_from(&beside);
-        } else {
-            add(&mut at_once, &own);
-        }
-        raise(&mut most, at_once);
-    }
-    raise(&mut sum, most);
-    sum
+    let own = |container: &Value| amounts(&container["resources"][list]);
+    let init = object::list(&spec["initContainers"]).iter().map(|c| (own(c), is_sidecar(c)));
+    peak(object::list(&spec["containers"]).iter().map(own), init, add, |to, other| {
+        raise(to, other.clone())
+    })
 }
 
 /// The `requests` or `limits` of a pod with its overhead. Pod-level values replace the containers'.
@@ -170,7 +151,7 @@ fn service(usage: &mut Usage, spec: &Value) {
 
 fn claim(usage: &mut Usage, object: &Value) {
     let spec = &object["spec"];
-    let class = spec["storageClassName"].as_str().unwrap_or("");
+    let class = text(&spec["storageClassName"]);
     if !class.is_empty() {
         usage.insert(format!("{class}{STORAGE_CLASS_INFIX}persistentvolumeclaims"), one());
     }
@@ -192,8 +173,7 @@ fn devices(usage: &mut Usage, spec: &Value) {
         let alternatives = request["firstAvailable"].as_array().into_iter().flatten();
         let mut most = Usage::new();
         for one in alternatives.chain(request.get("exactly")) {
-            let name =
-                format!("{}{DEVICE_CLASS_SUFFIX}", one["deviceClassName"].as_str().unwrap_or(""));
+            let name = format!("{}{DEVICE_CLASS_SUFFIX}", text(&one["deviceClassName"]));
             let count = if one["allocationMode"] == "All" {
                 Some(MAX_DEVICES)
             } else {
@@ -215,8 +195,7 @@ pub fn in_scope(quota_spec: &Value, resource: &str, object: &Value) -> bool {
         && requirements.into_iter().flatten().all(|r| {
             let values: Vec<&str> =
                 r["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-            let (scope, operator) =
-                (r["scopeName"].as_str().unwrap_or(""), r["operator"].as_str().unwrap_or(""));
+            let (scope, operator) = (text(&r["scopeName"]), text(&r["operator"]));
             has_scope(scope, operator, &values, resource, object)
         })
 }
@@ -247,9 +226,7 @@ fn has_scope(scope: &str, operator: &str, values: &[&str], resource: &str, objec
         "NotTerminating" => !ends,
         "BestEffort" => is_best_effort(spec),
         "NotBestEffort" => !is_best_effort(spec),
-        "PriorityClass" => {
-            of_class(operator, values, spec["priorityClassName"].as_str().unwrap_or(""))
-        }
+        "PriorityClass" => of_class(operator, values, text(&spec["priorityClassName"])),
         "CrossNamespacePodAffinity" => is_cross_namespace(&spec["affinity"]),
         _ => false,
     }
@@ -304,7 +281,7 @@ pub fn missing_resources(names: &BTreeSet<String>, spec: &Value) -> Option<Strin
                 _ => continue,
             };
             if !is_set {
-                let container = container["name"].as_str().unwrap_or("");
+                let container = text(&container["name"]);
                 missing.entry(name.as_str()).or_default().insert(container);
             }
         }

@@ -3,8 +3,9 @@
 use crate::ui::{self, Tone};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use rkube_api::object::{number, text};
 use rkube_why::ObjectRef;
-use rkube_why::object::{last_seen, number, text};
+use rkube_why::object::last_seen;
 use serde_json::Value;
 use std::cmp::Reverse;
 

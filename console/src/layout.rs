@@ -6,7 +6,7 @@ use crate::page::{Page, View};
 use crate::ui::{self, Tone};
 use crate::{action, views};
 use maud::{Markup, html};
-use rkube_why::object::text;
+use rkube_api::object::text;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,11 +1,12 @@
 //! Adoption and release of owned objects, and write preconditions. An orphan that matches a controller's selector is
 //! adopted; an owned object that no longer matches is released.
 
-use crate::common::{controller_of, namespace, uid};
+use crate::common::{namespace, uid};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
     LabelSelector as TypedSelector, ObjectMeta, OwnerReference,
 };
 use kube::api::{Patch, Preconditions};
+use rkube_api::object::typed::controller_of;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{Cached, Client, ClientError, ObjectKey, Store, Stored};
 use serde_json::{Value, json};

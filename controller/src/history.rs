@@ -6,9 +6,7 @@
 
 use crate::{
     claim::{self, ignore_not_found},
-    common::{
-        controlled_by, controller_of, fnv32, generated_name, letters_of, name, namespace, uid,
-    },
+    common::{controlled_by, fnv32, generated_name, letters_of, name, namespace, uid},
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -16,6 +14,7 @@ use k8s_openapi::{
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, runtime::RawExtension},
 };
 use kube::api::DeleteParams;
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{Cached, Client, ClientError, ObjectKey};
 use serde_json::json;
 use std::sync::Arc;

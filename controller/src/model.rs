@@ -4,6 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use kube::client::Body;
 use parking_lot::Mutex;
+use rkube_api::object::is_finished;
 use rkube_api::{patch, schema, selector::LabelSelector};
 use rkube_runtime::{Controller, ObjectKey, Reconcile, Store, Stored};
 use serde::de::DeserializeOwned;
@@ -210,7 +211,7 @@ impl State {
         object["metadata"]["resourceVersion"] = (self.history.len() + 1).to_string().into();
         let metadata = &object["metadata"];
         let held = metadata["finalizers"].as_array().is_some_and(|all| !all.is_empty());
-        let ended = ["Succeeded", "Failed"].iter().any(|p| object["status"]["phase"] == *p);
+        let ended = is_finished(&object);
         let gone = !metadata["deletionTimestamp"].is_null() && !held && (key.0 != "pods" || ended);
         self.history.push((key.0.clone(), object.clone(), gone));
         match gone {

@@ -2,7 +2,7 @@
 
 use crate::client::Http;
 use crate::error::{Error, Result};
-use rkube_why::object::list;
+use rkube_api::object::list;
 use serde_json::Value;
 
 /// A resource type, as API discovery reports it.

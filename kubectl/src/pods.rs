@@ -2,10 +2,11 @@
 
 use crate::client::{JSON, escape};
 use crate::context::Context;
-use crate::describe::{list, selector_text, text};
+use crate::describe::selector_text;
 use crate::error::{Error, Result};
 use crate::resource::{self, Info};
 use futures::StreamExt;
+use rkube_api::object::{list, text};
 use serde_json::Value;
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Formats the progress line that is shown during a long wait.
 
-use crate::describe::{list, number, text};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 
 /// Describes why an object is not deleted yet.

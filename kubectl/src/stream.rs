@@ -2,13 +2,13 @@
 
 use crate::client::{Http, query};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::platform::{self, RawTerminal};
 use crate::resource::Info;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use rkube_api::object::{list, text};
 use rkube_streaming::spdy::{self, Process, StreamOptions};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};

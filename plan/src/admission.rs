@@ -1,8 +1,9 @@
 //! Whether a node accepts a pod that names it, and that the scheduler therefore has not checked.
 
-use crate::object::{self, NODES, PODS, condition};
+use crate::object::{self, NODES, PODS};
 use crate::pod;
 use rkube_api::host_port::HostPort;
+use rkube_api::object::condition;
 use rkube_api::quantity::Quantity;
 use rkube_api::quota::total;
 use rkube_apiserver::plans::{Object, View};

@@ -2,9 +2,10 @@
 
 use crate::link::{Reply, reply};
 use crate::nodes;
-use crate::object::{self, NODES, VOLUMES, is_node_ready, text};
+use crate::object::{self, NODES, VOLUMES, is_node_ready};
 use http::{Method, StatusCode};
 use rkube_api::claims::{LOCAL_FREE, LOCAL_UNLIMITED};
+use rkube_api::object::text;
 use rkube_api::quantity::Quantity;
 use rkube_apiserver::plans::Fork;
 use serde_json::{Value, json};

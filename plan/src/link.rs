@@ -133,7 +133,7 @@ impl Link {
             ["api", "v1", "namespaces", namespace, "pods", pod, "binding"] if !is_race => {
                 let body = response.into_body().collect().await?.to_bytes();
                 let status: Value = serde_json::from_slice(&body)?;
-                let message = crate::object::text(&status["message"]).to_owned();
+                let message = rkube_api::object::text(&status["message"]).to_owned();
                 self.rejected_bindings.lock().insert((namespace.into(), pod.into()), message);
                 // The copy's scheduler has no backoff, so it would repeat the binding without end.
                 return std::future::pending().await;

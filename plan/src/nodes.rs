@@ -4,11 +4,12 @@
 //! its state, since the reason why it is not ready is unknown, unless it lacks a ConfigMap or a Secret or has only just
 //! been started.
 
-use crate::object::{self, PODS, is_node_ready, items, text, version_in};
+use crate::object::{self, PODS, is_node_ready, version_in};
 use crate::{admission, pod, references};
 use http::{Method, Request};
 use jiff::{SignedDuration, Timestamp};
 use kube::client::Body;
+use rkube_api::object::{is_sidecar, list, text};
 use rkube_apiserver::Identity;
 use rkube_apiserver::plans::{Fork, Key, Object, Scope, View};
 use serde_json::{Value, json};
@@ -89,7 +90,7 @@ impl Nodes {
             return Ok(());
         }
         // A finalizer keeps the pod, and the Job controller waits for its terminal phase.
-        if !items(&metadata["finalizers"]).is_empty()
+        if !list(&metadata["finalizers"]).is_empty()
             && (pod::is_running(pod) || pod::is_pending(pod))
         {
             let conditions = [json!({"type": "Ready", "status": "False"})];
@@ -131,7 +132,7 @@ fn is_starting(pod: &Object, now: Timestamp) -> bool {
     let pod = object::json(pod);
     let created = text(&pod["metadata"]["creationTimestamp"]).parse().unwrap_or(Timestamp::MIN);
     let statuses =
-        ["initContainerStatuses", "containerStatuses"].map(|field| items(&pod["status"][field]));
+        ["initContainerStatuses", "containerStatuses"].map(|field| list(&pod["status"][field]));
     let is_healthy = |status: &Value| {
         let state = &status["state"];
         status["restartCount"] == 0
@@ -155,7 +156,7 @@ fn started(pod: &Value, now: Timestamp) -> Value {
         .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": now, "reason": null, "message": null}));
     let statuses = |field: &str| {
         let status = |container: &Value| {
-            let runs = field == "containers" || container["restartPolicy"] == "Always";
+            let runs = field == "containers" || is_sidecar(container);
             let state = match runs {
                 true => json!({"running": {"startedAt": now}}),
                 false => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
@@ -165,7 +166,7 @@ fn started(pod: &Value, now: Timestamp) -> Value {
                 "restartCount": 0, "ready": true, "started": runs, "state": state,
             })
         };
-        Vec::from_iter(items(&pod["spec"][field]).iter().map(status))
+        Vec::from_iter(list(&pod["spec"][field]).iter().map(status))
     };
     json!({
         "metadata": {"uid": pod["metadata"]["uid"]},

@@ -1,6 +1,7 @@
 //! Reads the store's objects.
 
 use rkube_api::meta::split_api_version;
+use rkube_api::object::{condition, controller, text};
 use rkube_api::registry::Registry;
 use rkube_apiserver::plans::{Key, Object, View};
 use rkube_report::plan::ObjectRef;
@@ -53,30 +54,13 @@ pub fn owned(view: &View, resource: &str, owner: &Object) -> Vec<Arc<Object>> {
     view.indexed(resource, &format!("owner={}", owner.header.uid)).collect()
 }
 
-/// A string field; empty if it is absent.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// The items of a list field; none if it is absent.
-pub fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// The status condition of this type; `Value::Null` if it is absent.
-pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    let conditions = items(&object["status"]["conditions"]);
-    conditions.iter().find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
-}
-
 pub fn is_node_ready(view: &View, name: &str) -> bool {
     condition(&get(view, NODES, "", name), "Ready")["status"] == "True"
 }
 
 /// The key of an object's controller, if its kind is served.
 pub fn controller_of(object: &Value, registry: &Registry) -> Option<Key> {
-    let owners = items(&object["metadata"]["ownerReferences"]);
-    let owner = owners.iter().find(|owner| owner["controller"] == true)?;
+    let owner = controller(object)?;
     let (group, _) = split_api_version(text(&owner["apiVersion"]));
     let kind = registry.kinds.iter().find(|k| k.group == group && owner["kind"] == *k.kind)?;
     let namespace = if kind.namespaced { text(&object["metadata"]["namespace"]) } else { "" };

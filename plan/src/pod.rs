@@ -1,7 +1,7 @@
 //! The state of a pod, as far as the store's header shows it, and its readiness.
 
-use crate::object::{condition, text};
 use jiff::Timestamp;
+use rkube_api::object::{condition, text};
 use rkube_apiserver::plans::Object;
 use serde_json::Value;
 

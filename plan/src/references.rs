@@ -1,64 +1,11 @@
-//! The ConfigMaps and Secrets that a pod uses, and those whose absence keeps it from starting.
+//! The ConfigMaps and Secrets whose absence keeps a pod from starting.
 
-use crate::object::{self, CONFIG_MAPS, SECRETS, items, text};
+use crate::object;
 use rkube_api::authority::ROOT_CA;
+use rkube_api::object::namespace;
+use rkube_api::object::references::{Reference, Target, of_pod};
 use rkube_apiserver::plans::View;
 use serde_json::Value;
-
-/// One use of a ConfigMap or a Secret.
-#[derive(Debug, PartialEq)]
-pub struct Reference<'a> {
-    pub resource: &'static str,
-    pub name: &'a str,
-    /// The keys that are used; empty if all are.
-    pub keys: Vec<&'a str>,
-    pub is_optional: bool,
-    /// Whether the values are read only when a container starts.
-    pub is_read_once: bool,
-}
-
-/// All references of a pod's spec.
-pub fn of(spec: &Value) -> Vec<Reference<'_>> {
-    let containers = || items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
-    let mut found = Vec::new();
-    for container in containers() {
-        for variable in items(&container["env"]) {
-            let from = &variable["valueFrom"];
-            found.extend(read([&from["configMapKeyRef"], &from["secretKeyRef"]], true));
-        }
-        for from in items(&container["envFrom"]) {
-            found.extend(read([&from["configMapRef"], &from["secretRef"]], true));
-        }
-    }
-    for volume in items(&spec["volumes"]) {
-        let mounts = containers().flat_map(|container| items(&container["volumeMounts"]));
-        let mounts: Vec<_> = mounts.filter(|mount| mount["name"] == volume["name"]).collect();
-        if mounts.is_empty() {
-            continue;
-        }
-        let is_part =
-            |mount: &&Value| ["subPath", "subPathExpr"].iter().any(|f| !text(&mount[f]).is_empty());
-        let is_read_once = mounts.iter().any(is_part);
-        for source in items(&volume["projected"]["sources"]).iter().chain([volume]) {
-            found.extend(read([&source["configMap"], &source["secret"]], is_read_once));
-        }
-    }
-    found
-}
-
-/// Reads a field that may name a ConfigMap, and one that may name a Secret.
-fn read(sources: [&Value; 2], is_read_once: bool) -> impl Iterator<Item = Reference<'_>> {
-    [CONFIG_MAPS, SECRETS].into_iter().zip(sources).filter_map(move |(resource, source)| {
-        let selectors = items(&source["items"]).iter().chain([source]);
-        Some(Reference {
-            resource,
-            name: source["name"].as_str().or(source["secretName"].as_str())?,
-            keys: selectors.filter_map(|selector| selector["key"].as_str()).collect(),
-            is_optional: source["optional"] == true,
-            is_read_once,
-        })
-    })
-}
 
 /// The value of a key of a ConfigMap or a Secret.
 pub fn value<'a>(source: &'a Value, key: &str) -> Option<&'a Value> {
@@ -67,19 +14,18 @@ pub fn value<'a>(source: &'a Value, key: &str) -> Option<&'a Value> {
 
 /// Describes the first required object or key of a pod that does not exist, in the kubelet's words.
 pub fn missing(pod: &Value, view: &View) -> Option<String> {
-    let namespace = text(&pod["metadata"]["namespace"]);
     // The publisher of the root CA needs the cluster's keys, so it does not run on a copy.
-    let is_published = |r: &Reference| r.resource == CONFIG_MAPS && r.name == ROOT_CA;
-    let references = of(&pod["spec"]);
-    references.iter().filter(|r| !r.is_optional && !is_published(r)).find_map(|reference| {
-        let Reference { resource, name, keys, .. } = reference;
-        let kind = if *resource == SECRETS { "Secret" } else { "ConfigMap" };
-        let source = object::get(view, resource, namespace, name);
+    let is_published = |r: &Reference| r.target == Target::ConfigMap && r.name == ROOT_CA;
+    let is_checked =
+        |r: &Reference| !r.is_optional && r.target != Target::Claim && !is_published(r);
+    of_pod(&pod["spec"]).into_iter().filter(is_checked).find_map(|reference| {
+        let (Reference { target, name, keys, .. }, namespace) = (reference, namespace(pod));
+        let source = object::get(view, target.resource(), namespace, name);
         if source.is_null() {
-            return Some(format!("{} {name:?} not found", kind.to_lowercase()));
+            return Some(format!("{} {name:?} not found", target.kind().to_lowercase()));
         }
-        let key = keys.iter().find(|key| value(&source, key).is_none())?;
-        Some(format!("couldn't find key {key} in {kind} {namespace}/{name}"))
+        let (key, _) = keys.iter().find(|(key, _)| value(&source, key).is_none())?;
+        Some(format!("couldn't find key {key} in {} {namespace}/{name}", target.kind()))
     })
 }
 
@@ -87,33 +33,6 @@ pub fn missing(pod: &Value, view: &View) -> Option<String> {
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn references_cover_variables_and_mounted_volumes() {
-        let spec = json!({
-            "initContainers": [{"envFrom": [{"secretRef": {"name": "all", "optional": true}}]}],
-            "containers": [{
-                "env": [{"value": "x"}, {"valueFrom": {"configMapKeyRef": {"name": "one", "key": "k"}}}],
-                "volumeMounts": [{"name": "a"}, {"name": "b", "subPath": "f"}],
-            }],
-            "volumes": [
-                {"name": "a", "secret": {"secretName": "tls", "items": [{"key": "crt"}]}},
-                {"name": "b", "projected": {"sources": [{"configMap": {"name": "part"}}]}},
-                {"name": "c", "configMap": {"name": "unmounted"}},
-            ],
-        });
-        let found: Vec<_> = of(&spec)
-            .into_iter()
-            .map(|r| (r.resource, r.name, r.keys, r.is_optional, r.is_read_once))
-            .collect();
-        let expected = [
-            (SECRETS, "all", vec![], true, true),
-            (CONFIG_MAPS, "one", vec!["k"], false, true),
-            (SECRETS, "tls", vec!["crt"], false, false),
-            (CONFIG_MAPS, "part", vec![], false, true),
-        ];
-        assert_eq!(found, expected);
-    }
 
     #[test]
     fn only_required_references_can_be_missing() {

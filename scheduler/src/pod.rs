@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use rkube_api::affinity::{self, NodeTerm};
 use rkube_api::claims::claim_name;
 use rkube_api::host_port::HostPort;
+use rkube_api::object::typed::controller_of;
 use rkube_api::selector::{LabelSelector, Operator, Requirement};
 use rkube_report::diagnostics::Verdict;
 use rkube_runtime::pod::Spec;
@@ -155,8 +156,7 @@ impl PodInfo {
         let waiting = pod.node().is_none().then_some(spec);
         let node_affinity = waiting.and(affinity);
         let counted = resize::counted(pod);
-        let controller =
-            meta.owner_references.iter().flatten().find(|o| o.controller == Some(true));
+        let controller = controller_of(meta);
         PodInfo {
             uid: meta.uid.as_deref().unwrap_or_default().into(),
             priority: spec.priority.unwrap_or(0),

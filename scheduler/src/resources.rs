@@ -2,6 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use rkube_api::object::peak;
+use rkube_api::object::typed::is_sidecar;
 use rkube_api::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,26 +38,11 @@ impl Resources {
         out
     }
 
-    /// A pod's effective requests: the larger of the sum over its containers and the peak of its init containers, each
-    /// including the sidecars started by then, plus the overhead.
+    /// A pod's effective requests, including the overhead.
     pub fn of_pod(pod: &PodSpec) -> Self {
-        let mut sidecars = Resources::default();
-        let mut init = Resources::default();
-        for container in pod.init_containers.iter().flatten() {
-            let mut own = requests(container.resources.as_ref());
-            if container.restart_policy.as_deref() == Some("Always") {
-                sidecars.add(&own);
-                init.raise_to(&sidecars);
-            } else {
-                own.add(&sidecars);
-                init.raise_to(&own);
-            }
-        }
-        let mut sum = sidecars;
-        for container in &pod.containers {
-            sum.add(&requests(container.resources.as_ref()));
-        }
-        sum.raise_to(&init);
+        let own = |container: &Container| requests(container.resources.as_ref());
+        let init = pod.init_containers.iter().flatten().map(|c| (own(c), is_sidecar(c)));
+        let mut sum = peak(pod.containers.iter().map(own), init, Self::add, Self::raise_to);
         if let Some(whole) = pod.resources.as_ref().and_then(|r| r.requests.as_ref()) {
             sum.replace_by(whole);
         }

@@ -9,6 +9,7 @@
 
 mod api;
 mod builds;
+mod calibration;
 mod connection;
 mod console;
 mod cri;
@@ -28,7 +29,6 @@ mod scheduler;
 mod services;
 mod up;
 mod workloads;
-mod yardstick;
 
 use rkube_testing::ports;
 use std::process::ExitCode;
@@ -161,7 +161,7 @@ fn main() -> ExitCode {
             up::isolate(group.name);
             continue;
         }
-        println!("# {}; {}", group.name, yardstick::reading());
+        println!("# {}; {}", group.name, calibration::reading());
         (group.run)();
     }
     ExitCode::SUCCESS

@@ -13,13 +13,13 @@ mod controllers;
 mod failover;
 mod flood;
 mod full_disk;
+mod high_latency;
 mod load;
 mod membership;
 mod net;
 mod quorum;
 mod recovery;
 mod rotation;
-mod slow_places;
 
 use libtest_mimic::{Arguments, Trial};
 use rkube_testing::run;
@@ -50,7 +50,7 @@ fn trials() -> Vec<Trial> {
         ("membership", membership::TESTS),
         ("address", address::TESTS),
         ("quorum", quorum::TESTS),
-        ("slow places", slow_places::TESTS),
+        ("high latency", high_latency::TESTS),
         ("failover", failover::TESTS),
         ("flood", flood::TESTS),
         ("controllers", controllers::TESTS),

@@ -15,7 +15,6 @@
 //!
 //! [`plan`] has separate seeds, which compare plans with what applying them does.
 
-mod cast;
 mod check;
 mod clock;
 mod control;
@@ -25,15 +24,16 @@ mod nodes;
 mod plan;
 mod provisioner;
 mod rest;
+mod scenario;
 mod user;
 mod wire;
 
-use cast::Scenario;
 use control::ControlPlane;
 use futures::StreamExt;
 use history::History;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use scenario::Scenario;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

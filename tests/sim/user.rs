@@ -5,9 +5,9 @@ mod claims;
 mod services;
 mod workloads;
 
-use crate::cast::{APPS, DAEMON, SCALED, STATEFUL, Scenario};
 use crate::history::{History, Name, path_of};
 use crate::rest::{controller, is_terminating};
+use crate::scenario::{APPS, DAEMON, SCALED, STATEFUL, Scenario};
 use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;

@@ -1,7 +1,8 @@
 //! The CORS filter of HTTPRoutes.
 
 use super::hostname::covers;
-use super::read::{ConditionError, list, only, parse, text};
+use super::read::{ConditionError, only, parse};
+use crate::object::{list, text};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,

@@ -1,9 +1,10 @@
 //! Route filters: header modifiers, redirects and URL rewrites.
 
 use super::cors::Cors;
-use super::read::{ConditionError, list, only, optional, parse, port, text};
+use super::read::{ConditionError, only, optional, parse, port};
 use super::reference::INVALID_KIND;
 use crate::ingress::{below, canonical, percent_decoded};
+use crate::object::{list, text};
 use crate::uri::escape;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, PathAndQuery, Scheme};

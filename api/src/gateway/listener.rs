@@ -2,8 +2,9 @@
 //! must also be distinct across Gateways.
 
 use super::objects::{CONTROLLER, GROUP, Kind, Name, Object, Objects};
-use super::read::{ConditionError, list, only, port, text};
+use super::read::{ConditionError, only, port};
 use super::reference::{INVALID_KIND, resolve};
+use crate::object::{list, text};
 use crate::selector::LabelSelector;
 use serde_json::Value;
 use std::sync::Arc;

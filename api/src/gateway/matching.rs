@@ -1,8 +1,9 @@
 //! Matches requests against route rules and orders matches by precedence.
 
 use super::objects::Kind;
-use super::read::{ConditionError, list, only, optional, parse, text};
+use super::read::{ConditionError, only, optional, parse};
 use crate::ingress::{below, canonical, percent_decoded};
+use crate::object::{list, text};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderName, Method, request};
 use regex::Regex;

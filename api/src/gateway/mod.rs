@@ -18,7 +18,7 @@ mod rule;
 
 pub use listener::{Gateway, Listener, Protocol, classes, gateways};
 pub use objects::{CLASS, CONTROLLER, GROUP, Kind, Name, Object, Objects};
-pub use read::{ConditionError, list};
+pub use read::ConditionError;
 pub use route::{Attachment, Parent, Route, parent_gateway, routes};
 pub use rule::{Action, BackendRef, Mirror, Rule};
 

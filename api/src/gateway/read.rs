@@ -1,5 +1,6 @@
 //! Helpers that read JSON fields and reject unsupported ones.
 
+use crate::object::{list, text};
 use serde_json::Value;
 use std::str::FromStr;
 
@@ -26,21 +27,12 @@ impl ConditionError {
     }
 }
 
-/// The items of a list field; empty if it is unset.
-pub fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Like [`list`], but an empty list yields one item with nothing set.
 pub(super) fn list_or_default(value: &Value) -> &[Value] {
     match list(value) {
         [] => &[Value::Null],
         items => items,
     }
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 pub(super) fn parse<T: FromStr>(value: &Value, what: &str) -> Result<T, ConditionError> {

@@ -1,7 +1,8 @@
 //! References to Secrets and Services, and the ReferenceGrants that let them cross namespaces.
 
 use super::objects::{GROUP, Kind, Name, Object, Objects};
-use super::read::{ConditionError, list, text};
+use super::read::ConditionError;
+use crate::object::{list, text};
 use serde_json::Value;
 
 /// The reason for a reference to a kind that is not served.

@@ -3,8 +3,9 @@
 use super::hostname::{covers, intersect};
 use super::listener::{Gateway, Listener};
 use super::objects::{GROUP, Kind, Name, Object, Objects};
-use super::read::{ConditionError, list, list_or_default, only, text};
+use super::read::{ConditionError, list_or_default, only};
 use super::rule::Rule;
+use crate::object::{list, text};
 use serde_json::Value;
 use std::sync::Arc;
 

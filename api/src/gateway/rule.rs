@@ -3,8 +3,9 @@
 use super::filter::Filters;
 use super::matching::{Match, PathMatch};
 use super::objects::{Kind, Name, Object, Objects};
-use super::read::{ConditionError, list, list_or_default, only, optional, port, text};
+use super::read::{ConditionError, list_or_default, only, optional, port};
 use super::reference::{INVALID_KIND, has_tls_policy, resolve};
+use crate::object::{list, text};
 use serde_json::Value;
 use std::time::Duration;
 

@@ -7,9 +7,10 @@ use super::access::{
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::or_unset;
-use super::rules::{Rules, is_terminating, spec, status};
+use super::rules::{Rules, spec, status};
 use super::{Kind, metadata, names, pod};
 use crate::cel::device::{Selector, version};
+use crate::object::is_terminating;
 use k8s_openapi::api::resource::v1::{
     DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
 };

@@ -6,13 +6,14 @@ use super::access::{
 use super::age::human_duration;
 use super::builder::define;
 use super::field::{ErrorList, Path};
-use super::rules::{Rules, condition, is_terminating, spec, status};
+use super::rules::{Rules, condition, spec, status};
 use super::workload::{
     check_status_counts, default_template, named_template_warnings, selects_template,
     template_cells,
 };
 use super::{Kind, metadata, names, pod};
 use crate::meta::metadata_str;
+use crate::object::is_terminating;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;

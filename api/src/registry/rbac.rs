@@ -6,6 +6,7 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
+use crate::object::list;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
@@ -242,13 +243,13 @@ pub fn gather(role: &Value, roles: &[Value]) -> Option<Value> {
             crate::meta::metadata_str(other, "name") != crate::meta::metadata_str(role, "name")
                 && selector.matches(&other["metadata"]["labels"])
         });
-        for rule in chosen.flat_map(|other| other["rules"].as_array().into_iter().flatten()) {
+        for rule in chosen.flat_map(|other| list(&other["rules"]).iter()) {
             if !rules.contains(&rule) {
                 rules.push(rule);
             }
         }
     }
-    let had = role["rules"].as_array().map_or(&[][..], Vec::as_slice);
+    let had = list(&role["rules"]);
     (!had.iter().eq(rules.iter().copied())).then(|| json!(rules))
 }
 

@@ -1,6 +1,6 @@
 //! The generic [`Strategy`] of most kinds. It does the common work and calls the hooks that an entry sets.
 
-use super::access::{carry_over, get, text};
+use super::access::{carry_over, text};
 use super::age::age_cell;
 use super::field::{ErrorList, NameRule};
 use super::{Column, Strategy, Target, access, index, metadata, names};
@@ -192,11 +192,6 @@ pub(super) fn status(object: &Value) -> &Value {
     object.get("status").unwrap_or(&Value::Null)
 }
 
-/// Whether an object is being deleted.
-pub(super) fn is_terminating(object: &Value) -> bool {
-    object.get("metadata").is_some_and(|m| get(m, "deletionTimestamp").is_some())
-}
-
 /// An annotation, empty if it is missing.
 pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
     let annotations = object.get("metadata").and_then(|m| m.get("annotations"));
@@ -213,8 +208,7 @@ pub(super) fn name_warning(object: &Value) -> Option<String> {
 
 /// The status of the condition of type `kind`: `True`, `False` or `Unknown`; empty if it is absent.
 pub(super) fn condition<'a>(object: &'a Value, kind: &str) -> &'a str {
-    let mut all = access::items(status(object), "conditions");
-    all.find(|(_, c)| text(c, "type") == kind).map_or("", |(_, c)| text(c, "status"))
+    crate::object::text(&crate::object::condition(object, kind)["status"])
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! ReplicationController, PodTemplate and ControllerRevision.
 
-use super::access::{child, default_to, existing, get, int, items, len, text};
+use super::access::{child, default_to, existing, get, int, len, text};
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::{containers, labels as shown_labels};
@@ -171,9 +171,7 @@ fn controller_revision() -> Kind {
 
 /// The controlling owner, as in `statefulset.apps/web`.
 fn owner(object: &Value) -> String {
-    let metadata = object.get("metadata").unwrap_or(&Value::Null);
-    let controller = items(metadata, "ownerReferences").find(|(_, o)| o["controller"] == true);
-    let Some((_, owner)) = controller else { return "<none>".into() };
+    let Some(owner) = crate::object::controller(object) else { return "<none>".into() };
     let (group, _) = split_api_version(text(owner, "apiVersion"));
     let kind = text(owner, "kind").to_lowercase();
     let dot = if group.is_empty() { "" } else { "." };

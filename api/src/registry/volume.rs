@@ -7,9 +7,10 @@ use super::access::{
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::or_unset;
-use super::rules::{Rules, annotation, is_terminating, spec, status};
+use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names, pod};
 use crate::claims::{NO_SOURCES, OLD_CLASS};
+use crate::object::is_terminating;
 use crate::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -6,6 +6,7 @@
 use crate::authz::Authorizer;
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
+use rkube_api::object::{list, text};
 use rkube_api::registry::{Kind, Target};
 use rkube_api::{ApiError, FieldError};
 use serde_json::{Value, json};
@@ -88,11 +89,11 @@ fn is_allocated_on(allocation: &Value, node: &[String]) -> bool {
 
 /// The drivers whose entries in `devices` differ between two statuses.
 fn changed_drivers<'a>(one: &'a Value, other: &'a Value) -> BTreeSet<&'a str> {
-    let devices = |status: &'a Value| status["devices"].as_array().map_or(&[][..], Vec::as_slice);
+    let devices = |status: &'a Value| list(&status["devices"]);
     let only_in =
         |one, other| devices(one).iter().filter(move |device| !devices(other).contains(device));
     let changed = only_in(one, other).chain(only_in(other, one));
-    changed.map(|device| device["driver"].as_str().unwrap_or("")).collect()
+    changed.map(|device| text(&device["driver"])).collect()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use rkube_api::ApiError;
 use rkube_api::amounts::{Amounts, amounts, sum};
+use rkube_api::object::text;
 use rkube_api::quantity::Quantity;
 use rkube_store::{Scope, View};
 use serde_json::{Map, Value};
@@ -70,7 +71,7 @@ fn fill(pod: &mut Value, range: &Value) {
     for (field, word) in [("containers", "container"), ("initContainers", "init container")] {
         let list = pod["spec"].get_mut(field).and_then(Value::as_array_mut);
         for container in list.into_iter().flatten() {
-            let name = container["name"].as_str().unwrap_or("").to_owned();
+            let name = text(&container["name"]).to_owned();
             for (map, from, noun) in
                 [("requests", "defaultRequest", "request"), ("limits", "default", "limit")]
             {
@@ -112,7 +113,7 @@ fn fill_map(container: &mut Value, map: &str, defaults: &Value) -> Vec<String> {
 fn check(limit: &Value, is_pod: bool, spec: &Value, errors: &mut Vec<String>) {
     let resources = |list: &Value, map: &str| amounts(&list["resources"][map]);
     let containers = || spec["containers"].as_array().into_iter().flatten();
-    match limit["type"].as_str().unwrap_or("") {
+    match text(&limit["type"]) {
         "Container" if is_pod => {
             let init = spec["initContainers"].as_array().into_iter().flatten();
             for container in containers().chain(init) {
@@ -154,7 +155,7 @@ fn below(kind: &str, name: &str, bound: Quantity, requests: &Amounts) -> Option<
 }
 
 fn check_bounds(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
-    let kind = limit["type"].as_str().unwrap_or("");
+    let kind = text(&limit["type"]);
     for (name, bound) in amounts(&limit["min"]) {
         let error = below(kind, &name, bound, requests).or_else(|| {
             let given = limits.get(&name).filter(|given| **given < bound)?;

@@ -9,6 +9,7 @@ use super::chain::Plugin;
 use crate::context::Cx;
 use rkube_api::ApiError;
 use rkube_api::meta::metadata_str;
+use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use rkube_store::Precondition;
 use serde_json::{Value, json};
@@ -161,7 +162,7 @@ fn is_resize_status_update(new: &Value, old: &Value) -> bool {
 
 /// The precondition that no other node has the pod CIDR, whichever client allocates it.
 pub fn pod_cidr_preconditions(new: &Value, old: &Value) -> Vec<Precondition> {
-    let range = new["spec"]["podCIDR"].as_str().unwrap_or("");
+    let range = text(&new["spec"]["podCIDR"]);
     if range.is_empty() || old["spec"]["podCIDR"] == range {
         return Vec::new();
     }

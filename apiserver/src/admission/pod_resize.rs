@@ -3,6 +3,7 @@
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
+use rkube_api::object::text;
 use rkube_api::quantity::Quantity;
 use rkube_api::{ApiError, Cause, quota};
 use rkube_store::Key;
@@ -22,7 +23,7 @@ impl Plugin for PodResizeValidator {
 
     fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         let spec = &a.object["spec"];
-        let name = spec["nodeName"].as_str().unwrap_or("");
+        let name = text(&spec["nodeName"]);
         if name.is_empty() || *spec == a.old["spec"] {
             return Ok(());
         }

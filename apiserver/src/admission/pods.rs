@@ -6,6 +6,7 @@ use super::chain::Plugin;
 use crate::config::ApiServerConfig;
 use rkube_api::ApiError;
 use rkube_api::authority::ROOT_CA;
+use rkube_api::object::text;
 use rkube_store::{Key, View};
 use serde_json::{Value, json};
 
@@ -74,8 +75,8 @@ fn tolerate(spec: &mut serde_json::Map<String, Value>, key: &str, seconds: i64) 
     let list = spec.entry("tolerations").or_insert_with(|| json!([]));
     let Some(list) = list.as_array_mut() else { return };
     let tolerated = list.iter().any(|t| {
-        let own = t["key"].as_str().unwrap_or("");
-        let effect = t["effect"].as_str().unwrap_or("");
+        let own = text(&t["key"]);
+        let effect = text(&t["effect"]);
         (own == key || own.is_empty()) && matches!(effect, "" | "NoExecute")
     });
     if !tolerated {
@@ -92,7 +93,7 @@ fn tolerate(spec: &mut serde_json::Map<String, Value>, key: &str, seconds: i64) 
 ///
 /// 403 with upstream's message.
 pub fn use_service_account(view: &View, namespace: &str, pod: &mut Value) -> Result<(), ApiError> {
-    let account = pod["spec"]["serviceAccountName"].as_str().unwrap_or("");
+    let account = text(&pod["spec"]["serviceAccountName"]);
     let found = view.get(&Key::new("serviceaccounts", namespace, account));
     if found.is_none() && account != "default" {
         return Err(ApiError::forbidden(

@@ -4,6 +4,7 @@ use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use rkube_api::ApiError;
+use rkube_api::object::text;
 use rkube_api::registry::SYSTEM_PRIORITY_CLASSES;
 use rkube_store::{Key, Scope, View};
 use serde_json::{Map, Value};
@@ -57,7 +58,7 @@ impl Plugin for Priority {
         }
         match default_class(&context.storage.view()) {
             Some(class) if class["metadata"]["name"] != a.name.as_str() => {
-                let name = class["metadata"]["name"].as_str().unwrap_or("");
+                let name = text(&class["metadata"]["name"]);
                 Err(a.forbidden(format!(
                     "PriorityClass {name} is already marked as default. Only one default can exist"
                 )))
@@ -75,7 +76,7 @@ struct Computed {
 }
 
 fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
-    let named = pod["spec"]["priorityClassName"].as_str().unwrap_or("");
+    let named = text(&pod["spec"]["priorityClassName"]);
     let class = match named {
         "" => default_class(view),
         name => {
@@ -86,7 +87,7 @@ fn computed(view: &View, pod: &Value) -> Result<Computed, String> {
     };
     let class = class.unwrap_or_default();
     Ok(Computed {
-        class: class["metadata"]["name"].as_str().unwrap_or("").into(),
+        class: text(&class["metadata"]["name"]).into(),
         priority: class["value"].as_i64().unwrap_or(0),
         preemption: class["preemptionPolicy"].as_str().unwrap_or("PreemptLowerPriority").into(),
     })

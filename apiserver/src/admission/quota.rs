@@ -11,6 +11,7 @@ use crate::object;
 use crate::storage::Proposed;
 use rkube_api::ApiError;
 use rkube_api::amounts::add;
+use rkube_api::object::text;
 use rkube_api::quantity::Quantity;
 use rkube_api::quota::{self as usage, Usage};
 use rkube_api::registry::Kind;
@@ -133,7 +134,7 @@ fn charged(
     if names.is_empty() || !usage::in_scope(spec, resource, &a.object) {
         return Ok(None);
     }
-    let name = quota["metadata"]["name"].as_str().unwrap_or("");
+    let name = text(&quota["metadata"]["name"]);
     if resource == "pods"
         && a.operation == Operation::Create
         && let Some(why) = usage::missing_resources(&names, &a.object["spec"])

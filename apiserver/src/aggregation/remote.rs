@@ -3,6 +3,7 @@
 use crate::core::Core;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rkube_api::object::list;
 use rkube_api::registry::usage;
 use rkube_store::{Key, Object, Scope, View};
 use serde_json::Value;
@@ -53,7 +54,7 @@ impl Remote {
 
 /// Whether an APIService has the condition `Available=True`.
 pub fn is_available(service: &Value) -> bool {
-    let conditions = service["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = list(&service["status"]["conditions"]).iter();
     conditions.into_iter().any(|c| c["type"] == "Available" && c["status"] == "True")
 }
 

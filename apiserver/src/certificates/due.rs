@@ -5,10 +5,11 @@ use super::{parse, rules, sign, signer};
 use crate::pki::Pki;
 use rkube_api::ApiError;
 use rkube_api::authority::CsrAction;
+use rkube_api::object::{list, text};
 use serde_json::Value;
 
 fn usages(csr: &Value) -> Vec<&str> {
-    csr["spec"]["usages"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+    list(&csr["spec"]["usages"]).iter().filter_map(Value::as_str).collect()
 }
 
 /// The next action for a request.
@@ -25,7 +26,7 @@ pub fn next_action(csr: &Value) -> CsrAction {
     };
     let (signer, usages) = (signer(csr), usages(csr));
     if !approved {
-        let user = csr["spec"]["username"].as_str().unwrap_or("");
+        let user = text(&csr["spec"]["username"]);
         return rules::approved_by(signer, &request, &usages, user)
             .map_or(CsrAction::Nothing, CsrAction::ApproveIf);
     }

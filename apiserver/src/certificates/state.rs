@@ -1,6 +1,7 @@
 //! The conditions and expiry of CertificateSigningRequests.
 
 use jiff::Timestamp;
+use rkube_api::object::list;
 use serde_json::Value;
 
 /// How long a finished request and a pending one are kept, in seconds, as in upstream.
@@ -9,14 +10,14 @@ const PENDING_TTL_SECONDS: i64 = 24 * 3600;
 
 /// Whether a CSR has a condition of this type.
 pub fn has(csr: &Value, kind: &str) -> bool {
-    let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = list(&csr["status"]["conditions"]).iter();
     conditions.into_iter().any(|c| c["type"] == kind)
 }
 
 /// When a request expires and may be deleted, in Unix seconds.
 pub fn expiry(csr: &Value) -> Option<i64> {
     let seconds = |text: &Value| Some(text.as_str()?.parse::<Timestamp>().ok()?.as_second());
-    let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = list(&csr["status"]["conditions"]).iter();
     let settled = conditions.filter_map(|c| seconds(&c["lastUpdateTime"])).max();
     match (
         settled,

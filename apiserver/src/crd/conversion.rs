@@ -5,6 +5,7 @@ use crate::ids;
 use crate::outbound::webhook_client::{Target, WebhookClient};
 use rkube_api::ApiError;
 use rkube_api::meta::{metadata_str, split_api_version};
+use rkube_api::object::text;
 use rkube_api::patch::managed;
 use rkube_api::registry::custom::{Custom, Webhook};
 use rkube_store::Key;
@@ -106,7 +107,7 @@ fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Va
         if got != expected {
             return Err(format!("expected webhook response of {expected}, got {got}"));
         }
-        let named = response["uid"].as_str().unwrap_or("");
+        let named = text(&response["uid"]);
         if response.is_object() && named != uid {
             return Err(format!("expected response.uid={uid:?}, got {named:?}"));
         }
@@ -115,7 +116,7 @@ fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Va
         return Err("no response provided".into());
     }
     let result = &response["result"];
-    let status = result["status"].as_str().unwrap_or("");
+    let status = text(&result["status"]);
     match (status, result["message"].as_str().filter(|m| !m.is_empty())) {
         ("Success", _) => Ok(response["convertedObjects"].as_array().cloned().unwrap_or_default()),
         (_, Some(message)) => Err(message.to_owned()),
@@ -125,12 +126,12 @@ fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Va
 
 /// Validates a converted object. Of its metadata, only the labels and annotations are used.
 fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value, String> {
-    let got = new["apiVersion"].as_str().unwrap_or("");
+    let got = text(&new["apiVersion"]);
     if got != wanted {
         return Err(format!("invalid groupVersion (expected {wanted}, received {got})"));
     }
     if old["kind"] != new["kind"] {
-        let kind = |v: &Value| v["kind"].as_str().unwrap_or("").to_owned();
+        let kind = |v: &Value| text(&v["kind"]).to_owned();
         return Err(format!("invalid kind (expected {}, received {})", kind(old), kind(&new)));
     }
     for key in ["name", "namespace", "uid"] {

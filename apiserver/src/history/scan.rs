@@ -5,6 +5,7 @@
 
 use super::access::{Access, namespace_of, time_of};
 use super::writes;
+use rkube_api::object::references::named_in;
 use rkube_report::history::{Change, History, Origin, Query, Write, fold};
 use rkube_store::{self as store, JournalError, JournalReader, Key, Scope, Selector};
 use serde_json::Value;
@@ -135,10 +136,8 @@ impl Scan<'_> {
 
     fn follow_references(&mut self, version: &Value) -> Result<()> {
         let namespace = self.object.map_or("", |key| &key.namespace);
-        let mut references = Vec::new();
-        writes::references(&version["spec"], &mut references);
-        for (resource, name) in references {
-            let key = Key::new(resource, namespace, name);
+        for (target, name) in named_in(&version["spec"]) {
+            let key = Key::new(target.resource(), namespace, name);
             if !self.followed_objects.contains(&key) && self.has_capacity() {
                 self.add_source(&Selector::Scope(Scope::object(&key)), None)?;
                 self.followed_objects.insert(key);

@@ -1,6 +1,7 @@
 //! Converts the journal's changes to those of the API: who is behind a write, and which fields it changed.
 
 use super::access::time_of;
+use rkube_api::object::is_terminating;
 use rkube_report::diff::{Diff, HIDDEN};
 use rkube_report::history::{Author, Change, ObjectRef, Operation, Origin};
 use rkube_store::{self as store, JournalError, JournalReader, Object, Versions};
@@ -72,7 +73,6 @@ pub fn add_fields(
     let versions = journal.versions(stored)?;
     let (before, mut after) =
         (decode(versions.before.as_deref())?, decode(versions.after.as_deref())?);
-    let is_terminating = |object: &Value| object["metadata"]["deletionTimestamp"].is_string();
     if change.operation != Operation::Update {
         return Ok([before, after]);
     }
@@ -99,33 +99,9 @@ fn mark_changed_values(after: &mut Value, versions: &Versions) {
     }
 }
 
-/// Adds the resource and name of each ConfigMap and Secret that a pod spec or a template in `spec` refers to.
-pub fn references<'a>(spec: &'a Value, found: &mut Vec<(&'static str, &'a str)>) {
-    for item in spec.as_array().into_iter().flatten() {
-        references(item, found);
-    }
-    for (key, inner) in spec.as_object().into_iter().flatten() {
-        let name = |value: &'a Value| value["name"].as_str().or(value["secretName"].as_str());
-        match key.as_str() {
-            "configMap" | "configMapRef" | "configMapKeyRef" => {
-                found.extend(name(inner).map(|name| ("configmaps", name)));
-            }
-            "secret" | "secretRef" | "secretKeyRef" => {
-                found.extend(name(inner).map(|name| ("secrets", name)));
-            }
-            "imagePullSecrets" | "tls" => {
-                let names = inner.as_array().into_iter().flatten().filter_map(name);
-                found.extend(names.map(|name| ("secrets", name)));
-            }
-            _ => references(inner, found),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn only_components_and_status_writes_count_as_controllers() {
@@ -142,20 +118,5 @@ mod tests {
         assert_eq!(of("system:kube-controller-manager", "eve", ""), Origin::User);
         assert_eq!(of("system:serviceaccount:db:operator", "", ""), Origin::User);
         assert_eq!(of("system:serviceaccount:db:operator", "", "status"), Origin::Controller);
-    }
-
-    #[test]
-    fn references_are_found_at_any_depth() {
-        let spec = json!({"template": {"spec": {
-            "containers": [{"name": "x", "env": [{"valueFrom": {"secretKeyRef": {"name": "a"}}}]}],
-            "imagePullSecrets": [{"name": "b"}],
-            "volumes": [{"configMap": {"name": "c"}}, {"secret": {"secretName": "d"}}],
-        }}});
-        let mut found = Vec::new();
-        references(&spec, &mut found);
-        assert_eq!(
-            found,
-            [("secrets", "a"), ("secrets", "b"), ("configmaps", "c"), ("secrets", "d")]
-        );
     }
 }

@@ -13,6 +13,7 @@ use crate::{object, rest};
 use futures::future::try_join_all;
 use rkube_api::ApiError;
 use rkube_api::meta::metadata_str;
+use rkube_api::object::{list, text};
 use rkube_api::registry::rbac::RBAC;
 use serde_json::Value;
 use std::sync::Arc;
@@ -36,14 +37,14 @@ fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
         Some(_) => {}
         None => {
             let held = Rule::parse_all(had);
-            for rule in wanted["rules"].as_array().into_iter().flatten() {
+            for rule in list(&wanted["rules"]) {
                 if !missing(&held, &[Rule::parse(rule)]).is_empty() {
                     push(&mut new, "rules", rule.clone());
                 }
             }
         }
     }
-    for subject in wanted["subjects"].as_array().into_iter().flatten() {
+    for subject in list(&wanted["subjects"]) {
         if !had["subjects"].as_array().is_some_and(|all| all.contains(subject)) {
             push(&mut new, "subjects", subject.clone());
         }
@@ -60,7 +61,7 @@ pub async fn establish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
 }
 
 async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
-    let plural = format!("{}s", wanted["kind"].as_str().unwrap_or("").to_lowercase());
+    let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
     let resource = (RBAC, "v1", plural.as_str());
     let (namespace, name) = (metadata_str(wanted, "namespace"), metadata_str(wanted, "name"));
     let kind = api.kind((RBAC, "v1", &plural))?;

@@ -10,6 +10,7 @@ use crate::config::ApiServerConfig;
 use crate::fairness::heartbeats::{LEASE_NAMESPACE, LEASES, renewed_at};
 use crate::pki::server_sans;
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::list;
 use rkube_api::{ApiError, FieldError, Reason};
 use rkube_store::{Key, Member, Scope, View};
 use serde_json::Value;
@@ -117,7 +118,7 @@ pub fn check_addresses(claim: Claim<'_>, view: &View) -> Result<(), ApiError> {
     let name = claim.name;
     for object in view.range(&Scope::all("nodes"), None).filter(|o| &*o.key.name != name) {
         let node: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
-        let listed = node["status"]["addresses"].as_array().into_iter().flatten();
+        let listed = list(&node["status"]["addresses"]).iter();
         let listed: Vec<IpAddr> =
             listed.filter_map(|a| a["address"].as_str()?.parse().ok()).collect();
         if let Some(ip) = claim.addresses.iter().find(|ip| listed.contains(ip)) {

@@ -11,6 +11,7 @@ use crate::object::key_of;
 use crate::rest::patch::body_encoding;
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use rkube_api::object::text;
 use rkube_api::registry::Target;
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
 use rkube_api::{ApiError, FieldError, GroupVersionKind};
@@ -72,8 +73,8 @@ pub async fn admit(
 
 fn target(binding: &Value, name: &str) -> Result<String, ApiError> {
     let target = &binding["target"];
-    let kind = target["kind"].as_str().unwrap_or("");
-    let node = target["name"].as_str().unwrap_or("");
+    let kind = text(&target["kind"]);
+    let node = text(&target["name"]);
     let mut errors = Vec::new();
     if !matches!(kind, "" | "Node") {
         errors.push(FieldError::NotSupported {
@@ -115,7 +116,7 @@ async fn bind(
                 "pod {name} is being deleted, cannot be assigned to a host"
             )));
         }
-        let bound = old["spec"]["nodeName"].as_str().unwrap_or("");
+        let bound = text(&old["spec"]["nodeName"]);
         if !bound.is_empty() {
             return Err(conflict(format!("pod {name} is already assigned to node {bound:?}")));
         }
@@ -129,7 +130,7 @@ async fn bind(
             let key = key_of(kind, &cx.info.namespace, name);
             return Err(precondition_failed(kind, &key, "ResourceVersion", expected, found));
         }
-        let uid = binding["metadata"]["uid"].as_str().unwrap_or("");
+        let uid = text(&binding["metadata"]["uid"]);
         let mut new = old.clone();
         if !uid.is_empty() {
             metadata::of(&mut new).insert("uid".into(), uid.into());

@@ -5,6 +5,7 @@ use crate::admission::{Attributes, Operation};
 use crate::context::Cx;
 use crate::core::Core;
 use crate::http::query::percent_decode;
+use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, GroupVersionKind};
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 /// Runs admission before a stream starts.
 pub async fn admit(api: &Arc<Core>, cx: &Cx, kind: &Kind) -> Result<(), ApiError> {
     let Some(options) = options(cx)? else { return Ok(()) };
-    let named = options["kind"].as_str().unwrap_or("").to_owned();
+    let named = text(&options["kind"]).to_owned();
     let operation = (Operation::Connect, cx.info.subresource.as_str());
     let mut admitted = Attributes::of(cx, kind, None, operation, options, false)
         .with_object_kind(GroupVersionKind::new("v1", &named), None);

@@ -301,7 +301,7 @@ fn grace_seconds(kind: &Kind, value: &Value, deletion: &Deletion) -> i64 {
     }
     let spec = &value["spec"];
     let bound = spec["nodeName"].as_str().is_some_and(|n| !n.is_empty());
-    let finished = matches!(value["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let finished = rkube_api::object::is_finished(value);
     if !bound || finished {
         return 0;
     }

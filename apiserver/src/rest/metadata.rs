@@ -4,6 +4,7 @@ use crate::ids;
 use jiff::Timestamp;
 use rkube_api::ApiError;
 use rkube_api::meta;
+use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use serde_json::{Map, Value};
 
@@ -90,7 +91,7 @@ pub fn dedup_owner_references(value: &mut Value) -> Option<String> {
     let mut duplicates: Vec<String> = Vec::new();
     for owner in std::mem::take(owners) {
         if seen.contains(&owner) {
-            duplicates.push(owner["uid"].as_str().unwrap_or("").to_owned());
+            duplicates.push(text(&owner["uid"]).to_owned());
         } else {
             seen.push(owner);
         }

@@ -5,6 +5,7 @@ use crate::usage::{Amount, NodeUsage};
 use futures::StreamExt;
 use jiff::Timestamp;
 use rkube_api::ApiError;
+use rkube_api::object::list;
 use rkube_api::quantity::canonical;
 use rkube_api::registry::usage::GROUP;
 use rkube_store::{Key, Object, Scope};
@@ -90,7 +91,7 @@ fn node_of(pod: &Object) -> Option<&str> {
 /// them.
 fn is_reachable(node: &Object) -> bool {
     let node: Value = serde_json::from_slice(&node.json()).unwrap_or_default();
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = list(&node["status"]["conditions"]).iter();
     !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
 }
 

@@ -16,6 +16,7 @@ use crate::rest::scale_object;
 use crate::storage::Proposed;
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use rkube_api::object::text;
 use rkube_api::patch::{Writer, ignore_new_times, managed, track_update};
 use rkube_api::registry::{Kind, Target, bump_generation};
 use rkube_api::{ApiError, FieldError, GroupVersionKind, Reason, schema};
@@ -346,11 +347,11 @@ async fn try_modify(
 /// Checks the new value's UID and resource version against the current object. A patch that specifies no resource
 /// version inherits the current one.
 fn check_lock(kind: &Kind, key: &Key, current: &Object, new: &Value) -> Result<(), ApiError> {
-    let uid = new["metadata"]["uid"].as_str().unwrap_or("");
+    let uid = text(&new["metadata"]["uid"]);
     if !uid.is_empty() && uid != &*current.header.uid {
         return Err(precondition_failed(kind, key, "UID", uid, &current.header.uid));
     }
-    let expected = new["metadata"]["resourceVersion"].as_str().unwrap_or("");
+    let expected = text(&new["metadata"]["resourceVersion"]);
     match expected.parse::<u64>() {
         _ if expected.is_empty() => Ok(()),
         Ok(0) => Ok(()),

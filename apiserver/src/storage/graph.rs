@@ -3,7 +3,8 @@
 
 use rkube_api::gateway::{Gateway, Kind, Object, gateways};
 use rkube_api::ingress::{Annotations, CONTROLLER, EXCLUDED, IMPLICIT_CLASSES, OLD_CLASS};
-use rkube_api::meta::metadata_str;
+use rkube_api::object::references::named_in;
+use rkube_api::object::{claims_of, list, namespace};
 use rkube_store::{Key, Scope, View};
 use serde_json::Value;
 
@@ -36,22 +37,21 @@ impl Graph {
         node: &str,
         namespace: &str,
         text: &str,
-        is_wanted: impl Fn(&str, &Value) -> bool,
+        is_wanted: impl Fn(&Value) -> bool,
     ) -> bool {
         let term = format!("node={node}");
         let mut near = self.0.indexed("pods", &term).filter(|pod| &*pod.key.namespace == namespace);
         near.any(|pod| {
             let json = pod.json();
             contains(&json, text.as_bytes())
-                && serde_json::from_slice::<Value>(&json)
-                    .is_ok_and(|object| is_wanted(&pod.key.name, &object))
+                && serde_json::from_slice::<Value>(&json).is_ok_and(|object| is_wanted(&object))
         })
     }
 
     /// Whether a pod of the node mounts the claim.
     fn mounts(&self, node: &str, namespace: &str, claim: &str) -> bool {
-        self.any_pod(node, namespace, "\"volumes\"", |name, pod| {
-            claims_of(name, &pod["spec"]).iter().any(|mounted| mounted == claim)
+        self.any_pod(node, namespace, "\"volumes\"", |pod| {
+            claims_of(pod).iter().any(|mounted| mounted == claim)
         })
     }
 
@@ -118,17 +118,16 @@ impl Graph {
 
     /// The PersistentVolumes that a pod's claims are bound to.
     fn volumes_of(&self, pod: &Value) -> Vec<Value> {
-        let text = |key: &str| metadata_str(pod, key);
         let volume = |claim: String| {
-            let claim = self.get("persistentvolumeclaims", text("namespace"), &claim)?;
+            let claim = self.get("persistentvolumeclaims", namespace(pod), &claim)?;
             self.get("persistentvolumes", "", claim["spec"]["volumeName"].as_str()?)
         };
-        claims_of(text("name"), &pod["spec"]).into_iter().filter_map(volume).collect()
+        claims_of(pod).into_iter().filter_map(volume).collect()
     }
 
     /// The token audiences that the CSI drivers of a pod's volumes request. An empty string means the API server.
     pub fn audiences_of_drivers(&self, pod: &Value) -> Vec<String> {
-        let inline = pod["spec"]["volumes"].as_array().into_iter().flatten();
+        let inline = list(&pod["spec"]["volumes"]).iter();
         let inline = inline.map(|volume| volume["csi"]["driver"].clone());
         let bound = self.volumes_of(pod).into_iter().map(|v| v["spec"]["csi"]["driver"].clone());
         let drivers = inline
@@ -153,7 +152,7 @@ impl NodeGraph for Graph {
         match resource {
             "persistentvolumes" => self.mounts_volume(node, name),
             "persistentvolumeclaims" => self.mounts(node, namespace, name),
-            "resourceclaims" => self.any_pod(node, namespace, "\"resourceClaims\"", |_, pod| {
+            "resourceclaims" => self.any_pod(node, namespace, "\"resourceClaims\"", |pod| {
                 has_resource_claim(pod, name)
             }),
             "volumeattachments" => {
@@ -162,24 +161,13 @@ impl NodeGraph for Graph {
             }
             _ => {
                 let quoted = format!("\"{name}\"");
-                self.any_pod(node, namespace, &quoted, |_, pod| {
-                    refers(&pod["spec"], resource, name)
-                }) || resource == "secrets"
-                    && (self.opens_volume(node, namespace, name)
-                        || self.is_certificate(node, namespace, name))
+                self.any_pod(node, namespace, &quoted, |pod| refers(&pod["spec"], resource, name))
+                    || resource == "secrets"
+                        && (self.opens_volume(node, namespace, name)
+                            || self.is_certificate(node, namespace, name))
             }
         }
     }
-}
-
-/// The names of the claims that a pod mounts. The claims of ephemeral volumes are named after the pod.
-fn claims_of(pod: &str, spec: &Value) -> Vec<String> {
-    let volumes = spec["volumes"].as_array().into_iter().flatten();
-    let claims = volumes.filter_map(|volume| match volume.get("ephemeral") {
-        None => volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned),
-        Some(_) => Some(format!("{pod}-{}", volume["name"].as_str()?)),
-    });
-    claims.collect()
 }
 
 /// Whether a pod names the ResourceClaim, or the claim was generated for it from a template.
@@ -190,7 +178,7 @@ fn has_resource_claim(pod: &Value, claim: &str) -> bool {
 
 /// Whether an Ingress needs the Secret for TLS or for access control.
 fn names_secret(ingress: &Value, secret: &str) -> bool {
-    ingress["spec"]["tls"].as_array().into_iter().flatten().any(|tls| tls["secretName"] == secret)
+    list(&ingress["spec"]["tls"]).iter().any(|tls| tls["secretName"] == secret)
         || Annotations::of_json(ingress)
             .is_some_and(|all| all.options.secrets().any(|name| name == secret))
 }
@@ -212,40 +200,9 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
 fn refers(spec: &Value, resource: &str, name: &str) -> bool {
     match resource {
         "serviceaccounts" => spec["serviceAccountName"] == name,
-        "secrets" => {
-            let pulls = spec["imagePullSecrets"].as_array();
-            pulls.into_iter().flatten().any(|s| s["name"] == name)
-                || any_reference(
-                    spec,
-                    &[
-                        ("secretRef", "name"),
-                        ("secretKeyRef", "name"),
-                        ("secret", "secretName"),
-                        ("secret", "name"),
-                        ("nodePublishSecretRef", "name"),
-                    ],
-                    name,
-                )
-        }
-        "configmaps" => any_reference(
-            spec,
-            &[("configMapRef", "name"), ("configMapKeyRef", "name"), ("configMap", "name")],
-            name,
-        ),
-        _ => false,
-    }
-}
-
-/// Whether `value` references `name` at any depth. Each entry of `keys` is the key of a reference and the field that
-/// holds its name.
-fn any_reference(value: &Value, keys: &[(&str, &str)], name: &str) -> bool {
-    match value {
-        Value::Object(map) => map.iter().any(|(key, inner)| {
-            keys.iter().any(|(k, field)| k == key && inner[*field] == name)
-                || any_reference(inner, keys, name)
-        }),
-        Value::Array(list) => list.iter().any(|inner| any_reference(inner, keys, name)),
-        _ => false,
+        _ => named_in(spec)
+            .into_iter()
+            .any(|(target, named)| target.resource() == resource && named == name),
     }
 }
 
@@ -278,13 +235,6 @@ mod tests {
         }
         assert!(!refers(&spec, "secrets", "decoy"));
         assert!(!refers(&spec, "configmaps", "key"));
-    }
-
-    #[test]
-    fn claims_include_ephemeral_volumes() {
-        let spec = json!({"volumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "data"}},
-            {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]});
-        assert_eq!(claims_of("p", &spec), ["data", "p-scratch"]);
     }
 
     #[test]

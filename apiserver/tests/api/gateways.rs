@@ -1,7 +1,8 @@
 //! The Gateway API: CRDs that are installed after startup, and the Secrets that nodes may read.
 
 use crate::common::{Client, Harness, node};
-use rkube_api::gateway::{GROUP, Kind, list};
+use rkube_api::gateway::{GROUP, Kind};
+use rkube_api::object::list;
 use rkube_testing::gateway as kinds;
 use serde_json::{Value, json};
 

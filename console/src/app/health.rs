@@ -3,8 +3,9 @@
 use super::{AppType, Pod};
 use crate::ui::{self, Tone};
 use maud::{Markup, Render};
+use rkube_api::object::{condition, is_terminating, list, number};
 use rkube_compose_planner::labels;
-use rkube_why::object::{condition, is_terminating, list, number, time};
+use rkube_why::object::time;
 use serde_json::Value;
 use std::borrow::Cow;
 

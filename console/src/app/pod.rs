@@ -4,11 +4,12 @@ use super::{AppType, Owner};
 use crate::ui::Tone;
 use crate::usage::Amount;
 use jiff::Timestamp;
-use rkube_compose_planner::labels;
-use rkube_why::object::{
-    claims_of, condition, controller, is_finished, is_ready, is_terminating, list, name, number,
-    text, time,
+use rkube_api::object::{
+    claims_of, condition, controller, is_finished, is_ready, is_sidecar, is_terminating, list,
+    name, number, text,
 };
+use rkube_compose_planner::labels;
+use rkube_why::object::time;
 use serde_json::Value;
 
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -134,7 +135,7 @@ impl Pod {
 
 /// The pod's own limit, or else the sum of its containers' limits if each has one.
 fn limits(spec: &Value) -> Amount {
-    let sidecars = list(&spec["initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
+    let sidecars = list(&spec["initContainers"]).iter().filter(|c| is_sidecar(c));
     let containers = list(&spec["containers"]).iter().chain(sidecars);
     let all = Vec::from_iter(containers.map(|c| Amount::of(&c["resources"]["limits"])));
     let (own, sum) = (Amount::of(&spec["resources"]["limits"]), all.iter().copied().sum());
@@ -184,7 +185,7 @@ impl Container {
             reason: text(&exit["reason"]).into(),
             time: time(&exit["finishedAt"]),
         });
-        let is_sidecar = role == Role::Init && spec["restartPolicy"] == "Always";
+        let is_sidecar = role == Role::Init && is_sidecar(spec);
         Container {
             name: text(&spec["name"]).into(),
             role: if is_sidecar { Role::Sidecar } else { role },

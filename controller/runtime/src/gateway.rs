@@ -8,8 +8,9 @@ use futures::future::select_all;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Client, ResourceExt};
-use rkube_api::gateway::{GROUP, Kind, Object, Objects, list};
+use rkube_api::gateway::{GROUP, Kind, Object, Objects};
 use rkube_api::meta::api_version;
+use rkube_api::object::list;
 use serde_json::Value;
 
 /// The API resource of a kind at a version.

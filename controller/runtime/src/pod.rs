@@ -32,8 +32,7 @@ impl Pod {
 
 /// Whether the pod's phase is `Succeeded` or `Failed`.
 pub fn is_terminal(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
+    rkube_api::object::typed::is_finished(pod.status.as_ref())
 }
 
 /// A pod's node name, and behind `Deref` the rest of its spec, whose `node_name` is unset.

@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     },
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use rkube_api::object::typed::is_controlled_by;
 
 /// Set by the scheduler: it keeps a claim until the controller has deallocated its devices.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -37,8 +38,7 @@ fn status_of<'a>(
 
 /// Whether the pod is the claim's controller, as it is for claims generated from its templates.
 pub fn is_controlled_by_pod(claim: &ResourceClaim, pod: &ObjectMeta) -> bool {
-    let mut owners = claim.metadata.owner_references.iter().flatten();
-    owners.any(|o| o.controller == Some(true) && pod.uid.as_ref() == Some(&o.uid))
+    pod.uid.as_ref().is_some_and(|uid| is_controlled_by(&claim.metadata, uid))
 }
 
 /// The claim's allocation result.

@@ -4,6 +4,7 @@ use super::metric::Sample;
 use crate::common::{after, name, phase, pod_condition};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
+use rkube_api::object::typed::is_sidecar;
 use rkube_api::quantity::Quantity;
 use rkube_runtime::{Pod, is_terminal};
 use std::{collections::BTreeMap, sync::Arc};
@@ -142,7 +143,7 @@ fn containers_request(pod: &Pod, container: Option<&str>, resource: &str) -> Res
 fn long_running(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.as_ref();
     let init = spec.and_then(|spec| spec.init_containers.as_ref()).into_iter().flatten();
-    let sidecars = init.filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let sidecars = init.filter(|c| is_sidecar(c));
     spec.into_iter().flat_map(|spec| &spec.containers).chain(sidecars)
 }
 

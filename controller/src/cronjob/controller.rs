@@ -3,7 +3,7 @@
 use super::plan::{Action, Reconciler, View};
 use crate::{
     claim::{self, ignore_not_found, is_outcome_unknown, stale_cache_error, this_object},
-    common::{controller_of, name, namespace, uid},
+    common::{name, namespace, uid},
     context::Context,
 };
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use kube::{
     api::{DeleteParams, ListParams},
 };
 use parking_lot::Mutex;
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, Client, ClientError, Controller, EventType, Index, ObjectKey, Recorder,
     Store, WorkQueue,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     claim::{self, ignore_not_found, owners_of, selector_of, taken_names},
-    common::{controlled_by, controller_of, name, namespace, phase, uid},
+    common::{controlled_by, name, namespace, phase, uid},
     context::Context,
     history::{self, DAEMON_SET},
     pods::PodControl,
@@ -21,6 +21,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use parking_lot::Mutex;
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Store, WorkQueue,
     event::reference,

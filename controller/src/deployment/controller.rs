@@ -6,12 +6,13 @@ use super::{
 };
 use crate::{
     claim::{self, ignore_not_found, owners_of, selector_of, taken_names, this_version},
-    common::{controlled_by, controller_of, is_terminal, name, uid},
+    common::{controlled_by, is_terminal, name, uid},
     context::Context,
 };
 use async_trait::async_trait;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use kube::api::{DeleteParams, Patch};
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Recorder, Store,
     WorkQueue,

@@ -4,8 +4,9 @@ use super::{
     plan::{Work, age_of, available_of, size_of},
     revision, status,
 };
-use crate::common::{controller_of, is_terminal};
+use crate::common::is_terminal;
 use k8s_openapi::api::apps::v1::ReplicaSet;
+use rkube_api::object::typed::controller_of;
 use std::sync::Arc;
 
 /// Waits until all old pods have terminated, then scales up the new ReplicaSet.

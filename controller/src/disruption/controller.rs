@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     claim::{if_same_version, ignore_not_found},
-    common::{controller_of, uid},
+    common::uid,
     context::Context,
 };
 use async_trait::async_trait;
@@ -23,6 +23,7 @@ use kube::{
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
 };
+use rkube_api::object::typed::controller_of;
 use rkube_api::{selector::LabelSelector, uri::escape};
 use rkube_runtime::{
     ActError, Cached, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,

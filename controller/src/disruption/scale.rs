@@ -1,9 +1,10 @@
 //! The desired replicas of the controllers of a budget's pods.
 
-use crate::common::{controller_of, name};
+use crate::common::name;
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::OwnerReference, apimachinery::pkg::util::intstr::IntOrString,
 };
+use rkube_api::object::typed::controller_of;
 use rkube_api::percent;
 use rkube_runtime::Pod;
 use std::{collections::BTreeMap, sync::Arc};

@@ -8,6 +8,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use rkube_api::object::typed::is_sidecar;
 use rkube_runtime::Pod;
 use std::net::IpAddr;
 
@@ -89,7 +90,7 @@ fn number(pod: &Pod, port: &ServicePort) -> Option<i32> {
     };
     let spec = pod.spec.as_ref()?;
     let sidecars = spec.init_containers.iter().flatten();
-    let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let sidecars = sidecars.filter(|c| is_sidecar(c));
     let mut ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
     let named = ports.find(|p| {
         p.name.as_deref() == Some(name) && protocol(&p.protocol) == protocol(&port.protocol)

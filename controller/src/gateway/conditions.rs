@@ -2,7 +2,8 @@
 
 use crate::common::seconds;
 use jiff::Timestamp;
-use rkube_api::gateway::{ConditionError, Object, list};
+use rkube_api::gateway::{ConditionError, Object};
+use rkube_api::object::list;
 use serde_json::{Value, json};
 
 pub(super) struct Conditions {

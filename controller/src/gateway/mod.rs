@@ -9,7 +9,8 @@ pub(crate) use controller::start;
 pub use status::View;
 
 use jiff::Timestamp;
-use rkube_api::gateway::{CLASS, Kind, Object, classes, gateways, list, routes};
+use rkube_api::gateway::{CLASS, Kind, Object, classes, gateways, routes};
+use rkube_api::object::list;
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::Value;
 use std::sync::Arc;

@@ -5,8 +5,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use rkube_api::gateway::{
     CONTROLLER, ConditionError, GROUP, Gateway, Listener, Name, Object, Objects, Parent, Protocol,
-    Route, Rule, hostname, list,
+    Route, Rule, hostname,
 };
+use rkube_api::object::list;
 use rkube_api::tls_secret;
 use rkube_runtime::Store;
 use serde_json::{Value, json};

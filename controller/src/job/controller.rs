@@ -10,7 +10,7 @@ use crate::{
     claim::{
         self, ignore_not_found, is_outcome_unknown, owners_of, stale_cache_error, taken_names,
     },
-    common::{controlled_by, controller_of, is_active, uid},
+    common::{controlled_by, is_active, uid},
     context::Context,
     pods::{PodControl, in_batches},
 };
@@ -22,6 +22,7 @@ use k8s_openapi::api::{
 };
 use kube::api::{ListParams, ObjectList, Patch};
 use parking_lot::Mutex;
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Cached, Change, ClientError, Controller, EventType, Index, ObjectKey, Pod, Store,
     WorkQueue, event::reference,

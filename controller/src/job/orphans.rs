@@ -8,12 +8,13 @@ use super::{
 };
 use crate::{
     claim::{self, ignore_not_found, stale_cache_error},
-    common::{controller_of, namespace, uid},
+    common::{namespace, uid},
     context::Context,
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, Client, Controller, Index, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };

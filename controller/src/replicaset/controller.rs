@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     claim::{self, ignore_not_found, owners_of, selector_of, taken_names},
-    common::{controlled_by, controller_of, is_active, uid},
+    common::{controlled_by, is_active, uid},
     context::Context,
     pods::PodControl,
 };
@@ -16,6 +16,7 @@ use k8s_openapi::api::{
     apps::v1::ReplicaSet,
     core::v1::{ObjectReference, ReplicationController},
 };
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, Index, ObjectKey, Pod, Store, WorkQueue,
     event::reference,

@@ -4,8 +4,8 @@ use super::{owner::Owner, rank::victims};
 use crate::{
     claim::claim,
     common::{
-        available_at, controlled_by, controller_of, fnv32, generated_name, is_active, is_ready,
-        is_terminating, name, seconds, suffix_of, typed_diff, uid,
+        available_at, controlled_by, fnv32, generated_name, is_active, is_ready, is_terminating,
+        name, seconds, suffix_of, typed_diff, uid,
     },
     pods::burst,
 };
@@ -17,6 +17,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use rkube_api::object::typed::controller_of;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;

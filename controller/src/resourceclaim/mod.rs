@@ -1,15 +1,14 @@
 //! The ResourceClaim controller: creates pods' claims from templates ([`pods`]), and deallocates the claims of finished
 //! pods ([`release`]).
 
+use rkube_api::object::typed::controller_of;
+
 mod pods;
 mod release;
 #[cfg(test)]
 mod tests;
 
-use crate::{
-    common::{controller_of, namespace},
-    context::Context,
-};
+use crate::{common::namespace, context::Context};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer};
 use rkube_runtime::{ObjectKey, Pod};
 

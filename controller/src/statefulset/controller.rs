@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     claim::{self, ignore_not_found, owners_of, selector_of, this_object},
-    common::{controlled_by, controller_of, name, namespace, uid},
+    common::{controlled_by, name, namespace, uid},
     context::Context,
     history::{self, STATEFUL_SET},
 };
@@ -17,6 +17,7 @@ use k8s_openapi::api::{
     core::v1::PersistentVolumeClaim,
 };
 use kube::api::DeleteParams;
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
     WorkQueue,

@@ -5,6 +5,7 @@ use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use crate::printers::{json, yaml};
+use rkube_api::object::text;
 use rkube_api::terminal::escape;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -166,14 +167,14 @@ pub async fn cluster_info(ctx: &Context) -> Result<()> {
     print("Kubernetes control plane", &http.server);
     let path = "/api/v1/namespaces/kube-system/services?labelSelector=kubernetes.io%2Fcluster-service%3Dtrue";
     let services = http.get(path).await.unwrap_or(Value::Null);
-    for service in crate::describe::list(&services["items"]) {
+    for service in rkube_api::object::list(&services["items"]) {
         let metadata = &service["metadata"];
         let name = metadata["labels"]["kubernetes.io/name"].as_str().or(metadata["name"].as_str());
         let port = service["spec"]["ports"][0]["name"].as_str().map(|p| format!(":{p}"));
         let url = format!(
             "{}/api/v1/namespaces/kube-system/services/{}{}/proxy",
             http.server,
-            metadata["name"].as_str().unwrap_or(""),
+            text(&metadata["name"]),
             port.unwrap_or_default()
         );
         print(name.unwrap_or(""), &url);

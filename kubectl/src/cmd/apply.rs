@@ -5,12 +5,13 @@ use super::{last_applied, migrate, prerequisites};
 use crate::client::{PatchType, query};
 use crate::cmd::annotation::{CONFLICT_RETRIES, LAST_APPLIED, modified, patch_for};
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
-use crate::cmd::error_places::with_places;
+use crate::cmd::error_positions::with_positions;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::printers::Format;
 use crate::resource::{self, Info};
+use rkube_api::object::text;
 use serde_json::{Value, json};
 
 /// Apply a configuration to a resource by file name or stdin.
@@ -142,7 +143,7 @@ pub async fn apply_all(ctx: &Context, args: &ApplyArgs, input: Input) -> Result<
     for info in &infos {
         match apply_object(ctx, args, info).await {
             Ok((object, outcome)) => {
-                let uid = object["metadata"]["uid"].as_str().unwrap_or("");
+                let uid = text(&object["metadata"]["uid"]);
                 applied.push((info.clone(), uid.to_owned()));
                 if args.change.dry_run == DryRun::None {
                     errors.extend(
@@ -155,7 +156,7 @@ pub async fn apply_all(ctx: &Context, args: &ApplyArgs, input: Input) -> Result<
                 }
             }
             Err(e @ Error::Unreachable(_)) => return Err(e),
-            Err(e) => errors.push(with_places(e, info)),
+            Err(e) => errors.push(with_positions(e, info)),
         }
     }
     if !items.is_empty() {

@@ -1,10 +1,10 @@
 //! The commands `auth can-i` and `auth whoami`.
 
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use crate::printers::{Format, OutputFlags};
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 
 /// Inspect authorization.

@@ -1,11 +1,11 @@
 //! The commands `certificate approve` and `certificate deny`.
 
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::printers::{Format, OutputFlags};
 use crate::resource::{self, Info, ObjectQuery};
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 
 /// Modify certificate resources.

@@ -2,9 +2,9 @@
 
 use crate::client::{JSON, escape};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::printers::{Format, OutputFlags};
+use rkube_api::object::{list, text};
 use serde_json::Value;
 use std::path::Path;
 

@@ -3,11 +3,11 @@
 use crate::client::PatchType;
 use crate::cmd::values::key_value;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::manifest::{FileFlags, Manifest};
 use crate::resource::{self, Info, ObjectQuery};
 use crate::stream::Streams;
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;

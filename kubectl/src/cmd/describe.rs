@@ -181,7 +181,7 @@ async fn other_kinds(
             let all = pods_in(ctx, info).await;
             let uid = &object["metadata"]["uid"];
             let ours = |p: &Value| {
-                crate::describe::list(&p["metadata"]["ownerReferences"])
+                rkube_api::object::list(&p["metadata"]["ownerReferences"])
                     .iter()
                     .any(|r| r["uid"] == *uid)
             };
@@ -284,10 +284,7 @@ pub async fn owned(ctx: &Context, info: &Info, base: &str, plural: &str) -> Resu
     );
     let uid = &info.object["metadata"]["uid"];
     let mut all = items(ctx, &path).await?;
-    all.retain(|o| {
-        let owners = crate::describe::list(&o["metadata"]["ownerReferences"]);
-        owners.iter().any(|r| r["uid"] == *uid && r["controller"] == true)
-    });
+    all.retain(|o| rkube_api::object::controller(o).is_some_and(|owner| owner["uid"] == *uid));
     Ok(all)
 }
 

@@ -5,7 +5,7 @@ use super::prune::candidates;
 use crate::client::{PatchType, query};
 use crate::cmd::annotation::{CONFLICT_RETRIES, patch_for, unannotated};
 use crate::cmd::change::ValidateFlag;
-use crate::cmd::error_places::with_places;
+use crate::cmd::error_positions::with_positions;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
@@ -200,7 +200,7 @@ async fn versions(ctx: &Context, args: &DiffArgs, info: &Info, mode: Mode) -> Re
             Ok(then) => return Ok((live, then)),
             // The object changed after it was read. Retry, or the diff would include that change.
             Err(e) if e.is_conflict() && !args.server_side && left > 0 => left -= 1,
-            Err(e) => return Err(with_places(e, info)),
+            Err(e) => return Err(with_positions(e, info)),
         }
     }
 }

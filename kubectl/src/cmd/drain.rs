@@ -3,11 +3,11 @@
 use crate::client::PatchType;
 use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info, ObjectQuery, SelectFlags};
 use crate::simulation::Simulation;
 use jiff::Timestamp;
+use rkube_api::object::{controller, is_finished, list, text};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -123,9 +123,8 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
     let (mut daemons, mut bare, mut local) = (Vec::new(), Vec::new(), Vec::new());
     for pod in pods {
         let o = &pod.object;
-        let ended = matches!(text(&o["status"]["phase"]), "Succeeded" | "Failed");
-        let owner =
-            list(&o["metadata"]["ownerReferences"]).iter().find(|r| r["controller"] == true);
+        let ended = is_finished(o);
+        let owner = controller(o);
         let name = format!("{}/{}", pod.namespace.as_deref().unwrap_or(""), pod.name);
         if o["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string()
             || is_skipped(args, o, now)

@@ -5,7 +5,7 @@ use crate::manifest::Manifest;
 use crate::resource::Info;
 
 /// Adds the manifest position of each rejected field to an error.
-pub fn with_places(e: Error, info: &Info) -> Error {
+pub fn with_positions(e: Error, info: &Info) -> Error {
     let (Some(manifest), Some(status)) = (&info.manifest, e.status()) else { return e };
     let line = |(field, text): (String, String)| {
         // The first line is enough, since the error itself has the full message.

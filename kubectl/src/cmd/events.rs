@@ -2,12 +2,13 @@
 
 use crate::client::JSON;
 use crate::context::Context;
-use crate::describe::{Page, last_seen, text};
+use crate::describe::{Page, last_seen};
 use crate::error::{Error, Result};
 use crate::printers::output::list_of;
 use crate::printers::tabwriter::{TABLE, align_remembering};
 use crate::printers::{Format, OutputFlags};
 use futures::StreamExt;
+use rkube_api::object::text;
 use serde_json::Value;
 
 /// List events.

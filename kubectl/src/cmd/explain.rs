@@ -1,8 +1,8 @@
 //! `explain`: documents a field from the server's OpenAPI schema.
 
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
+use rkube_api::object::{list, text};
 use serde_json::Value;
 
 /// The line width of descriptions.

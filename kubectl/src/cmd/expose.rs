@@ -4,10 +4,11 @@ use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::cmd::create::make::without_default_namespace;
 use crate::context::Context;
-use crate::describe::{list, plain};
+use crate::describe::plain;
 use crate::error::{Error, Result};
 use crate::manifest::{FileFlags, Manifest};
 use crate::resource::{self, Info, ObjectQuery};
+use rkube_api::object::list;
 use serde_json::{Value, json};
 
 /// Expose a resource as a new service.

@@ -22,7 +22,7 @@ pub mod describe;
 pub mod diff;
 pub mod drain;
 pub mod edit;
-pub mod error_places;
+pub mod error_positions;
 pub mod events;
 pub mod exec;
 pub mod explain;

@@ -1,7 +1,6 @@
 //! `port-forward`: forwards local ports to a pod.
 
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::pods;
 use crate::resource::{self, Info};
@@ -10,6 +9,7 @@ use futures::FutureExt;
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use rkube_api::object::{list, text};
 use rkube_client::chain;
 use serde_json::Value;
 use std::net::SocketAddr;

@@ -2,10 +2,10 @@
 
 use crate::client::JSON;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::Info;
 use futures::StreamExt;
+use rkube_api::object::{list, text};
 use serde_json::Value;
 use std::time::Duration;
 

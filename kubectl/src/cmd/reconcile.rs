@@ -2,10 +2,10 @@
 
 use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::context::Context;
-use crate::describe::list;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
 use crate::resource::{self, Info};
+use rkube_api::object::list;
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]

@@ -3,7 +3,7 @@
 use crate::client::query;
 use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
-use crate::cmd::error_places::with_places;
+use crate::cmd::error_positions::with_positions;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::FileFlags;
@@ -58,7 +58,7 @@ pub async fn run(ctx: &Context, args: &ReplaceArgs) -> Result<()> {
         match replace_object(ctx, args, &info).await {
             Ok(()) => {}
             Err(e @ Error::Unreachable(_)) => return Err(e),
-            Err(e) => errors.push(with_places(e.in_source("replacing", info.source()), &info)),
+            Err(e) => errors.push(with_positions(e.in_source("replacing", info.source()), &info)),
         }
     }
     Error::collect(errors)

@@ -9,6 +9,7 @@ use crate::error::{Error, Result};
 use crate::resource::{self, Info};
 use crate::stream::Streams;
 use futures::StreamExt;
+use rkube_api::object::is_finished;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -331,7 +332,7 @@ async fn exit_code(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     if args.restart == "Always" {
         return Ok(());
     }
-    let ended = |o: &Value| matches!(o["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let ended = is_finished;
     let object = super::wait::until(
         ctx,
         info,

@@ -6,6 +6,7 @@ use crate::cmd::values::{entry, key_value};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::resource::{self, Info};
+use rkube_api::object::text;
 use serde_json::Value;
 
 /// Set specific features on objects.
@@ -162,7 +163,7 @@ fn chosen<'a>(spec: &'a mut Value, pattern: &str) -> Vec<&'a mut Value> {
     spec.iter_mut()
         .filter(|(key, _)| *key == "containers" || *key == "initContainers")
         .flat_map(|(_, list)| list.as_array_mut().into_iter().flatten())
-        .filter(|c| fits(c["name"].as_str().unwrap_or("")))
+        .filter(|c| fits(text(&c["name"])))
         .collect()
 }
 

@@ -2,10 +2,10 @@
 
 use crate::cmd::values::key_value;
 use crate::context::Context;
-use crate::describe::{list as items, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info};
 use base64::Engine;
+use rkube_api::object::{list as items, text};
 use serde_json::{Value, json};
 
 /// The sources of variables other than the command line.

@@ -4,9 +4,9 @@ use super::create::policy::selector_value;
 use super::create::rbac::{named_subjects, service_account_subject};
 use crate::cmd::set_common::{Common, objects, pod_spec, send};
 use crate::context::Context;
-use crate::describe::list;
 use crate::error::{Error, Result};
 use crate::resource::{self, Info};
+use rkube_api::object::list;
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

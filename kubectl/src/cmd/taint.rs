@@ -4,9 +4,9 @@ use crate::client::{PatchType, query};
 use crate::cmd::annotation::CONFLICT_RETRIES;
 use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 
 /// Update the taints on one or more nodes.

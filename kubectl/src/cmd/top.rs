@@ -2,11 +2,11 @@
 
 use crate::client::{escape, query};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::duration;
+use rkube_api::object::{list, text};
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! Describes HorizontalPodAutoscalers (autoscaling/v2).
 
-use super::{Page, date, list, number, plain, text};
+use super::{Page, date, plain};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 
 /// Describes an autoscaler with its last observed metrics.

@@ -1,6 +1,7 @@
 //! Describes Deployments and ReplicaSets.
 
-use super::{Page, controller, date, list, number, plain, pod, selector_text, text};
+use super::{Page, controller, date, plain, pod, selector_text};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 
 /// Describes a Deployment and the ReplicaSets that it owns.

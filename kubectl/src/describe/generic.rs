@@ -1,6 +1,7 @@
 //! Describes an object of any kind by listing its fields, with their names split into words.
 
-use super::{Page, plain, text};
+use super::{Page, plain};
+use rkube_api::object::text;
 use serde_json::Value;
 
 /// Describes an object whose kind has no dedicated describer.

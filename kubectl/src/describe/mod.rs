@@ -13,10 +13,9 @@ pub mod workload;
 use crate::printers::tabwriter::{DESCRIBE, align};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rkube_api::object::{list, text};
 use serde_json::Value;
 use std::fmt::Write;
-
-pub use rkube_why::object::{list, number, text};
 
 /// Annotations longer than this are truncated.
 const ANNOTATION_WIDTH: usize = 140;
@@ -236,8 +235,7 @@ pub fn sorted_pairs(map: &Value) -> Vec<(String, String)> {
 
 /// The object's controller, such as `Deployment/web`, if it has one.
 pub fn controller(object: &Value) -> Option<String> {
-    let owners = list(&object["metadata"]["ownerReferences"]);
-    let owner = owners.iter().find(|o| o["controller"] == true)?;
+    let owner = rkube_api::object::controller(object)?;
     Some(format!("{}/{}", text(&owner["kind"]), text(&owner["name"])))
 }
 

@@ -1,6 +1,7 @@
 //! Describes Nodes.
 
-use super::{Page, date, list, sorted_pairs, text};
+use super::{Page, date, sorted_pairs};
+use rkube_api::object::{is_finished, list, text};
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
@@ -136,10 +137,7 @@ fn percent(amount: Quantity, total: &Value) -> i64 {
 }
 
 fn pods(page: &mut Page, allocatable: &Value, pods: &[Value]) {
-    let live: Vec<&Value> = pods
-        .iter()
-        .filter(|p| !matches!(text(&p["status"]["phase"]), "Succeeded" | "Failed"))
-        .collect();
+    let live: Vec<&Value> = pods.iter().filter(|p| !is_finished(p)).collect();
     page.line(0, format!("Non-terminated Pods:\t({} in total)", live.len()));
     page.line(
         1,

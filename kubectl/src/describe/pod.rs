@@ -1,6 +1,7 @@
 //! Describes Pods and pod templates.
 
-use super::{Page, controller, date, list, number, or_none, plain, sorted_pairs, text};
+use super::{Page, controller, date, or_none, plain, sorted_pairs};
+use rkube_api::object::{is_final_phase, list, number, text};
 use rkube_api::quantity::Quantity;
 use serde_json::Value;
 
@@ -58,7 +59,7 @@ fn header(page: &mut Page, pod: &Value) {
     page.labels("Labels", &metadata["labels"]);
     page.annotations("Annotations", &metadata["annotations"]);
     let phase = text(&status["phase"]);
-    if metadata["deletionTimestamp"].is_string() && !matches!(phase, "Failed" | "Succeeded") {
+    if metadata["deletionTimestamp"].is_string() && !is_final_phase(phase) {
         let since = page.age(&metadata["deletionTimestamp"]);
         page.field(0, "Status", format!("Terminating (lasts {since})"));
         let grace = number(&metadata["deletionGracePeriodSeconds"]);

@@ -1,7 +1,7 @@
 //! Formats RBAC rules as kubectl's table: split into one resource or path each, merged where only their verbs differ,
 //! and sorted by Go's string form.
 
-use super::{list, text};
+use rkube_api::object::{list, text};
 use serde_json::Value;
 
 /// One resource or path, and its allowed verbs.

@@ -1,6 +1,7 @@
 //! Describes Services, ConfigMaps, Secrets, Namespaces and ServiceAccounts.
 
-use super::{Page, list, map_text, number, or_none, plain, sorted_pairs, text};
+use super::{Page, map_text, or_none, plain, sorted_pairs};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 
 /// Describes a Service and its endpoints.

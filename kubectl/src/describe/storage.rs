@@ -1,9 +1,8 @@
 //! Describes PersistentVolumes and their claims, storage, priority and ingress classes, ResourceQuotas, LimitRanges,
 //! roles, bindings, Ingresses and NetworkPolicies.
 
-use super::{
-    Page, date, list, map_text, number, or_none, plain, selector_text, sorted_pairs, text,
-};
+use super::{Page, date, map_text, or_none, plain, selector_text, sorted_pairs};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

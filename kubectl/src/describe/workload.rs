@@ -1,7 +1,8 @@
 //! Describes StatefulSets, DaemonSets, Jobs, CronJobs, ReplicationControllers and PodDisruptionBudgets.
 
 use super::deployment::conditions;
-use super::{Page, controller, date, list, number, or_none, plain, pod, selector_text, text};
+use super::{Page, controller, date, or_none, plain, pod, selector_text};
+use rkube_api::object::{list, number, text};
 use serde_json::Value;
 
 fn pods_status(page: &mut Page, pods: &[Value]) {

@@ -3,6 +3,7 @@
 use super::fields::{cluster_scoped, visit};
 use crate::kustomize::kustomization::Kustomization;
 use crate::kustomize::resource::{Res, Result};
+use rkube_api::object::text;
 use serde_json::{Map, Value};
 
 /// Kinds that get no name prefix or suffix.
@@ -181,7 +182,7 @@ fn annotate(res: &mut Res, pairs: &Map<String, Value>) {
 
 pub fn replicas(k: &Kustomization, all: &mut [Res]) -> Result<()> {
     for entry in k.list("replicas") {
-        let name = entry["name"].as_str().unwrap_or("");
+        let name = text(&entry["name"]);
         let mut found = false;
         for res in all.iter_mut().filter(|r| r.has_name(name)) {
             if matches!(

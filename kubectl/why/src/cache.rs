@@ -2,9 +2,9 @@
 
 use crate::collection::{Builder, Collection, DecodedBytes};
 use crate::kinds::{Kind, escape};
-use crate::object::{name, namespace, text};
 use crate::source::{ReadError, Source};
 use futures::StreamExt;
+use rkube_api::object::{name, namespace, text};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;

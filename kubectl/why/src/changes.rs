@@ -3,10 +3,11 @@
 use crate::cluster::Cluster;
 use crate::finding::{Change, Finding, Severity};
 use crate::kinds::{self, Kind};
-use crate::object::{ObjectRef, controller, number, text};
+use crate::object::ObjectRef;
 use crate::remedy::command;
 use crate::rules::helm;
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::{controller, number, text};
 use rkube_report::diff::FieldChange;
 use rkube_report::history::{self, History, Operation, Origin, Query};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 //! A pod takes 40 kB as a [`Value`]. Each item is therefore kept as compressed JSON, with the few fields by which rules
 //! look it up, and is decoded when a rule reads it. The engine releases decoded items between evaluations.
 
-use crate::object::{claims_of, controller, name, namespace, text};
+use rkube_api::object::{claims_of, controller, name, namespace, text};
 use rkube_api::selector::{LabelSelector, Operator};
 use serde_json::Value;
 use std::collections::HashMap;

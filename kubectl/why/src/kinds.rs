@@ -1,5 +1,7 @@
 //! The kinds that rules read, and their API paths.
 
+use rkube_api::object::references::Target;
+
 pub use rkube_api::uri::escape;
 
 /// A kind and the resource that serves it.
@@ -59,6 +61,16 @@ kinds! {
     ROLE_BINDING: "rbac.authorization.k8s.io/v1", "RoleBinding", "rolebindings", true;
     PRIORITY_CLASS: "scheduling.k8s.io/v1", "PriorityClass", "priorityclasses", false;
     STORAGE_CLASS: "storage.k8s.io/v1", "StorageClass", "storageclasses", false;
+}
+
+impl From<Target> for Kind {
+    fn from(target: Target) -> Self {
+        match target {
+            Target::ConfigMap => CONFIG_MAP,
+            Target::Secret => SECRET,
+            Target::Claim => CLAIM,
+        }
+    }
 }
 
 impl Kind {

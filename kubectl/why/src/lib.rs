@@ -19,7 +19,7 @@ pub mod remedy;
 pub mod render;
 pub mod report;
 pub mod rescue;
-pub mod rules;
+mod rules;
 pub mod source;
 
 pub use cluster::{Cluster, Options, Read};

@@ -2,6 +2,7 @@
 
 use crate::kinds::{Kind, group};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::{name, namespace, number, text};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt;
@@ -66,21 +67,6 @@ pub fn shown(object: &Value) -> String {
     ObjectRef::from(object).to_string()
 }
 
-/// A string, or `""`.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// An integer, or 0.
-pub fn number(value: &Value) -> i64 {
-    value.as_i64().unwrap_or_default()
-}
-
-/// The items of an array, or none.
-pub fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// A string without quotes, or any other value as JSON.
 pub fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), Into::into)
@@ -90,23 +76,6 @@ pub fn time(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
-pub fn name(object: &Value) -> &str {
-    text(&object["metadata"]["name"])
-}
-
-pub fn namespace(object: &Value) -> &str {
-    text(&object["metadata"]["namespace"])
-}
-
-pub fn is_terminating(object: &Value) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
-}
-
-/// The condition of a type, or null.
-pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
-    list(&object["status"]["conditions"]).iter().find(|c| c["type"] == kind).unwrap_or(&Value::Null)
-}
-
 /// Formats a condition: `Ready=False (Reason): message`.
 pub fn condition_text(condition: &Value) -> String {
     let [kind, status, reason, message] =
@@ -114,38 +83,6 @@ pub fn condition_text(condition: &Value) -> String {
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
     let colon = if message.is_empty() { "" } else { ": " };
     format!("{kind}={status}{reason}{colon}{message}")
-}
-
-/// The owner reference of an object's controller.
-pub fn controller(object: &Value) -> Option<&Value> {
-    list(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)
-}
-
-/// Whether a pod is ready and not terminating.
-pub fn is_ready(pod: &Value) -> bool {
-    !is_terminating(pod) && condition(pod, "Ready")["status"] == "True"
-}
-
-/// Whether a pod has succeeded or failed.
-pub fn is_finished(pod: &Value) -> bool {
-    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
-}
-
-/// The init containers and containers of a pod spec.
-pub fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
-    list(&spec["initContainers"]).iter().chain(list(&spec["containers"]))
-}
-
-/// The names of the claims that a pod uses.
-pub fn claims_of(pod: &Value) -> Vec<String> {
-    let claim = |volume: &Value| match text(&volume["persistentVolumeClaim"]["claimName"]) {
-        "" if volume["ephemeral"].is_object() => {
-            Some(format!("{}-{}", name(pod), text(&volume["name"])))
-        }
-        "" => None,
-        claim => Some(claim.to_owned()),
-    };
-    list(&pod["spec"]["volumes"]).iter().filter_map(claim).collect()
 }
 
 /// When an event last occurred.

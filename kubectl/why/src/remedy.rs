@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, Read};
 use crate::kinds::Kind;
-use crate::object::{ObjectRef, controller, list, name, namespace, text};
+use crate::object::ObjectRef;
+use rkube_api::object::{controller, list, name, namespace, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

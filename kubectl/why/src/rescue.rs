@@ -2,8 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::kinds;
-use crate::object::{ObjectRef, is_terminating, name, namespace, shown, text};
+use crate::object::{ObjectRef, shown};
 use crate::remedy::{Remedy, Workload, patch_command};
+use rkube_api::object::{is_terminating, name, namespace, text};
 use serde_json::{Value, json};
 
 /// The command that keeps a volume's data when its claim is deleted.

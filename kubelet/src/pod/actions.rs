@@ -1,10 +1,10 @@
 //! Executes a plan's actions. Each is a separate future that yields an [`Outcome`]; none touches the worker's state.
 
 use super::env::{Placement, environment};
-use super::inquiry::PollDelays;
 use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
+use super::runtime_queries::PollDelays;
 use super::sandbox::sandbox_config;
 use super::security::{Seccomp, join_pid_namespace};
 use super::start::{self, ConfigInputs, container_config, log_path};

@@ -1,6 +1,7 @@
 //! Looks up the containers in a pod spec and their roles.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
+use rkube_api::object::typed::is_sidecar;
 use std::borrow::Cow;
 
 /// The role of a container in the pod.
@@ -38,10 +39,7 @@ pub fn find_any<'a>(pod: &'a Pod, name: &str) -> Option<(Cow<'a, Container>, Rol
 
 /// The role of an init container.
 pub fn init_role(container: &Container) -> Role {
-    match container.restart_policy.as_deref() {
-        Some("Always") => Role::Sidecar,
-        _ => Role::Init,
-    }
+    if is_sidecar(container) { Role::Sidecar } else { Role::Init }
 }
 
 /// The ephemeral containers of a pod as specs, each with its `targetContainerName`.

@@ -1,8 +1,8 @@
 //! Container lifecycle: the postStart and preStop hooks, and the stop signal.
 
-use super::inquiry::PollDelays;
 use super::prober::Prober;
 use super::probes::{Check, Failure, http_check, run_check};
+use super::runtime_queries::PollDelays;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};

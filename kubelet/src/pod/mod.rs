@@ -29,11 +29,11 @@ pub mod worker;
 mod accounts;
 mod actions;
 mod env_file;
-mod inquiry;
 pub(crate) mod mounted;
 mod network;
 mod options;
 mod patch;
+mod runtime_queries;
 #[cfg(test)]
 mod simulation;
 mod users;

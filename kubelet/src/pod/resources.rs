@@ -3,6 +3,7 @@
 use super::containers::{Role, specs};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use rkube_api::object::peak;
 use rkube_api::quantity::Quantity;
 use rkube_cri::config::LinuxContainerResources;
 use std::collections::BTreeMap;
@@ -155,23 +156,19 @@ impl PodLimits {
     }
 }
 
-/// The sum over the pod's containers; init containers run alone, so the largest of them counts. `None` if a container
-/// has no value.
+/// The [`peak`] of a value over the pod's containers. `None` if a container has no value.
 pub fn total(pod: &Pod, get: fn(&Container) -> Option<i64>) -> Option<i64> {
-    let (mut together, mut alone) = (Some(0), Some(0));
-    for (container, role) in specs(pod) {
-        let value = get(container);
-        match role {
-            Role::Init => {
-                alone = alone
-                    .zip(value)
-                    .zip(together)
-                    .map(|((a, v), t): ((i64, i64), i64)| a.max(v + t));
-            }
-            _ => together = together.zip(value).map(|(t, v): (i64, i64)| t + v),
-        }
-    }
-    together.zip(alone).map(|(t, a)| t.max(a))
+    let values: Vec<_> =
+        specs(pod).map(|(c, role)| Some((get(c)?, role))).collect::<Option<_>>()?;
+    let main = values.iter().filter(|(_, role)| *role == Role::Main).map(|(value, _)| *value);
+    let init = values.iter().filter(|(_, role)| *role != Role::Main);
+    let init = init.map(|(value, role)| (*value, *role == Role::Sidecar));
+    Some(peak(
+        main,
+        init,
+        |sum, own| *sum = sum.saturating_add(*own),
+        |most, own| *most = (*most).max(*own),
+    ))
 }
 
 /// The pod overhead from its RuntimeClass.

@@ -129,8 +129,7 @@ pub fn is_terminal(state: &State) -> bool {
 
 /// Whether the pod's stored phase is Succeeded or Failed.
 pub fn already_terminal(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
+    rkube_api::object::typed::is_finished(pod.status.as_ref())
 }
 
 /// Whether a main container was created in the current sandbox, so that the init containers are done.

@@ -2,11 +2,10 @@
 
 use super::workloads::{Workload, active_pods, desired};
 use super::{Outcome, Writer};
-use crate::object::{
-    self, CLAIMS, REPLICA_SETS, condition, is_node_ready, items, text, version_in,
-};
+use crate::object::{self, CLAIMS, REPLICA_SETS, is_node_ready, version_in};
 use crate::{admission, pod, references};
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER};
+use rkube_api::object::{condition, list, text};
 use rkube_apiserver::plans::Object;
 use rkube_report::plan::{Blocked, Cause, NotSimulated, Topic};
 use serde_json::Value;
@@ -124,7 +123,7 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
 /// The first unbound claim of a pod that an external provisioner has to serve, with the name of that provisioner.
 fn external_claim(outcome: &Outcome, pod: &Value) -> Option<(String, String)> {
     let metadata = &pod["metadata"];
-    items(&pod["spec"]["volumes"]).iter().find_map(|volume| {
+    list(&pod["spec"]["volumes"]).iter().find_map(|volume| {
         let name = match volume["ephemeral"].is_object() {
             true => format!("{}-{}", text(&metadata["name"]), text(&volume["name"])),
             false => volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(),

@@ -4,7 +4,8 @@ use super::blocked::external_provisioner;
 use super::changes::Edit;
 use super::workloads::Workload;
 use super::{Outcome, Writer};
-use crate::object::{self, CLAIMS, JOBS, NODES, PODS, is_workload, items, reference, text};
+use crate::object::{self, CLAIMS, JOBS, NODES, PODS, is_workload, reference};
+use rkube_api::object::{list, text};
 use rkube_apiserver::plans::{Key, Object, Scope};
 use rkube_report::plan::{Action, NotSimulated, Topic};
 use serde_json::Value;
@@ -79,8 +80,7 @@ fn write_finalizers(outcome: &Outcome, writer: &mut Writer) {
     let keys = BTreeSet::from_iter(terminating.filter(|o| o.header.terminating).map(|o| &o.key));
     for kept in keys.into_iter().filter_map(|key| outcome.end.get(key)) {
         let json = object::json(&kept);
-        if let Some(name) =
-            items(&json["metadata"]["finalizers"]).iter().map(text).find(is_external)
+        if let Some(name) = list(&json["metadata"]["finalizers"]).iter().map(text).find(is_external)
         {
             let message = format!("It remains until its controller removes the finalizer {name}.");
             add(writer, Topic::Operator, Some(&kept), message);
@@ -121,9 +121,9 @@ fn of_edit(outcome: &Outcome, edit: &Edit) -> Option<(Topic, String)> {
     let (old, new) =
         (edit.before.as_deref().map_or(Value::Null, object::json), object::json(&edit.object));
     let adds_eviction = || {
-        let mut taints = items(&new["spec"]["taints"]).iter();
+        let mut taints = list(&new["spec"]["taints"]).iter();
         taints.any(|taint| {
-            taint["effect"] == "NoExecute" && !items(&old["spec"]["taints"]).contains(taint)
+            taint["effect"] == "NoExecute" && !list(&old["spec"]["taints"]).contains(taint)
         })
     };
     Some(match &**resource {

@@ -4,7 +4,8 @@ use super::changes::Edit;
 use super::{Outcome, Writer};
 use crate::object::{self, CONFIG_MAPS, PODS, SECRETS, reference, version_in};
 use crate::pod::{is_active, is_running};
-use crate::references::{self, Reference};
+use crate::references;
+use rkube_api::object::references::{Reference, of_pod};
 use rkube_apiserver::plans::{Key, Object, Scope};
 use rkube_report::plan::{Action, NotRestarted};
 use serde_json::Value;
@@ -27,7 +28,7 @@ impl Source<'_> {
             false => reference
                 .keys
                 .iter()
-                .any(|key| references::value(old, key) != references::value(new, key)),
+                .any(|(key, _)| references::value(old, key) != references::value(new, key)),
         }
     }
 }
@@ -61,13 +62,14 @@ pub fn write(outcome: &Outcome, edits: &[Edit], writer: &mut Writer) {
             }
             let value = object::json(&pod);
             let mut used: BTreeMap<&Key, (&Source, bool)> = BTreeMap::new();
-            for reference in references::of(&value["spec"]) {
-                let source =
-                    sources.iter().find(|(id, _)| **id == (reference.resource, reference.name));
+            for reference in of_pod(&value["spec"]) {
+                let source = sources
+                    .iter()
+                    .find(|(id, _)| **id == (reference.target.resource(), reference.name));
                 if let Some((_, source)) = source.filter(|(_, source)| source.affects(&reference)) {
                     let is_final = source.new.is_null() || source.old["immutable"] == true;
                     used.entry(&source.object.key).or_insert((source, false)).1 |=
-                        reference.is_read_once || is_final;
+                        reference.is_read_once() || is_final;
                 }
             }
             for (key, (source, keeps_old_values)) in used {

@@ -2,7 +2,8 @@
 
 use super::changes::deleted;
 use super::{Outcome, Writer};
-use crate::object::{self, CLAIMS, VOLUMES, reference, text, version_in};
+use crate::object::{self, CLAIMS, VOLUMES, reference, version_in};
+use rkube_api::object::text;
 use rkube_apiserver::plans::{Key, View};
 use rkube_report::plan::DeletedVolume;
 use serde_json::Value;

@@ -3,11 +3,12 @@
 use super::changes::Edit;
 use super::{Outcome, Writer};
 use crate::object::{
-    self, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, condition, is_workload, owned,
-    reference, version_in,
+    self, DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, is_workload, owned, reference,
+    version_in,
 };
 use crate::pod::{self, is_active, is_pending, is_running, ready_since};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::condition;
 use rkube_apiserver::plans::{Change, Key, Object, View};
 use rkube_report::plan::{self, Preemption, Replicas, Unblocked};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

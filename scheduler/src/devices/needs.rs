@@ -8,6 +8,7 @@ use super::search::{MAX_PER_CLAIM, Offer, search};
 use super::{Devices, allocation};
 use crate::node::NodeState;
 use crate::pod::PodInfo;
+use rkube_api::object::typed::is_controlled_by;
 use rkube_cel::{Budget, EvalError, PER_CALL_LIMIT, RUNTIME_BUDGET};
 use rkube_runtime::ObjectKey;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -81,8 +82,7 @@ impl Needs {
 
     fn add(&mut self, pod: &PodInfo, key: &ObjectKey, is_own: bool) -> Result<(), String> {
         let claim = self.devices.claims.get(key).ok_or("not found")?;
-        let mut owners = claim.metadata.owner_references.iter().flatten();
-        if is_own && !owners.any(|owner| owner.controller == Some(true) && *owner.uid == *pod.uid) {
+        if is_own && !is_controlled_by(&claim.metadata, &pod.uid) {
             return Err("was not created for this pod".into());
         }
         admits(claim, &pod.uid)?;

@@ -1,9 +1,9 @@
 //! User actions on autoscalers.
 
 use super::{User, UserRequest};
-use crate::cast::SCALED;
 use crate::history::{Name, path_of};
 use crate::load;
+use crate::scenario::SCALED;
 use rand::Rng;
 use serde_json::{Value, json};
 

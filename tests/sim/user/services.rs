@@ -1,8 +1,8 @@
 //! User actions on Services: those with selectors, and one whose Endpoints the user writes.
 
 use super::{User, UserRequest};
-use crate::cast::{GUARDED, OUTSIDE};
 use crate::history::path_of;
+use crate::scenario::{GUARDED, OUTSIDE};
 use rand::Rng;
 use serde_json::{Value, json};
 

@@ -1,10 +1,10 @@
 //! User actions on workloads other than Deployments, and on disruption budgets.
 
 use super::{USER_FINALIZER, User, UserRequest};
-use crate::cast::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
 use crate::history::{Name, Objects, path_of};
 use crate::provisioner::CLASS;
 use crate::rest::is_terminating;
+use crate::scenario::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};

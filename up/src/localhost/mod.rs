@@ -231,7 +231,7 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
 }
 
 fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
-    let addresses = gateway::list(&gateway.object.status["addresses"]).iter();
+    let addresses = rkube_api::object::list(&gateway.object.status["addresses"]).iter();
     let nodes: Vec<IpAddr> = addresses.filter_map(|a| a["value"].as_str()?.parse().ok()).collect();
     let (namespace, name) = gateway.object.name();
     let target = |listener: &Listener| {

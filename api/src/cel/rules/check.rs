@@ -4,6 +4,7 @@ use super::EXTENSION;
 use super::rule::{compile, compile_message, env};
 use super::shape::{Shape, embedded, shape};
 use crate::error::FieldError;
+use crate::object::list;
 use rkube_cel::{ObjectTable, ObjectTypes};
 use serde_json::{Value as Json, json};
 use std::sync::Arc;
@@ -104,7 +105,7 @@ impl Check {
             let is_map = schema["x-kubernetes-list-type"] == "map";
             self.place(&if is_map { below } else { below.without_old(path) });
         }
-        for (i, below) in schema["allOf"].as_array().into_iter().flatten().enumerate() {
+        for (i, below) in list(&schema["allOf"]).iter().enumerate() {
             self.place(&place.below(below, shape.as_ref(), format!("{path}.allOf[{i}]")));
         }
     }

@@ -1,5 +1,6 @@
 //! Computes a pod's table row.
 
+use crate::object::{is_final_phase, is_sidecar};
 use crate::registry::access::{flag, get, int, items, len, name_cell, text};
 use crate::registry::age::{age_cell, since};
 use crate::registry::print::or_none;
@@ -58,7 +59,7 @@ fn summarize(pod: &Value, spec: &Value, status: &Value) -> Summary {
     let deleted = pod.get("metadata").is_some_and(|m| get(m, "deletionTimestamp").is_some());
     if deleted && text(status, "reason") == "NodeLost" {
         summary.reason = "Unknown".into();
-    } else if deleted && !matches!(text(status, "phase"), "Succeeded" | "Failed") {
+    } else if deleted && !is_final_phase(text(status, "phase")) {
         summary.reason = "Terminating".into();
     }
     summary
@@ -72,10 +73,6 @@ fn phase_or_reason(status: &Value) -> String {
         (_, "") => text(status, "phase").into(),
         (_, reason) => reason.into(),
     }
-}
-
-fn is_sidecar(container: &Value) -> bool {
-    text(container, "restartPolicy") == "Always"
 }
 
 fn state<'a>(container: &'a Value, name: &str) -> Option<&'a Value> {

@@ -4,6 +4,7 @@ use super::super::attributes::Attributes;
 use crate::ids;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rkube_api::object::list;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Reason};
 use serde_json::{Value, json};
@@ -102,7 +103,7 @@ pub fn parse_response(
         }
         check_patch(&patch, &text(&response["patchType"]), mutating)?;
     }
-    let warnings = response["warnings"].as_array().into_iter().flatten();
+    let warnings = list(&response["warnings"]).iter();
     let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
     Ok(AdmissionResponse {
         allowed: response["allowed"].as_bool().unwrap_or(false),

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
+use rkube_api::object::text;
 use rkube_transport::crypto::verify_es512;
 use serde_json::Value;
 
@@ -43,7 +44,7 @@ impl<'a> Jwt<'a> {
     /// The signature algorithm that the header specifies.
     pub fn algorithm(&self) -> Result<Algorithm, String> {
         require(self.head["crit"].is_null(), "critical headers are not supported")?;
-        Ok(match self.head["alg"].as_str().unwrap_or("") {
+        Ok(match text(&self.head["alg"]) {
             "RS256" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             "RS384" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
             "RS512" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512),

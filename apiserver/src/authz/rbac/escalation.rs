@@ -8,6 +8,7 @@ use crate::authz::Attributes;
 use crate::identity::{Identity, MASTERS};
 use rkube_api::ApiError;
 use rkube_api::meta::metadata_str;
+use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use rkube_api::registry::rbac::RBAC;
 use serde_json::Value;
@@ -83,7 +84,7 @@ impl Write<'_> {
             Some("Role") => "roles",
             _ => "clusterroles",
         };
-        if self.may("bind", resource, role["name"].as_str().unwrap_or("")) {
+        if self.may("bind", resource, text(&role["name"])) {
             return Ok(());
         }
         self.holds(&self.index.rules_of_role(self.namespace, role)?)

@@ -8,6 +8,7 @@ use crate::authz::Attributes;
 use crate::identity::Identity;
 use parking_lot::Mutex;
 use rkube_api::ApiError;
+use rkube_api::object::list;
 use rkube_api::registry::rbac::RBAC;
 use rkube_store::{Key, Mark, Object, Scope, View};
 use serde_json::Value;
@@ -225,7 +226,7 @@ fn binding(key: &Key, value: &Value) -> Binding {
         "" => format!("ClusterRoleBinding {:?}", &*key.name),
         namespace => format!("RoleBinding {:?}", format!("{}/{namespace}", key.name)),
     };
-    let subjects = value["subjects"].as_array().into_iter().flatten();
+    let subjects = list(&value["subjects"]).iter();
     Binding {
         description: format!("{name} of {} {:?}", role.kind, role.name),
         role,

@@ -11,6 +11,7 @@ use futures::future::select_all;
 use http::StatusCode;
 use jiff::Timestamp;
 use rkube_api::ApiError;
+use rkube_api::object::text;
 use rkube_store::{Event, Key, Scope, Watch};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -135,7 +136,7 @@ async fn probe(api: &Arc<Core>, remote: &Remote) -> Condition {
         return Condition::unavailable("ServicePortError", why);
     };
     if !external && dial::resolve(&view, namespace, service, *port).is_err() {
-        let name = entry["name"].as_str().unwrap_or("");
+        let name = text(&entry["name"]);
         let why = format!(
             "endpoints for service/{service} in {namespace:?} have no addresses with port name {name:?}"
         );

@@ -6,6 +6,7 @@
 use crate::http::request_info::RequestInfo;
 use crate::outbound::dial::{self, Endpoint};
 use crate::outbound::kubelets::Kubelet;
+use rkube_api::object::list;
 use rkube_api::{ApiError, Reason};
 use rkube_store::{Key, View};
 use serde_json::Value;
@@ -89,7 +90,7 @@ fn pod(view: &View, namespace: &str, target: Target<'_>) -> Result<Option<Locati
     let pod = read(view, "pods", namespace, target.name)?;
     let ip = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse().ok());
     let ip: IpAddr = ip.filter(is_proxyable).ok_or_else(not_allowed)?;
-    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let containers = list(&pod["spec"]["containers"]).iter();
     let mut declared = containers.filter_map(|c| c["ports"][0]["containerPort"].as_u64());
     let first = declared.next().and_then(|port| u16::try_from(port).ok());
     let port = if target.port.is_empty() { first.or(target.number()) } else { target.number() };
@@ -105,7 +106,7 @@ fn service(view: &View, namespace: &str, target: Target<'_>) -> Result<Location,
     let mut port_name = target.port.to_owned();
     let service = read(view, "services", namespace, target.name)?;
     if let Ok(number) = target.port.parse::<i64>() {
-        let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+        let ports = list(&service["spec"]["ports"]).iter();
         let port = ports.into_iter().find(|p| p["port"] == number).ok_or_else(|| {
             unavailable(format!("no service port {number} found for service {:?}", target.name))
         })?;
@@ -124,7 +125,7 @@ fn is_of_its_pod(view: &View, namespace: &str, endpoint: &Endpoint) -> bool {
     let Some((_, of, name)) = endpoint.pod() else { return false };
     let address = endpoint.address().ip();
     let Ok(pod) = read(view, "pods", of, name) else { return false };
-    let own = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    let own = list(&pod["status"]["podIPs"]).iter();
     let mut own = own.filter_map(|ip| ip["ip"].as_str()?.parse::<IpAddr>().ok());
     of == namespace && is_proxyable(&address) && own.any(|ip| ip == address)
 }

@@ -9,8 +9,8 @@
 
 mod check;
 mod clients;
+mod convergence;
 mod faults;
-mod finale;
 mod member;
 mod net;
 mod operator;

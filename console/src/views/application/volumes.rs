@@ -6,10 +6,10 @@ use crate::icons;
 use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::Tone;
+use rkube_api::object::references::of_pod;
+use rkube_api::object::{is_terminating, text};
 use rkube_why::ObjectRef;
 use rkube_why::kinds::{self, Kind};
-use rkube_why::object::{is_terminating, text};
-use rkube_why::rules::references::references;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,11 +24,12 @@ struct State {
 /// The objects that a workload's pod template refers to, each with whether all of its uses are optional.
 pub fn used_by(workload: &Workload) -> BTreeMap<ObjectRef, bool> {
     let mut used = BTreeMap::new();
-    for reference in references(&workload.template()["spec"]) {
+    for reference in of_pod(&workload.template()["spec"]) {
         // Admission mounts this ConfigMap in all pods.
         if reference.name != "kube-root-ca.crt" {
-            let object = ObjectRef::new(reference.kind, &workload.object.namespace, reference.name);
-            *used.entry(object).or_insert(true) &= reference.optional;
+            let object =
+                ObjectRef::new(reference.target.into(), &workload.object.namespace, reference.name);
+            *used.entry(object).or_insert(true) &= reference.is_optional;
         }
     }
     used

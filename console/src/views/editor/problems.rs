@@ -1,11 +1,11 @@
 //! Finds the lines of the editor's text that errors and warnings refer to. No I/O.
 
 use crate::ui::shortened;
+use rkube_api::object::text;
 use rkube_api::yaml::{self, Position, YamlError};
-use rkube_kubectl::cmd::error_places::field_errors;
+use rkube_kubectl::cmd::error_positions::field_errors;
 use rkube_kubectl::error::Error;
 use rkube_kubectl::manifest::Manifest;
-use rkube_why::object::text;
 
 /// The size limit of the text. The browser also sends the original object, and both must fit in one message.
 pub const MAX_TEXT_BYTES: usize = 1 << 20;

@@ -4,7 +4,8 @@ use crate::icons;
 use crate::route::Route;
 use crate::ui;
 use maud::{Markup, html};
-use rkube_why::object::{counted, text};
+use rkube_api::object::text;
+use rkube_why::object::counted;
 use serde_json::Value;
 
 pub const PAGE_KEYS: usize = 20;

@@ -1,5 +1,7 @@
 //! One object of any kind, live: a summary, its YAML and its description.
 
+use rkube_api::object::{number, text};
+
 mod data;
 mod describe;
 mod events;
@@ -22,7 +24,6 @@ use maud::{Markup, html};
 use rkube_kubectl::discovery::ApiResource;
 use rkube_kubectl::error::Error;
 use rkube_why::ObjectRef;
-use rkube_why::object::{number, text};
 use serde_json::Value;
 use std::time::Duration;
 

@@ -8,10 +8,11 @@ use crate::ui::{self, Tone};
 use crate::views::lists::{self, Table};
 use crate::{findings, icons, secret};
 use maud::{Markup, html};
+use rkube_api::object::{list, text};
 use rkube_kubectl::client::query;
 use rkube_report::diff::LAST_APPLIED;
 use rkube_why::ObjectRef;
-use rkube_why::object::{list, text, time};
+use rkube_why::object::time;
 use serde_json::Value;
 
 /// The limits of labels, annotations and conditions. The YAML has the rest.

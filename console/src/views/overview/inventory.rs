@@ -5,8 +5,8 @@ use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::usage::{self, Amount, Series};
 use crate::watch::Objects;
+use rkube_api::object::{condition, is_final_phase, name, text};
 use rkube_why::kinds::{self, Kind};
-use rkube_why::object::{condition, name, text};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::hash::{Hash, Hasher};
@@ -227,7 +227,7 @@ impl Metadata {
 
 impl PodFields {
     fn is_finished(&self) -> bool {
-        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+        is_final_phase(&self.status.phase)
     }
 
     fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {

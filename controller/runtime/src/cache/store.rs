@@ -10,6 +10,7 @@ use crate::{ObjectKey, decode::Skipped};
 use foldhash::HashMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock};
+use rkube_api::object::typed::controller_of;
 use slab::Slab;
 use std::{
     collections::{BTreeMap, HashSet, VecDeque, hash_map::Entry},
@@ -321,7 +322,7 @@ fn terms<K: Stored>(object: &K) -> Vec<(Index, String)> {
     let mut terms = object.terms();
     terms.extend(meta.uid.clone().map(|u| (Index::Uid, u)));
     let owners = meta.owner_references.iter().flatten();
-    if !owners.clone().any(|o| o.controller == Some(true)) {
+    if controller_of(meta).is_none() {
         terms.extend(meta.namespace.clone().map(|n| (Index::Uncontrolled, n)));
     }
     terms.extend(owners.map(|o| (Index::Owner, o.uid.clone())));

@@ -4,10 +4,10 @@ use super::line::Line;
 use super::wanted::Wanted;
 use crate::cmd::set_common::pod_spec;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::Result;
 use crate::{discovery, pods, resource};
 use clap::builder::StyledStr;
+use rkube_api::object::{list, text};
 use serde_json::json;
 
 /// Completion needs only metadata: no specs, and no Secret data.

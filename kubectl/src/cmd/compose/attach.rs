@@ -6,12 +6,12 @@
 
 use super::session::Session;
 use crate::client::query;
-use crate::describe::{list, text};
 use crate::error::Result;
 use crate::platform;
 use crate::resource::Info;
 use crate::stream::{self, Streams};
 use futures::StreamExt;
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

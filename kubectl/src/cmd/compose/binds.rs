@@ -4,13 +4,13 @@ mod claims;
 mod uploader;
 
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::file_sync::Route;
 use crate::platform;
 use futures::future::{join_all, try_join_all};
 use http::Method;
 use rkube_api::file_sync::Identity;
+use rkube_api::object::{list, text};
 use rkube_compose_planner::Upload;
 use rkube_compose_planner::model::BindSource;
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
 
-use super::session::{is_deleting, name};
+use super::session::is_deleting;
 use super::state::{Container, Snapshot, State, Workload, last_exit};
-use crate::describe::{list, number, text};
+use rkube_api::object::{list, name, number, text};
 use rkube_compose_planner::model::Condition;
 use serde_json::Value;
 use std::time::Duration;

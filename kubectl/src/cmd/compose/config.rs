@@ -6,10 +6,10 @@ use super::project::{self, Checked, invalid};
 use super::rollout::in_namespace;
 use super::session::{namespace_of, printable};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::printers::output::list_of;
 use crate::printers::{json, yaml};
+use rkube_api::object::{list, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
 //! Decides what to create, replace, keep and delete. Pure.
 
 use super::order::dependencies;
-use super::session::{annotation, is_deleting, label, name};
+use super::session::{annotation, is_deleting, label};
 use super::state::{OwnedWorkload, Snapshot, State};
-use crate::describe::{list, text};
+use rkube_api::object::references::required;
+use rkube_api::object::{list, name, text};
 use rkube_compose_planner::labels;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -102,7 +103,7 @@ pub fn pod_of(object: &Value) -> &Value {
 pub fn references<'a>(users: impl IntoIterator<Item = &'a Value>) -> BTreeSet<(String, String)> {
     let mut found = BTreeSet::new();
     for pod in users.into_iter().map(pod_of) {
-        found.extend(rkube_why::rules::references::needs(pod));
+        found.extend(required(pod).map(|(target, name)| (target.kind().to_lowercase(), name)));
         let pull_secrets = list(&pod["spec"]["imagePullSecrets"]).iter();
         found.extend(pull_secrets.map(|secret| ("secret".into(), text(&secret["name"]).into())));
     }

@@ -2,17 +2,17 @@
 
 use super::args::{LogsArgs, PrefixFlags, ProjectFlags};
 use super::project::Deployed;
-use super::session::{Kind, Session, name, printable, uid};
+use super::session::{Kind, Session, printable};
 use super::state::{Container, OwnedWorkload, Snapshot, container_status, is_terminal, last_exit};
 use super::tracker::Tracker;
 use crate::client::query;
 use crate::context::Context;
-use crate::describe::number;
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rkube_api::object::{name, number, uid};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;

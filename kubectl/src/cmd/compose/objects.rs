@@ -2,11 +2,11 @@
 
 use super::binds;
 use super::decide::{pod_of, reference, unused};
-use super::session::{Kind, Session, annotation, is_deleting, name};
+use super::session::{Kind, Session, annotation, is_deleting};
 use super::tracker::Tracker;
-use crate::describe::list;
 use crate::error::{Error, Result};
 use futures::future::try_join_all;
+use rkube_api::object::{list, name};
 use rkube_compose_planner::{External, labels};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

@@ -3,14 +3,14 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Kind, Session, annotation, label, name};
+use super::session::{Kind, Session, annotation, label};
 use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use rkube_api::balancer;
 use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
+use rkube_api::object::{list, name, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{PublishedPort, labels};
 use serde::Deserialize;

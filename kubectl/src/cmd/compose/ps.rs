@@ -3,15 +3,15 @@
 use super::args::{LsArgs, ProjectFlags, PsArgs};
 use super::ports::Forwarded;
 use super::project::Deployed;
-use super::session::{Kind, annotation, label, name, printable};
+use super::session::{Kind, annotation, label, printable};
 use super::state::{Container, Snapshot, State, last_exit};
 use crate::client::escape;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::printers::gotemplate::GoTemplate;
 use crate::printers::tabwriter::{TABLE, align};
 use jiff::Timestamp;
+use rkube_api::object::{list, name, text};
 use rkube_compose_planner::labels;
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -10,11 +10,12 @@ use super::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
 use super::objects::{self, Namespace, SUPPORTING_KINDS};
 use super::project::{Checked, invalid};
-use super::session::{Kind, Session, uid};
+use super::session::{Kind, Session};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
 use super::{binds, ports};
 use crate::error::{Error, Result};
+use rkube_api::object::uid;
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
     Binds, External, Inputs, OneOff, Plan, Upload, labels, names, plan, plan_one_off,

@@ -4,9 +4,9 @@ use super::args::{Ansi, ProjectFlags};
 use crate::build::Progress;
 use crate::client::{Http, PatchType, escape};
 use crate::context::Context;
-use crate::describe::text;
 use crate::error::{Error, Result};
 use crate::simulation::Simulation;
+use rkube_api::object::{name, text, uid};
 use rkube_compose_planner::{labels, names};
 use serde_json::{Value, json};
 
@@ -87,14 +87,6 @@ impl Kind {
             _ => Vec::new(),
         }
     }
-}
-
-pub fn name(object: &Value) -> &str {
-    text(&object["metadata"]["name"])
-}
-
-pub fn uid(object: &Value) -> &str {
-    text(&object["metadata"]["uid"])
 }
 
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {

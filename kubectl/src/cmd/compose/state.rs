@@ -1,8 +1,8 @@
 //! Reads workloads and pods as Docker's services and containers. Pure.
 
-use super::session::{annotation, is_deleting, label, name, uid};
-use crate::describe::{list, number, text};
+use super::session::{annotation, is_deleting, label};
 use jiff::Timestamp;
+use rkube_api::object::{is_finished, list, name, number, text, uid};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
 use rkube_compose_planner::names;
 use serde_json::{Value, json};
@@ -270,15 +270,10 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Whether a pod's phase is final, after which its controller ignores it.
-pub fn has_final_phase(pod: &Value) -> bool {
-    matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
-}
-
 /// Whether a pod has ended. One that exceeds its deadline fails at once, while its containers get their grace period.
 pub fn is_terminal(pod: &Value) -> bool {
     let mut containers = list(&pod["status"]["containerStatuses"]).iter();
-    has_final_phase(pod) && containers.all(|status| status["state"]["running"].is_null())
+    is_finished(pod) && containers.all(|status| status["state"]["running"].is_null())
 }
 
 /// The status of a pod's container; null if it has none.

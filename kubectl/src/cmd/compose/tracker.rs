@@ -1,13 +1,13 @@
 //! Keeps a copy of a project's workloads, pods and Services up to date with watches, so that commands wait without
 //! polling.
 
-use super::session::{Kind, Session, name};
+use super::session::{Kind, Session};
 use super::state::Snapshot;
 use crate::client::{Http, JSON, escape};
-use crate::describe::text;
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::future::try_join_all;
+use rkube_api::object::{name, text};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,13 @@
 //! Waits for a service to reach a state, and explains a failure.
 
 use super::conditions::{Goal, Obstacle, obstacle};
-use super::session::{Kind, Session, printable, uid};
+use super::session::{Kind, Session, printable};
 use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use crate::client::{JSON, query};
 use crate::error::{Error, Result};
 use http::Method;
+use rkube_api::object::uid;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 

@@ -11,7 +11,7 @@ use self::make::{create_from_flags, send};
 use crate::cmd::annotation::modified;
 use crate::cmd::change::{ChangeFlags, ValidateFlag};
 use crate::cmd::create::make::CreateFlags;
-use crate::cmd::error_places::with_places;
+use crate::cmd::error_positions::with_positions;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::manifest::{FileFlags, Manifest};
@@ -202,7 +202,7 @@ async fn from_files(ctx: &Context, args: &CreateArgs) -> Result<()> {
         match create_object(ctx, args, &info).await {
             Ok(()) => {}
             Err(e @ Error::Unreachable(_)) => return Err(e),
-            Err(e) => errors.push(with_places(e.in_source("creating", info.source()), &info)),
+            Err(e) => errors.push(with_positions(e.in_source("creating", info.source()), &info)),
         }
     }
     errors.extend(unread);

@@ -5,10 +5,11 @@ use crate::client::escape;
 use crate::cmd::describe::owned;
 use crate::context::Context;
 use crate::describe::deployment::revision;
-use crate::describe::{Page, list, number, or_none, pod, selector_text, text};
+use crate::describe::{Page, or_none, pod, selector_text};
 use crate::error::{Error, Result};
 use crate::printers::{Format, OutputFlags, tabwriter};
 use crate::resource::Info;
+use rkube_api::object::{controller, list, number, text};
 use serde_json::Value;
 
 /// The annotation with the user's reason for a change.
@@ -60,10 +61,7 @@ fn of_set(set: Value) -> Revision {
 
 fn of_revisions(items: &[Value], workload: &Value) -> Vec<Revision> {
     let uid = &workload["metadata"]["uid"];
-    let is_owned = |r: &&Value| {
-        let owners = list(&r["metadata"]["ownerReferences"]);
-        owners.iter().any(|o| o["controller"] == true && o["uid"] == *uid)
-    };
+    let is_owned = |r: &&Value| controller(r).is_some_and(|owner| owner["uid"] == *uid);
     let entry = |source: &Value| {
         let mut template = source["data"]["spec"]["template"].clone();
         if let Some(fields) = template.as_object_mut() {

@@ -3,10 +3,10 @@
 use crate::client::JSON;
 use crate::context::Context;
 use crate::describe::deployment::revision;
-use crate::describe::{list, number, text};
 use crate::error::{Error, Result};
 use crate::resource::Info;
 use futures::StreamExt;
+use rkube_api::object::{list, number, text};
 use serde_json::{Value, json};
 use std::time::Duration;
 

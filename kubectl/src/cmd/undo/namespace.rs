@@ -5,9 +5,9 @@ use crate::error::Result;
 use crate::resource::Info;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::meta::metadata_str;
+use rkube_api::object::{condition, controller, is_finished, is_terminating, list};
 use rkube_api::terminal::escape;
 use rkube_report::history::{Operation, at_prefix};
-use rkube_why::object::{condition, controller, is_finished, is_terminating, list};
 use serde_json::Value;
 
 /// The resources that have no history, or that only describe other objects.

@@ -2,6 +2,7 @@
 
 use crate::threeway;
 use rkube_api::meta::{self, metadata_str, str_at};
+use rkube_api::object::list;
 use rkube_report::diff::LAST_APPLIED;
 use serde_json::Value;
 
@@ -93,8 +94,7 @@ pub fn without_server_fields(mut object: Value) -> Value {
 
 /// The kind and name of the object's controller, as in `replicaset/web-1`.
 fn controller_of(object: &Value) -> Option<String> {
-    let owners = object["metadata"]["ownerReferences"].as_array()?;
-    let owner = owners.iter().find(|owner| owner["controller"] == true)?;
+    let owner = rkube_api::object::controller(object)?;
     Some(format!("{}/{}", str_at(owner, &["kind"]).to_lowercase(), str_at(owner, &["name"])))
 }
 
@@ -278,7 +278,7 @@ pub fn release_allocation(service: &mut Value, rejected_field: &str) -> Option<&
 /// not managed by server-side apply.
 pub fn earlier_managers(earlier: &Value, written: &Value) -> Option<Value> {
     let entries = |object: &Value, of_subresource: bool| -> Vec<Value> {
-        let all = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+        let all = list(&object["metadata"]["managedFields"]).iter();
         all.filter(|entry| entry.get("subresource").is_some() == of_subresource).cloned().collect()
     };
     let mut managers = entries(earlier, false);

@@ -5,9 +5,10 @@ use super::logs::pattern;
 use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds;
-use crate::object::{is_ready, last_seen, list, shown, text};
+use crate::object::{last_seen, shown};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
+use rkube_api::object::{is_ready, list, text};
 use rkube_report::diagnostics::{Denial, STATUS_FAILURE_REASON};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -102,7 +103,9 @@ fn is_allowed(case: &Case, account: &str, denial: &Denial) -> Option<bool> {
         let is_account = |subject: &Value| match (text(&subject["kind"]), text(&subject["name"])) {
             ("ServiceAccount", name) => {
                 name == account
-                    && subject["namespace"].as_str().unwrap_or(crate::object::namespace(binding))
+                    && subject["namespace"]
+                        .as_str()
+                        .unwrap_or(rkube_api::object::namespace(binding))
                         == home
             }
             ("User", name) => name == format!("system:serviceaccount:{home}:{account}"),

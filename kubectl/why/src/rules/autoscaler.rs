@@ -2,15 +2,16 @@
 
 use crate::cluster::{Cluster, Read};
 use crate::kinds::{self, Kind};
-use crate::object::{
-    condition, condition_text, counted, is_finished, is_ready, is_terminating, joined, list, name,
-    namespace, number, shown, text, time,
-};
+use crate::object::{condition_text, counted, joined, shown, time};
 use crate::remedy::Workload;
 use crate::rules::capacity::patch_resources;
 use crate::rules::quota::initial_amount;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
+use rkube_api::object::{
+    condition, is_finished, is_ready, is_sidecar, is_terminating, list, name, namespace, number,
+    text,
+};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 
@@ -157,9 +158,7 @@ fn missing_requests<'a>(
     pod: &Value,
 ) -> Option<Finding> {
     let spec = &pod["spec"];
-    let sidecars = list(&spec["initContainers"])
-        .iter()
-        .filter(|container| container["restartPolicy"] == "Always");
+    let sidecars = list(&spec["initContainers"]).iter().filter(|container| is_sidecar(container));
     list(&autoscaler["spec"]["metrics"]).iter().find_map(|metric| {
         let source = metric.get("resource").or(metric.get("containerResource"))?;
         let (resource, only) = (text(&source["name"]), &source["container"]);

@@ -2,8 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::kinds::{self, Kind};
-use crate::object::{counted, list, name, namespace, shown, text};
+use crate::object::{counted, shown};
 use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::object::{list, name, namespace, text};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, binding: &'a Value) -> Diagnosis {

@@ -3,9 +3,9 @@
 use super::logs::excerpt;
 use crate::cluster::Cluster;
 use crate::finding::Log;
-use crate::object::{list, name, namespace, number, text};
 use crate::remedy::Workload;
 use jiff::SignedDuration;
+use rkube_api::object::{is_sidecar, list, name, namespace, number, text};
 use serde_json::Value;
 use std::fmt;
 
@@ -54,7 +54,7 @@ impl<'a> Container<'a> {
             list(&pod["spec"][specs]).iter().map(move |spec| {
                 let status =
                     list(&pod["status"][statuses]).iter().find(|s| s["name"] == spec["name"]);
-                let is_init = specs == "initContainers" && spec["restartPolicy"] != "Always";
+                let is_init = specs == "initContainers" && !is_sidecar(spec);
                 Container { spec, status: status.unwrap_or(&Value::Null), is_init }
             })
         })

@@ -4,16 +4,16 @@ use super::capacity::milli;
 use super::{scheduling, status};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
-use crate::object::{
-    condition, controller, event_text, is_finished, is_terminating, joined, list, name, namespace,
-    shown, text, time,
-};
+use crate::object::{event_text, joined, shown, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, kinds, rescue};
 use jiff::SignedDuration;
 use rkube_api::claims::{
     DEFAULT_CLASS, LOCAL_NODE, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, PROVISIONER,
     SELECTED_NODE, find_class,
+};
+use rkube_api::object::{
+    condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::kinds::{self, Kind};
-use crate::object::{is_terminating, namespace};
 use crate::remedy::Remedy;
+use rkube_api::object::{is_terminating, namespace};
 use serde_json::Value;
 
 /// The label with the name of a service's workload.

@@ -5,9 +5,10 @@ use super::logs::pattern;
 use super::{crash, image, probe, references};
 use crate::finding::{Diagnosis, Finding};
 use crate::nearest::nearest;
-use crate::object::{counted, duration_text, is_finished, list, name, text};
+use crate::object::{counted, duration_text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
+use rkube_api::object::{is_finished, list, name, text};
 use serde_json::{Value, json};
 
 /// How long an init container may run before it is suspected of waiting in vain.
@@ -120,7 +121,7 @@ fn setup_failure(case: &Case) -> Option<Finding> {
     if let Some(finding) = rejected_field(case, message) {
         return Some(finding);
     }
-    let scheduled = &crate::object::condition(case.pod, "PodScheduled")["lastTransitionTime"];
+    let scheduled = &rkube_api::object::condition(case.pod, "PodScheduled")["lastTransitionTime"];
     let is_young = !scheduled.is_null() && case.cluster.age(scheduled) < SETUP_TIMEOUT;
     if is_progress(event)
         || is_about_reference(message)

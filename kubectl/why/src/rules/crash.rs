@@ -7,11 +7,10 @@ use super::logs::pattern;
 use super::probe;
 use crate::finding::Finding;
 use crate::kinds;
-use crate::object::{
-    amount, counted, duration_text, last_seen, list, name, number, plain, text, time,
-};
+use crate::object::{amount, counted, duration_text, last_seen, plain, time};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
+use rkube_api::object::{list, name, number, text};
 use rkube_api::quantity::Quantity;
 use rkube_report::diagnostics::{OomCause, OomKill};
 use serde_json::{Value, json};

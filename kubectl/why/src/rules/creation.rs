@@ -7,8 +7,9 @@ use super::references::missing_by_field;
 use crate::cluster::{Cluster, Read};
 use crate::finding::{Diagnosis, Finding};
 use crate::kinds;
-use crate::object::{condition, containers, last_seen, list, text, time};
+use crate::object::{last_seen, time};
 use crate::remedy::{Remedy, Workload};
+use rkube_api::object::{condition, containers, list, text};
 use serde_json::{Value, json};
 
 /// Examines a controller that has fewer pods than it should.

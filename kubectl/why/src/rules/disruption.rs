@@ -1,9 +1,10 @@
 //! PodDisruptionBudgets that block every drain, or protect nothing.
 
 use crate::cluster::{Cluster, labels};
-use crate::object::{counted, namespace, number, plain, shown, text};
+use crate::object::{counted, plain, shown};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
 use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::object::{namespace, number, text};
 use rkube_api::percent;
 use serde_json::{Value, json};
 

@@ -3,8 +3,9 @@
 use super::network::service;
 use super::webhooks::is_down;
 use crate::cluster::Cluster;
-use crate::object::{condition, condition_text, counted, joined, list, shown, text, time};
+use crate::object::{condition_text, counted, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
+use rkube_api::object::{condition, list, text};
 use serde_json::{Value, json};
 
 /// Why a Service cannot receive the API server's requests.

@@ -5,8 +5,9 @@ use super::status::{inspect, is_failing, recent_warnings};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::kinds::{self, Kind};
-use crate::object::{condition_text, joined, list, name, namespace, text, time};
+use crate::object::{condition_text, joined, time};
 use jiff::SignedDuration;
+use rkube_api::object::{list, name, namespace, text};
 use serde_json::Value;
 
 /// How long a new object may be unready.

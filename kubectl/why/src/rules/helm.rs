@@ -1,10 +1,11 @@
 //! Helm releases whose last operation was interrupted, and hooks that run too early.
 
 use crate::cluster::Cluster;
-use crate::object::{duration_text, name, namespace, text, time};
+use crate::object::{duration_text, time};
 use crate::remedy::{Workload, quote};
 use crate::{Finding, ObjectRef, Remedy, kinds};
 use jiff::SignedDuration;
+use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;
 

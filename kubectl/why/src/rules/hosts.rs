@@ -5,9 +5,10 @@ use super::logs::pattern;
 use super::references::suggestion;
 use crate::finding::{Finding, Log};
 use crate::kinds::{self, Kind};
-use crate::object::{is_ready, list, name, namespace, shown, text};
+use crate::object::shown;
 use crate::remedy::Remedy;
 use regex::Regex;
+use rkube_api::object::{is_ready, list, name, namespace, text};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

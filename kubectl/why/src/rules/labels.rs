@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::collection::Item;
 use crate::kinds;
 use crate::nearest::nearest;
-use crate::object::text;
+use rkube_api::object::text;
 use serde_json::{Map, Value};
 
 /// The labels of the pods that an object stands for.

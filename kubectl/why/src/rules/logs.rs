@@ -1,11 +1,11 @@
 //! Excerpts of logs, without colors and without the values of the pod's Secrets.
 
-use super::references::references;
 use crate::cluster::Cluster;
 use crate::finding::{Finding, Log};
 use crate::kinds;
-use crate::object::text;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use rkube_api::object::references::{Target, of_pod};
+use rkube_api::object::text;
 use rkube_report::diff::HIDDEN;
 use serde_json::Value;
 
@@ -42,7 +42,7 @@ pub fn redact(cluster: &Cluster, namespace: &str, spec: &Value, findings: &mut [
         return;
     }
     let mut values = Vec::new();
-    for reference in references(spec).iter().filter(|reference| reference.kind == kinds::SECRET) {
+    for reference in of_pod(spec).iter().filter(|reference| reference.target == Target::Secret) {
         let secret = cluster.quietly(|| cluster.get(kinds::SECRET, namespace, reference.name));
         let data = secret.found().and_then(|secret| secret["data"].as_object());
         for encoded in data.into_iter().flat_map(|data| data.values()).map(text) {

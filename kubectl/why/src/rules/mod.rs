@@ -1,5 +1,7 @@
 //! The rules, by kind of object and kind of fault.
 
+use rkube_api::object::is_ready;
+
 pub mod access;
 mod autoscaler;
 mod binding;
@@ -39,7 +41,6 @@ pub mod workload;
 use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
 use crate::kinds::{self, Kind};
-use crate::object::is_ready;
 use crate::remedy::Workload;
 use network::{front, gateway, ingress, policy, service};
 use serde_json::Value;
@@ -114,7 +115,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         Some(kinds::NODE) => node::diagnose(cluster, object),
         Some(kinds::NAMESPACE) => {
             let mut diagnosis = namespace::diagnose(cluster, object);
-            diagnosis.findings.extend(helm::of_namespace(cluster, crate::object::name(object)));
+            diagnosis.findings.extend(helm::of_namespace(cluster, rkube_api::object::name(object)));
             diagnosis
         }
         Some(kinds::API_SERVICE) => extension::api_service(cluster, object),

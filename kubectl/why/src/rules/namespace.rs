@@ -3,11 +3,10 @@
 use super::{extension, status};
 use crate::cluster::Cluster;
 use crate::kinds::{self, escape};
-use crate::object::{
-    condition, condition_text, is_terminating, joined, list, name, shown, text, time,
-};
+use crate::object::{condition_text, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
+use rkube_api::object::{condition, is_terminating, list, name, text};
 use serde_json::Value;
 
 /// How long a deletion may take, which includes the grace period of the pods.
@@ -77,9 +76,9 @@ fn deletion_faults(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
     let own_rule = [kinds::POD, kinds::CLAIM]
         .into_iter()
         .find(|kind| object["kind"] == kind.name && object["apiVersion"] == "v1");
-    match own_rule
-        .and_then(|kind| cluster.get(kind, crate::object::namespace(object), name(object)).found())
-    {
+    match own_rule.and_then(|kind| {
+        cluster.get(kind, rkube_api::object::namespace(object), name(object)).found()
+    }) {
         Some(found) if is_terminating(found) => super::diagnose(cluster, found).findings,
         _ => Vec::from_iter(status::stuck_deletion(cluster, object)),
     }

@@ -1,9 +1,10 @@
 //! The conditions of nodes, and pods whose node is lost.
 
 use crate::cluster::{Cluster, Read};
-use crate::object::{self, condition, condition_text, is_finished, list, name, text, time};
+use crate::object::{condition_text, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
+use rkube_api::object::{condition, is_finished, list, name, text};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
@@ -95,7 +96,7 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
 /// Reports the node of a pod that is not ready, if the node is the cause.
 pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
     let wanted = text(&pod["spec"]["nodeName"]);
-    if wanted.is_empty() || is_finished(pod) || object::is_ready(pod) {
+    if wanted.is_empty() || is_finished(pod) || rkube_api::object::is_ready(pod) {
         return Vec::new();
     }
     match cluster.get(kinds::NODE, "", wanted) {

@@ -6,12 +6,10 @@ use super::replicas::signature;
 use super::{access, container, hosts, logs, node, references, resize, scheduling, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
-use crate::object::{
-    ObjectRef, condition, condition_text, duration_text, event_text, is_ready, is_terminating,
-    joined, list, name, namespace, number, text, time,
-};
+use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::{condition, is_ready, is_terminating, list, name, namespace, number, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

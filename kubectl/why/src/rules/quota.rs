@@ -2,11 +2,12 @@
 //! text is the same as upstream's.
 
 use crate::cluster::Cluster;
-use crate::object::{ObjectRef, joined, list, name, number, text};
+use crate::object::{ObjectRef, joined};
 use crate::remedy::Workload;
 use crate::rules::capacity::{Reduction, Replicas, milli, patch_resources, reduce, without_surge};
 use crate::{Finding, Remedy, kinds};
 use regex::Regex;
+use rkube_api::object::{list, name, number, text};
 use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::sync::LazyLock;

@@ -5,80 +5,11 @@ use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
-use crate::object::{ObjectRef, claims_of, containers, joined, list, name, text};
+use crate::object::{ObjectRef, joined};
 use crate::remedy::{Remedy, Workload};
-use serde_json::{Value, json};
-
-/// One use of another object in a pod spec.
-pub struct Reference<'a> {
-    pub kind: Kind,
-    pub name: &'a str,
-    pub optional: bool,
-    /// The JSON pointer of the name in the pod spec.
-    pointer: String,
-    /// The keys that are used, each with its pointer.
-    keys: Vec<(&'a str, String)>,
-    /// The volume or variable that has the reference.
-    user: String,
-}
-
-/// The references of a pod spec, without those of volumes that no container uses.
-pub fn references(spec: &Value) -> Vec<Reference<'_>> {
-    let mut found = Vec::new();
-    let mut add = |kind: Kind, holder: String, field: &str, user: &str| {
-        let Some(source) = spec.pointer(&holder) else { return };
-        let items = (0..list(&source["items"]).len()).map(|i| format!("{holder}/items/{i}/key"));
-        let keys = items.chain([format!("{holder}/key")]);
-        let keys = keys.filter_map(|key| Some((spec.pointer(&key)?.as_str()?, key))).collect();
-        let (name, optional) = (text(&source[field]), source["optional"] == true);
-        let pointer = format!("{holder}/{field}");
-        if !name.is_empty() {
-            found.push(Reference { kind, name, optional, pointer, keys, user: user.into() });
-        }
-    };
-    let uses = || containers(spec).flat_map(|c| list(&c["volumeMounts"]));
-    for (i, volume) in list(&spec["volumes"]).iter().enumerate() {
-        let (at, user) = (format!("/volumes/{i}"), format!("volume {}", text(&volume["name"])));
-        add(kinds::CLAIM, format!("{at}/persistentVolumeClaim"), "claimName", &user);
-        if !uses().any(|mount| mount["name"] == volume["name"]) {
-            continue;
-        }
-        add(kinds::CONFIG_MAP, format!("{at}/configMap"), "name", &user);
-        add(kinds::SECRET, format!("{at}/secret"), "secretName", &user);
-        for j in 0..list(&volume["projected"]["sources"]).len() {
-            add(kinds::CONFIG_MAP, format!("{at}/projected/sources/{j}/configMap"), "name", &user);
-            add(kinds::SECRET, format!("{at}/projected/sources/{j}/secret"), "name", &user);
-        }
-    }
-    for field in ["initContainers", "containers"] {
-        for (i, container) in list(&spec[field]).iter().enumerate() {
-            let user = format!("envFrom of container {}", text(&container["name"]));
-            for j in 0..list(&container["envFrom"]).len() {
-                let at = format!("/{field}/{i}/envFrom/{j}");
-                add(kinds::CONFIG_MAP, format!("{at}/configMapRef"), "name", &user);
-                add(kinds::SECRET, format!("{at}/secretRef"), "name", &user);
-            }
-            for (j, variable) in list(&container["env"]).iter().enumerate() {
-                let at = format!("/{field}/{i}/env/{j}/valueFrom");
-                let user = format!("variable {}", text(&variable["name"]));
-                add(kinds::CONFIG_MAP, format!("{at}/configMapKeyRef"), "name", &user);
-                add(kinds::SECRET, format!("{at}/secretKeyRef"), "name", &user);
-            }
-        }
-    }
-    found
-}
-
-/// The lowercase kind and the name of every object that a pod needs in order to start.
-pub fn needs(pod: &Value) -> Vec<(String, String)> {
-    let required = references(&pod["spec"]).into_iter().filter(|reference| !reference.optional);
-    let mut found =
-        Vec::from_iter(required.map(|reference| (reference.kind, reference.name.to_owned())));
-    found.extend(claims_of(pod).into_iter().map(|claim| (kinds::CLAIM, claim)));
-    let account = pod["spec"]["serviceAccountName"].as_str().filter(|name| !name.is_empty());
-    found.extend(account.map(|name| (kinds::SERVICE_ACCOUNT, name.to_owned())));
-    found.into_iter().map(|(kind, name)| (kind.name.to_lowercase(), name)).collect()
-}
+use rkube_api::object::references::{Reference, Target, of_pod};
+use rkube_api::object::{name, text};
+use serde_json::json;
 
 /// Reports what a waiting pod refers to in vain. `messages` are those of its kubelet, which reveal what the user may
 /// not read.
@@ -86,8 +17,8 @@ pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
     let (cluster, within) = (case.cluster, case.namespace());
     let reported = |phrase: String| messages.iter().any(|message| message.contains(&phrase));
     let mut findings = Vec::new();
-    for reference in references(&case.pod["spec"]).iter().filter(|reference| !reference.optional) {
-        let Reference { kind, name, .. } = *reference;
+    for reference in of_pod(&case.pod["spec"]).iter().filter(|reference| !reference.is_optional) {
+        let (kind, name) = (Kind::from(reference.target), reference.name);
         let lower = kind.name.to_lowercase();
         let keys = reference.keys.iter().map(|(key, _)| *key);
         match cluster.get(kind, within, name) {
@@ -125,12 +56,13 @@ pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
 }
 
 fn missing_object(case: &Case, reference: &Reference) -> Finding {
-    let Reference { kind, name: wanted, ref user, .. } = *reference;
+    let (kind, wanted, user) = (Kind::from(reference.target), reference.name, reference.holder);
     let (within, target) = (case.namespace(), ObjectRef::new(kind, case.namespace(), wanted));
     let similar = case.cluster.nearest(kind, within, wanted);
     let rename = similar.and_then(|similar| {
-        let template = references(case.workload.pod_spec()).into_iter();
-        let uses = template.filter(|other| other.kind == kind && other.name == wanted);
+        let template = of_pod(case.workload.pod_spec()).into_iter();
+        let uses =
+            template.filter(|other| other.target == reference.target && other.name == wanted);
         replace(&case.workload, format!("refer to {similar}"), uses.map(|u| u.pointer), similar)
     });
     let mut values = vec![wanted];
@@ -169,29 +101,29 @@ fn elsewhere(cluster: &Cluster, kind: Kind, wanted: &str) -> Option<String> {
     let others =
         cluster.quietly(|| cluster.list_where(kind, "", &format!("metadata.name={wanted}")))?;
     let namespaces =
-        joined(others.iter().filter(|o| name(o) == wanted).map(crate::object::namespace));
+        joined(others.iter().filter(|o| name(o) == wanted).map(rkube_api::object::namespace));
     (!namespaces.is_empty()).then(|| {
         format!("it exists in namespace {namespaces}, but a pod can use only objects of its own namespace")
     })
 }
 
 fn missing_key(case: &Case, reference: &Reference, key: &str, present: Option<&[&str]>) -> Finding {
-    let target = ObjectRef::new(reference.kind, case.namespace(), reference.name);
+    let target = ObjectRef::new(reference.target.into(), case.namespace(), reference.name);
     let similar = nearest(key, present.unwrap_or_default().iter().copied());
     let rename = similar.and_then(|similar| {
-        let template = references(case.workload.pod_spec()).into_iter();
-        let uses =
-            template.filter(|other| other.kind == reference.kind && other.name == reference.name);
+        let template = of_pod(case.workload.pod_spec()).into_iter();
+        let uses = template
+            .filter(|other| other.target == reference.target && other.name == reference.name);
         let pointers =
             uses.flat_map(|u| u.keys).filter(|(other, _)| *other == key).map(|(_, at)| at);
         replace(&case.workload, format!("use the key {similar}"), pointers, similar)
     });
-    let field = if reference.kind == kinds::SECRET { "stringData" } else { "data" };
+    let field = if reference.target == Target::Secret { "stringData" } else { "data" };
     let add = Remedy::new(format!("add the key to {target}"))
         .patch(&target, &json!({field: {key: "VALUE"}}));
     let cause = format!(
         "{} needs the key {key}, which {target} does not have{}",
-        reference.user,
+        reference.holder,
         suggestion(similar)
     );
     Finding::error("KeyNotFound", &case.workload, cause)

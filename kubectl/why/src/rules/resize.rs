@@ -1,8 +1,9 @@
 //! In-place resizes of a pod that its node does not apply.
 
-use crate::object::{condition, condition_text, list, name, namespace, plain, text, time};
+use crate::object::{condition_text, plain, time};
 use crate::rules::capacity::{milli, patch_resources};
 use crate::{Finding, Remedy};
+use rkube_api::object::{condition, list, name, namespace, text};
 use serde_json::Value;
 
 pub fn of_pod(pod: &Value) -> Vec<Finding> {

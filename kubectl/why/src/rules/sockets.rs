@@ -2,9 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::finding::Finding;
-use crate::object::{list, text};
 use crate::remedy::Workload;
 use regex::Regex;
+use rkube_api::object::{list, text};
 use rkube_report::diagnostics::{PodDiagnostics, Protocol, Socket};
 use serde_json::Value;
 use std::net::SocketAddr;

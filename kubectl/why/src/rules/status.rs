@@ -3,12 +3,10 @@
 use super::webhooks::rejecting_updates;
 use crate::cluster::Cluster;
 use crate::finding::Finding;
-use crate::object::{
-    ObjectRef, duration_text, event_text, is_terminating, joined, last_seen, list, shown, text,
-    time,
-};
+use crate::object::{ObjectRef, duration_text, event_text, joined, last_seen, shown, time};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
+use rkube_api::object::{is_terminating, list, text};
 use rkube_report::diagnostics::STATUS_FAILURE_REASON;
 use serde_json::{Value, json};
 

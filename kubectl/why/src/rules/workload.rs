@@ -6,12 +6,13 @@ use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
-use crate::object::{
-    condition, condition_text, controller, counted, is_finished, is_ready, is_terminating, joined,
-    list, name, namespace, number, shown, text,
-};
+use crate::object::{condition_text, counted, joined, shown};
 use crate::remedy::{Remedy, Workload};
 use jiff::SignedDuration;
+use rkube_api::object::{
+    condition, controller, is_finished, is_ready, is_terminating, list, name, namespace, number,
+    text,
+};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 

@@ -5,6 +5,7 @@ use crate::nft::Protocol;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
+use rkube_api::object::is_final_phase;
 use serde::Deserialize;
 use std::net::IpAddr;
 
@@ -70,7 +71,7 @@ impl Metadata for PodPeer {
 impl PodPeer {
     /// Converts the pod for policy evaluation. `None` if it uses the host network, has no IP or has terminated.
     pub fn pod(self) -> Option<Pod> {
-        let has_ended = matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let has_ended = self.status.phase.as_deref().is_some_and(is_final_phase);
         if has_ended || self.spec.host_network || self.status.pod_ips.is_empty() {
             return None;
         }

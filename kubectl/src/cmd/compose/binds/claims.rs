@@ -5,11 +5,11 @@
 
 use crate::client::{Http, JSON, query};
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::future::try_join_all;
 use rkube_api::docker::{DIRECTORY_CLASS, directory_class};
+use rkube_api::object::{list, text};
 use rkube_compose_planner::Upload;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

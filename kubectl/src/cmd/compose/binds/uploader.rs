@@ -3,13 +3,13 @@
 use super::{claims, needs_administrator};
 use crate::client::Http;
 use crate::context::Context;
-use crate::describe::text;
 use crate::error::{Error, Result};
 use crate::file_sync::scan::{Scan, Visit, join, local_path};
 use crate::file_sync::{self, Route, Transfer};
 use http::Method;
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
 use rkube_api::file_sync::{Change, Entry, Kind, Manifest, Outcome, Record};
+use rkube_api::object::text;
 use rkube_compose_planner::Upload;
 use std::path::PathBuf;
 

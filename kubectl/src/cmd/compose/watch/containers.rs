@@ -2,11 +2,11 @@
 
 use crate::cmd::compose::binds::wait_for;
 use crate::context::Context;
-use crate::describe::{list, text};
 use crate::error::{Error, Result};
 use crate::file_sync::{self, Route, Transfer};
 use crate::stream::{self, Streams};
 use http::Method;
+use rkube_api::object::{is_finished, list, name, text};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn classify(pods: &[Value], container: &str) -> Option<Pods> {
     let (mut running, mut exited, mut finished) = (Vec::new(), Vec::new(), Vec::new());
     for pod in pods.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()) {
         let state = &status(pod, container)["state"];
-        if matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed") {
+        if is_finished(pod) {
             finished.push(pod.clone());
         } else if state["running"].is_object() {
             running.push(pod.clone());
@@ -59,10 +59,6 @@ fn classify(pods: &[Value], container: &str) -> Option<Pods> {
 fn status<'a>(pod: &'a Value, container: &str) -> &'a Value {
     let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
     statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
-}
-
-fn name(pod: &Value) -> &str {
-    text(&pod["metadata"]["name"])
 }
 
 impl Containers<'_> {

@@ -3,8 +3,9 @@
 use super::{policy, selection};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
-use crate::object::{counted, joined, list, name, namespace, plain, shown, text};
+use crate::object::{counted, joined, plain, shown};
 use crate::{Diagnosis, Finding, Remedy, kinds};
+use rkube_api::object::{list, name, namespace, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

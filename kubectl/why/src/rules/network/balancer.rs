@@ -2,10 +2,11 @@
 
 use super::ports::protocol;
 use crate::cluster::Cluster;
-use crate::object::{condition, last_seen, list, text, time};
+use crate::object::{last_seen, time};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
 use rkube_api::balancer::{CONDITION, SETTINGS};
+use rkube_api::object::{condition, list, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -90,7 +91,7 @@ fn remedy(service: &Value, reason: &str, advice: &str) -> Remedy {
     let (namespace, settings) = SETTINGS;
     let target = crate::object::shown(service);
     let edit =
-        |remedy: Remedy| remedy.run(crate::object::namespace(service), "edit {}", &[&target]);
+        |remedy: Remedy| remedy.run(rkube_api::object::namespace(service), "edit {}", &[&target]);
     match reason {
         "NoNodes" => {
             action("make a node ready, or remove that label from one").run("", "why nodes", &[])

@@ -4,11 +4,12 @@ use super::policy::{self, Denied};
 use super::selection;
 use super::traffic::{Direction, Isolation, NAMESPACE_NAME, Peer, Port};
 use crate::cluster::Cluster;
-use crate::object::{containers, list, name, namespace, shown, text};
+use crate::object::shown;
 use crate::remedy::Workload;
 use crate::rules::labels::of_pods;
 use crate::{Finding, Remedy, kinds};
 use regex::Regex;
+use rkube_api::object::{containers, list, name, namespace, text};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 

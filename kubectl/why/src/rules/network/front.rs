@@ -5,9 +5,10 @@ use super::proxy::{is_served_by_nodes, routers};
 use super::{balancer, ingress, selection, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
-use crate::object::{ObjectRef, name, namespace, shown, text};
+use crate::object::{ObjectRef, shown};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
 use crate::{Diagnosis, Finding, Remedy, kinds};
+use rkube_api::object::{name, namespace, text};
 use serde_json::{Value, json};
 
 pub fn of_workload<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis {

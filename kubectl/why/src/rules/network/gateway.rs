@@ -6,11 +6,10 @@ use super::proxy::is_served_by_nodes;
 use super::selection::affecting;
 use super::service;
 use crate::cluster::{Cluster, Read};
-use crate::object::{
-    condition_text, counted, event_text, joined, list, name, namespace, number, shown, text, time,
-};
+use crate::object::{condition_text, counted, event_text, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy, kinds};
 use rkube_api::gateway::{GROUP, parent_gateway};
+use rkube_api::object::{list, name, namespace, number, text};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {

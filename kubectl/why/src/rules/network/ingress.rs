@@ -6,7 +6,7 @@ use super::proxy::is_served_by_nodes;
 use super::{ingress_secrets, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
-use crate::object::{joined, last_seen, list, name, namespace, shown, text};
+use crate::object::{joined, last_seen, shown};
 use crate::rules::status;
 use crate::{Diagnosis, Finding, Remedy, kinds};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -15,6 +15,7 @@ use rkube_api::ingress::{
     Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
     name_of, rules,
 };
+use rkube_api::object::{list, name, namespace, text};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -1,7 +1,6 @@
 //! The Secrets of an Ingress: its certificates, and the credentials for access control.
 
 use crate::cluster::{Cluster, Read};
-use crate::object::{list, namespace, text};
 use crate::remedy::command;
 use crate::{Finding, Remedy, kinds};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -9,6 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::ingress::{Annotations, htpasswd};
+use rkube_api::object::{list, namespace, text};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

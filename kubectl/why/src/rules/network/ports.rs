@@ -3,12 +3,13 @@
 use super::selection::is_headless;
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
-use crate::object::{containers, is_ready, joined, list, number, plain, text};
+use crate::object::{joined, plain};
 use crate::remedy::Workload;
 use crate::rules::labels::{labels_text, of_pods};
 use crate::rules::sockets;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
+use rkube_api::object::{containers, is_ready, list, number, text};
 use rkube_report::diagnostics::Socket;
 use serde_json::{Value, json};
 use std::net::SocketAddr;

@@ -4,9 +4,10 @@ use super::backend::Backend;
 use super::selection::{affecting, cluster_name, has_selector, pods, samples, selects, slices};
 use super::{balancer, policy, ports};
 use crate::cluster::Cluster;
-use crate::object::{counted, is_ready, list, name, namespace, shown, text};
+use crate::object::{counted, shown};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
 use crate::{Diagnosis, Finding, Remedy, Severity, kinds, rules};
+use rkube_api::object::{is_ready, list, name, namespace, text};
 use serde_json::{Value, json};
 
 /// The number of workloads behind one Service whose ports are examined.

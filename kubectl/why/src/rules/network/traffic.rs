@@ -3,9 +3,10 @@
 use super::ports::{declared, protocol, target};
 use crate::cluster::{Cluster, Read};
 use crate::kinds;
-use crate::object::{joined, list, namespace, plain, text};
+use crate::object::{joined, plain};
 use ipnet::IpNet;
 use rkube_api::ingress::identity;
+use rkube_api::object::{list, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -138,7 +139,7 @@ impl<'a> Isolation<'a> {
         self.policies.iter().map(|policy| {
             let rules =
                 self.direction.rules(policy).iter().map(|rule| rule_text(rule, self.direction));
-            let (name, way) = (crate::object::name(policy), self.direction.rules_field());
+            let (name, way) = (rkube_api::object::name(policy), self.direction.rules_field());
             match Vec::from_iter(rules).join("; ").as_str() {
                 "" => format!("NetworkPolicy {name} allows no {way}"),
                 rules => format!("NetworkPolicy {name} allows {way} only {rules}"),

@@ -5,11 +5,12 @@ mod obstacle;
 
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
-use crate::object::{claims_of, condition, counted, duration_text, joined, namespace, text, time};
+use crate::object::{counted, duration_text, joined, time};
 use crate::remedy::Workload;
 use crate::rules::claim;
 use crate::{Diagnosis, Finding, Remedy, kinds};
 use jiff::SignedDuration;
+use rkube_api::object::{claims_of, condition, namespace, text};
 use rkube_report::diagnostics::{NodeGroup, Obstacle, Preemption, Verdict};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -2,15 +2,14 @@
 
 use super::node_labels::{self, Unmet};
 use crate::cluster::Cluster;
-use crate::object::{
-    amount, claims_of, containers, counted, is_finished, joined, list, name, namespace, text,
-};
+use crate::object::{amount, counted, joined};
 use crate::remedy::Workload;
 use crate::rules::capacity::{
     Reduction, Replicas, patch_resources, reduce, rounded_down, shared_volume, without_surge,
 };
 use crate::rules::node;
 use crate::{Finding, Remedy, Severity, kinds};
+use rkube_api::object::{claims_of, containers, is_finished, list, name, namespace, text};
 use rkube_report::diagnostics::{NodeGroup, Obstacle, Shortage};
 use serde_json::{Value, json};
 

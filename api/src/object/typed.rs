@@ -1,0 +1,24 @@
+//! The rules of the parent module, for the structs of k8s-openapi.
+
+use k8s_openapi::api::core::v1::{Container, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+
+/// The owner reference of an object's controller.
+pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
+    meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
+}
+
+/// Whether the object with this UID is an object's controller.
+pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
+    controller_of(meta).is_some_and(|owner| owner.uid == uid)
+}
+
+/// Whether a pod with this status has succeeded or failed.
+pub fn is_finished(status: Option<&PodStatus>) -> bool {
+    status.and_then(|status| status.phase.as_deref()).is_some_and(super::is_final_phase)
+}
+
+/// Whether an init container keeps running beside the pod's containers.
+pub fn is_sidecar(init_container: &Container) -> bool {
+    init_container.restart_policy.as_deref() == Some("Always")
+}
