@@ -104,7 +104,9 @@
 - name: liveness-port
   container: {livenessProbe: {httpGet: {port: 80}, periodSeconds: 1}}
   # The sockets can be read only while the container runs.
-  then: k wait pods -l app=app --for 'jsonpath={.status.containerStatuses[0].state.waiting.reason}=CrashLoopBackOff' --timeout=90s
+  then: |
+    k wait deploy/app --for 'jsonpath={.status.replicas}=1' --timeout=60s
+    k wait pods -l app=app --for 'jsonpath={.status.containerStatuses[0].state.waiting.reason}=CrashLoopBackOff' --timeout=90s
   expect: {code: ProbeWrongPort, cause: "listens on [::]:8080", remedy: port 8080}
   fix: 0
 - name: probe-scheme
