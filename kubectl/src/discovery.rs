@@ -2,7 +2,7 @@
 
 use crate::client::Http;
 use crate::error::{Error, Result};
-use rkube_api::object::list;
+use rkube_api::object::{list, text};
 use serde_json::Value;
 
 /// A resource type, as API discovery reports it.
@@ -99,11 +99,11 @@ pub fn defined_by(object: &Value) -> Vec<ApiResource> {
     let (spec, names) = (&object["spec"], &object["spec"]["names"]);
     let versions = list(&spec["versions"]).iter();
     let resource = |version: &Value| ApiResource {
-        group: text(&spec["group"]),
-        version: text(&version["name"]),
-        plural: text(&names["plural"]),
-        singular: text(&names["singular"]),
-        kind: text(&names["kind"]),
+        group: string(&spec["group"]),
+        version: string(&version["name"]),
+        plural: string(&names["plural"]),
+        singular: string(&names["singular"]),
+        kind: string(&names["kind"]),
         namespaced: spec["scope"] == "Namespaced",
         ..ApiResource::default()
     };
@@ -147,23 +147,23 @@ pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
     Ok(found)
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("").to_owned()
+fn string(value: &Value) -> String {
+    text(value).to_owned()
 }
 
 fn texts(value: &Value) -> Vec<String> {
-    list(value).iter().map(text).collect()
+    list(value).iter().map(string).collect()
 }
 
 fn aggregated_group(group: &Value, found: &mut Vec<ApiResource>) {
     for version in list(&group["versions"]) {
         for r in list(&version["resources"]) {
             found.push(ApiResource {
-                group: text(&group["metadata"]["name"]),
-                version: text(&version["version"]),
-                plural: text(&r["resource"]),
-                singular: text(&r["singularResource"]),
-                kind: text(&r["responseKind"]["kind"]),
+                group: string(&group["metadata"]["name"]),
+                version: string(&version["version"]),
+                plural: string(&r["resource"]),
+                singular: string(&r["singularResource"]),
+                kind: string(&r["responseKind"]["kind"]),
                 short_names: texts(&r["shortNames"]),
                 categories: texts(&r["categories"]),
                 namespaced: r["scope"] == "Namespaced",
@@ -180,10 +180,10 @@ fn group_versions(response: &Value) -> Vec<(String, String)> {
     }
     let mut all = Vec::new();
     for group in list(&response["groups"]) {
-        let name = text(&group["name"]);
-        let preferred = text(&group["preferredVersion"]["version"]);
+        let name = string(&group["name"]);
+        let preferred = string(&group["preferredVersion"]["version"]);
         all.push((name.clone(), preferred.clone()));
-        for v in list(&group["versions"]).iter().map(|v| text(&v["version"])) {
+        for v in list(&group["versions"]).iter().map(|v| string(&v["version"])) {
             if v != preferred {
                 all.push((name.clone(), v));
             }
@@ -207,18 +207,18 @@ async fn discover_version(
         Err(other) => return Err(other),
     };
     for r in list(&response["resources"]) {
-        let name = text(&r["name"]);
+        let name = string(&r["name"]);
         if name.contains('/') {
             continue;
         }
-        let singular = match text(&r["singularName"]) {
-            s if s.is_empty() => text(&r["kind"]).to_lowercase(),
+        let singular = match string(&r["singularName"]) {
+            s if s.is_empty() => string(&r["kind"]).to_lowercase(),
             s => s,
         };
         found.push(ApiResource {
             plural: name,
             singular,
-            kind: text(&r["kind"]),
+            kind: string(&r["kind"]),
             short_names: texts(&r["shortNames"]),
             categories: texts(&r["categories"]),
             namespaced: r["namespaced"] == true,

@@ -29,6 +29,7 @@ use rkube_cri::Runtime;
 use rkube_net::PortMapping;
 use rkube_net::dns::embedded;
 use rkube_process::Tasks;
+use rkube_report::diagnostics::Socket;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -207,12 +208,15 @@ impl Context {
         }
     }
 
+    /// The sockets on which the running containers of a pod listen.
+    pub async fn sockets(&self, pod: &Pod) -> Option<Vec<Socket>> {
+        let cgroup = self.config.cgroup_of(pod.metadata.uid.as_deref()?);
+        crate::diagnostics::sockets(pod, self.runtime.as_ref(), &self.cgroups, &cgroup).await
+    }
+
     /// Reads the sockets of a pod before a probe restarts the container with this ID.
     pub async fn sample_sockets(&self, pod: &Pod, id: &str) {
-        let cgroup = self.config.cgroup_of(pod.metadata.uid.as_deref().unwrap_or_default());
-        let sockets =
-            crate::diagnostics::sockets(pod, self.runtime.as_ref(), &self.cgroups, &cgroup);
-        if let Some(sockets) = sockets.await {
+        if let Some(sockets) = self.sockets(pod).await {
             self.diagnostics.socket_samples.record(id, sockets);
         }
     }

@@ -9,6 +9,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use kube::client::Body;
 use parking_lot::Mutex;
+use rkube_api::object::text;
 use rkube_apiserver::{Identity, plans::Fork};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
@@ -133,7 +134,7 @@ impl Link {
             ["api", "v1", "namespaces", namespace, "pods", pod, "binding"] if !is_race => {
                 let body = response.into_body().collect().await?.to_bytes();
                 let status: Value = serde_json::from_slice(&body)?;
-                let message = rkube_api::object::text(&status["message"]).to_owned();
+                let message = text(&status["message"]).to_owned();
                 self.rejected_bindings.lock().insert((namespace.into(), pod.into()), message);
                 // The copy's scheduler has no backoff, so it would repeat the binding without end.
                 return std::future::pending().await;

@@ -6,7 +6,7 @@ use super::chain::Plugin;
 use crate::config::ApiServerConfig;
 use rkube_api::ApiError;
 use rkube_api::authority::ROOT_CA;
-use rkube_api::object::text;
+use rkube_api::object::{self, text};
 use rkube_store::{Key, View};
 use serde_json::{Value, json};
 
@@ -122,20 +122,17 @@ fn apply_account(account: &Value, pod: &mut Value, suffix: &str) {
     }
 }
 
-fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value[key].as_array().into_iter().flatten()
-}
-
 /// Mounts the token into every container that has no mount at that path.
 fn mount_token(spec: &mut Value, suffix: &str) {
-    let had = list(spec, "volumes").filter_map(|v| v["name"].as_str());
+    let had = object::list(&spec["volumes"]).iter().filter_map(|v| v["name"].as_str());
     let had = had.filter(|n| n.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned).next();
     let name = had.clone().unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
     let mut needed = false;
     for key in ["initContainers", "containers"] {
         let containers = spec.get_mut(key).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
-            if list(container, "volumeMounts").any(|m| m["mountPath"] == TOKEN_PATH) {
+            if object::list(&container["volumeMounts"]).iter().any(|m| m["mountPath"] == TOKEN_PATH)
+            {
                 continue;
             }
             needed = true;

@@ -11,7 +11,7 @@ use crate::object::key_of;
 use crate::rest::patch::body_encoding;
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use rkube_api::object::text;
+use rkube_api::object::{self, text};
 use rkube_api::registry::Target;
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
 use rkube_api::{ApiError, FieldError, GroupVersionKind};
@@ -34,7 +34,7 @@ pub async fn create(
     let mut binding =
         codec::decode(api.schema, id, body_encoding(cx)?, body, FieldValidation::Ignore)?.value;
     expect_kind(&mut binding, &GroupVersionKind::new("v1", "Binding"))?;
-    let named = metadata::name(&binding);
+    let named = object::name(&binding);
     let name = pod.unwrap_or(named).to_owned();
     if !named.is_empty() && named != name {
         return Err(ApiError::bad_request("name in URL does not match name in Binding object"));

@@ -7,6 +7,7 @@ use crate::core::Core;
 use crate::object::value_of;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::meta::metadata_str;
+use rkube_api::object::{self};
 use rkube_api::registry::Target;
 use rkube_api::selector::LabelSelector;
 use rkube_api::{ApiError, Cause, Reason};
@@ -61,7 +62,7 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
         return Ok(Allowed::IfUnchanged);
     }
     let mut own = Cx::own(RESOURCE, &cx.info.namespace)?.in_term(cx.term);
-    own.info.name = metadata::name(budget).to_owned();
+    own.info.name = object::name(budget).to_owned();
     let change = Change { trusted: true, ..Change::plain(Target::Status, "status", dry) };
     let spent = modify_value(api, &own, kind, &change, |old| spend_one(old, pod, cx.now)).await;
     spent.map(|_| Allowed::Always)
@@ -103,7 +104,7 @@ fn may_evict_unready(budget: &Value, pod: &Value) -> bool {
 
 /// The budget with one allowed disruption less and the pod added to `disruptedPods`.
 fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiError> {
-    let name = metadata::name(budget);
+    let name = object::name(budget);
     let status = &budget["status"];
     let observed = status["observedGeneration"].as_i64().unwrap_or(0);
     if observed < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
@@ -135,7 +136,7 @@ fn spend_one(budget: &Value, pod: &Value, now: Timestamp) -> Result<Value, ApiEr
     if !status["disruptedPods"].is_object() {
         status["disruptedPods"] = json!({});
     }
-    status["disruptedPods"][metadata::name(pod)] = metadata::time(disruption_time(pod, now)).into();
+    status["disruptedPods"][object::name(pod)] = metadata::time(disruption_time(pod, now)).into();
     if left == 1 {
         set_used_up(status, &metadata::time(now));
     }

@@ -14,6 +14,7 @@ use crate::object::key_of;
 use crate::storage::Proposed;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use rkube_api::object::{self};
 use rkube_api::patch::{Writer, managed, track_update};
 use rkube_api::registry::{Kind, Target, bump_generation};
 use rkube_api::schema::{self, TypeId, decode::expect_kind};
@@ -50,7 +51,7 @@ pub async fn create(
 ) -> Result<Response<Body>, ApiError> {
     let dry = cx.dry_run("CreateOptions")?;
     let value = decode_object(cx, kind, body, "CreateOptions")?;
-    cx.audit.name(metadata::name(&value));
+    cx.audit.name(object::name(&value));
     if value["metadata"]["resourceVersion"].as_str().is_some_and(|text| !text.is_empty()) {
         // As in upstream, a denial by admission takes precedence.
         if let Err(error) = create_value(api, cx, kind, value, true, false).await
@@ -108,7 +109,7 @@ pub async fn create_value(
 ) -> Result<Created, ApiError> {
     metadata::set_namespace(kind, &mut value, &cx.info.namespace)?;
     let id = codec::type_of(kind.schema(), kind)?;
-    let generated = metadata::name(&value).is_empty()
+    let generated = object::name(&value).is_empty()
         && value["metadata"]["generateName"].as_str().is_some_and(|p| !p.is_empty());
     complete(cx, kind, id, &mut value, managed);
     let operation = (Operation::Create, "");
@@ -122,7 +123,7 @@ pub async fn create_value(
     let mut attempt = 1;
     loop {
         let wanted = allocate(api, kind, &mut admitted, generated, attempt).await?;
-        let name = metadata::name(&admitted.object);
+        let name = object::name(&admitted.object);
         let key = key_of(kind, &cx.info.namespace, name);
         if dry {
             dry_checks(api, kind, &key).await?;
@@ -199,7 +200,7 @@ async fn allocate(
 ) -> Result<Vec<Precondition>, ApiError> {
     if generated {
         generate_name(&mut admitted.object);
-        admitted.name = metadata::name(&admitted.object).to_owned();
+        admitted.name = object::name(&admitted.object).to_owned();
     }
     kind.strategy.identify(&mut admitted.object);
     let view = api.storage.view();
@@ -207,7 +208,7 @@ async fn allocate(
     let wanted = admission::allocate(&api.config, &view, kind, value, None, attempt)?;
     let errors = kind.strategy.validate(value);
     if !errors.is_empty() {
-        let name = metadata::name(value);
+        let name = object::name(value);
         return Err(ApiError::invalid(&kind.group, &kind.kind, name, &errors));
     }
     api.admission.validate(admitted).await?;

@@ -14,6 +14,7 @@ use crate::object::{key_of, packed_of, value_of};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::object::{self};
 use rkube_api::patch::managed;
 use rkube_api::registry::{Kind, crd};
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
@@ -254,7 +255,7 @@ async fn admit(
     let operation = (Operation::Delete, "");
     let mut admitted = Attributes::of(cx, kind, None, operation, Value::Null, deletion.dry);
     admitted.object_type = Some(codec::type_of(kind.schema(), kind)?);
-    admitted.name = metadata::name(old).to_owned();
+    admitted.name = object::name(old).to_owned();
     admitted.options = deletion.as_options();
     if kind.group.is_empty() && kind.plural == "namespaces" {
         admitted.namespace.clone_from(&admitted.name);

@@ -13,6 +13,7 @@ use crate::rest::patch::body_encoding;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use rkube_api::meta::metadata_str;
+use rkube_api::object::{self};
 use rkube_api::registry::{Kind, Target};
 use rkube_api::schema::FieldValidation;
 use rkube_api::{ApiError, Reason};
@@ -31,7 +32,7 @@ pub async fn create(api: &Arc<Core>, cx: &Cx, body: &Bytes) -> Result<Response<B
     let id = codec::type_named(api.schema, "policy.v1.Eviction")?;
     let eviction =
         codec::decode(api.schema, id, body_encoding(cx)?, body, FieldValidation::Ignore)?.value;
-    let named = metadata::name(&eviction);
+    let named = object::name(&eviction);
     if !named.is_empty() && named != cx.info.name {
         return Err(ApiError::new(
             Reason::BadRequest,

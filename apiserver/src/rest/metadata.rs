@@ -25,11 +25,6 @@ pub fn of(value: &mut Value) -> &mut Map<String, Value> {
     }
 }
 
-/// Returns `metadata.name`, or an empty string if it is not set.
-pub fn name(value: &Value) -> &str {
-    rkube_api::meta::metadata_str(value, "name")
-}
-
 /// Sets the object's namespace to the request's, or removes it from a cluster-scoped object.
 ///
 /// # Errors

@@ -1,7 +1,6 @@
 //! The patch handler: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use super::create::{Created, create_value, is_already_exists};
-use super::metadata;
 use super::respond::{respond, respond_value};
 use super::update::{self, Change, authorize_create, check_names, modify_value};
 use crate::context::{Cx, invalid_option};
@@ -12,6 +11,7 @@ use crate::http::negotiate::{self, Encoding};
 use crate::object::key_of;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use rkube_api::object::{self};
 use rkube_api::patch::{Writer, apply, go_shown, json, managed, merge, twins};
 use rkube_api::registry::{Kind, Target};
 use rkube_api::schema::{self, CheckError, FieldValidation, Schema, TypeId};
@@ -390,7 +390,7 @@ pub fn check_duplicates(cx: &Cx, twice: Option<&str>) -> Result<(), ApiError> {
 fn check_config(cx: &Cx, kind: &Kind, id: TypeId, config: &Value) -> Result<(), ApiError> {
     apply::check_version(&kind.api_version(), config)?;
     apply::check_types(kind.schema(), id, &kind.kind, config)?;
-    match metadata::name(config) {
+    match object::name(config) {
         name if name == cx.info.name || name.is_empty() => Ok(()),
         name => Err(update::name_mismatch(cx, name)),
     }

@@ -16,7 +16,7 @@ use crate::rest::scale_object;
 use crate::storage::Proposed;
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use rkube_api::object::text;
+use rkube_api::object::{self, text};
 use rkube_api::patch::{Writer, ignore_new_times, managed, track_update};
 use rkube_api::registry::{Kind, Target, bump_generation};
 use rkube_api::{ApiError, FieldError, GroupVersionKind, Reason, schema};
@@ -147,7 +147,7 @@ pub fn respond_changed(cx: &Cx, kind: &Kind, changed: Changed) -> Result<Respons
 ///
 /// 400 if its name is different or missing.
 pub fn check_names(cx: &Cx, value: &Value) -> Result<(), ApiError> {
-    match metadata::name(value) {
+    match object::name(value) {
         "" => Err(ApiError::bad_request(format!(
             "the name of the object ({} based on URL) was undeterminable: name must be provided",
             cx.info.name
@@ -417,7 +417,7 @@ async fn prepare(
     let wanted = admission::allocate(&api.config, &view, kind, &mut new, Some(old), attempt)?;
     let errors = kind.validate_update(change.target, &new, old);
     if !errors.is_empty() {
-        let name = metadata::name(&new);
+        let name = object::name(&new);
         return Err(ApiError::invalid(&kind.group, &kind.kind, name, &errors));
     }
     cx.warn(kind.strategy.warnings(&new));

@@ -9,6 +9,7 @@ use crate::monitoring::denials::Denied;
 use crate::object::key_of;
 use crate::rest::{self, metadata};
 use rkube_api::ApiError;
+use rkube_api::object::{self};
 use rkube_report::diagnostics::{Denial, STATUS_FAILURE_REASON};
 use rkube_store::Key;
 use serde_json::{Value, json};
@@ -81,7 +82,7 @@ async fn record(
     mut event: Value,
     count: u32,
 ) -> Result<(), ApiError> {
-    let name = metadata::name(&event).to_owned();
+    let name = object::name(&event).to_owned();
     let (kind, mut cx) = (api.kind(EVENTS)?, Cx::own(EVENTS, namespace)?);
     let (now, count) = (metadata::time(cx.now), i64::from(count).min(i32::MAX.into()));
     if api.storage.view().get(&Key::new("events", namespace, &name)).is_some() {

@@ -1,8 +1,6 @@
 //! The ResourceClaim controller: creates pods' claims from templates ([`pods`]), and deallocates the claims of finished
 //! pods ([`release`]).
 
-use rkube_api::object::typed::controller_of;
-
 mod pods;
 mod release;
 #[cfg(test)]
@@ -10,6 +8,7 @@ mod tests;
 
 use crate::{common::namespace, context::Context};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference as Consumer};
+use rkube_api::object::typed::controller_of;
 use rkube_runtime::{ObjectKey, Pod};
 
 /// Runs the controller until the future is dropped or one of its halves fails.

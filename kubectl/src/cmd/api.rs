@@ -5,7 +5,7 @@ use crate::discovery::ApiResource;
 use crate::error::{Error, Result};
 use crate::printers::tabwriter::{TABLE, align};
 use crate::printers::{json, yaml};
-use rkube_api::object::text;
+use rkube_api::object::{list, text};
 use rkube_api::terminal::escape;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -115,7 +115,7 @@ pub async fn versions(ctx: &Context) -> Result<()> {
 }
 
 pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
-    let own = concat!("v", env!("CARGO_PKG_VERSION"));
+    let own = format!("v{}", rkube_process::version::RELEASE);
     let server = match args.client {
         true => Ok(None),
         false => match ctx.http().await {
@@ -167,7 +167,7 @@ pub async fn cluster_info(ctx: &Context) -> Result<()> {
     print("Kubernetes control plane", &http.server);
     let path = "/api/v1/namespaces/kube-system/services?labelSelector=kubernetes.io%2Fcluster-service%3Dtrue";
     let services = http.get(path).await.unwrap_or(Value::Null);
-    for service in rkube_api::object::list(&services["items"]) {
+    for service in list(&services["items"]) {
         let metadata = &service["metadata"];
         let name = metadata["labels"]["kubernetes.io/name"].as_str().or(metadata["name"].as_str());
         let port = service["spec"]["ports"][0]["name"].as_str().map(|p| format!(":{p}"));

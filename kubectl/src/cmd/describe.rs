@@ -9,6 +9,7 @@ use crate::describe::{
 use crate::error::{Error, Result, Status};
 use crate::manifest::FileFlags;
 use crate::resource::{self, Info, SelectFlags, Selection};
+use rkube_api::object::controller;
 use serde_json::Value;
 
 /// Show details of a resource or a group of resources.
@@ -284,7 +285,7 @@ pub async fn owned(ctx: &Context, info: &Info, base: &str, plural: &str) -> Resu
     );
     let uid = &info.object["metadata"]["uid"];
     let mut all = items(ctx, &path).await?;
-    all.retain(|o| rkube_api::object::controller(o).is_some_and(|owner| owner["uid"] == *uid));
+    all.retain(|o| controller(o).is_some_and(|owner| owner["uid"] == *uid));
     Ok(all)
 }
 

@@ -332,13 +332,12 @@ async fn exit_code(ctx: &Context, args: &RunArgs, info: &Info) -> Result<()> {
     if args.restart == "Always" {
         return Ok(());
     }
-    let ended = is_finished;
     let object = super::wait::until(
         ctx,
         info,
         args.pod_running_timeout,
         "timed out waiting for the condition",
-        ended,
+        is_finished,
     )
     .await?;
     let state = &object["status"]["containerStatuses"][0]["state"]["terminated"];

@@ -85,6 +85,12 @@ pub fn condition_text(condition: &Value) -> String {
     format!("{kind}={status}{reason}{colon}{message}")
 }
 
+/// The keys of a ConfigMap or a Secret.
+pub fn data_keys(object: &Value) -> Vec<&str> {
+    let data = ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
+    data.flat_map(|data| data.keys()).map(String::as_str).collect()
+}
+
 /// When an event last occurred.
 pub fn last_seen(event: &Value) -> Option<Timestamp> {
     let created = &event["metadata"]["creationTimestamp"];

@@ -188,8 +188,23 @@ impl<'a> Workload<'a> {
         self.patch_spec(action, json!({self.field_of(container): [fields]}))
     }
 
+    /// A remedy that mounts a new `emptyDir` volume in a container. `source` has the fields of the `emptyDir`.
+    pub fn mount_empty_dir(
+        &self,
+        action: impl Into<String>,
+        container: &str,
+        volume: &str,
+        path: &str,
+        source: Value,
+    ) -> Remedy {
+        let mounts =
+            json!([{"name": container, "volumeMounts": [{"name": volume, "mountPath": path}]}]);
+        let volumes = json!([{"name": volume, "emptyDir": source}]);
+        self.patch_spec(action, json!({"volumes": volumes, self.field_of(container): mounts}))
+    }
+
     /// The list of the pod spec that has a container.
-    pub fn field_of(&self, container: &str) -> &'static str {
+    fn field_of(&self, container: &str) -> &'static str {
         let is_init =
             list(&self.pod_spec()["initContainers"]).iter().any(|c| c["name"] == container);
         if is_init { "initContainers" } else { "containers" }

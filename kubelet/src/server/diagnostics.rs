@@ -1,7 +1,6 @@
 //! Serves the facts about a pod that only its node knows.
 
 use super::handler::{Body, Shared, json, text};
-use crate::diagnostics::sockets;
 use http::{Response, StatusCode};
 use rkube_report::diagnostics::PodDiagnostics;
 
@@ -13,7 +12,7 @@ pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
     let context = &shared.context;
     let cgroup = context.config.cgroup_of(uid);
     let (sockets, similar_images) = tokio::join!(
-        sockets(&pod, context.runtime.as_ref(), &context.cgroups, &cgroup),
+        context.sockets(&pod),
         context.diagnostics.similar_images(&pod, &context.images),
     );
     let oom_kills = context.diagnostics.oom_kills(&pod, &context.cgroups, &cgroup);

@@ -5,7 +5,7 @@ use super::{Outcome, Writer};
 use crate::object::{self, CLAIMS, REPLICA_SETS, is_node_ready, version_in};
 use crate::{admission, pod, references};
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER};
-use rkube_api::object::{condition, list, text};
+use rkube_api::object::{claims_of, condition, namespace, text};
 use rkube_apiserver::plans::Object;
 use rkube_report::plan::{Blocked, Cause, NotSimulated, Topic};
 use serde_json::Value;
@@ -122,13 +122,8 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
 
 /// The first unbound claim of a pod that an external provisioner has to serve, with the name of that provisioner.
 fn external_claim(outcome: &Outcome, pod: &Value) -> Option<(String, String)> {
-    let metadata = &pod["metadata"];
-    list(&pod["spec"]["volumes"]).iter().find_map(|volume| {
-        let name = match volume["ephemeral"].is_object() {
-            true => format!("{}-{}", text(&metadata["name"]), text(&volume["name"])),
-            false => volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(),
-        };
-        let claim = object::get(&outcome.end, CLAIMS, text(&metadata["namespace"]), &name);
+    claims_of(pod).into_iter().find_map(|name| {
+        let claim = object::get(&outcome.end, CLAIMS, namespace(pod), &name);
         Some((name, external_provisioner(&claim)?.to_owned()))
     })
 }

@@ -17,6 +17,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use rkube_api::balancer;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_api::host_port::HostPort;
+use rkube_api::object::list;
 use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
@@ -231,7 +232,7 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
 }
 
 fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
-    let addresses = rkube_api::object::list(&gateway.object.status["addresses"]).iter();
+    let addresses = list(&gateway.object.status["addresses"]).iter();
     let nodes: Vec<IpAddr> = addresses.filter_map(|a| a["value"].as_str()?.parse().ok()).collect();
     let (namespace, name) = gateway.object.name();
     let target = |listener: &Listener| {

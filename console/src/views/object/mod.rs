@@ -1,7 +1,5 @@
 //! One object of any kind, live: a summary, its YAML and its description.
 
-use rkube_api::object::{number, text};
-
 mod data;
 mod describe;
 mod events;
@@ -21,6 +19,7 @@ use crate::route::{Route, namespace_segment};
 use crate::source::Missing;
 use crate::{icons, secret, ui, watch};
 use maud::{Markup, html};
+use rkube_api::object::{number, text};
 use rkube_kubectl::discovery::ApiResource;
 use rkube_kubectl::error::Error;
 use rkube_why::ObjectRef;

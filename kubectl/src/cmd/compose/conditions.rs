@@ -1,8 +1,7 @@
 //! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
 
-use super::session::is_deleting;
 use super::state::{Container, Snapshot, State, Workload, last_exit};
-use rkube_api::object::{list, name, number, text};
+use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
 use serde_json::Value;
 use std::time::Duration;
@@ -140,7 +139,7 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
 /// Why a container has not started.
 fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
     let workload = container.workload;
-    let Some(pod) = container.pod.filter(|pod| !is_deleting(pod)) else {
+    let Some(pod) = container.pod.filter(|pod| !is_terminating(pod)) else {
         let rejection =
             workload.condition(&["ReplicaFailure"]).or(snapshot.warning(workload.value()));
         return match rejection.map(|rejection| text(&rejection["message"])) {

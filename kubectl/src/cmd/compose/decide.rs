@@ -1,10 +1,10 @@
 //! Decides what to create, replace, keep and delete. Pure.
 
 use super::order::dependencies;
-use super::session::{annotation, is_deleting, label};
+use super::session::{annotation, label};
 use super::state::{OwnedWorkload, Snapshot, State};
 use rkube_api::object::references::required;
-use rkube_api::object::{list, name, text};
+use rkube_api::object::{is_terminating, list, name, text};
 use rkube_compose_planner::labels;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ pub fn step(snapshot: &Snapshot<'_>, wanted: &OwnedWorkload, recreate: Recreate)
     let Some(live) = snapshot.workload(wanted.name()) else { return to(Action::Create) };
     let has_changed = config_hash(live.value()) != config_hash(wanted.value());
     let workload = match recreate {
-        _ if is_deleting(live.value()) => return to(Action::Replace),
+        _ if is_terminating(live.value()) => return to(Action::Replace),
         Recreate::Always => return to(Action::Replace),
         Recreate::IfChanged if has_changed => return to(Action::Replace),
         Recreate::Never if has_changed => live.definition(wanted.replicas()),

@@ -9,13 +9,13 @@ use super::conditions::Goal;
 use super::decide::{Action, Step};
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
-use super::session::{Kind, Session, is_deleting};
+use super::session::{Kind, Session};
 use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
 use super::wait::wait;
 use crate::error::{Error, Result};
 use futures::future::try_join_all;
-use rkube_api::object::{is_finished, list, name, number, uid};
+use rkube_api::object::{is_finished, is_terminating, list, name, number, uid};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Condition;
 use serde_json::{Value, json};
@@ -243,7 +243,7 @@ impl<'a> Lifecycle<'a> {
         // Suspending a Job deletes its active pods, so it waits until they have failed. The Job delays their replacement.
         let suspend = async {
             if workload.is_job() {
-                let is_inactive = |pod: &Value| is_finished(pod) || is_deleting(pod);
+                let is_inactive = |pod: &Value| is_finished(pod) || is_terminating(pod);
                 let are_inactive = |s: &Snapshot<'_>| {
                     pods.iter().all(|pod| s.pod(uid(pod)).is_none_or(is_inactive))
                 };

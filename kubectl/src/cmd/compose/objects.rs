@@ -2,11 +2,11 @@
 
 use super::binds;
 use super::decide::{pod_of, reference, unused};
-use super::session::{Kind, Session, annotation, is_deleting};
+use super::session::{Kind, Session, annotation};
 use super::tracker::Tracker;
 use crate::error::{Error, Result};
 use futures::future::try_join_all;
-use rkube_api::object::{list, name};
+use rkube_api::object::{is_terminating, list, name};
 use rkube_compose_planner::{External, labels};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -33,7 +33,7 @@ impl Namespace {
     pub async fn read(session: &Session<'_>) -> Result<Self> {
         match session.get(Kind::Namespace, &session.namespace).await {
             Ok(None) => Ok(Namespace::Missing),
-            Ok(Some(object)) if is_deleting(&object) => Err(Error::msg(format!(
+            Ok(Some(object)) if is_terminating(&object) => Err(Error::msg(format!(
                 "the namespace {} is being deleted; try again when it is gone",
                 session.namespace
             ))),
@@ -120,7 +120,7 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
     for object in planned {
         let hash = format!("{:x}", Sha256::digest(object.to_string()));
         match existing.iter().find(|other| reference(other) == reference(object)) {
-            Some(other) if is_deleting(other) => {
+            Some(other) if is_terminating(other) => {
                 let shown = rkube_why::object::shown(other);
                 return Err(Error::msg(format!(
                     "{shown} is being deleted; try again when it is gone"

@@ -97,10 +97,6 @@ pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"][key].as_str()
 }
 
-pub fn is_deleting(object: &Value) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
-}
-
 /// Turns NotFound into `None`.
 pub fn found(result: Result<Value>) -> Result<Option<Value>> {
     match result {

@@ -1,8 +1,8 @@
 //! Reads workloads and pods as Docker's services and containers. Pure.
 
-use super::session::{annotation, is_deleting, label};
+use super::session::{annotation, label};
 use jiff::Timestamp;
-use rkube_api::object::{is_finished, list, name, number, text, uid};
+use rkube_api::object::{is_finished, is_terminating, list, name, number, text, uid};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
 use rkube_compose_planner::names;
 use serde_json::{Value, json};
@@ -237,7 +237,7 @@ impl<'a> Snapshot<'a> {
         }
         // A Deployment replaces its evicted pods, but does not delete them.
         pods.retain(|pod| workload.is_stopped() || !is_terminal(pod));
-        pods.sort_by_key(|pod| (is_deleting(pod), created(pod), name(pod)));
+        pods.sort_by_key(|pod| (is_terminating(pod), created(pod), name(pod)));
         indexes.map(|index| pods.get(index as usize).copied()).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use crate::threeway;
 use rkube_api::meta::{self, metadata_str, str_at};
-use rkube_api::object::list;
+use rkube_api::object::{controller, list};
 use rkube_report::diff::LAST_APPLIED;
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ pub fn without_server_fields(mut object: Value) -> Value {
 
 /// The kind and name of the object's controller, as in `replicaset/web-1`.
 fn controller_of(object: &Value) -> Option<String> {
-    let owner = rkube_api::object::controller(object)?;
+    let owner = controller(object)?;
     Some(format!("{}/{}", str_at(owner, &["kind"]).to_lowercase(), str_at(owner, &["name"])))
 }
 

@@ -5,10 +5,10 @@ use super::logs::pattern;
 use super::{crash, image, probe, references};
 use crate::finding::{Diagnosis, Finding};
 use crate::nearest::nearest;
-use crate::object::{counted, duration_text};
+use crate::object::{counted, data_keys, duration_text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
-use rkube_api::object::{is_finished, list, name, text};
+use rkube_api::object::{condition, is_finished, list, name, text};
 use serde_json::{Value, json};
 
 /// How long an init container may run before it is suspected of waiting in vain.
@@ -121,7 +121,7 @@ fn setup_failure(case: &Case) -> Option<Finding> {
     if let Some(finding) = rejected_field(case, message) {
         return Some(finding);
     }
-    let scheduled = &rkube_api::object::condition(case.pod, "PodScheduled")["lastTransitionTime"];
+    let scheduled = &condition(case.pod, "PodScheduled")["lastTransitionTime"];
     let is_young = !scheduled.is_null() && case.cluster.age(scheduled) < SETUP_TIMEOUT;
     if is_progress(event)
         || is_about_reference(message)
@@ -320,9 +320,8 @@ fn files_at<'a>(
         source => (crate::kinds::CONFIG_MAP, source, "name"),
     };
     let object = case.cluster.get(kind, case.namespace(), source[field].as_str()?).found()?;
-    let data = ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
     let files = match list(&source["items"]) {
-        [] => data.flat_map(|data| data.keys()).map(String::as_str).collect(),
+        [] => data_keys(object),
         items => items.iter().map(|item| text(&item["path"])).collect(),
     };
     Some((object, files))

@@ -8,7 +8,7 @@ use super::probe;
 use crate::finding::Finding;
 use crate::kinds;
 use crate::object::{amount, counted, duration_text, last_seen, plain, time};
-use crate::remedy::Remedy;
+use crate::remedy::{Remedy, Workload};
 use jiff::SignedDuration;
 use rkube_api::object::{list, name, number, text};
 use rkube_api::quantity::Quantity;
@@ -235,7 +235,7 @@ fn known_error<'a>(
         Some(not_owner(case, container, path))
     } else if lower.contains("is a directory") || lower.contains("eisdir") {
         container::missing_sub_path(case, container)
-    } else if pattern!(r"refused").is_match(&lower)
+    } else if lower.contains("refused")
         && pattern!(r"\b127\.0\.0\.1\b|\blocalhost\b|\[::1]").is_match(&lower)
     {
         connects_to_itself(case, container)
@@ -313,21 +313,17 @@ fn scratch_full(case: &Case, container: Container, path: &str) -> Option<Finding
     let (state, remedy) = match mounted_volume(case.pod, container, path) {
         Some(volume) => {
             let limit = volume["emptyDir"].get("sizeLimit")?;
-            let patch = json!({"volumes": [{"name": volume["name"], "emptyDir": {"sizeLimit": scaled(limit, 4)}}]});
-            let action = format!("write less, or raise the limit to {}", scaled(limit, 4));
             (
                 format!("volume {} is full at {}", text(&volume["name"]), plain(limit)),
-                workload.patch_spec(action, patch),
+                raise_size_limit(workload, volume),
             )
         }
         None if path.starts_with("/dev/shm/") => {
-            let mounts = json!([{"name": container.name(), "volumeMounts": [{"name": "shm", "mountPath": "/dev/shm"}]}]);
-            let volumes =
-                json!([{"name": "shm", "emptyDir": {"medium": "Memory", "sizeLimit": "256Mi"}}]);
-            let patch = json!({"volumes": volumes, workload.field_of(container.name()): mounts});
+            let (action, source) =
+                ("mount 256Mi of memory there", json!({"medium": "Memory", "sizeLimit": "256Mi"}));
             (
                 "/dev/shm is full at 64Mi".into(),
-                workload.patch_spec("mount 256Mi of memory there", patch),
+                workload.mount_empty_dir(action, container.name(), "shm", "/dev/shm", source),
             )
         }
         None => return None,
@@ -336,6 +332,13 @@ fn scratch_full(case: &Case, container: Container, path: &str) -> Option<Finding
         Finding::error("VolumeFull", workload, format!("{container} fails, because {state}"))
             .remedy(remedy),
     )
+}
+
+/// The remedy for an `emptyDir` volume that has reached its `sizeLimit`.
+pub fn raise_size_limit(workload: &Workload<'_>, volume: &Value) -> Remedy {
+    let limit = scaled(&volume["emptyDir"]["sizeLimit"], 4);
+    let patch = json!({"volumes": [{"name": volume["name"], "emptyDir": {"sizeLimit": limit}}]});
+    workload.patch_spec(format!("write less, or raise the limit to {limit}"), patch)
 }
 
 /// Reports an application that expects another one at `localhost`, unless a further container could be that one.
@@ -424,11 +427,8 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
             .filter(|p| p.len() > root.len())
             .unwrap_or(root);
         let volume = format!("scratch{}", root.replace('/', "-"));
-        let mounts =
-            json!([{"name": name, "volumeMounts": [{"name": volume, "mountPath": directory}]}]);
-        let patch =
-            json!({"volumes": [{"name": volume, "emptyDir": {}}], workload.field_of(name): mounts});
-        workload.patch_spec(format!("mount an emptyDir volume at {directory}"), patch)
+        let action = format!("mount an emptyDir volume at {directory}");
+        workload.mount_empty_dir(action, name, &volume, directory, json!({}))
     });
     let writable = json!({"securityContext": {"readOnlyRootFilesystem": false}});
     let remedy = mount.unwrap_or_else(|| {

@@ -3,6 +3,7 @@
 use super::case::{Case, Container};
 use super::logs::pattern;
 use super::references::suggestion;
+use crate::cluster::Cluster;
 use crate::finding::{Finding, Log};
 use crate::kinds::{self, Kind};
 use crate::object::shown;
@@ -246,23 +247,13 @@ fn finding(
     let (service, within) = service_of(host, case.namespace())?;
     let is_confirmed = line.is_some();
     let mut better = (!within.is_empty()).then(|| similar(case, host, service, within)).flatten();
-    // A Service of another namespace is not meant if this one has a workload of that name.
-    let exists =
-        |kind: &Kind| cluster.quietly(|| cluster.get(*kind, within, service)).found().is_some();
-    let is_wanted = better.is_none() && (is_confirmed || host.contains(".svc"));
-    let unexposed = [kinds::DEPLOYMENT, kinds::STATEFUL_SET]
-        .into_iter()
-        .filter(|_| is_wanted && !within.is_empty())
-        .find(exists);
-    if is_wanted && unexposed.is_none() && !cluster.is_loading() {
-        let others = cluster.quietly(|| {
-            cluster.list_where(kinds::SERVICE, "", &format!("metadata.name={service}"))
-        });
-        better = others
-            .and_then(|others| {
-                others.iter().min_by_key(|other| namespace(other) != case.namespace())
-            })
-            .map(|other| format!("{service}.{}.svc", namespace(other)));
+    let mut unexposed = None;
+    if better.is_none() && (is_confirmed || host.contains(".svc")) {
+        // A Service of another namespace is not meant if this one has a workload of that name.
+        unexposed = workload_named(cluster, within, service);
+        if unexposed.is_none() {
+            better = in_any_namespace(case, service);
+        }
     }
     // Many settings are never used, so an unconfirmed name counts only if it is clearly meant to be a Service.
     if !is_confirmed && better.is_none() && !host.contains(".svc") {
@@ -319,6 +310,29 @@ fn similar(case: &Case, host: &str, service: &str, within: &str) -> Option<Strin
         None => cluster.quietly(|| cluster.nearest(kinds::SERVICE, within, service))?.into(),
     };
     Some(host.replacen(service, &meant, 1))
+}
+
+/// The kind of the workload that has a name.
+fn workload_named(cluster: &Cluster, within: &str, wanted: &str) -> Option<Kind> {
+    let exists =
+        |kind: &Kind| cluster.quietly(|| cluster.get(*kind, within, wanted)).found().is_some();
+    if within.is_empty() {
+        None
+    } else {
+        [kinds::DEPLOYMENT, kinds::STATEFUL_SET].into_iter().find(exists)
+    }
+}
+
+/// The full host name of a Service with this name, preferably of the pod's namespace.
+fn in_any_namespace(case: &Case, service: &str) -> Option<String> {
+    let cluster = case.cluster;
+    if cluster.is_loading() {
+        return None;
+    }
+    let found = cluster
+        .quietly(|| cluster.list_where(kinds::SERVICE, "", &format!("metadata.name={service}")))?;
+    let nearest = found.iter().min_by_key(|other| namespace(other) != case.namespace())?;
+    Some(format!("{service}.{}.svc", namespace(nearest)))
 }
 
 /// Replaces a host name in the arguments and variables of a container.

@@ -1,7 +1,5 @@
 //! The rules, by kind of object and kind of fault.
 
-use rkube_api::object::is_ready;
-
 pub mod access;
 mod autoscaler;
 mod binding;
@@ -43,6 +41,7 @@ use crate::finding::Diagnosis;
 use crate::kinds::{self, Kind};
 use crate::remedy::Workload;
 use network::{front, gateway, ingress, policy, service};
+use rkube_api::object::{is_ready, name};
 use serde_json::Value;
 
 /// The kinds that a survey examines. Of two findings for one fault, that of the earlier kind is shown.
@@ -115,7 +114,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         Some(kinds::NODE) => node::diagnose(cluster, object),
         Some(kinds::NAMESPACE) => {
             let mut diagnosis = namespace::diagnose(cluster, object);
-            diagnosis.findings.extend(helm::of_namespace(cluster, rkube_api::object::name(object)));
+            diagnosis.findings.extend(helm::of_namespace(cluster, name(object)));
             diagnosis
         }
         Some(kinds::API_SERVICE) => extension::api_service(cluster, object),

@@ -3,7 +3,7 @@
 use super::case::{Case, Container};
 use super::network::{clients, policy};
 use super::replicas::signature;
-use super::{access, container, hosts, logs, node, references, resize, scheduling, status};
+use super::{access, container, crash, hosts, logs, node, references, resize, scheduling, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
@@ -293,20 +293,18 @@ fn stopped_by_node(case: &Case) -> Option<Finding> {
 
 fn evicted(case: &Case, message: &str) -> Finding {
     let (workload, spec) = (&case.workload, &case.pod["spec"]);
-    let quadrupled = |limit: &Value| super::crash::scaled(limit, 4);
     let volume =
         list(&spec["volumes"]).iter().find(|v| message.contains(&format!("volume {}", v["name"])));
     let limited = Container::all(case.pod).filter(|c| !c.limit("ephemeral-storage").is_null());
     let container = limited.max_by_key(|c| message.contains(&format!("Container {} ", c.name())));
     let (cause, remedy) = if let Some(volume) = volume {
-        let (name, limit) = (text(&volume["name"]), quadrupled(&volume["emptyDir"]["sizeLimit"]));
-        let patch = json!({"volumes": [{"name": name, "emptyDir": {"sizeLimit": limit}}]});
+        let name = text(&volume["name"]);
         let cause = format!(
             "the pod was evicted because it wrote more to volume {name} than its sizeLimit"
         );
-        (cause, workload.patch_spec(format!("write less, or raise the limit to {limit}"), patch))
+        (cause, crash::raise_size_limit(workload, volume))
     } else if let Some(container) = container.filter(|_| message.contains("exceed")) {
-        let limit = quadrupled(container.limit("ephemeral-storage"));
+        let limit = crash::scaled(container.limit("ephemeral-storage"), 4);
         let patch = json!({"resources": {"limits": {"ephemeral-storage": limit}}});
         let action =
             format!("write less to the container's files and logs, or raise the limit to {limit}");

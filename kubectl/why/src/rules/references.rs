@@ -5,10 +5,10 @@ use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
 use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
-use crate::object::{ObjectRef, joined};
+use crate::object::{ObjectRef, data_keys, joined};
 use crate::remedy::{Remedy, Workload};
 use rkube_api::object::references::{Reference, Target, of_pod};
-use rkube_api::object::{name, text};
+use rkube_api::object::{name, namespace, text};
 use serde_json::json;
 
 /// Reports what a waiting pod refers to in vain. `messages` are those of its kubelet, which reveal what the user may
@@ -24,9 +24,7 @@ pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
         match cluster.get(kind, within, name) {
             Read::Absent => findings.push(missing_object(case, reference)),
             Read::Found(object) => {
-                let data =
-                    ["data", "binaryData"].iter().filter_map(|field| object[field].as_object());
-                let present = Vec::from_iter(data.flat_map(|data| data.keys()).map(String::as_str));
+                let present = data_keys(object);
                 let absent = keys.filter(|key| !present.contains(key));
                 findings
                     .extend(absent.map(|key| missing_key(case, reference, key, Some(&present))));
@@ -100,8 +98,7 @@ fn elsewhere(cluster: &Cluster, kind: Kind, wanted: &str) -> Option<String> {
     }
     let others =
         cluster.quietly(|| cluster.list_where(kind, "", &format!("metadata.name={wanted}")))?;
-    let namespaces =
-        joined(others.iter().filter(|o| name(o) == wanted).map(rkube_api::object::namespace));
+    let namespaces = joined(others.iter().filter(|o| name(o) == wanted).map(namespace));
     (!namespaces.is_empty()).then(|| {
         format!("it exists in namespace {namespaces}, but a pod can use only objects of its own namespace")
     })

@@ -5,14 +5,9 @@ use crate::finding::Finding;
 use crate::remedy::Workload;
 use regex::Regex;
 use rkube_api::object::{list, text};
-use rkube_report::diagnostics::{PodDiagnostics, Protocol, Socket};
+use rkube_report::diagnostics::{Protocol, Socket};
 use serde_json::Value;
 use std::net::SocketAddr;
-
-/// What only a pod's node knows.
-pub fn pod_report(cluster: &Cluster, pod: &Value) -> Option<PodDiagnostics> {
-    cluster.pod_diagnostics(pod)
-}
 
 /// The TCP addresses on which a pod listens. `None` if the node does not report them.
 pub fn listeners(cluster: &Cluster, pod: &Value) -> Option<Vec<SocketAddr>> {

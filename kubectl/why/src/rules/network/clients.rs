@@ -72,9 +72,7 @@ pub fn wrong_ports<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
         let service = cluster
             .quietly(|| cluster.get(kinds::SERVICE, reference.namespace, reference.service))
             .found()?;
-        let server = *selection::pods(cluster, service)
-            .filter(|_| !selection::selects(service, pod))?
-            .first()?;
+        let server = server_of(cluster, service, pod)?;
         let is_headless = selection::is_headless(service);
         let mut ports = Vec::new();
         for own in list(&service["spec"]["ports"]) {
@@ -98,6 +96,15 @@ pub fn wrong_ports<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
     references(pod).filter_map(wrong_port).collect()
 }
 
+/// A pod behind a Service that a client's variable names.
+fn server_of<'a>(cluster: &Cluster<'a>, service: &Value, client: &Value) -> Option<&'a Value> {
+    // A variable that names the pod's own Service is usually its public address.
+    if selection::selects(service, client) {
+        return None;
+    }
+    selection::pods(cluster, service)?.first().copied()
+}
+
 fn blocked<'a>(
     cluster: &Cluster<'a>,
     client: &'a Value,
@@ -112,14 +119,8 @@ fn blocked<'a>(
         return Vec::new();
     }
     let service = cluster.get(kinds::SERVICE, reference.namespace, reference.service).found();
-    // A variable that names the pod's own Service is usually its public address.
-    let Some(service) = service.filter(|service| !selection::selects(service, client)) else {
-        return Vec::new();
-    };
-    let Some(server) = selection::pods(cluster, service).and_then(|pods| pods.first().copied())
-    else {
-        return Vec::new();
-    };
+    let Some(service) = service else { return Vec::new() };
+    let Some(server) = server_of(cluster, service, client) else { return Vec::new() };
     let ports = list(&service["spec"]["ports"]).iter();
     let ports = ports.filter(|own| reference.port.is_none_or(|port| own["port"] == port));
     let ports = Vec::from_iter(ports.filter_map(|own| Some((own, Port::behind(own, server)?))));

@@ -83,7 +83,7 @@ fn address(socket: &Socket) -> SocketAddr {
 pub fn diagnose<'a>(cluster: &Cluster<'a>, service: &'a Value, pods: &[&'a Value]) -> Diagnosis {
     let ports = list(&service["spec"]["ports"]);
     let samples = Vec::from_iter(pods.iter().filter(|_| !ports.is_empty()).map(|&pod| {
-        let report = is_ready(pod).then(|| sockets::pod_report(cluster, pod)).flatten();
+        let report = is_ready(pod).then(|| cluster.pod_diagnostics(pod)).flatten();
         let sockets = report.and_then(|report| report.sockets);
         Sample { pod, workload: Workload::of(cluster, pod), sockets }
     }));
