@@ -4,6 +4,7 @@ use crate::Test;
 use crate::cluster::Cluster;
 use crate::kubectls::kubectls;
 use crate::run::eventually;
+use regex::Regex;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -92,17 +93,13 @@ fn same_output(cluster: &Cluster) {
         &["api-versions"],
         &["describe", "configmap", "x"],
     ];
+    // An age advances between the two commands, and may widen its column.
+    let age = Regex::new(r"(?m)\b(AGE|(\d+[smh])+)( +|$)").unwrap();
     for command in commands {
         let args = [&["-n", ns], *command].concat();
-        // Ages advance between the two commands, so one match in three attempts is enough.
-        let same = (0..3).any(|_| {
-            let ours = cluster.rkubectl(&args);
-            let theirs = cluster.kubectl(&newest, &args);
-            (ours.code, &ours.stdout) == (theirs.code, &theirs.stdout)
-        });
-        let ours = cluster.rkubectl(&args);
-        let theirs = cluster.kubectl(&newest, &args);
-        assert!(same, "{command:?}\nours: {ours:?}\ntheirs: {theirs:?}");
+        let [ours, theirs] = [cluster.rkubectl(&args), cluster.kubectl(&newest, &args)]
+            .map(|output| (output.code, age.replace_all(&output.stdout, "AGE ").into_owned()));
+        assert_eq!(ours, theirs, "{command:?}");
     }
 }
 
