@@ -154,12 +154,12 @@ test: packages
 	@cat target/test-times
 
 ## Run all other CI suites
-# `members` is timing-sensitive and runs alone. `e2e` often waits for containers, so the others run in parallel with it.
+# `members` is timing-sensitive and runs alone. The others often wait for containers; they run in pairs, longest first.
 test-slow: packages images clients
 	@rm -f target/test-times
 	$(TIMED) build cargo build --workspace --all-targets
 	@$(MAKE) suite-members
-	@$(MAKE) --jobs 2 $(addprefix suite-,$(filter-out members scenario,$(SUITES)) $(SEPARATE) anywhere)
+	@$(MAKE) --jobs 2 $(addprefix suite-,e2e tools $(filter-out e2e members scenario,$(SUITES)) $(SEPARATE) anywhere)
 	@cat target/test-times
 
 ## Run `test`, then `test-slow`
@@ -181,7 +181,8 @@ build-tests:
 suite-libraries: SELECTION = $(LIBRARIES)
 suite-unit: SELECTION = --lib
 $(addprefix suite-,readme $(SEPARATE)): SELECTION = --test e2e -- $*::
-suite-e2e: SELECTION = --test e2e -- $(patsubst %,--skip %::,readme $(SEPARATE))
+suite-tools: SELECTION = --test e2e -- '[tools]'
+suite-e2e: SELECTION = --test e2e -- --skip '[tools]' $(patsubst %,--skip %::,readme $(SEPARATE))
 # These suites run API servers inside the test process.
 suite-libraries suite-unit: WRAPPER = tests/private-tmp.sh
 suite-anywhere: anywhere

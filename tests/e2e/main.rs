@@ -63,6 +63,19 @@ use std::sync::{Arc, Mutex};
 /// A test's name and function.
 pub type Test = (&'static str, fn(&Cluster));
 
+/// The groups whose tests are marked `[tools]`. `make test-slow` runs them on a second cluster.
+const TOOLS: &[&str] = &[
+    "docker_volumes",
+    "builds",
+    "compose",
+    "plan",
+    "why",
+    "browser",
+    "console",
+    "compose_commands",
+    "shared_images",
+];
+
 /// The failures, repeated after the cluster's logs.
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -163,6 +176,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
                 let cluster = cluster.ok_or_else(|| Failed::from("no cluster"))?;
                 Ok(record_failure(&name, || test(&cluster))?)
             })
+            .with_kind(if TOOLS.contains(group) { "tools" } else { "" })
             .with_ignored_flag(has_own_command)
         })
         .collect()

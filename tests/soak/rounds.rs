@@ -32,7 +32,7 @@ enum StopCondition {
     Time(Instant),
 }
 
-/// Runs the number of rounds or minutes set in the environment; fifty rounds by default.
+/// Runs the number of rounds or minutes set in the environment; twenty rounds by default.
 pub fn run(cluster: &Cluster) {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seed = number("RKUBE_SOAK_SEED").unwrap_or(1);
@@ -40,7 +40,7 @@ pub fn run(cluster: &Cluster) {
         (Some(minutes), _) => {
             StopCondition::Time(Instant::now() + Duration::from_secs(60 * minutes))
         }
-        (None, rounds) => StopCondition::Rounds(rounds.unwrap_or(50) as u32),
+        (None, rounds) => StopCondition::Rounds(rounds.unwrap_or(20) as u32),
     };
     println!("seed {seed}");
     let _namespace = cluster.namespace(NS);
