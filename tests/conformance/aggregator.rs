@@ -4,11 +4,12 @@
 //! about users. Ours reads the CA from a mounted ConfigMap and trusts the front proxy.
 
 use crate::image;
-use crate::pod_hooks::{serving_secret, until_endpoints};
 use crate::steps;
 use crate::wire::{self, Patch, Rest, code};
 use crate::world::{Test, TestContext};
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::{Api, DynamicObject, ListParams};
@@ -68,8 +69,8 @@ async fn a_sample_server(ctx: &TestContext<'_>) -> Result<()> {
 
 /// Starts the server and returns its CA as base64-encoded PEM.
 async fn serve(ctx: &TestContext<'_>) -> Result<String> {
-    let (client, namespace) = (&ctx.client, ctx.namespace());
-    let ca = serving_secret(client, namespace, "sample-apiserver-secret", &[SERVICE]).await?;
+    let client = &ctx.client;
+    let ca = serving_secret(ctx, "sample-apiserver-secret", SERVICE).await?;
     let published: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let published = published.get("extension-apiserver-authentication").await?;
     let map = json!({"metadata": {"name": "authentication"}, "data": published.data});
@@ -84,7 +85,7 @@ async fn serve(ctx: &TestContext<'_>) -> Result<String> {
         "spec": {"selector": {"apiserver": "true"},
             "ports": [{"protocol": "TCP", "port": SERVICE_PORT, "targetPort": PORT}]}});
     steps::create::<Service>(ctx, service).await?;
-    until_endpoints(client, namespace, SERVICE).await?;
+    steps::until_endpoints(ctx, SERVICE).await?;
     Ok(ca)
 }
 
@@ -186,4 +187,14 @@ async fn conditions_are_added(
     let found = conditions.iter().any(|c| c["type"] == kind && c["reason"] == "E2E");
     ensure!(found, "{read}");
     Ok(())
+}
+
+/// Creates a Secret with a serving certificate for the Service, and returns the certificate as base64-encoded PEM.
+async fn serving_secret(ctx: &TestContext<'_>, name: &str, service: &str) -> Result<String> {
+    let made = rcgen::generate_simple_self_signed([format!("{service}.{}.svc", ctx.namespace())])?;
+    let certificate = STANDARD.encode(made.cert.pem());
+    let data = json!({"tls.crt": certificate, "tls.key": STANDARD.encode(made.signing_key.serialize_pem())});
+    let secret = json!({"metadata": {"name": name}, "data": data});
+    ctx.rest().create(&ctx.path("v1", "secrets"), &secret).await?;
+    Ok(certificate)
 }

@@ -1,22 +1,15 @@
-//! Our own implementation of the Kubernetes conformance suite. Each test has the name of an upstream test (`names.txt`
-//! lists them all) and performs the same steps against a real `rkube up`. The upstream suite is a Go program that this
-//! repository neither contains nor downloads.
+//! The tests of the Kubernetes conformance suite whose subject no other suite of this repository covers: what a
+//! container sees, the data path of Services, the basic operations of every kind, and the controllers that are otherwise
+//! tested only as plans. Upstream's suite is a Go program that CI lacks; `make conformance` runs it.
+//!
+//! Each test has the name of an upstream test (`names.txt` lists them all), and runs against a real `rkube up`.
 //!
 //! Tests run concurrently, each in its own namespace. A test that changes shared state runs alone (`Test::serial`).
 
 mod accounts;
 mod aggregator;
-mod chunking;
-mod cli;
 mod commands;
 mod containers;
-mod conversion_webhook;
-mod custom;
-mod daemon_sets;
-mod definitions;
-mod discovery;
-mod disruption;
-mod endpoints;
 mod ephemeral;
 mod events;
 mod field_validation;
@@ -24,19 +17,12 @@ mod fixtures;
 mod flow;
 mod garbage;
 mod image;
-mod image_volumes;
-mod jobs;
-mod kubectl_proxy;
 mod lifecycles;
-mod namespaces;
+mod logs;
 mod operations;
 mod outputs;
-mod pod_hooks;
 mod pods;
-mod policies;
 mod probes;
-mod proxy;
-mod quotas;
 mod reach;
 mod replicas;
 mod resize;
@@ -44,25 +30,19 @@ mod rest;
 mod scheduling;
 mod schemas;
 mod scratch;
-mod selectors;
 mod server;
 mod service_changes;
 mod services;
 mod sockets;
-mod stateful_sets;
 mod steps;
 mod taints;
 mod volumes;
-mod watchers;
-mod webhook;
-mod webhook_matching;
 mod wire;
-mod workloads;
 mod world;
 
 use cluster::Cluster;
 use libtest_mimic::Arguments;
-use rkube_testing::{cluster, hooks, kubectls, run};
+use rkube_testing::{cluster, kubectls, run};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -72,50 +52,29 @@ use world::{SharedState, Test};
 const GROUPS: &[&[Test]] = &[
     accounts::TESTS,
     aggregator::TESTS,
-    chunking::TESTS,
-    cli::TESTS,
     commands::TESTS,
     containers::TESTS,
-    conversion_webhook::TESTS,
-    daemon_sets::TESTS,
-    definitions::TESTS,
-    discovery::TESTS,
-    disruption::TESTS,
-    endpoints::TESTS,
     ephemeral::TESTS,
     events::TESTS,
     field_validation::TESTS,
     flow::TESTS,
     garbage::TESTS,
-    image_volumes::TESTS,
-    jobs::TESTS,
-    kubectl_proxy::TESTS,
     lifecycles::TESTS,
-    namespaces::TESTS,
+    logs::TESTS,
     operations::TESTS,
     outputs::TESTS,
     pods::TESTS,
-    policies::TESTS,
     probes::TESTS,
-    proxy::TESTS,
-    quotas::TESTS,
     reach::TESTS,
     replicas::TESTS,
     resize::TESTS,
     scheduling::TESTS,
     schemas::TESTS,
     scratch::TESTS,
-    selectors::TESTS,
     service_changes::TESTS,
     services::TESTS,
     sockets::TESTS,
-    stateful_sets::REVISIONS,
-    stateful_sets::TESTS,
     taints::TESTS,
-    watchers::TESTS,
-    webhook::TESTS,
-    webhook_matching::TESTS,
-    workloads::TESTS,
 ];
 
 fn main() -> ExitCode {

@@ -2,7 +2,7 @@
 //! upstream's `netexec`, which dials other pods on request.
 
 use crate::image::SERVER;
-use crate::pod_hooks::until_endpoints;
+use crate::steps::until_endpoints;
 use crate::steps::{create, is_ready, wait, web_pod};
 use crate::wire::{text, until};
 use crate::world::{Test, TestContext, tests};
@@ -141,7 +141,7 @@ async fn endpoints_latency(ctx: &TestContext<'_>) -> Result<()> {
         let (name, began) = (format!("latency-{n}"), Instant::now());
         let spec = json!({"selector": {"app": "server"}, "ports": [{"port": 80}]});
         create::<Service>(ctx, json!({"metadata": {"name": name}, "spec": spec})).await?;
-        until_endpoints(&ctx.client, ctx.namespace(), &name).await?;
+        until_endpoints(ctx, &name).await?;
         anyhow::Ok(began.elapsed())
     };
     let all = stream::iter(0..SERVICES).map(took).buffer_unordered(CONCURRENCY);

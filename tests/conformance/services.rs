@@ -1,7 +1,7 @@
 //! Services and their DNS names, tested from inside a pod.
 
 use crate::image::SERVER;
-use crate::pod_hooks::until_endpoints;
+use crate::steps::until_endpoints;
 use crate::steps::{api, create, exec, is_ready, update, wait, web_pod};
 use crate::wire::until;
 use crate::world::{Test, TestContext};
@@ -122,7 +122,7 @@ impl<'a> ClientPod<'a> {
     }
 
     pub async fn until_endpoints(&self, service: &str) -> Result<()> {
-        until_endpoints(&self.ctx.client, self.ctx.namespace(), service).await
+        until_endpoints(self.ctx, service).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! Steps that many tests share: creating objects from JSON, waiting for conditions, and working with pods.
 
 use crate::kubectls;
+use crate::wire::until;
 use crate::world::TestContext;
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -8,6 +9,7 @@ use k8s_openapi::{NamespaceResourceScope, serde_json};
 use kube::api::{Api, AttachParams, ListParams, PostParams};
 use kube::{Resource, ResourceExt};
 use kube_runtime::wait::await_condition;
+use rkube_api::object::list;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::fmt::Debug;
@@ -155,4 +157,16 @@ pub fn container_status<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerSta
 pub fn runs(pod: &Pod, container: &str) -> bool {
     let state = container_status(pod, container).and_then(|status| status.state.as_ref());
     state.is_some_and(|state| state.running.is_some())
+}
+
+/// Waits until a Service has a ready endpoint.
+pub async fn until_endpoints(ctx: &TestContext<'_>, service: &str) -> Result<()> {
+    let slices = ctx.path("discovery.k8s.io/v1", "endpointslices");
+    let path = format!("{slices}?labelSelector=kubernetes.io/service-name%3D{service}");
+    until(async || {
+        let slices = ctx.rest().items(&path).await?;
+        let mut endpoints = slices.iter().flat_map(|slice| list(&slice["endpoints"]));
+        Ok(endpoints.any(|endpoint| endpoint["conditions"]["ready"] == true))
+    })
+    .await
 }

@@ -1,6 +1,8 @@
 //! CustomResourceDefinitions as clients see them: creation, serving, updates and deletion.
 
+use crate::common::hooks::{HookServer, denied, patched};
 use crate::common::{self, Client, Harness};
+use crate::webhooks::{MUTATING, mutating, rule};
 use http::Method;
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::{CustomResourceExt, ResourceExt};
@@ -671,4 +673,27 @@ async fn definitions_round_trip_as_protobuf() {
         .post(CRONTABS, &tab("v1", "a", json!({"anything": {"x": 8}})))
         .await
         .rejected(422, "Invalid");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhooks_see_definitions_and_their_patches_are_pruned() {
+    let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
+    let server = HookServer::start(|review| match review["request"]["kind"]["kind"] == "CronTab" {
+        true => patched(
+            &review,
+            &json!([
+                {"op": "add", "path": "/spec/cron", "value": "x"},
+                {"op": "add", "path": "/spec/unknown", "value": 1},
+            ]),
+        ),
+        false => denied(&review, json!({"message": "no more definitions", "code": 403})),
+    })
+    .await;
+    let rules = [rule(&["CREATE"], "crontabs"), rule(&["UPDATE"], "customresourcedefinitions")];
+    admin.post(MUTATING, &mutating("tabs", &server, json!({"rules": rules}))).await.expect(201);
+    let created = admin.post(CRONTABS, &tab("v1", "a", json!({}))).await.expect(201);
+    assert_eq!(created["spec"], json!({"cron": "x", "color": "grey"}));
+    let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
+    let labeled = admin.patch(&path, MERGE, &json!({"metadata": {"labels": {"a": "b"}}})).await;
+    assert!(labeled.text().contains("no more definitions"), "{}", labeled.text());
 }

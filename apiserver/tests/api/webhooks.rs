@@ -5,11 +5,11 @@ use crate::common::{self, ApiResponse, Client, Harness, MAPS, config_map};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
-const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+pub const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
 pub const VALIDATING: &str =
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
-fn rule(operations: &[&str], resource: &str) -> Value {
+pub fn rule(operations: &[&str], resource: &str) -> Value {
     json!({"operations": operations, "apiGroups": ["*"], "apiVersions": ["*"],
         "resources": [resource]})
 }
@@ -41,7 +41,7 @@ fn configuration(kind: &str, name: &str, server: &HookServer, change: Value) -> 
     })
 }
 
-fn mutating(name: &str, server: &HookServer, change: Value) -> Value {
+pub fn mutating(name: &str, server: &HookServer, change: Value) -> Value {
     configuration("MutatingWebhookConfiguration", name, server, change)
 }
 

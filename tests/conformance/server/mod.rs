@@ -1,11 +1,8 @@
 //! The servers that tests run in pods. Their image contains this test binary and its libraries. In the image, the first
-//! argument selects the server: `webhook`, `porter` or `netexec` (compatible with the commands of the same names in
-//! upstream's image), a `guestbook` tier, or `flunders` (the sample API server).
+//! argument selects the server: `netexec` (compatible with the command of that name in upstream's image) or `flunders`
+//! (the sample API server).
 
-mod convert;
 mod flunders;
-mod guestbook;
-mod hooks;
 mod plain;
 
 use anyhow::{Context, Result, bail};
@@ -67,21 +64,16 @@ async fn serve(args: Vec<String>) -> Result<()> {
         found.with_context(|| format!("{name} is missing"))
     };
     let port = || -> Result<u16> { Ok(value("--port")?.parse()?) };
-    let acceptor = |client_ca: Option<&str>| {
-        acceptor(value("--tls-cert-file")?, value("--tls-private-key-file")?, client_ca)
-    };
     match args.first().map(String::as_str) {
-        Some("webhook") => listen(port()?, Some(acceptor(None)?), Arc::new(hooks::respond)).await,
         Some("flunders") => {
-            let acceptor = acceptor(Some(value("--requestheader-client-ca-file")?))?;
+            let acceptor = acceptor(
+                value("--tls-cert-file")?,
+                value("--tls-private-key-file")?,
+                value("--requestheader-client-ca-file")?,
+            )?;
             let flunders = flunders::Flunders::default();
             listen(port()?, Some(acceptor), Arc::new(move |r| flunders.respond(r))).await
         }
-        Some("porter") => plain::porter(args.iter().any(|arg| arg == "--json-response")).await,
-        Some("guestbook") => match value("--backend-port") {
-            Ok(backend) => guestbook::frontend(port()?, backend.parse()?).await,
-            Err(_) => guestbook::keep(port()?, value("--replicaof").ok().map(str::to_owned)).await,
-        },
         Some("netexec") => {
             plain::netexec(port()?, value("--udp-port").ok().map(str::parse).transpose()?).await
         }
@@ -89,39 +81,19 @@ async fn serve(args: Vec<String>) -> Result<()> {
     }
 }
 
-fn acceptor(certificate: &str, key: &str, client_ca: Option<&str>) -> Result<TlsAcceptor> {
+/// Builds a TLS acceptor for which client certificates are optional.
+fn acceptor(certificate: &str, key: &str, client_ca: &str) -> Result<TlsAcceptor> {
     let read = |file| CertificateDer::pem_file_iter(file)?.collect::<Result<Vec<_>, _>>();
-    let trusted = client_ca.map(read).transpose()?.unwrap_or_default();
-    tls(read(certificate)?, PrivateKeyDer::from_pem_file(key)?, trusted)
-}
-
-/// Builds a TLS acceptor. Client certificates are optional, and requested only if there are `trusted` CAs.
-fn tls(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    trusted: Vec<CertificateDer<'static>>,
-) -> Result<TlsAcceptor> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()?;
-    let builder = if trusted.is_empty() {
-        builder.with_no_client_auth()
-    } else {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-        builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
-    };
-    let mut config = builder.with_single_cert(chain, key)?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read(client_ca)?);
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
+        .with_single_cert(read(certificate)?, PrivateKeyDer::from_pem_file(key)?)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
-}
-
-/// Builds a TLS acceptor with a new self-signed certificate.
-fn self_signed_tls() -> Result<TlsAcceptor> {
-    let created = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-    let key = PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
-    tls(vec![created.cert.der().clone()], key, Vec::new())
 }
 
 async fn listen(port: u16, tls: Option<TlsAcceptor>, handler: Handler) -> Result<()> {

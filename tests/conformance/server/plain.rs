@@ -1,11 +1,13 @@
-//! The `porter` and `netexec` servers, which return configured values or echo the request.
+//! The `netexec` server, which echoes requests and connects to other pods.
 
-use super::guestbook::fetch;
-use super::{FullResponse, json, listen, self_signed_tls, text, typed};
+use super::{FullResponse, json, listen, text};
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 use serde_json::json as value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,30 +16,6 @@ use tokio::time::timeout;
 
 /// How long to wait for the response to a datagram.
 const UDP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Serves the value of each environment variable `SERVE_PORT_N` on port N, and that of each `SERVE_TLS_PORT_N` with
-/// TLS.
-pub async fn porter(as_json: bool) -> Result<()> {
-    let mut servers = Vec::new();
-    for (name, body) in std::env::vars() {
-        let (port, tls) =
-            match (name.strip_prefix("SERVE_PORT_"), name.strip_prefix("SERVE_TLS_PORT_")) {
-                (Some(port), _) => (port, None),
-                (_, Some(port)) => (port, Some(self_signed_tls()?)),
-                _ => continue,
-            };
-        let handler = move |request: Request<Bytes>| -> BoxFuture<'static, FullResponse> {
-            let response = match as_json {
-                true => json(&value!({"Method": request.method().as_str(), "Body": body})),
-                false if body.starts_with('<') => typed(200, "text/html", body.clone()),
-                false => text(200, body.clone()),
-            };
-            Box::pin(async move { response })
-        };
-        servers.push(listen(port.parse()?, tls, Arc::new(handler)));
-    }
-    try_join_all(servers).await.map(|_| ())
-}
 
 /// Serves HTTP on `port`, and UDP on `udp` if that is given.
 pub async fn netexec(port: u16, udp: Option<u16>) -> Result<()> {
@@ -103,4 +81,15 @@ async fn dial(query: &str) -> Result<String> {
     let mut buffer = [0; 1024];
     let length = timeout(UDP_TIMEOUT, socket.recv(&mut buffer)).await.context("no response")??;
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
+}
+
+/// Fetches a URL and returns the body.
+async fn fetch(url: &str) -> Result<String> {
+    let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
+    let response =
+        client.get(url.parse()?).await.with_context(|| format!("failed to fetch {url}"))?;
+    let status = response.status();
+    let body = response.into_body().collect().await?.to_bytes();
+    anyhow::ensure!(status.is_success(), "{url}: {status}");
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }
