@@ -11,7 +11,7 @@ use rkube_apiserver::membership::store_setup::{check_key, member_in};
 use rkube_apiserver::pki::member_file::MemberFile;
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServer, ApiServerConfig, HexId, pki};
-use rkube_node::token::{self, Token};
+use rkube_client::token::{self, Token};
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
 

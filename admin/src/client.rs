@@ -8,8 +8,8 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::client::Body;
 use kube::config::{Config, Kubeconfig};
 use rkube_apiserver::settings;
+use rkube_client::token;
 use rkube_client::{Endpoints, Protocol, Route};
-use rkube_node::token;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 

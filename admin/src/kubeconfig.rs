@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use http::Uri;
 use rkube_apiserver::config::ApiServerConfig;
 use rkube_apiserver::pki::{self, certificate_names};
-use rkube_node::token;
+use rkube_client::token;
 use rkube_process::host;
 use serde_yaml::Value;
 

@@ -57,7 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-why",
         ],
     ),
-    ("rkube-client", &["rkube-transport"]),
+    ("rkube-client", &["rkube-api", "rkube-transport"]),
     ("rkube-commit", &[]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
@@ -92,14 +92,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "rkube-admin",
-        &[
-            "rkube-api",
-            "rkube-apiserver",
-            "rkube-client",
-            "rkube-node",
-            "rkube-peer",
-            "rkube-process",
-        ],
+        &["rkube-api", "rkube-apiserver", "rkube-client", "rkube-peer", "rkube-process"],
     ),
     ("rkube-doctor", &["rkube-kubelet", "rkube-net", "rkube-process"]),
     (
@@ -223,6 +216,25 @@ fn crates_have_only_allowed_dependencies() {
     for name in dependencies.keys().filter(|n| n.starts_with("rkube-")) {
         assert!(known(name), "add {name} to ALLOWED_DEPENDENCIES");
     }
+}
+
+#[test]
+fn top_level_directories_form_no_cycle() {
+    let (metadata, root) = (metadata(), root().canonicalize().expect("the repository"));
+    let directory = |path: &Value| {
+        let relative = Path::new(path.as_str()?).strip_prefix(&root).ok()?;
+        relative.iter().next().map(PathBuf::from)
+    };
+    let mut uses = imports::Imports::new();
+    for package in metadata["packages"].as_array().expect("packages") {
+        let all = package["dependencies"].as_array().expect("dependencies").iter();
+        let used = all.filter(|d| d["kind"].is_null()).filter_map(|d| directory(&d["path"]));
+        uses.entry(directory(&package["manifest_path"]).expect("a member"))
+            .or_default()
+            .extend(used);
+    }
+    assert!(uses[Path::new("console")].contains(Path::new("kubectl")));
+    assert_eq!(imports::cycles(&uses), []);
 }
 
 /// A library that is missing there may change the features of others, and then `cargo test -p` rebuilds everything.

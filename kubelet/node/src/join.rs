@@ -3,10 +3,10 @@
 
 use crate::certificate::Certificate;
 use crate::files::{Membership, NodeFiles};
-use crate::token::{Token, fetch_ca, join_error, post};
 use anyhow::{Result, bail, ensure};
 use kube::config::{AuthInfo, Config};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rkube_client::token::{Token, fetch_ca, join_error, post};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;

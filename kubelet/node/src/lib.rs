@@ -27,7 +27,6 @@ mod servers;
 mod service_events;
 mod services;
 mod serving;
-pub mod token;
 
 pub use clear::clear_node;
 pub use node::{Node, NodeArgs};

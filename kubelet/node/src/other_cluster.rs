@@ -4,7 +4,7 @@
 
 use crate::files::Membership;
 use crate::restart::restart;
-use crate::token::{Authority, Token};
+use rkube_client::token::{Authority, Token};
 
 /// Compares the servers' CA with the node's own.
 pub struct OtherCluster<'a> {

@@ -20,6 +20,7 @@
 
 mod clock;
 mod connect;
+pub mod token;
 
 pub use connect::{Protocol, Route, connect, load};
 

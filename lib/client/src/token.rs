@@ -3,10 +3,10 @@
 //! A token is `<id>.<secret>:sha256:<hash>`, where the hash is that of the cluster's CA certificate. The joining side
 //! fetches the CA without verifying the server, checks the hash, and from then on trusts only that CA.
 
+use crate::{Protocol, Route};
 use anyhow::{Context, Result, ensure};
 use kube::config::{AuthInfo, Config};
 use rkube_api::authority::ca_hash;
-use rkube_client::{Protocol, Route};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
@@ -64,7 +64,7 @@ impl Authority {
         let mut config = config(server)?;
         config.accept_invalid_certs = true;
         let request = http::Request::get("/rkube/v1/ca").body(Vec::new())?;
-        let pem = rkube_client::connect(config, Route::Internal, Protocol::Http1)?
+        let pem = crate::connect(config, Route::Internal, Protocol::Http1)?
             .request_text(request)
             .await
             .with_context(|| format!("failed to fetch the certificate authority from {server}"))?;
@@ -131,7 +131,7 @@ pub async fn post<T: DeserializeOwned>(
     let request = http::Request::post(path)
         .header("content-type", "application/json")
         .body(serde_json::to_vec(body)?)?;
-    Ok(rkube_client::connect(config, Route::Internal, Protocol::Http1)?.request(request).await?)
+    Ok(crate::connect(config, Route::Internal, Protocol::Http1)?.request(request).await?)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The entry point of `rkubectl`. The commands are implemented in the library and in `rkube-console`.
+//! The entry point of `rkubectl`. The commands are implemented in `rkube-kubectl` and `rkube-console`.
 
 use std::process::ExitCode;
 
